@@ -1,5 +1,5 @@
-//! Coordinates a *batch*: the operations that one command started for several plugins. They are
-//! each other's *siblings*.
+//! Coordinates a batch: the operations that one command started for several plugins. `siblings` are
+//! the other operations of a batch.
 //!
 //! They wait for each other before the preflight and before each wave, so that a node starts one
 //! scratch Kong and reloads once for all of them. They take their last step together, and roll back
@@ -59,12 +59,8 @@ pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingO
 }
 
 pub(super) fn waiting_on_batch(operation: &Operation, message: String) -> WaitingOn {
-    WaitingOn {
-        node: None,
-        reason: Code::BATCH_BEHIND,
-        message,
-        since: operation.last_progress_at(),
-    }
+    let since = operation.last_progress_at();
+    WaitingOn::new(None, Code::BATCH_BEHIND, message, since)
 }
 
 /// Why a preflight or a wave does not begin yet: another operation of the batch is behind. The one
@@ -129,8 +125,9 @@ fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
     !may_deadlock
 }
 
-/// Whether the step is a wave. A dry run has none, and deletes its files (`Unstage`) instead. That
-/// must wait like a wave, because a sibling's preflight may need the files.
+/// Whether the step is a wave. A `rehearsal_only` operation has none, and deletes its files
+/// (`Unstage`) instead. That must wait like a wave, because a sibling's preflight may need the
+/// files.
 fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
     step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
 }
@@ -156,7 +153,7 @@ impl Position {
             return None;
         }
         Some(if counts_as_wave(operation, current) {
-            // The `Unstage` step of a dry run has the number 0, but stands for the first wave.
+            // The `Unstage` step of a rehearsal has the number 0, but stands for the first wave.
             Self::Wave(current.wave.max(1))
         } else if current.kind == StepKind::Preflight {
             Self::Preflight
@@ -166,20 +163,17 @@ impl Position {
     }
 }
 
-/// Whether the operation may have to wait in line for its *applier*, the node that deletes its
-/// plugin's configurations. A node works on one such task at a time, and this one has a task of
-/// another operation too.
+/// Whether the operation may have to wait in line for the node that deletes its plugin's
+/// configurations. A node works on one such task at a time, and this one has a task of another
+/// operation too.
 fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
-    let Some(applier) = &operation.applier else {
+    let Some(applier) = operation.applier_node() else {
         return false;
     };
     let is_detaching = operation
         .current_step()
         .is_some_and(|step| step.kind == StepKind::Detach);
-    let mut other_appliers = round
-        .state
-        .live_operations()
-        .filter(|other| other.id != operation.id)
-        .filter_map(|other| other.applier.as_ref());
-    is_detaching && other_appliers.any(|other| other.node == applier.node)
+    let mut others = round.state.live_operations();
+    is_detaching
+        && others.any(|other| other.id != operation.id && other.applier_node() == Some(applier))
 }

@@ -1,7 +1,7 @@
-//! Stops an operation at *clones*: two machines that run under one node id. The report of one says
-//! nothing about the other, so no barrier accepts it.
+//! Stops an operation while two machines run under one node id. The report of one says nothing
+//! about the other, so it ends no step.
 //!
-//! Clones have copies of the same agent state. The leader finds one when a second process of a
+//! Such clones have copies of the same agent state. The leader finds one when a second process of a
 //! connected agent asks for a session (`Inventory::check_clone`). It keeps that only in memory,
 //! because a new leader finds the clone again within seconds.
 
@@ -37,12 +37,8 @@ pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<Wai
     } else {
         message(node)
     };
-    Some(WaitingOn {
-        node: Some(node.clone()),
-        reason: CODE,
-        message,
-        since: round.operation.last_progress_at(),
-    })
+    let since = round.operation.last_progress_at();
+    Some(WaitingOn::new(Some(node), CODE, message, since))
 }
 
 /// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone

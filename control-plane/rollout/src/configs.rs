@@ -12,9 +12,6 @@
 //! counts, and a command names that grant as its `answer`. The [`Fleet`] has the agents' latest
 //! reports.
 //!
-//! A node is *staying* unless it is being decommissioned, or is ephemeral and has gone silent. A
-//! node or group is *held* while a person has paused all changes on it.
-//!
 //! After the cluster was restored from a backup, agents report differences but do not write.
 
 mod explain;
@@ -66,8 +63,7 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     commands
 }
 
-/// Plans an audit record if the node has *healed* configurations since its last record, that is,
-/// restored what others had changed.
+/// Plans an audit record if the node has again restored configurations that others had changed.
 fn plan_heal_record(
     state: &ClusterState,
     fleet: &Fleet,
@@ -100,12 +96,9 @@ fn plan_writing(
     group: &GroupName,
     configs: &Configs,
 ) -> Option<Command> {
-    let current = configs.applier.as_ref().map(|(node, _)| {
-        let may_be_writing = is_out_of_touch(state, fleet, now, node);
-        CurrentApplier {
-            node,
-            may_be_writing,
-        }
+    let current = configs.applier_node().map(|node| CurrentApplier {
+        node,
+        may_be_writing: is_out_of_touch(state, fleet, now, node),
     });
     let candidates = state
         .staying_nodes_of(group)
@@ -117,11 +110,10 @@ fn plan_writing(
         Choice::AwaitLease(_) => None,
         Choice::Among(successors) => {
             let node = *successors.first()?;
-            let replaces = configs.applier.as_ref().map(|(_, grant)| *grant);
             Some(Command::AssignConfigApplier {
                 group: group.clone(),
                 node: node.clone(),
-                replaces,
+                replaces: configs.applier_grant(),
             })
         }
     }
@@ -185,7 +177,7 @@ pub(super) fn writers<'a>(
     group: &'a GroupName,
     configs: &'a Configs,
 ) -> impl Iterator<Item = &'a NodeId> {
-    let applier = configs.applier.as_ref().map(|(node, _)| node);
+    let applier = configs.applier_node();
     state
         .staying_nodes_of(group)
         .map(|(node, _)| node)
@@ -198,8 +190,7 @@ pub fn applier_report<'a>(
     fleet: &'a Fleet,
     configs: &Configs,
 ) -> Option<&'a ConfigReport> {
-    let (applier, _grant) = configs.applier.as_ref()?;
-    report_of(state, fleet, configs, applier)
+    report_of(state, fleet, configs, configs.applier_node()?)
 }
 
 /// What the group's writers have found in their last comparisons.
@@ -219,13 +210,13 @@ pub(super) fn report_of<'a>(
     configs: &Configs,
     node: &NodeId,
 ) -> Option<&'a ConfigReport> {
-    let (_, grant) = configs.applier.as_ref()?;
+    let grant = configs.applier_grant()?;
     let report = fleet::current_report(state.nodes.get(node), fleet.reports.get(node))?;
     report
         .status
         .configs
         .as_ref()
-        .filter(|report| report.grant == *grant)
+        .filter(|report| report.grant == grant)
 }
 
 /// Whether a node has not compared the configurations yet, or is writing differences.

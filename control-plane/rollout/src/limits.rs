@@ -1,13 +1,13 @@
 //! Enforces the limits that people set on changes: holds and maintenance windows. Also decides when
 //! a decommissioned node has finished leaving.
 //!
-//! A *hold* is a person's order not to change a node or a group. Holds and windows apply when an
-//! operation tells nodes to act, and before a removal begins to delete the plugin's configurations
-//! from Kong (the step `Detach`). A held node's deadline does not run.
+//! With `kctl node hold` or `kctl group hold`, a person forbids changes. Holds and windows apply
+//! when an operation tells nodes to act, and before a removal begins to delete the plugin's
+//! configurations from Kong (the step `Detach`). A held node's deadline does not run.
 //!
 //! A leaving node either removes kctl's plugins or keeps them. The log position of that instruction
 //! is its *grant*, which the agent quotes in its reports. Once a report shows that the node is
-//! done, the leader *forgets* the node: it deletes it from the cluster's state.
+//! done, the leader deletes the node from the cluster's state.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
@@ -26,25 +26,17 @@ use super::proof::is_foreign;
 use super::round::PlanningRound;
 use super::waiting::{WaitingOn, format_reason};
 
-/// Why no step of this `kind` may begin in the operation's group, if so. A *rescue*, such as a
+/// Why no step of this `kind` may begin in the operation's group, if so. A rescue, such as a
 /// rollback, ignores maintenance windows, but not a hold.
 pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Option<WaitingOn> {
     let name = &round.operation.group;
     let group = round.state.groups.get(name)?;
-    let waiting = |reason: Code, message, since| {
-        Some(WaitingOn {
-            node: None,
-            reason,
-            message,
-            since,
-        })
-    };
     if let Some(hold) = &group.hold {
         let message = format!(
             "group {name} is held{}; to continue: kctl group unhold {name}",
             format_reason(&hold.reason)
         );
-        return waiting(Code::GROUP_HELD, message, hold.since);
+        return Some(WaitingOn::new(None, Code::GROUP_HELD, message, hold.since));
     }
 
     let affects_clients = kind.reloads() || kind == StepKind::Detach;
@@ -57,11 +49,8 @@ pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Opt
         "outside the maintenance windows of group {name}; the next one opens at {opens_at}; \
          to remove all windows: kctl group set {name} --no-windows"
     );
-    waiting(
-        Code::WINDOW_CLOSED,
-        message,
-        round.operation.last_progress_at(),
-    )
+    let since = round.operation.last_progress_at();
+    Some(WaitingOn::new(None, Code::WINDOW_CLOSED, message, since))
 }
 
 /// Why the node may not be changed, if so.
@@ -77,12 +66,8 @@ pub(crate) fn check_node_hold(
          to go on without it: {excuse}",
         format_reason(&hold.reason)
     );
-    Some(WaitingOn {
-        node: Some(node.clone()),
-        reason: Code::NODE_HELD,
-        message,
-        since: hold.since,
-    })
+    let since = hold.since;
+    Some(WaitingOn::new(Some(node), Code::NODE_HELD, message, since))
 }
 
 /// Forgets a leaving node once kctl's plugins are gone, its Kong is down, or its agent has

@@ -324,7 +324,7 @@ fn check_release(world: &mut World, id: &OperationId, is_harmful: bool) -> Resul
             format!("a harmful release passed its first wave: {}", wave.summary)
         },
     )?;
-    if let Some(pause) = &operation.interventions.hold {
+    if let Some(pause) = &operation.interventions.pause {
         let is_blind = matches!(&pause.cause, PauseCause::Failure(failure) if failure.code == Code::TRAFFIC_UNSEEN);
         require(LAW, is_blind, || format!("it paused for {pause:?}"))?;
         resume_blind_operation(world, id, is_harmful);

@@ -4,9 +4,7 @@
 //! Both start as the installed release. Then each step of the running operation that was dispatched
 //! to the node changes them. The *grant* is the log position of the latest such decision.
 //!
-//! An install has the steps stage, preflight and enable, and its rollback has restore and unstage.
-//! A removal has detach, disable and purge. *Detach* deletes the plugin's configurations in Kong
-//! (*entities*), and *attach* re-creates them.
+//! [`StepKind`] says what each step does.
 
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Grant, PluginSpec, ReleaseRef};
@@ -68,12 +66,11 @@ fn base_spec(
     plugin: &Plugin,
     operation: Option<&Operation>,
 ) -> PluginSpec {
-    // A reinstalled agent takes over (*adopts*) the plugins that were installed before it came.
-    let replaces_former_agent = record.succeeds;
+    // A reinstalled agent takes over the plugins that were installed before it came.
     let is_plugin_older_than_agent = plugin.grant < record.since;
     let mut spec = PluginSpec {
         grant: record.latest_grant(plugin.grant),
-        adopt: replaces_former_agent && is_plugin_older_than_agent,
+        adopt: record.replaces_former_agent && is_plugin_older_than_agent,
         ..PluginSpec::default()
     };
     if let Some(operation) = operation
@@ -116,7 +113,7 @@ fn apply_step(
             spec.enabled = release.cloned();
             spec.adopt |= operation.adopt;
         }
-        // These change only entities.
+        // These change only the plugin's configurations in Kong.
         StepKind::Detach | StepKind::Attach => {}
         StepKind::Disable => {
             // Files stay until no node runs them, including files that a node already had when it
@@ -150,14 +147,13 @@ pub(super) fn installed_release(
 
 /// The grant under which a node enables the release if it joins too late for any wave.
 fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) -> Option<Grant> {
-    let is_dry_run = operation.policy.rehearsal_only;
-    let installs = operation.kind != OperationKind::Remove && !is_dry_run;
+    let installs = operation.kind != OperationKind::Remove && !operation.policy.rehearsal_only;
     if !installs || !operation.target.includes(node) {
         return None;
     }
     match operation.current_step() {
-        // This install undoes a removal, and is re-creating entities that need the plugin. The node
-        // shares the grant of the *applier*, the node that writes the entities, once there is one.
+        // This install undoes a removal, and is re-creating configurations that need the plugin.
+        // The node shares the grant of the node that writes them, once there is one.
         Some(step) if step.kind == StepKind::Attach => {
             let applier = operation.applier.as_ref();
             Some(applier.map_or(record.since, |applier| applier.grant))

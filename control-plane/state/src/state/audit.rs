@@ -4,9 +4,9 @@
 //! the command, and passes the drafts to [`Audit::append`] if the command was accepted. So each
 //! change has a record, and a rejected or repeated command has none.
 //!
-//! The exception is *churn*: the commands that are caused only by ephemeral nodes, such as
-//! containers, joining and leaving. They get no records, because there can be so many that they
-//! would displace the records of what people did.
+//! The exceptions are the commands that are caused only by ephemeral nodes, such as containers,
+//! joining and leaving. They get no records, because there can be so many that they would displace
+//! the records of what people did.
 //!
 //! The state keeps the newest [`KEPT`] records and the head of the chain, so they survive restarts,
 //! snapshots and backups. To keep older records, archive them: `kctl audit -o jsonl` writes them,
@@ -25,7 +25,7 @@ use kctl_protocol::name::GroupName;
 use super::catalogue;
 use super::command::{Command, LogStamp};
 use super::model::ClusterState;
-use exemptions::{is_churn, is_repeated};
+use exemptions::{is_due_to_ephemeral_node, is_repeated};
 use texts::{
     describe_command, describe_prune_batch, describe_signing, describe_start, split_by_plugin,
 };
@@ -132,24 +132,30 @@ impl Audit {
 /// command. A batch or a revision of configurations gets one record for each plugin, and any other
 /// command at most one.
 pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<AuditDraft> {
-    if let Command::StartBatch { operations } = command {
-        let new_operations = operations
+    match command {
+        Command::StartBatch { operations } => operations
             .iter()
-            .filter(|operation| !state.requests.contains_key(&operation.request_id));
-        return new_operations.map(describe_start).collect();
-    }
-    match (draft_record(state, command), command) {
-        (Some(draft), Command::SetConfigs { revision, .. }) => split_by_plugin(draft, revision),
-        (Some(_), Command::PruneBatch { record, reason, .. }) => {
-            describe_prune_batch(record, reason)
+            .filter(|operation| !state.requests.contains_key(&operation.request_id))
+            .map(describe_start)
+            .collect(),
+        // Older members take a new signature for a repeated upload.
+        Command::RegisterRelease { release }
+            if state.feature_level >= Level::SIX && catalogue::adds_signature(state, release) =>
+        {
+            Vec::from_iter(state.releases.get(&release.digest).map(describe_signing))
         }
-        (draft, _) => draft.into_iter().collect(),
+        _ if is_repeated(state, command) || is_due_to_ephemeral_node(state, command) => Vec::new(),
+        Command::PruneBatch { record, reason, .. } => describe_prune_batch(record, reason),
+        Command::SetConfigs { revision, .. } => {
+            split_by_plugin(draft_record(state, command), revision)
+        }
+        _ => vec![draft_record(state, command)],
     }
 }
 
 /// Whether a command changes nothing outside of `group`. Authorization asks this for a caller who
-/// is limited to one group. The subjects of the command's audit records say what it changes.
-/// So a command without records, which is repeated or churn, passes for every group.
+/// is limited to one group. The subjects of the command's audit records say what it changes. So a
+/// command without records, such as a retry, passes for every group.
 pub fn affects_only_group(state: &ClusterState, command: &Command, group: &GroupName) -> bool {
     // An uploaded release affects no group until another command installs it.
     if matches!(command, Command::RegisterRelease { .. }) {
@@ -170,19 +176,7 @@ fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupNam
     subject.group == group.as_str()
 }
 
-/// The record of a command that makes one change, if it is accepted. `None` for a repeated command,
-/// and for churn.
-fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
-    // Older members take a new signature for a repeated upload.
-    if let Command::RegisterRelease { release } = command
-        && state.feature_level >= Level::SIX
-        && catalogue::adds_signature(state, release)
-    {
-        return state.releases.get(&release.digest).map(describe_signing);
-    }
-    if is_repeated(state, command) || is_churn(state, command) {
-        return None;
-    }
+fn draft_record(state: &ClusterState, command: &Command) -> AuditDraft {
     let mut draft = describe_command(command, state.feature_level);
 
     // Most commands name only their operation, so add its plugin and group.
@@ -193,5 +187,5 @@ fn draft_record(state: &ClusterState, command: &Command) -> Option<AuditDraft> {
         draft.subject.plugin = operation.plugin.to_string();
         draft.subject.group = operation.group.to_string();
     }
-    Some(draft)
+    draft
 }

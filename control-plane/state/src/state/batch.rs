@@ -3,8 +3,8 @@
 //! Each operation has its own steps. No install ends its last step before all others of the batch
 //! can end theirs. Until then, if one rolls back, all do. After that, none can roll back.
 //!
-//! The operations of one command start in one log entry, `StartBatch`. They are each other's
-//! *siblings*. A *wave* is a step that reloads Kong on some of the nodes.
+//! The operations of one command start in one log entry, `StartBatch`. [`siblings`] lists the
+//! others of a batch.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -19,7 +19,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::lifecycle;
 use super::model::ClusterState;
 use super::operation::{Operation, OperationKind, Phase, StepKind};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// Most operations in a batch; one reload should not bring in more.
 pub const MAX_BATCH: usize = 32;
@@ -197,7 +197,7 @@ pub(super) fn ensure_no_sibling_rolls_back(
     let Some(other) = rolled_back_sibling(state, operation) else {
         return Ok(());
     };
-    Err(outdated(format!(
+    Err(superseded(format!(
         "operation {} has to roll back with {} of the same batch",
         operation.id, other.id
     )))

@@ -5,10 +5,8 @@
 //! plugins of a group must agree on the modules that they share, and a group may require
 //! signatures.
 //!
-//! A release is *provisional* while only dry runs have used it. Other content may then take its
-//! version. It is *retained* once an operation has installed it.
-//!
-//! Setting `state.generation` marks that the desired state of some node may have changed.
+//! While a release was only rehearsed in a dry run (`provisional`), other content may take its
+//! version. Once an operation has installed it, it is kept for an undo (`retained`).
 
 use std::collections::BTreeSet;
 
@@ -216,7 +214,7 @@ pub(super) fn register_release(
             evict_excess_signatures(stored);
         }
         // The desired state of a node includes the signatures of its releases.
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![event])
 }
@@ -267,7 +265,7 @@ fn replace_provisional_record(state: &mut ClusterState, at: LogStamp, release: &
             ..release.clone()
         };
         // The dry run may still run, and then the release is in a node's desired state.
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
 }
 

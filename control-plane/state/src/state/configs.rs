@@ -1,19 +1,18 @@
 //! Applies the commands about the plugin configurations that kctl manages in a group.
 //!
-//! 1. [`set`] adds a *revision*: a new version of the group's whole set of configurations.
+//! 1. [`set`] adds a revision: a new version of the group's whole set of configurations.
 //! 2. [`assign`] chooses the *applier*, the node that writes the revision to Kong.
 //! 3. [`conclude`] records that the applier has written it.
 //! 4. [`conclude_watch`] records whether traffic showed harm afterwards. Harm can lead to an undo.
 //!
 //! The state holds no value of any configuration. A revision names an encrypted artifact with the
-//! values. Setting `state.generation` marks the nodes' desired states as changed.
+//! values.
 //!
 //! The applier works under a *grant*, the log position of its task. Its report counts only if it
 //! quotes the present grant.
 //!
-//! A plugin is *suspended* during its first install, and from the start of its removal. Agents then
-//! leave its configurations alone. A report counts only if it skipped exactly the plugins that are
-//! suspended now.
+//! Agents leave the configurations of some plugins alone, such as one that is being removed
+//! ([`suspended_plugins`]). A report counts only if it skipped exactly those.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -32,7 +31,7 @@ use kctl_protocol::time::Timestamp;
 use super::changes::Change;
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
-use super::rejections::{outdated, unknown_group};
+use super::rejections::{superseded, unknown_group};
 pub use super::stored::configs::{
     ConfigRevision, Configs, Denials, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
 };
@@ -94,7 +93,7 @@ pub(super) fn set(
 
     // A new grant keeps a report about the former revision from concluding this one.
     renew_applier_grant(configs, at);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ConfigsSet {
         group: group.clone(),
         revision: number,
@@ -153,19 +152,19 @@ pub(super) fn assign(
         .nodes
         .get(&node)
         .is_some_and(|record| record.group == *group && record.facts.has_admin_api);
-    let superseded = || {
-        outdated(format!(
+    let rejection = || {
+        superseded(format!(
             "node {node} cannot write the configurations of group {group}"
         ))
     };
-    let record = state.groups.get_mut(group).ok_or_else(superseded)?;
-    let current_grant = record.configs.applier.as_ref().map(|(_, grant)| *grant);
+    let record = state.groups.get_mut(group).ok_or_else(rejection)?;
+    let current_grant = record.configs.applier_grant();
     if !is_eligible || current_grant != replaces {
-        return Err(superseded());
+        return Err(rejection());
     }
 
     record.configs.applier = Some((node.clone(), at.grant()));
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ConfigApplierAssigned {
         group: group.clone(),
         node,
@@ -185,20 +184,20 @@ pub(super) fn conclude(
     refused: BTreeMap<String, Failure>,
     skipped_plugins: &BTreeSet<String>,
 ) -> Result<Vec<Event>, Rejection> {
-    let superseded = || outdated(format!("group {group} waits for another answer"));
-    let record = state.groups.get(group).ok_or_else(superseded)?;
-    let is_current = record.configs.is_current_grant(reported_grant)
+    let rejection = || superseded(format!("group {group} waits for another answer"));
+    let record = state.groups.get(group).ok_or_else(rejection)?;
+    let is_current = record.configs.applier_grant() == Some(reported_grant)
         || Mutant::ConfigAnswerUnchecked.is_planted();
     if !is_current || suspended_plugins(state, record) != *skipped_plugins {
-        return Err(superseded());
+        return Err(rejection());
     }
 
-    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
+    let configs = &mut state.groups.get_mut(group).ok_or_else(rejection)?.configs;
     let newest = configs
         .revisions
         .last_mut()
         .filter(|revision| revision.applied.is_none())
-        .ok_or_else(superseded)?;
+        .ok_or_else(rejection)?;
     let revision = newest.number;
     let count = refused.len();
     // `Some` marks the revision as written, and holds the configurations that Kong rejected.
@@ -207,7 +206,7 @@ pub(super) fn conclude(
     // The new grant revokes the task to write, so that an agent with the old grant cannot
     // overwrite later changes in Kong.
     renew_applier_grant(configs, at);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ConfigsApplied {
         group: group.clone(),
         revision,
@@ -239,7 +238,7 @@ pub(super) fn conclude_watch(
     outcome: WatchOutcome,
 ) -> Result<Vec<Event>, Rejection> {
     let not_watched = || {
-        outdated(format!(
+        superseded(format!(
             "revision {revision} of group {group} is not being watched"
         ))
     };
@@ -298,10 +297,11 @@ pub(super) fn record_healed(
     reported_grant: Grant,
     healed: &HealReport,
 ) -> Result<Vec<Event>, Rejection> {
-    let superseded = || outdated(format!("group {group} waits for another answer"));
-    let configs = &mut state.groups.get_mut(group).ok_or_else(superseded)?.configs;
-    if !configs.is_current_grant(reported_grant) || configs.is_heal_recorded(&node, healed.at) {
-        return Err(superseded());
+    let rejection = || superseded(format!("group {group} waits for another answer"));
+    let configs = &mut state.groups.get_mut(group).ok_or_else(rejection)?.configs;
+    let is_current = configs.applier_grant() == Some(reported_grant);
+    if !is_current || configs.is_heal_recorded(&node, healed.at) {
+        return Err(rejection());
     }
     configs.healed.insert(node.clone(), healed.at);
     super::changes::record_repair(state, at, group, &node, healed);

@@ -1,9 +1,11 @@
-//! Checks and moves an operation's *cursor*, the index of its current step.
+//! Checks and moves an operation's `cursor`, the index of its current step.
 //!
 //! The leader decides each command on an earlier state. If the cursor has moved since, the command
-//! is rejected as *superseded*. A *barrier* is the check that ends a step.
+//! is rejected as `SUPERSEDED`.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
+
+use std::fmt::Display;
 
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::operation_id::OperationId;
@@ -12,10 +14,10 @@ use super::command::{LogStamp, Rejection};
 use super::entities;
 use super::model::ClusterState;
 use super::operation::{Operation, Step, StepKind, StepPhase};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
-pub(super) fn superseded(id: &OperationId, why: &str) -> Rejection {
-    outdated(format!("operation {id}: {why}"))
+pub(super) fn superseded_in(id: &OperationId, why: impl Display) -> Rejection {
+    superseded(format!("operation {id}: {why}"))
 }
 
 /// Looks up the operation, and rejects the command if the operation has ended or has moved on from
@@ -27,11 +29,11 @@ pub(super) fn operation_at_step<'a>(
 ) -> Result<&'a Operation, Rejection> {
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
-        return Err(superseded(id, "it has ended"));
+        return Err(superseded_in(id, "it has ended"));
     }
     let has_moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
     if has_moved || step >= operation.steps.len() {
-        return Err(superseded(id, "its cursor has moved"));
+        return Err(superseded_in(id, "its cursor has moved"));
     }
     Ok(operation)
 }
@@ -43,10 +45,10 @@ pub(super) fn operation_mut<'a>(
     state
         .operations
         .get_mut(id)
-        .ok_or_else(|| superseded(id, "it no longer exists"))
+        .ok_or_else(|| superseded_in(id, "it no longer exists"))
 }
 
-/// Passes the barrier after step `from`; the caller has checked everything.
+/// Ends step `from`; the caller has checked everything.
 pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize, summary: String) {
     let step = &mut operation.steps[from];
     step.phase = StepPhase::Done;
@@ -65,7 +67,7 @@ pub(super) fn pass_barrier(operation: &mut Operation, at: LogStamp, from: usize,
 }
 
 /// Interrupts the operation at step `from` and continues with `steps`; returns the index of the
-/// first one. Nodes that the operation goes on without (*excused* ones) skip the new steps too.
+/// first one. Nodes that the operation goes on without skip the new steps too.
 pub(super) fn replace_remaining_steps(
     operation: &mut Operation,
     at: LogStamp,

@@ -1,16 +1,15 @@
-//! Applies the commands about a plugin's *entities*, its configurations in Kong, during a removal
-//! or its reversal: which node (the *applier*) works on them, which may be deleted, and when all
-//! are re-created.
+//! Applies the commands about a plugin's configurations in Kong (`entities`) during a removal or
+//! its reversal: which node (the *applier*) works on them, which may be deleted, and when all are
+//! re-created.
 //!
-//! A removal can be undone, so it goes in this order: the applier *scans* Kong for entities, a
+//! A removal can be undone, so it goes in this order: the applier scans Kong for entities, a
 //! majority of members stores their copies, the log records their ids, and the applier deletes
 //! them.
 //!
 //! The applier works under a *grant*, the log position of its present task. Its reports quote the
 //! grant, so a new grant makes all earlier scans void.
 //!
-//! The step that deletes entities is called *detach*, and the one that re-creates them *attach*.
-//! Setting `state.generation` marks the nodes' desired state as changed.
+//! The step that deletes entities is `Detach`, and the one that re-creates them `Attach`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +23,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, pass_barrier};
 use super::model::{ClusterState, SealingKey};
 use super::operation::{Applier, Operation, Phase, StepKind, StepPhase};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// Most entities that one operation may record; more than this needs a person's attention.
 const MAX_ENTITIES: usize = 100_000;
@@ -38,7 +37,7 @@ pub(super) fn assign_applier(
     replaces: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
     if !can_assign_applier(state, state.operation(id)?, &node, replaces) {
-        return Err(outdated(format!(
+        return Err(superseded(format!(
             "node {node} cannot work on entities for operation {id}"
         )));
     }
@@ -47,9 +46,7 @@ pub(super) fn assign_applier(
         let mut replaced = retire_applier(operation, at);
         // The new applier may be a former one, and must not wait for itself.
         replaced.remove(&node);
-        // `churn` records which ephemeral nodes have gone. It exists once the operation meets one.
-        let has_ephemeral_nodes = operation.churn.is_some();
-        if has_ephemeral_nodes {
+        if operation.has_ephemeral_nodes() {
             // An ephemeral node that has left the cluster can no longer write, so do not wait for
             // it.
             replaced.retain(|former, _| state.nodes.contains_key(former));
@@ -62,7 +59,7 @@ pub(super) fn assign_applier(
         start_detach_or_attach(operation, at);
     }
 
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::ApplierAssigned {
         operation: id.to_owned(),
         node,
@@ -146,16 +143,18 @@ pub(super) fn record(
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, step)?;
     if operation.phase == Phase::Paused {
-        return Err(outdated(format!("operation {id} is paused")));
+        return Err(superseded(format!("operation {id} is paused")));
     }
     if operation.steps[step].kind != StepKind::Detach || operation.applier.is_none() {
-        return Err(outdated(format!("operation {id} is not at a detach step")));
+        return Err(superseded(format!(
+            "operation {id} is not at a detach step"
+        )));
     }
     let Some(saved) = saved else {
         let message = format!(
             "the entities of operation {id} were not saved, so they could not be re-created later"
         );
-        return Err(outdated(message).hint("update the agents"));
+        return Err(superseded(message).hint("update the agents"));
     };
     if operation.entities.len() + entities.len() > MAX_ENTITIES {
         return Err(Rejection::new(
@@ -175,7 +174,7 @@ pub(super) fn record(
     operation.entities.extend(entities);
     operation.saved.push(saved);
     renew_applier_grant(operation, at);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::EntitiesRecorded {
         operation: id.to_owned(),
         count,
@@ -197,7 +196,9 @@ pub(super) fn conclude_attach(
         && operation.applier.is_some();
     let is_recorded = |entity_id: &String| operation.entities.contains_key(entity_id);
     if !is_attaching || !refused.keys().all(is_recorded) {
-        return Err(outdated(format!("operation {id} is not at an attach step")));
+        return Err(superseded(format!(
+            "operation {id} is not at an attach step"
+        )));
     }
 
     let count = refused.len();
@@ -207,7 +208,7 @@ pub(super) fn conclude_attach(
     pass_barrier(operation, at, step, summary);
     // If that was the last step, agents may have to compare the managed configurations with Kong.
     super::configs::begin_finishing(state, at, id);
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::EntitiesAttached {
         operation: id.to_owned(),
         refused: count,
@@ -218,7 +219,9 @@ pub(super) fn conclude_attach(
 /// (`sealing_key`), or in a file on each member (`sealing`).
 pub(super) fn mint_key(state: &mut ClusterState, key: SealingKey) -> Result<Vec<Event>, Rejection> {
     if state.sealing_key.is_some() || state.sealing.is_some() {
-        return Err(outdated("the cluster already has a key for saved entities"));
+        return Err(superseded(
+            "the cluster already has a key for saved entities",
+        ));
     }
     state.sealing_key = Some(key);
     Ok(vec![Event::SealingKeyMinted])

@@ -51,7 +51,7 @@ pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[
     let may_reorder = events.iter().any(|event| {
         matches!(
             event,
-            Event::Held { .. } | Event::Intervened { .. } | Event::FeatureLevelRaised { .. }
+            Event::Paused { .. } | Event::Intervened { .. } | Event::FeatureLevelRaised { .. }
         )
     });
     if !may_reorder || !is_ordered(state) {
@@ -62,6 +62,6 @@ pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[
         .filter(|operation| operation.applier.is_some())
         .count();
     if queued > 1 {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
 }

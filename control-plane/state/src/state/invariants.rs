@@ -1,9 +1,8 @@
 //! Invariants of every reachable state. Tests, simulation and model check them; no code repairs a
 //! violation.
 //!
-//! A *live* operation has not ended. Its *cursor* is the index of its current step, and a *barrier*
-//! is the check that ends a step. A node is *open* in a step until it has a verdict: verified,
-//! failed, or *excused*, which lets the operation go on without it.
+//! An operation's `cursor` is the index of its current step. `open_nodes` are those that have no
+//! verdict in a step yet.
 
 use super::batch;
 use super::changes::{Change, ChangeStep, progress};
@@ -159,11 +158,11 @@ fn check_leaving_nodes(
     }
 }
 
-/// The phase agrees with the recorded hold or abort, no step waits for an excused node, and no step
-/// has passed with more failures than the policy allows.
+/// The phase agrees with the recorded pause or abort, no step waits for an excused node, and no
+/// step has passed with more failures than the policy allows.
 fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str, String)) {
     let interventions = &operation.interventions;
-    if (operation.phase == Phase::Paused) != interventions.hold.is_some() {
+    if (operation.phase == Phase::Paused) != interventions.pause.is_some() {
         fail("paused-iff-held", operation.id.to_string());
     }
     if interventions.aborted && operation.phase != Phase::RollingBack {
@@ -173,7 +172,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
     for step in operation.open_steps() {
         if let Some((node, _)) = step
             .open_nodes()
-            .find(|(node, _)| interventions.excused.contains_key(*node))
+            .find(|(node, _)| operation.is_excused(node))
         {
             fail(
                 "nobody-waits-for-the-excused",
@@ -198,7 +197,7 @@ fn check_interventions(operation: &Operation, fail: &mut impl FnMut(&'static str
 }
 
 /// Every node's spec enables the plugin while Kong may have configurations of it: until a removal
-/// has deleted them (*detach*), and while they are being re-created (*attach*).
+/// has deleted them, and while they are being re-created.
 fn check_specs(
     state: &ClusterState,
     operation: &Operation,
@@ -212,10 +211,9 @@ fn check_specs(
         return;
     }
 
-    let excused = &operation.interventions.excused;
     for (node, _) in state.staying_nodes_of(&operation.group) {
         // An excused node may get the plugin back later than its configurations.
-        let may_lag = is_attaching && excused.contains_key(node);
+        let may_lag = is_attaching && operation.is_excused(node);
         if may_lag || !operation.target.includes(node) {
             continue;
         }

@@ -1,5 +1,5 @@
 //! Leftovers: plugins that an operation removed from the group, but not from a node that it went on
-//! without (an *excused* node) or that is leaving the cluster.
+//! without or that is leaving the cluster.
 //!
 //! An agent touches only the plugins in its node's desired state (*spec*), and a removed plugin
 //! would drop out of that. So the group remembers these nodes until their agents prove that nothing
@@ -20,7 +20,7 @@ use kctl_protocol::spec::{EntityReport, EntityTask, Grant};
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::operation::{Operation, Step, StepKind, Verdict};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 /// Records which nodes may still have the plugin that `operation` has just taken out of the group.
 /// `leaving_nodes` are the leaving or silent nodes, for which no step has waited.
@@ -33,11 +33,9 @@ pub(super) fn record(
     let mut nodes = leaving_nodes;
     nodes.extend(find_uncleaned_nodes(operation));
 
-    // A container (an *ephemeral* node) may have arrived with the plugin as a leftover, and failed
-    // to remove it while Kong still had configurations of it. A new grant makes its agent retry.
-    // `churn` tracks such nodes, and exists only once the operation has met one.
-    let has_met_ephemeral_nodes = operation.churn.is_some();
-    if has_met_ephemeral_nodes
+    // A container may have arrived with the plugin as a leftover, and failed to remove it while
+    // Kong still had configurations of it. A new grant makes its agent retry.
+    if operation.has_ephemeral_nodes()
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
     {
         nodes.extend(earlier_leftovers.keys().cloned());
@@ -64,7 +62,8 @@ fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
         }
     }
 
-    // An aborted dry run ends at once, so the node that fetched its files (`Stage`) may have them.
+    // An aborted rehearsal ends at once, so the node that fetched its files (`Stage`) may have
+    // them.
     let has_unfinished_steps = operation.current_step().is_some();
     if operation.policy.rehearsal_only && has_unfinished_steps {
         nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));
@@ -156,7 +155,7 @@ pub(super) fn forget(
     node: &NodeId,
     reported_grant: Option<Grant>,
 ) -> Result<Vec<Event>, Rejection> {
-    let not_a_leftover = || outdated(format!("{plugin} is not a leftover on node {node}"));
+    let not_a_leftover = || superseded(format!("{plugin} is not a leftover on node {node}"));
     let group = state.groups.get_mut(group).ok_or_else(not_a_leftover)?;
     let nodes = group.leftovers.get_mut(plugin).ok_or_else(not_a_leftover)?;
     let grant = *nodes.get(node).ok_or_else(not_a_leftover)?;
@@ -168,8 +167,8 @@ pub(super) fn forget(
     if nodes.is_empty() {
         group.leftovers.remove(plugin);
     }
-    // The plugin leaves the node's spec, so the specs get a new generation.
-    state.generation = at.index;
+    // The plugin leaves the node's spec.
+    state.mark_specs_changed(at);
     Ok(vec![Event::LeftoverForgotten {
         node: node.clone(),
         plugin: plugin.to_string(),

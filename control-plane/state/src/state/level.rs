@@ -15,7 +15,7 @@ use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group, Release};
 use super::operation::{Accepted, Intervention, Operation, OperationKind};
-use super::rejections::outdated;
+use super::rejections::superseded;
 
 impl ClusterState {
     /// The state of a new cluster whose members all run this build.
@@ -98,7 +98,7 @@ impl Command {
             Self::AdvanceCursor {
                 checked: Some(_), ..
             }
-            | Self::Hold {
+            | Self::Pause {
                 failed_node: Some(_),
                 ..
             }
@@ -131,8 +131,8 @@ impl Command {
             | Self::Pin { .. }
             | Self::MintSealingKey { .. }
             | Self::FinishOperation { .. }
-            | Self::Relapse { .. }
-            | Self::Hold { .. }
+            | Self::FailVerifiedNodes { .. }
+            | Self::Pause { .. }
             | Self::Intervene { .. }
             | Self::ForgetLeftover { .. }
             | Self::AdmitMember { .. }
@@ -222,14 +222,14 @@ pub(super) fn raise(
             "the cluster has feature level {} already",
             state.feature_level
         );
-        return Err(outdated(message));
+        return Err(superseded(message));
     }
     if state.feature_level < Level::SIX && level >= Level::SIX {
         changes::record_earlier_changes(state);
     }
     if level >= Level::SEVEN {
         // The tasks on declarative files change with this level.
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     state.feature_level = level;
     Ok(vec![Event::FeatureLevelRaised { level }])

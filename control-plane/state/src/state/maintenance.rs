@@ -1,7 +1,7 @@
 //! Applies the changes that people make to nodes.
 //!
-//! A *hold* keeps kctl from changing a node. `leaving` takes a node out of the cluster,
-//! `readmission` accepts a rejected agent, and `group` changes the settings of a whole group.
+//! A hold keeps kctl from changing a node. `leaving` takes a node out of the cluster, `readmission`
+//! accepts a rejected agent, and `group` changes the settings of a whole group.
 
 mod group;
 mod leaving;
@@ -77,9 +77,8 @@ pub(super) fn change_node(
             });
         }
         NodeChange::Unhold => node_mut(state, &node)?.hold = None,
-        // `anew` is the log position of the latest request to retry. A new value lets the agent
-        // repeat the changes that have failed.
-        NodeChange::Reconcile => node_mut(state, &node)?.anew = Some(at.grant()),
+        // A new grant lets the agent repeat the changes that have failed.
+        NodeChange::Reconcile => node_mut(state, &node)?.retry_grant = Some(at.grant()),
         NodeChange::Decommission { attested } => {
             leaving::decommission(state, at, &node, attested, reason)?;
         }
@@ -97,7 +96,6 @@ pub(super) fn change_node(
         }
     }
 
-    // Mark the node's desired state as changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![event])
 }

@@ -1,15 +1,10 @@
-//! Moves an operation through its current step: dispatches nodes, and records their verdicts.
+//! Moves an operation through its current step: lets nodes act, and records their verdicts.
 //! `barrier.rs` has the check that ends a step, and `rerouting.rs` changes to other steps.
 //!
-//! The operation's *cursor* is its current step. To *dispatch* a node is to give it a *grant*, the
-//! log position that allows it to act. To *settle* it is to record its verdict. A person can *hold*
-//! a node or group, which forbids changes to it.
+//! A node that may act gets a *grant*: the log position of that decision, which its reports quote.
 //!
 //! The leader has decided each command on an earlier state. So every handler checks the decision
 //! again, and rejects it as `SUPERSEDED` if it no longer holds.
-//!
-//! Setting `state.generation` marks that the desired state of some node has changed. Operations
-//! that must succeed or roll back together form a *batch*, and are each other's *siblings*.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -24,7 +19,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Failure;
 
 use super::command::{Command, Event, LogStamp, Rejection};
-use super::cursor::{operation_at_step, operation_mut, superseded};
+use super::cursor::{operation_at_step, operation_mut, superseded_in};
 use super::model::ClusterState;
 use super::operation::{NodeStep, Operation, Phase, RETRY_MS, Step, StepPhase, Verdict};
 use super::{batch, entities};
@@ -59,13 +54,13 @@ pub(super) fn ensure_step_may_run(
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     if state.is_group_held(&operation.group) {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
-            &format!("group {} is held", operation.group),
+            format!("group {} is held", operation.group),
         ));
     }
     if operation.phase == Phase::Paused {
-        return Err(superseded(id, "it is paused"));
+        return Err(superseded_in(id, "it is paused"));
     }
     batch::ensure_no_sibling_rolls_back(state, operation)?;
     barrier::ensure_earlier_barriers_passed(operation, step)
@@ -89,7 +84,7 @@ pub(super) fn grant_step(
         entry.started_at.get_or_insert(at.proposed_at);
         entry.dispatched_at = Some(at.proposed_at);
     });
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::Dispatched {
         operation: id.to_owned(),
         step,
@@ -106,14 +101,14 @@ fn ensure_dispatchable(
 ) -> Result<(), Rejection> {
     let Some(entry) = step.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
         let why = format!("node {node} is not part of this step or already has a verdict");
-        return Err(superseded(id, &why));
+        return Err(superseded_in(id, why));
     };
     if is_too_early_to_dispatch_again(step, entry, at) {
         let why = format!("node {node} was already dispatched");
-        return Err(superseded(id, &why));
+        return Err(superseded_in(id, why));
     }
     if state.is_held(node) && !Mutant::HeldNodeDispatched.is_planted() {
-        return Err(superseded(id, &format!("node {node} is held")));
+        return Err(superseded_in(id, format!("node {node} is held")));
     }
     Ok(())
 }
@@ -179,13 +174,13 @@ pub(super) fn settle(
         let is_acting = entry.is_some_and(|entry| entry.grant.is_some() && entry.verdict.is_none());
         if !is_acting {
             let why = format!("node {node} has no open dispatch in this step");
-            return Err(superseded(id, &why));
+            return Err(superseded_in(id, why));
         }
     }
     // If an agent has started again, its machine may have been restored from an old copy, which
     // lacks what the agent has reported.
     if starts.is_some_and(|sum| sum != sum_agent_starts(state, verdicts.keys())) {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             "an agent has started again since it reported",
         ));
@@ -199,7 +194,7 @@ pub(super) fn settle(
     });
     // Once a wave of a removal has unloaded the plugin, Kong is scanned for configurations again.
     if entities::request_scan_if_wave_complete(operation, at, step) {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![Event::Settled {
         operation: id.to_owned(),
@@ -209,7 +204,7 @@ pub(super) fn settle(
 }
 
 /// Fails nodes that were verified in the current wave, but have become unhealthy since.
-pub(super) fn relapse(
+pub(super) fn fail_verified_nodes(
     state: &mut ClusterState,
     at: LogStamp,
     id: &OperationId,
@@ -228,7 +223,7 @@ pub(super) fn relapse(
     let can_nodes_fail = !current.kind.must_succeed_everywhere();
     let are_all_verified = !failures.is_empty() && failures.keys().all(is_verified);
     if !can_nodes_fail || !are_all_verified {
-        return Err(superseded(
+        return Err(superseded_in(
             id,
             "those nodes have not been verified in this step",
         ));
@@ -240,7 +235,7 @@ pub(super) fn relapse(
         entry.verdict = Some(Verdict::Failed(failure));
         entry.finished_at = Some(at.proposed_at);
     });
-    Ok(vec![Event::Relapsed {
+    Ok(vec![Event::VerifiedNodesFailed {
         operation: id.to_owned(),
         step,
         nodes,

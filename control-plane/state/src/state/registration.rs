@@ -1,11 +1,10 @@
 //! Registers nodes, when their agents connect, restart, or report other facts about their Kong.
 //!
-//! An agent names its *installation* by a random `nonce`, and numbers its *starts* in `boot`. A
-//! node keeps its installation and its group, and an older start never replaces a newer one. A node
-//! that joins takes part in its group's running operations.
+//! An agent names its installation by a random `nonce`, and numbers its starts in `boot`. A node
+//! keeps its installation and its group, and an older start never replaces a newer one. A node that
+//! joins takes part in its group's running operations.
 //!
-//! A decommissioned node leaves a *tombstone* in `state.gone`. Setting `state.generation` marks
-//! that the desired state (*spec*) of some node may have changed.
+//! A decommissioned node leaves a tombstone in `state.gone`.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -19,7 +18,7 @@ use kctl_protocol::spec::KongFacts;
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Node, NodeFacts};
 use super::operation::OperationKind;
-use super::rejections::outdated;
+use super::rejections::superseded;
 use super::step_nodes;
 
 /// The command that registers a node that connects or reports; `None` if its record is up to date.
@@ -85,7 +84,7 @@ pub(super) fn register_node(
         follow_admin_api_change(state, at, &id, &group);
     }
     if joined {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
         join(state, &id, &group);
     }
     Ok(vec![Event::NodeRegistered { node: id, joined }])
@@ -98,7 +97,7 @@ fn follow_admin_api_change(state: &mut ClusterState, at: LogStamp, id: &NodeId, 
     if let Some(group) = state.groups.get(group)
         && !group.leftovers.is_empty()
     {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
 
     // In a removal, the nodes with an Admin API unload the plugin first.
@@ -125,7 +124,7 @@ fn validate_agent(
     // Such a node joins and returns only through the command `EphemeralChange::Arrive`.
     let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());
     if is_ephemeral && is_unknown_or_silent {
-        return Err(outdated(format!("the ephemeral node {id} has gone")));
+        return Err(superseded(format!("the ephemeral node {id} has gone")));
     }
 
     // Check the installation first: the start numbers of two installations are not comparable.
@@ -141,7 +140,7 @@ fn validate_agent(
         && !Mutant::NoIncarnationCheck.is_planted()
     {
         let message = format!("a newer start of the agent of node {id} is already registered");
-        return Err(outdated(message).hint("stop the older copy of the agent"));
+        return Err(superseded(message).hint("stop the older copy of the agent"));
     }
     Ok(())
 }
@@ -152,8 +151,7 @@ fn find_lowest_allowed_boot(state: &ClusterState, id: &NodeId, nonce: &str) -> O
         return Some(record.boot);
     }
     match state.gone.get(id) {
-        // For a decommissioned node, `let_in` is the start that a user has approved again.
-        Some(tombstone) if tombstone.nonce == nonce => tombstone.let_in,
+        Some(tombstone) if tombstone.nonce == nonce => tombstone.approved_boot,
         _ => None,
     }
 }
@@ -167,7 +165,7 @@ pub(super) fn ensure_not_decommissioned(
     if state
         .gone
         .get(id)
-        .is_some_and(|tombstone| tombstone.nonce == nonce && tombstone.let_in.is_none())
+        .is_some_and(|tombstone| tombstone.nonce == nonce && tombstone.approved_boot.is_none())
     {
         return Err(Rejection::new(
             Code::NODE_DECOMMISSIONED,
@@ -255,7 +253,7 @@ pub(super) fn approve(
     }
     let previously_approved = state.approved.insert(node.clone(), epoch);
     if previously_approved != Some(epoch) {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![Event::NodeApproved { node }])
 }

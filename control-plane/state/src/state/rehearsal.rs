@@ -1,9 +1,8 @@
 //! Records which node rehearses an upgrade, and what it found.
 //!
-//! A *rehearsal* compares the former and the new release in temporary Kongs. One node, the
-//! *rehearser*, runs it in the step `Preflight`. A *grant* allows a node to act in a step, and a
-//! *verdict* is its result. A command is *superseded* if the state has changed since the leader
-//! planned it.
+//! A rehearsal compares the former and the new release in temporary Kongs. One node runs it in the
+//! step `Preflight`. A command is rejected as `SUPERSEDED` if the state has changed since the
+//! leader planned it.
 
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::rehearsal::RehearsalReport;
 
 use super::command::{Event, LogStamp, Rejection};
-use super::cursor::{operation_at_step, operation_mut, superseded};
+use super::cursor::{operation_at_step, operation_mut, superseded_in};
 use super::model::ClusterState;
 use super::operation::{Operation, Rehearsal, Rehearser, Step, StepKind, Verdict};
 use super::progress::{ensure_step_may_run, grant_step};
@@ -28,11 +27,11 @@ pub(super) fn assign(
     let operation = operation_at_step(state, id, step)?;
     let preflight = &operation.steps[step];
     if !unfinished_rehearsal(operation, step)?.needs_node(preflight) {
-        return Err(superseded(id, "another node rehearses it"));
+        return Err(superseded_in(id, "another node rehearses it"));
     }
     let is_on_hold = state.is_held(&node);
     if is_on_hold || !is_free_to_rehearse(preflight, &node) {
-        return Err(superseded(id, &format!("node {node} cannot rehearse it")));
+        return Err(superseded_in(id, format!("node {node} cannot rehearse it")));
     }
     ensure_step_may_run(state, operation, step)?;
 
@@ -76,13 +75,12 @@ pub(super) fn conclude(
         None => rehearsal.needs_node(&operation.steps[step]),
     };
     if !is_current {
-        return Err(superseded(id, "another node rehearses it"));
+        return Err(superseded_in(id, "another node rehearses it"));
     }
 
     operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
-    // A new generation says that the desired state of a node has changed: a rehearser that has
-    // dropped out of the step may have been asked to rehearse until now.
-    state.generation = at.index;
+    // A node that has dropped out of the step may have been asked to rehearse until now.
+    state.mark_specs_changed(at);
     Ok(vec![Event::RehearsalConcluded {
         operation: id.clone(),
     }])
@@ -94,5 +92,5 @@ fn unfinished_rehearsal(operation: &Operation, step: usize) -> Result<&Rehearsal
         .rehearsal
         .as_ref()
         .filter(|rehearsal| is_preflight && rehearsal.report().is_none())
-        .ok_or_else(|| superseded(&operation.id, "it waits for no rehearsal"))
+        .ok_or_else(|| superseded_in(&operation.id, "it waits for no rehearsal"))
 }

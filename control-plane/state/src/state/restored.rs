@@ -1,8 +1,8 @@
 //! Turns the state of a backup into the first state of a new cluster.
 //!
 //! The new cluster has another *epoch*, so agents follow it only after a person's approval. If a
-//! node differs from the restored state, its agent leaves the plugins unchanged (*held*) until
-//! there is a new decision. `node approve` reaches the agent in its spec (`supersedes`).
+//! node differs from the restored state, its agent leaves the plugins unchanged until there is a
+//! new decision. `node approve` reaches the agent in its spec (`supersedes`).
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub fn restore_from_backup(
         .collect();
     for id in &running_operations {
         if let Some(operation) = state.operations.get_mut(id) {
-            operation.interventions.hold = None;
+            operation.interventions.pause = None;
             operation.error = Some(Failure::new(Code::RESTORED, REASON));
         }
         lifecycle::end(state, at, id, Phase::Aborted);
@@ -63,7 +63,7 @@ pub fn restore_from_backup(
     }
 
     state.epoch = epoch;
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     state.approved.clear();
 
     // Kong's configurations may be newer than the backup. Until a person decides, agents only

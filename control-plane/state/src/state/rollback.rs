@@ -2,9 +2,9 @@
 //!
 //! An install or upgrade rolls back. For a removal, it depends on how far it has got:
 //!
-//! - If it has recorded none of the plugin's configurations (*entities*) for deletion and has
+//! - If it has recorded none of the plugin's configurations (`entities`) for deletion and has
 //!   disabled no node, it just ends.
-//! - Later, the nodes get the plugin back, those with an Admin API last. Then the step *attach*
+//! - Later, the nodes get the plugin back, those with an Admin API last. Then the step `Attach`
 //!   re-creates the recorded entities. Before that, the node that deletes them (the *applier*) must
 //!   confirm that it has stopped. It gets a new *grant*, a number that its next report has to
 //!   quote.
@@ -24,7 +24,7 @@ use super::command::{Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use super::model::{ClusterState, has_node_with_admin_api, has_node_without_admin_api};
 use super::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
-use super::rejections::outdated;
+use super::rejections::superseded;
 use super::{batch, configs, entities, interning, lifecycle, maintenance};
 
 /// Decides whether an operation ends as aborted or as failed after its rollback. One that has
@@ -55,7 +55,7 @@ pub(super) fn roll_back(
     let operation = operation_mut(state, id)?;
     operation.interventions.aborted = cause == RollbackCause::Abort;
     // A rollback ends any pause.
-    operation.interventions.hold = None;
+    operation.interventions.pause = None;
     operation.error = Some(error);
     if ends_at_once {
         operation.steps[from..]
@@ -73,8 +73,7 @@ pub(super) fn roll_back(
     // If a rollback has no steps and waits only for declarative files, the agents must compare
     // the plugin's configurations with Kong's now. This call does nothing while steps are left.
     configs::begin_finishing(state, at, id);
-    // The nodes' desired state has changed with this log entry.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(if ends_at_once {
         lifecycle::end(state, at, id, Phase::Aborted)
     } else {
@@ -106,7 +105,7 @@ fn ensure_can_roll_back(
         operation.is_valid_rollback(steps)
     };
     if !are_steps_valid {
-        return Err(outdated(format!(
+        return Err(superseded(format!(
             "operation {id} has moved on, so these steps no longer undo it"
         )));
     }

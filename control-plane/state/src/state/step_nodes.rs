@@ -1,8 +1,8 @@
 //! Keeps each node in the right step when a group changes under an operation: a node joins, or
 //! gains or loses its Admin API.
 //!
-//! A step is *open* while it is pending or running. A *wave* is a step that reloads Kong on some
-//! nodes: `Enable` in an install, `Disable` in a removal, and `Restore` in a rollback.
+//! Only steps that are pending or running change. These steps reload Kong in waves: `Enable` in an
+//! install, `Disable` in a removal, and `Restore` in a rollback.
 //!
 //! An Admin API must not accept a configuration that some node cannot run. So in a removal, the
 //! nodes with an Admin API drop the plugin first, and after an abort they get it back last. The
@@ -27,15 +27,13 @@ pub(super) fn add_joining_node(
     nodes: &BTreeMap<NodeId, Node>,
     node: &NodeId,
 ) {
-    // `churn` records which ephemeral nodes have gone. It exists once the operation has met one.
-    let has_ephemeral_nodes = operation.churn.is_some();
     let is_target = match &operation.target {
         Target::AllNodes => true,
         // A named node is in the steps from the start. But an ephemeral one, such as a container,
         // may have left them and now return.
-        Target::Nodes(named_nodes) => has_ephemeral_nodes && named_nodes.contains(node),
+        Target::Nodes(named) => operation.has_ephemeral_nodes() && named.contains(node),
     };
-    if !is_target || operation.interventions.excused.contains_key(node) {
+    if !is_target || operation.is_excused(node) {
         return;
     }
 

@@ -2,8 +2,8 @@
 //! certificate authorities.
 //!
 //! `Secure` turns certificates on, and `Require` then rejects callers without credentials. A new
-//! machine *redeems* a join token for its certificate. In that command, `id` and `hash` identify
-//! the token. A token has *ended* once it is revoked or expired.
+//! machine trades a join token for its certificate. In that command, `id` and `hash` identify the
+//! token.
 
 use kctl_protocol::certificate::Subject;
 use kctl_protocol::codes::Code;
@@ -15,7 +15,7 @@ use kctl_protocol::time::Timestamp;
 use super::{AccessChange, Admission, MAX_TOKENS, TokenPurpose, TokenRecord, not_secured};
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 
 /// More tokens for an administrator's login, so that a full cluster does not lock its owners out.
 const RESERVED_FOR_LOGINS: usize = 100;
@@ -60,7 +60,7 @@ pub(in crate::state) fn change(
             required,
         } => {
             if state.access.is_secured() {
-                return Err(outdated("the cluster uses certificates already"));
+                return Err(superseded("the cluster uses certificates already"));
             }
             create_token(state, at, id, token, MAX_TOKENS)?;
             state.access.required = required;

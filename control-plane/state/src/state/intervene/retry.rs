@@ -1,20 +1,20 @@
 //! Applies `kctl operation retry`: a paused operation runs its interrupted step again, and the
 //! steps after it.
 //!
-//! A step has an *entry* with the progress of each of its nodes. The leader copies the remaining
+//! A step has an entry with the progress of each of its nodes. The leader copies the remaining
 //! steps, and resets the entries of the nodes to retry. Verified nodes stay verified.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
 
-use super::unpause;
+use super::pause::unpause;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
 use crate::state::operation::{NodeStep, Operation, Phase, Rehearsal, Step, StepPhase};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 
 /// Replaces the steps from the index `from` on with `steps`, which the leader has built.
 pub(super) fn retry(
@@ -41,8 +41,7 @@ pub(super) fn retry(
     unpause(operation);
     // The new steps may name nodes that have begun to leave since the leader built them.
     maintenance::drop_non_staying_nodes(state, id);
-    // Mark the nodes' desired state as changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(())
 }
 
@@ -67,7 +66,7 @@ fn ensure_can_retry(operation: &Operation, from: usize, steps: &[Step]) -> Resul
     }
     if !is_valid_retry(operation, from, steps) {
         return Err(
-            outdated(format!("operation {id} has moved on in the meantime")).hint("try again"),
+            superseded(format!("operation {id} has moved on in the meantime")).hint("try again"),
         );
     }
     Ok(())

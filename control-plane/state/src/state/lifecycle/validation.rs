@@ -12,7 +12,7 @@ use kctl_protocol::version;
 use crate::state::command::Rejection;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Step, StepKind};
-use crate::state::rejections::{locked, not_installed, outdated};
+use crate::state::rejections::{locked, not_installed, superseded};
 use crate::state::target::Target;
 use crate::state::{catalogue, history, pin};
 
@@ -36,7 +36,7 @@ pub(super) fn validate(
             "the saved configurations of {} have changed in the meantime",
             operation.plugin
         );
-        return Err(outdated(message).hint("try again"));
+        return Err(superseded(message).hint("try again"));
     }
     validate_steps(state, operation)
 }
@@ -114,7 +114,7 @@ fn ensure_version_allowed(state: &ClusterState, operation: &Operation) -> Result
     Ok(())
 }
 
-/// Checks the *attach* step, with which the undo of a removal re-creates plugin configurations. If
+/// Checks the step `Attach`, with which the undo of a removal re-creates plugin configurations. If
 /// there is one, it must be the last step of an install or upgrade on the whole group. It must
 /// re-create exactly the configurations that were last saved by a removal of the plugin.
 fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
@@ -152,8 +152,7 @@ fn validate_steps(state: &ClusterState, operation: &Operation) -> Result<(), Rej
     }
     // An ephemeral node, such as a container, may have gone since the leader computed the steps.
     // That is an error only if the user named the nodes.
-    let has_ephemeral_nodes = operation.churn.is_some();
-    let may_have_gone = has_ephemeral_nodes && operation.target == Target::AllNodes;
+    let may_have_gone = operation.has_ephemeral_nodes() && operation.target == Target::AllNodes;
     for node in operation.nodes() {
         let is_accepted = match state.nodes.get(&node) {
             Some(record) => record.group == *group,

@@ -1,7 +1,7 @@
 //! Applies a person's change to a group's settings, such as its maintenance windows, the keys that
-//! must sign its plugins, or a *hold*, which keeps kctl from changing the group's nodes.
+//! must sign its plugins, or a hold, which keeps kctl from changing the group's nodes.
 //!
-//! A *spec* is the desired state of a node. Setting `state.generation` marks the specs as changed.
+//! A *spec* is the desired state of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,9 +47,9 @@ pub(in crate::state) fn change_group(
     }
 
     // If kctl manages configurations in the group, the spec of the node that writes them also
-    // depends on the group's hold and settings. A changed spec needs a new generation.
+    // depends on the group's hold and settings.
     if changes_every_spec || group.configs.current().is_some() {
-        state.generation = at.index;
+        state.mark_specs_changed(at);
     }
     Ok(vec![event])
 }

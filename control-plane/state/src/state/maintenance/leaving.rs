@@ -5,11 +5,10 @@
 //!    meanwhile. If the node keeps its plugins, the spec names none.
 //! 3. Its agent reports that it has followed this spec, or that Kong is down.
 //! 4. The leader proposes `Forget`, which deletes the node unless the agent has restarted since. A
-//!    *tombstone* remains, so that the node cannot return without approval.
+//!    [`NodeTombstone`] remains, so that the node cannot return without approval.
 //!
 //! A *grant* is the log position that allows a node to act, and that its report quotes. Each step
-//! of an operation has an *entry* with the progress of each of its nodes. A node is *staying*
-//! unless it is leaving, or is a container that has stopped reporting.
+//! of an operation has an entry with the progress of each of its nodes.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::{GroupName, NodeId};
@@ -21,7 +20,7 @@ use crate::state::command::{LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::{ClusterState, Decommissioning, Node, NodeTombstone};
 use crate::state::operation::{NodeStep, Operation, Phase, Verdict};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 
 /// Lets the node begin to leave. If a person has `attested` that its machine no longer exists, the
 /// node is removed at once.
@@ -53,7 +52,8 @@ pub(super) fn decommission(
         remove_with_tombstone(state, at, node);
         return Ok(());
     }
-    begin_leaving(state, at, node, reason, LeavingPlugins::Remove);
+    let keeps_plugins = false;
+    begin_leaving(state, at, node, reason, keeps_plugins);
     Ok(())
 }
 
@@ -81,18 +81,11 @@ pub(super) fn leave_with_plugins(
     // In the middle of an operation, the node might keep a release that is rolled back, or half a
     // removal.
     ensure_no_operation(state, node, |operation| {
-        let goes_on_without_node = operation.interventions.excused.contains_key(node);
-        operation.nodes().contains(node) && !goes_on_without_node
+        operation.nodes().contains(node) && !operation.is_excused(node)
     })?;
-    begin_leaving(state, at, node, reason, LeavingPlugins::Keep);
+    let keeps_plugins = true;
+    begin_leaving(state, at, node, reason, keeps_plugins);
     Ok(())
-}
-
-/// What happens to the plugins of a node that leaves.
-#[derive(PartialEq, Eq)]
-enum LeavingPlugins {
-    Keep,
-    Remove,
 }
 
 fn begin_leaving(
@@ -100,7 +93,7 @@ fn begin_leaving(
     at: LogStamp,
     node: &NodeId,
     reason: String,
-    plugins: LeavingPlugins,
+    keeps_plugins: bool,
 ) {
     if let Some(record) = state.nodes.get_mut(node) {
         // A hold forbids all changes on the node. With it, the node could neither remove its
@@ -110,7 +103,7 @@ fn begin_leaving(
             grant: at.grant(),
             since: at.proposed_at,
             reason,
-            keeps_plugins: plugins == LeavingPlugins::Keep,
+            keeps_plugins,
         });
     }
     remove_from_operations(state, at, node);
@@ -126,7 +119,7 @@ pub(super) fn cancel_decommissioning(
     let record = node_mut(state, node)?;
     record.leaving = None;
     // A new grant lets the agent repeat changes that have failed.
-    record.anew = Some(at.grant());
+    record.retry_grant = Some(at.grant());
     Ok(())
 }
 
@@ -153,14 +146,14 @@ fn ensure_no_operation(
     )))
 }
 
-/// Checks the report on which the leader forgets a leaving node. It is identified by its *boot*,
-/// the number of the agent start that sent it, and by the grant that it quoted.
+/// Checks the report on which the leader forgets a leaving node. It is identified by the number of
+/// the agent start that sent it, and by the grant that it quoted.
 pub(super) fn ensure_report_is_current(
     state: &ClusterState,
     node: &NodeId,
     boot_and_grant: Option<(u64, Grant)>,
 ) -> Result<(), Rejection> {
-    let not_leaving = || outdated(format!("node {node} is not leaving"));
+    let not_leaving = || superseded(format!("node {node} is not leaving"));
     let record = state.nodes.get(node).ok_or_else(not_leaving)?;
     let current_grant = record.leaving_grant().ok_or_else(not_leaving)?;
     // Commands in older logs do not identify their report.
@@ -172,7 +165,7 @@ pub(super) fn ensure_report_is_current(
         let message = format!(
             "node {node} got a new grant, or its agent has started again, since it reported this"
         );
-        return Err(outdated(message));
+        return Err(superseded(message));
     }
     Ok(())
 }
@@ -193,13 +186,12 @@ pub(in crate::state) fn remove_with_tombstone(
         NodeTombstone {
             nonce: record.nonce,
             at: at.proposed_at,
-            // No person has approved its return yet.
-            let_in: None,
+            approved_boot: None,
         },
     );
 }
 
-/// Deletes the node's record, and forgets its *leftovers*: plugins that it has yet to remove.
+/// Deletes the node's record, and forgets the plugins that it has yet to remove.
 pub(in crate::state) fn erase_record(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
     let record = state.nodes.remove(node)?;
     for group in state.groups.values_mut() {
@@ -249,8 +241,8 @@ pub(in crate::state) fn remove_from_open_steps(
         }
     }
     if was_in_current_step {
-        // This node may have been the last one that a step (*wave*) of a removal waited for. Kong
-        // is then scanned again, because people may have configured the plugin meanwhile.
+        // This node may have been the last one that a wave of a removal waited for. Kong is then
+        // scanned again, because people may have configured the plugin meanwhile.
         entities::request_scan_if_wave_complete(operation, at, operation.cursor);
     }
 }

@@ -1,12 +1,11 @@
 //! Accepts an agent that the leader has rejected, once a person approves it.
 //!
-//! An agent names its *installation* by a random `nonce`, and numbers its starts in `boot`. The
+//! An agent names its installation by a random `nonce`, and numbers its starts in `boot`. The
 //! leader rejects an agent of another installation, of a decommissioned node, or whose state was
 //! restored from an old copy.
 //!
-//! An operation *grants* each of its steps to a node, whose agent then *proves* that it has done
-//! the step. A [`Grant`] is a position in the Raft log. So is `Node::since`, at which the node's
-//! agent was accepted. Proofs from before that no longer count.
+//! A [`Grant`] is the position in the Raft log at which a node was told to do a step. `Node::since`
+//! is the position at which its agent was accepted. Steps from before that no longer count.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -20,7 +19,7 @@ use super::node_mut;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, Verdict};
-use crate::state::rejections::outdated;
+use crate::state::rejections::superseded;
 use crate::state::step_nodes;
 
 /// The log entry since which the node has its current installation; zero for an unknown node.
@@ -41,7 +40,7 @@ pub(super) fn ensure_no_agent_accepted_since(
 ) -> Result<(), Rejection> {
     if since.is_some_and(|since| since != known_since(state, node)) {
         let message = format!("another agent was accepted as node {node} in the meantime");
-        return Err(outdated(message).hint("kctl node list"));
+        return Err(superseded(message).hint("kctl node list"));
     }
     Ok(())
 }
@@ -60,14 +59,14 @@ pub(super) fn readmit(
     if let Some(tombstone) = state.gone.get_mut(node)
         && tombstone.nonce == nonce
     {
-        tombstone.let_in = Some(boot);
+        tombstone.approved_boot = Some(boot);
         return Ok(());
     }
 
     let record = node_mut(state, node)?;
     if record.nonce != nonce {
         // The new installation is a successor: it takes over the plugins of the former one.
-        record.succeeds = true;
+        record.replaces_former_agent = true;
     }
     record.nonce = nonce;
     record.boot = boot;

@@ -6,13 +6,13 @@
 //! - The operation rolls back as if a person had aborted it; see [`find_abort_like_cause`].
 //!
 //! The leader computed the new steps while the operation was at step `from`. The command is
-//! rejected as *superseded* if they no longer fit.
+//! rejected as `SUPERSEDED` if they no longer fit.
 
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Failure;
 
 use crate::state::command::{Event, LogStamp, Rejection};
-use crate::state::cursor::{operation_at_step, replace_remaining_steps, superseded};
+use crate::state::cursor::{operation_at_step, replace_remaining_steps, superseded_in};
 use crate::state::model::ClusterState;
 use crate::state::operation::{Operation, OperationKind, Phase, Step};
 use crate::state::rollback::{self, RollbackCause};
@@ -38,7 +38,7 @@ pub(in crate::state) fn reroute(
     }
 
     if !can_continue_with(operation, phase, &steps) {
-        return Err(superseded(id, "it cannot continue with these steps"));
+        return Err(superseded_in(id, "it cannot continue with these steps"));
     }
     if phase == Phase::RollingBack {
         batch::ensure_batch_can_roll_back(state, operation)?;
@@ -57,7 +57,7 @@ pub(in crate::state) fn reroute(
     let operation = state
         .operations
         .get_mut(id)
-        .ok_or_else(|| superseded(id, "it is gone"))?;
+        .ok_or_else(|| superseded_in(id, "it is gone"))?;
     let first_new_step = replace_remaining_steps(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
         // A removal must also reach the nodes that joined after its steps were computed.
@@ -72,8 +72,7 @@ pub(in crate::state) fn reroute(
 
     // Take nodes that are leaving or have gone out of the new steps.
     maintenance::drop_non_staying_nodes(state, id);
-    // Mark the nodes' desired states as changed.
-    state.generation = at.index;
+    state.mark_specs_changed(at);
     Ok(vec![Event::Rerouted {
         operation: id.to_owned(),
         step: first_new_step,
@@ -91,7 +90,7 @@ fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Step]) ->
             operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
         }
         (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
-            // Once it re-creates (*attaches*) configurations, the plugin that they need must stay.
+            // Once it re-creates configurations, the plugin that they need must stay.
             operation.phase == Phase::Progressing
                 && !operation.has_begun_to_attach()
                 && operation.is_valid_rollback(steps)

@@ -3,9 +3,9 @@
 //! It holds only decisions. Heartbeats and the agents' reports stay in the leader's memory. A
 //! [`Grant`] is the log position of a decision that lets a node act.
 //!
-//! An *entity* is a plugin configuration in Kong. A removal *saves* the entities that it deletes,
-//! so that an undo can re-create them. They are stored *sealed* (encrypted) in an *artifact*, a
-//! file outside of this state that is named by its digest.
+//! A removal saves the plugin configurations (`entities`) that it deletes, so that an undo can
+//! re-create them. They are encrypted with the [`SealingKey`], in an artifact: a file outside of
+//! this state that is named by its digest.
 
 mod node;
 mod release;
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::access::Access;
 use super::audit::Audit;
 use super::changes::Change;
+use super::command::LogStamp;
 use super::configs::Configs;
 use super::history::Revision;
 use super::members::Member;
@@ -231,6 +232,11 @@ pub struct RequestRecord {
 }
 
 impl ClusterState {
+    /// Notes that the command at `at` may have changed the desired state of some node.
+    pub(crate) fn mark_specs_changed(&mut self, at: LogStamp) {
+        self.generation = at.index;
+    }
+
     pub fn plugin(&self, group: &GroupName, plugin: &PluginName) -> Option<&Plugin> {
         self.groups.get(group)?.plugins.get(plugin)
     }
@@ -253,8 +259,8 @@ impl ClusterState {
             .filter(move |(_, record)| &record.group == group)
     }
 
-    /// Whether the node is registered and *stays*: it is neither being decommissioned, nor a
-    /// container that has stopped reporting. Operations include only such nodes.
+    /// Whether the node is registered, and is neither being decommissioned, nor a container that
+    /// has stopped reporting. Operations include only such nodes.
     pub fn is_staying(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(Node::is_staying)
     }
@@ -339,10 +345,8 @@ impl ClusterState {
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
         let has_datastore = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
-        // `churn` tracks the ephemeral nodes of an operation. If all nodes were such, and have
-        // gone, assume that they had a datastore.
-        let had_ephemeral_nodes = operation.churn.is_some();
-        let have_all_gone = had_ephemeral_nodes && nodes().next().is_none();
+        // If all nodes were ephemeral and have gone, assume that they had a datastore.
+        let have_all_gone = operation.has_ephemeral_nodes() && nodes().next().is_none();
         !operation.entities.is_empty() && (has_datastore || have_all_gone)
     }
 
@@ -356,7 +360,7 @@ impl ClusterState {
         self.operations.get(plugin.operation.as_ref()?)
     }
 
-    /// Like [`Self::running_operation`], but `None` if that operation is a dry run.
+    /// Like [`Self::running_operation`], but `None` if that operation is `rehearsal_only`.
     pub fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
         self.running_operation(plugin)
             .filter(|operation| !operation.policy.rehearsal_only)

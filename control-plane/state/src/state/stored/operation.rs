@@ -1,8 +1,7 @@
 //! An operation: a requested change, its ordered steps, and its progress.
 //!
-//! A node is *dispatched* in a step once it has a *grant*, the log position that allows it to act.
-//! It is *excused* if the operation goes on without it. An *entity* is one of the plugin's
-//! configurations in Kong. One node, the *applier*, deletes or re-creates the entities.
+//! A node may act in a step once it has a *grant*, the log position of that decision. `entities`
+//! are the plugin's configurations in Kong. One node, the *applier*, deletes or re-creates them.
 //!
 //! | Operation | Steps | Undone by |
 //! |---|---|---|
@@ -143,7 +142,7 @@ pub enum EntityWork {
     /// Delete the recorded entities.
     Detach,
     /// Only scan, and delete nothing any more.
-    Watch,
+    Scan,
     /// Re-create the recorded entities.
     Attach,
 }
@@ -160,7 +159,7 @@ impl Operation {
             Preflight::Boot => true,
             Preflight::Parse => false,
             Preflight::Canary => {
-                let first = self.steps.iter().find(|step| step.kind == StepKind::Enable);
+                let first = self.steps_of(StepKind::Enable).next();
                 first.is_some_and(|wave| wave.nodes.contains_key(node))
             }
         }
@@ -170,7 +169,30 @@ impl Operation {
         self.steps.get(self.cursor)
     }
 
-    pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &Step> {
+    /// Whether a person has let the current step pass, so that it waits for no check.
+    pub fn is_promoted(&self) -> bool {
+        self.interventions.promoted == Some(self.cursor)
+    }
+
+    /// Whether the operation goes on without the node.
+    pub fn is_excused(&self, node: &NodeId) -> bool {
+        self.interventions.excused.contains_key(node)
+    }
+
+    /// Whether the operation has met nodes that come and go by themselves, such as pods.
+    pub fn has_ephemeral_nodes(&self) -> bool {
+        self.churn.is_some()
+    }
+
+    pub fn has_next_step(&self) -> bool {
+        self.cursor + 1 < self.steps.len()
+    }
+
+    pub fn applier_node(&self) -> Option<&NodeId> {
+        self.applier.as_ref().map(|applier| &applier.node)
+    }
+
+    pub fn steps_of(&self, kind: StepKind) -> impl DoubleEndedIterator<Item = &Step> {
         self.steps.iter().filter(move |step| step.kind == kind)
     }
 
@@ -185,10 +207,9 @@ impl Operation {
 
     /// Whether all other nodes of the operation are excused.
     pub fn is_last_unexcused_node(&self, node: &NodeId) -> bool {
-        let excused = &self.interventions.excused;
         self.nodes()
             .iter()
-            .all(|other| other == node || excused.contains_key(other))
+            .all(|other| other == node || self.is_excused(other))
     }
 
     /// The phase in which the operation ends once its steps are over.
@@ -199,7 +220,8 @@ impl Operation {
         if !self.interventions.aborted {
             return Phase::Failed;
         }
-        // An aborted removal is *compensated* if it had to bring back the plugin or its entities.
+        // An aborted removal ends as `Compensated` if it had to bring back the plugin or its
+        // entities.
         let brings_back = |step: &Step| matches!(step.kind, StepKind::Restore | StepKind::Attach);
         if self.kind == OperationKind::Remove && self.steps.iter().any(brings_back) {
             Phase::Compensated
@@ -260,15 +282,13 @@ impl Operation {
 
     /// Whether entities are being re-created. From then on, the plugin that they need must stay.
     pub fn has_begun_to_attach(&self) -> bool {
-        self.steps
-            .iter()
-            .any(|step| step.kind == StepKind::Attach && step.started_at.is_some())
+        self.has_begun(StepKind::Attach)
     }
 
     /// What the applier does with entities now; `None` if the operation needs no applier.
     ///
     /// A removal keeps searching for entities until it deletes files, because a user may create a
-    /// new one. After an abort, the applier first only watches. Its report on that task proves that
+    /// new one. After an abort, the applier first only scans. Its report on that task proves that
     /// it has stopped deleting, before anything is re-created.
     pub fn entity_work(&self) -> Option<EntityWork> {
         let step = self.current_step()?;
@@ -280,7 +300,7 @@ impl Operation {
             .iter()
             .any(|step| step.kind == StepKind::Attach);
         if will_attach && self.phase == Phase::RollingBack {
-            return Some(EntityWork::Watch);
+            return Some(EntityWork::Scan);
         }
 
         if self.kind != OperationKind::Remove || self.is_past_point_of_no_return() {
@@ -320,9 +340,11 @@ impl Operation {
 
     /// Whether the operation has begun to delete files, so that it can no longer be undone.
     pub fn is_past_point_of_no_return(&self) -> bool {
-        self.steps
-            .iter()
-            .any(|step| step.kind == StepKind::Purge && step.started_at.is_some())
+        self.has_begun(StepKind::Purge)
+    }
+
+    fn has_begun(&self, kind: StepKind) -> bool {
+        self.steps_of(kind).any(|step| step.started_at.is_some())
     }
 }
 

@@ -1,8 +1,8 @@
 //! The events that result from applying a command of the Raft log.
 //!
-//! `step` is the index of a step in its operation. An *entity* is a plugin configuration in Kong,
-//! and an *applier* is the node that changes entities. `refused` counts the entities that Kong
-//! rejected. `verb` names the action that was taken, such as "pause".
+//! `step` is the index of a step in its operation. Entities are plugin configurations in Kong, and
+//! an *applier* is the node that changes them. `refused` counts the entities that Kong rejected.
+//! `verb` names the action that was taken, such as "pause".
 
 use kctl_protocol::level::Level;
 use kctl_protocol::name::{GroupName, NodeId};
@@ -91,13 +91,15 @@ pub enum Event {
         phase: Phase,
     },
     /// The nodes had succeeded, but have become unhealthy.
-    Relapsed {
+    #[serde(rename = "Relapsed")]
+    VerifiedNodesFailed {
         operation: OperationId,
         step: usize,
         nodes: Vec<NodeId>,
     },
     /// The operation's policy has paused it.
-    Held {
+    #[serde(rename = "Held")]
+    Paused {
         operation: OperationId,
         step: usize,
     },

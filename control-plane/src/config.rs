@@ -22,7 +22,7 @@ use webhook::WebhookConfig;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Config {
+pub struct MemberConfig {
     /// Unique forever: a new member must not reuse the id of a removed one.
     pub id: u64,
     pub data_dir: PathBuf,
@@ -46,7 +46,7 @@ pub struct Config {
     /// out.
     pub join_token: Option<String>,
     #[serde(default)]
-    pub tls: TlsFiles,
+    pub tls: MemberTlsFiles,
     /// For each group, a file with a token that was made before the cluster. Any number of nodes
     /// can join with it.
     #[serde(default)]
@@ -61,7 +61,7 @@ pub struct Config {
 /// Files with certificates and keys, all PEM. By default, a new cluster creates its own.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct TlsFiles {
+pub struct MemberTlsFiles {
     /// The authority whose certificates the cluster accepts.
     pub ca_file: Option<PathBuf>,
     /// The key of this authority: the new cluster issues certificates with it.
@@ -124,7 +124,7 @@ fn syntax_error(path: &Path, text: &str, mut error: toml::de::Error) -> Fault {
     invalid(format!("{}, line {line}: {cause}", path.display()))
 }
 
-impl Config {
+impl MemberConfig {
     /// Reads and checks a TOML file.
     ///
     /// # Errors

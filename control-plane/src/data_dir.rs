@@ -10,7 +10,7 @@ use std::path::Path;
 use kctl_net::tls::write_private;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_raft::Consensus;
 
 const LEVEL_FILE: &str = "feature-level";
@@ -20,9 +20,9 @@ fn io_fault(path: &Path, error: &std::io::Error) -> Fault {
 }
 
 /// An unreadable file is not an error, because the snapshot and the log also carry their level.
-fn read_level(dir: &Path) -> Level {
+fn read_level(dir: &Path) -> FeatureLevel {
     let text = fs::read_to_string(dir.join(LEVEL_FILE)).unwrap_or_default();
-    text.trim().parse().map(Level).unwrap_or_default()
+    text.trim().parse().map(FeatureLevel).unwrap_or_default()
 }
 
 /// Creates the directory, and closes it to other users: it holds the key that opens all secrets.

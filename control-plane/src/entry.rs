@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use kctl_net::daemon::Daemon;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::config::Config;
-use crate::ports::Ports;
+use crate::config::MemberConfig;
+use crate::ports::MemberPorts;
 use crate::server;
 
 /// Name and command line of the daemon.
@@ -24,7 +24,12 @@ pub const DAEMON: Daemon = Daemon {
 pub fn main(args: Vec<OsString>) -> ExitCode {
     raise_open_files();
     DAEMON.run_main(DAEMON.command(), args, |_, config, shutdown| async move {
-        server::run(Config::load(&config)?, Ports::default(), shutdown).await
+        server::run(
+            MemberConfig::load(&config)?,
+            MemberPorts::default(),
+            shutdown,
+        )
+        .await
     })
 }
 

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_raft::MemberInfo;
 use kctl_state::state::ClusterState;
@@ -35,7 +35,7 @@ pub struct MembershipView<'a> {
     /// The leader's applied index.
     pub applied_index: u64,
     /// The cluster's feature level.
-    pub level: Level,
+    pub level: FeatureLevel,
     /// The members in the replicated state.
     pub wanted: &'a BTreeMap<u64, Member>,
     /// The members in Raft's configuration.
@@ -118,7 +118,7 @@ fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
 pub fn ensure_all_support(
     state: &ClusterState,
     reports: &MemberReports,
-    needed: Level,
+    needed: FeatureLevel,
 ) -> Result<(), Fault> {
     let members = state
         .members
@@ -146,8 +146,10 @@ pub fn ensure_all_support(
 
 /// The highest level above the cluster's that this build and all members support. It is at least 3,
 /// because members below that level cannot decode the command that raises the level.
-pub fn next_level(state: &ClusterState, reports: &MemberReports) -> Option<Level> {
-    let mut levels = (Level::THREE.0..=Level::SUPPORTED.0).rev().map(Level);
+pub fn next_level(state: &ClusterState, reports: &MemberReports) -> Option<FeatureLevel> {
+    let mut levels = (FeatureLevel::THREE.0..=FeatureLevel::SUPPORTED.0)
+        .rev()
+        .map(FeatureLevel);
     levels.find(|level| {
         *level > state.feature_level && ensure_all_support(state, reports, *level).is_ok()
     })

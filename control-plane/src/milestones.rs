@@ -11,14 +11,14 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::Consensus;
 use kctl_state::state::ClusterState;
-use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepPhase};
+use kctl_state::state::operation::{Operation, OperationKind, OperationStep, Phase, StepPhase};
 
 /// Log entries closer together than this are examined together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Milestone<'a> {
-    StepOver(&'a Step),
+    StepOver(&'a OperationStep),
     RollbackBegan,
     Ended,
 }

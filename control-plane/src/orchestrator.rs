@@ -12,7 +12,7 @@ use std::time::Duration;
 use kctl_inventory::Inventory;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ProposeError};
-use kctl_rollout::Plan;
+use kctl_rollout::RolloutPlan;
 use kctl_rollout::waiting::WaitingReport;
 use kctl_state::state::command::{Command, Event, Rejection};
 use tokio::sync::watch;
@@ -77,7 +77,7 @@ async fn lead(
     consensus: &Consensus,
     inventory: &Inventory,
     wait_reasons: &watch::Sender<Arc<WaitingReport>>,
-    mut next_plan: impl FnMut() -> Plan,
+    mut next_plan: impl FnMut() -> RolloutPlan,
 ) {
     let mut applied = consensus.watch_applied();
     let mut agent_reports = inventory.watch();
@@ -198,7 +198,7 @@ fn backoff(rejected_rounds: u32) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use kctl_net::network::{Tcp, dialer};
-    use kctl_protocol::level::Level;
+    use kctl_protocol::level::FeatureLevel;
 
     use super::*;
     use kctl_raft::{ConsensusConfig, MemberAddress, Sled};
@@ -235,10 +235,12 @@ mod tests {
         let (round_sender, mut rounds) = tokio::sync::mpsc::unbounded_channel();
         let rejected_plan = || {
             round_sender.send(Instant::now()).unwrap();
-            Plan {
+            RolloutPlan {
                 // Every cluster has this level already, so `apply` rejects the command.
-                commands: vec![Command::RaiseFeatureLevel { level: Level::ONE }],
-                ..Plan::default()
+                commands: vec![Command::RaiseFeatureLevel {
+                    level: FeatureLevel::ONE,
+                }],
+                ..RolloutPlan::default()
             }
         };
         let check_pauses = async {

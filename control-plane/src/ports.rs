@@ -6,7 +6,7 @@ use kctl_net::network::{Network, Tcp};
 use kctl_raft::{Disks, SNAPSHOT_EVERY, Sled};
 
 #[derive(Clone, Debug)]
-pub struct Ports {
+pub struct MemberPorts {
     pub network: Arc<dyn Network>,
     /// For the log and the snapshots.
     pub disks: Arc<dyn Disks>,
@@ -15,7 +15,7 @@ pub struct Ports {
 }
 
 /// The real network and disks.
-impl Default for Ports {
+impl Default for MemberPorts {
     fn default() -> Self {
         Self {
             network: Arc::new(Tcp),

@@ -41,12 +41,12 @@ use crate::api::LocalMember;
 use crate::api::configs::former_values::learn_former_values;
 use crate::api::plugin::prune::enforce_retention;
 use crate::api::reads::LocalReads;
-use crate::config::Config;
+use crate::config::MemberConfig;
 use crate::http::state::HttpState;
 use crate::membership::levels::Levels;
 use crate::membership::{controller, departure, join};
 use crate::metrics::Counters;
-use crate::ports::Ports;
+use crate::ports::MemberPorts;
 use crate::status_publisher::StatusPublisher;
 use crate::webhook::Webhook;
 use crate::{data_dir, http, orchestrator};
@@ -65,8 +65,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The reason why it could not start (`STORE_CORRUPT`, `ADDRESS_IN_USE`, …), or the first task that
 /// ended by itself.
 pub fn run(
-    config: Config,
-    ports: Ports,
+    config: MemberConfig,
+    ports: MemberPorts,
     shutdown: CancellationToken,
 ) -> LocalBoxFuture<'static, Result<(), Fault>> {
     // A `pub async fn` would be compiled into the unit tests too, with all that it calls.
@@ -74,8 +74,8 @@ pub fn run(
 }
 
 async fn run_member(
-    config: Config,
-    ports: Ports,
+    config: MemberConfig,
+    ports: MemberPorts,
     shutdown: CancellationToken,
 ) -> Result<(), Fault> {
     let grpc_listener = bind(&*ports.network, config.listen.grpc).await?;
@@ -195,7 +195,7 @@ struct Senders {
 /// Creates the parts above Raft. Checks that this member has a usable certificate and sealing
 /// key, with which the vault encrypts stored secrets.
 async fn build_parts(
-    config: &Arc<Config>,
+    config: &Arc<MemberConfig>,
     consensus: &Consensus,
     keys: &Keys,
     sealing_keys: Vec<SealingKey>,
@@ -336,7 +336,7 @@ fn spawn_graceful_tasks(
 /// Spawns the tasks that can be dropped at any point.
 fn spawn_cancellable_tasks(
     tasks: &mut Tasks,
-    config: &Config,
+    config: &MemberConfig,
     parts: &Parts,
     counters: &Counters,
     senders: Senders,
@@ -390,7 +390,7 @@ fn spawn_cancellable_tasks(
 }
 
 fn http_router(
-    config: &Config,
+    config: &MemberConfig,
     parts: &Parts,
     grpc: Routes,
     reads: LocalReads,

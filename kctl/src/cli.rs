@@ -58,11 +58,11 @@ pub struct Cli {
     #[command(flatten)]
     pub global: Global,
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CliCommand {
     /// Create, check, install and remove plugins.
     #[command(subcommand)]
     Plugin(PluginCommand),

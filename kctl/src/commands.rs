@@ -31,13 +31,13 @@ use std::process::ExitCode;
 use clap::{ArgMatches, CommandFactory as _};
 use kctl_apply::apply;
 use kctl_client::context_choice::choose_context;
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_client::output::{self, Printer, report_error};
-use kctl_client::{CliError, Client, CommandContext, Outcome, names, progress};
+use kctl_client::{CliError, Client, CommandContext, CommandOutcome, names, progress};
 use kctl_protocol::codes::Code;
 use kctl_setup::local;
 
-use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
+use crate::cli::{Cli, CliCommand, ConfigCommand, PluginCommand};
 use crate::{local_options, usage};
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
@@ -77,10 +77,10 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
 }
 
 /// `local_client` is the client of the embedded member, with `--local`.
-async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) -> Outcome {
+async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) -> CommandOutcome {
     let printer = Printer::new(&cli.global);
-    if printer.format == Format::Sarif
-        && !matches!(cli.command, Command::Plugin(PluginCommand::Lint(_)))
+    if printer.format == OutputFormat::Sarif
+        && !matches!(cli.command, CliCommand::Plugin(PluginCommand::Lint(_)))
     {
         return Err(CliError::usage(
             Code::FORMAT_UNKNOWN,
@@ -91,9 +91,9 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
 
     let is_diff = matches!(
         cli.command,
-        Command::Diff(_) | Command::Config(ConfigCommand::Diff(_))
+        CliCommand::Diff(_) | CliCommand::Config(ConfigCommand::Diff(_))
     );
-    if printer.format == Format::Markdown && !is_diff {
+    if printer.format == OutputFormat::Markdown && !is_diff {
         return Err(CliError::usage(
             Code::FORMAT_UNKNOWN,
             "only `kctl diff` can write Markdown",
@@ -102,7 +102,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
     }
 
     // This fails without a configured control plane, so only the commands that need one call it.
-    let ctx = || -> Outcome<CommandContext> {
+    let ctx = || -> CommandOutcome<CommandContext> {
         let client = match &local_client {
             Some(client) => client.clone(),
             None => Client::new(choose_context(&cli.global)?)?,
@@ -111,30 +111,30 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
     };
 
     let mut outcome = match cli.command {
-        Command::Completion { shell } => completion::run(shell),
-        Command::Manual { dir, markdown } if markdown => manual::write_markdown(&dir),
-        Command::Manual { dir, .. } => manual::write_man_pages(&dir),
-        Command::Conf(command) => conf::run(&printer, &command),
-        Command::Config(command) => config::run(&ctx()?, command).await,
-        Command::Diff(args) => config::diff::run(&ctx()?, args).await,
-        Command::Apply(args) => apply::run(&ctx()?, args).await,
-        Command::History(args) => change::history::run(&ctx()?, args).await,
-        Command::Undo(args) => change::undo::run(&ctx()?, args).await,
-        Command::Dashboard(args) => dashboard::run(&ctx()?, args).await,
-        Command::Dev(args) => dev::run(args).await,
-        Command::Doctor(args) if args.local => doctor::local::run(&printer, &args).await,
-        Command::Doctor(args) => doctor::cluster::run(&ctx()?, &args).await,
-        Command::Explain { code } => explain::run(&printer, code.as_deref()),
-        Command::Version => version::run(&cli.global, &printer).await,
-        Command::Status { watch } => status::run(&ctx()?, watch).await,
-        Command::Operation(command) => operation::run(&ctx()?, command).await,
-        Command::Auth(command) => auth::run(&cli.global, ctx, command).await,
-        Command::Context(command) => context::run(&printer, command),
-        Command::Group(command) => group::run(&ctx()?, command).await,
-        Command::Audit(args) => audit::run(&printer, ctx, args).await,
-        Command::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
-        Command::Node(command) => node::run(&printer, ctx, command).await,
-        Command::Plugin(command) => plugin::run(&printer, ctx, command).await,
+        CliCommand::Completion { shell } => completion::run(shell),
+        CliCommand::Manual { dir, markdown } if markdown => manual::write_markdown(&dir),
+        CliCommand::Manual { dir, .. } => manual::write_man_pages(&dir),
+        CliCommand::Conf(command) => conf::run(&printer, &command),
+        CliCommand::Config(command) => config::run(&ctx()?, command).await,
+        CliCommand::Diff(args) => config::diff::run(&ctx()?, args).await,
+        CliCommand::Apply(args) => apply::run(&ctx()?, args).await,
+        CliCommand::History(args) => change::history::run(&ctx()?, args).await,
+        CliCommand::Undo(args) => change::undo::run(&ctx()?, args).await,
+        CliCommand::Dashboard(args) => dashboard::run(&ctx()?, args).await,
+        CliCommand::Dev(args) => dev::run(args).await,
+        CliCommand::Doctor(args) if args.local => doctor::local::run(&printer, &args).await,
+        CliCommand::Doctor(args) => doctor::cluster::run(&ctx()?, &args).await,
+        CliCommand::Explain { code } => explain::run(&printer, code.as_deref()),
+        CliCommand::Version => version::run(&cli.global, &printer).await,
+        CliCommand::Status { watch } => status::run(&ctx()?, watch).await,
+        CliCommand::Operation(command) => operation::run(&ctx()?, command).await,
+        CliCommand::Auth(command) => auth::run(&cli.global, ctx, command).await,
+        CliCommand::Context(command) => context::run(&printer, command),
+        CliCommand::Group(command) => group::run(&ctx()?, command).await,
+        CliCommand::Audit(args) => audit::run(&printer, ctx, args).await,
+        CliCommand::Cluster(command) => cluster::run(&cli.global, &printer, ctx, command).await,
+        CliCommand::Node(command) => node::run(&printer, ctx, command).await,
+        CliCommand::Plugin(command) => plugin::run(&printer, ctx, command).await,
     };
     if let Err(CliError::Fault(fault)) = &mut outcome
         && let Ok(ctx) = ctx()

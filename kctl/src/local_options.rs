@@ -5,13 +5,13 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use kctl_client::command_effect::Effect;
+use kctl_client::command_effect::CommandEffect;
 use kctl_client::options::FlowArgs;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_protocol::codes::Code;
-use kctl_setup::local::Request;
+use kctl_setup::local::LocalRequest;
 
-use crate::cli::{Cli, Command, ConfigCommand, PluginCommand};
+use crate::cli::{Cli, CliCommand, ConfigCommand, PluginCommand};
 
 /// Options that make no sense with `--local`: their ids, and how users type them.
 const CLUSTER_OPTIONS: [(&str, &str); 6] = [
@@ -24,7 +24,7 @@ const CLUSTER_OPTIONS: [(&str, &str); 6] = [
 ];
 
 /// `None` if the command needs no embedded daemons.
-pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> Outcome<Option<Request>> {
+pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> CommandOutcome<Option<LocalRequest>> {
     let line = CommandLine::of(matches);
     let conf = cli.global.conf.clone();
     let prefix = cli.global.prefix.clone();
@@ -41,18 +41,18 @@ pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> Outcome<Option<Reque
 
     let usual_effect = line.find_usual_effect()?;
     let effect = if line.has_option("dry_run") {
-        Effect::Reads
+        CommandEffect::Reads
     } else {
         usual_effect
     };
     line.ensure_no_cluster_option()?;
-    Ok(Some(Request {
+    Ok(Some(LocalRequest {
         conf,
         prefix,
         effect,
-        changes_plugins: line.noun == "plugin" && usual_effect == Effect::Changes,
+        changes_plugins: line.noun == "plugin" && usual_effect == CommandEffect::Changes,
         may_rehearse: line.may_rehearse(usual_effect),
-        is_watched: effect == Effect::Changes && line.compares_traffic(),
+        is_watched: effect == CommandEffect::Changes && line.compares_traffic(),
         is_undo: line.noun == "undo" || line.verb == "undo",
         retry_key: build_retry_key(&mut cli.command),
     }))
@@ -81,7 +81,7 @@ impl<'a> CommandLine<'a> {
     }
 
     /// Only a few commands have `--conf` or `--prefix` as options of their own.
-    fn ensure_takes_paths_without_local(&self) -> Outcome {
+    fn ensure_takes_paths_without_local(&self) -> CommandOutcome {
         match (self.noun, self.verb) {
             ("doctor" | "conf", _) | ("node", "init") => Ok(()),
             _ => Err(usage_error(
@@ -92,15 +92,15 @@ impl<'a> CommandLine<'a> {
     }
 
     /// What the command does to Kong without `--dry-run`. Fails if it does not take `--local`.
-    fn find_usual_effect(&self) -> Outcome<Effect> {
-        Effect::of(self.noun, self.verb).ok_or_else(|| {
+    fn find_usual_effect(&self) -> CommandOutcome<CommandEffect> {
+        CommandEffect::of(self.noun, self.verb).ok_or_else(|| {
             let command = [self.noun, self.verb].join(" ");
             let message = format!("kctl {} does not take --local", command.trim());
             usage_error(&message, "leave --local out")
         })
     }
 
-    fn ensure_no_cluster_option(&self) -> Outcome {
+    fn ensure_no_cluster_option(&self) -> CommandOutcome {
         for (id, option) in CLUSTER_OPTIONS {
             // In `kctl node hold NODE`, for example, NODE has the same id as `--node` elsewhere.
             let is_operand = matches!((self.noun, id), ("node", "nodes") | ("group", "group"));
@@ -112,8 +112,8 @@ impl<'a> CommandLine<'a> {
         Ok(())
     }
 
-    fn may_rehearse(&self, usual_effect: Effect) -> bool {
-        let affects_requests = usual_effect == Effect::Changes && self.verb != "adopt";
+    fn may_rehearse(&self, usual_effect: CommandEffect) -> bool {
+        let affects_requests = usual_effect == CommandEffect::Changes && self.verb != "adopt";
         self.has_option("rehearse") || (affects_requests && self.compares_traffic())
     }
 
@@ -133,14 +133,14 @@ fn usage_error(message: &str, hint: &str) -> CliError {
 }
 
 /// Returns a key that is equal for repeats of the command, and the flags with its request id.
-fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowArgs)> {
+fn identify_undo_or_removal(command: &mut CliCommand) -> Option<(String, &mut FlowArgs)> {
     match command {
-        Command::Plugin(PluginCommand::Undo(args)) => {
+        CliCommand::Plugin(PluginCommand::Undo(args)) => {
             let names = args.names().join(" ");
             let key = format!("undo {names} {:?} {:?}", args.to, args.rollout);
             Some((key, &mut args.flow))
         }
-        Command::Plugin(PluginCommand::Remove(args)) => {
+        CliCommand::Plugin(PluginCommand::Remove(args)) => {
             let removal = &mut args.removal;
             let key = format!(
                 "remove {:?} {:?} {:?}",
@@ -148,12 +148,12 @@ fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowA
             );
             Some((key, &mut removal.flow))
         }
-        Command::Undo(args) => {
+        CliCommand::Undo(args) => {
             let overrides = [args.force_config, args.force_migrations, args.configs_gone];
             let key = format!("change undo {:?} {:?} {overrides:?}", args.id, args.plugins);
             Some((key, &mut args.flow))
         }
-        Command::Config(ConfigCommand::Undo(args)) => {
+        CliCommand::Config(ConfigCommand::Undo(args)) => {
             let key = format!("config undo {:?}", args.to);
             Some((key, &mut args.flow))
         }
@@ -161,7 +161,7 @@ fn identify_undo_or_removal(command: &mut Command) -> Option<(String, &mut FlowA
     }
 }
 
-fn build_retry_key(command: &mut Command) -> Option<String> {
+fn build_retry_key(command: &mut CliCommand) -> Option<String> {
     let (key, flow) = identify_undo_or_removal(command)?;
     // A dry run changes nothing, and the user's own --request-id already marks a retry.
     if flow.dry_run || flow.request_id.is_some() {
@@ -171,7 +171,7 @@ fn build_retry_key(command: &mut Command) -> Option<String> {
 }
 
 /// Gives an undo or a removal the request id that its repeats share.
-pub fn set_request_id(command: &mut Command, id: String) {
+pub fn set_request_id(command: &mut CliCommand, id: String) {
     if let Some((_, flow)) = identify_undo_or_removal(command) {
         flow.request_id = Some(id);
     }

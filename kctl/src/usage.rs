@@ -14,7 +14,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, FromArgMatc
 
 use crate::cli::Cli;
 use guess::Guess;
-use line::Line;
+use line::TypedLine;
 
 /// The exit status for an invalid command line, as in `sysexits.h`.
 const EX_USAGE: u8 = 64;
@@ -26,7 +26,7 @@ pub fn parse(args: &[OsString]) -> Result<(Cli, ArgMatches), ExitCode> {
         Err(error) => error,
     };
     let root = build_tree();
-    let line = Line::split(&root, args);
+    let line = TypedLine::split(&root, args);
     match error.kind() {
         ErrorKind::DisplayHelp => {
             let command = line.find_command(&root);

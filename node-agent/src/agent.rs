@@ -34,7 +34,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_reconcile::action::Action;
 use kctl_reconcile::gateway::{Gateway, KongObservation};
 use kctl_reconcile::reconcile::{AgentPolicy, NodeObservation, reconcile};
-use kctl_reconcile::repairs::Repairs;
+use kctl_reconcile::repairs::RepairBudget;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -72,7 +72,7 @@ struct TimedObservation {
 struct LoopState {
     proof_cache: ProofCache,
     /// Counts and limits the reloads with which the agent repairs Kong on its own.
-    repairs: Repairs,
+    repairs: RepairBudget,
     last_action_at: Instant,
     /// Set after an action that has left Kong untouched, because a new observation costs Kong time.
     cached_observation: Option<TimedObservation>,
@@ -132,7 +132,7 @@ impl Agent {
         self.publish_accepted_spec();
         let mut state = LoopState {
             proof_cache: ProofCache::default(),
-            repairs: Repairs::default(),
+            repairs: RepairBudget::default(),
             last_action_at: Instant::now(),
             cached_observation: None,
         };

@@ -17,7 +17,7 @@
 //! directory of exported plugins for a start without a spec.
 //!
 //! Beside a running agent, the boot gate only deletes stale sockets. A failure keeps Kong from
-//! starting only if a plugin would be missing or broken; see [`Obstacle`].
+//! starting only if a plugin would be missing or broken; see [`BootObstacle`].
 
 mod beside_agent;
 mod cli;
@@ -42,13 +42,13 @@ use kctl_reconcile::gateway::Runtime as _;
 use kctl_reconcile::ledger_state::LedgerState;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::ledger::Ledger;
 use beside_agent::check_beside_agent;
 pub use cli::{command, main};
 use fallback::Fallback;
 use install::install_plugins;
-pub use obstacle::Obstacle;
+pub use obstacle::BootObstacle;
 pub use spec_lookup::enroll;
 use spec_lookup::look_up_spec;
 
@@ -151,9 +151,9 @@ impl BootOutcome {
 /// `NO_SPEC`, `AGENT_RUNNING`, `FETCH_FAILED`, `FILES_CHANGED`, `ENV_OVERRIDES_CONF`, the codes of
 /// kong.conf, and those of a list that does not load. After an error kong.conf is unchanged.
 pub async fn prepare_node(
-    config: &Config,
+    config: &NodeAgentConfig,
     options: &BootGateOptions,
-) -> Result<BootOutcome, Obstacle> {
+) -> Result<BootOutcome, BootObstacle> {
     let kong_config = config.kong()?;
     let is_on_host = options.next_step == NextStep::Exits;
     if is_on_host {

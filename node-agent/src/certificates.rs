@@ -17,15 +17,15 @@ use std::time::Duration;
 use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::{Dialer, Network, Tcp, dialer};
 use kctl_net::tls::{Keys, Material, Token, join_token, request_certificate};
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::config::{Config, TlsFiles};
-use crate::members::Members;
+use crate::config::{AgentTlsFiles, NodeAgentConfig};
+use crate::members::KnownMembers;
 
 /// The file for the certificate and its key, in the state directory.
 const FILE: &str = "certificates";
@@ -64,12 +64,12 @@ enum Source {
     /// The cluster issues them, and the agent keeps them in this file.
     Cluster(PathBuf),
     /// The operator provides and renews them.
-    Operator(TlsFiles),
+    Operator(AgentTlsFiles),
     /// They are neither stored nor renewed.
     Fixed,
 }
 
-fn read_operator_files(files: &TlsFiles) -> Result<Material, Fault> {
+fn read_operator_files(files: &AgentTlsFiles) -> Result<Material, Fault> {
     Material::from_files(
         files.cert_file.as_deref(),
         files.key_file.as_deref(),
@@ -81,7 +81,7 @@ fn read_operator_files(files: &TlsFiles) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `TOKEN_MISTYPED`.
-pub fn read_join_token(config: &Config) -> Result<Option<Token>, Fault> {
+pub fn read_join_token(config: &NodeAgentConfig) -> Result<Option<Token>, Fault> {
     let Some(mut token) = join_token(config.join_token.as_deref())? else {
         return Ok(None);
     };
@@ -99,7 +99,7 @@ pub fn read_join_token(config: &Config) -> Result<Option<Token>, Fault> {
 }
 
 /// Whether the node has a token but no certificate yet. Such a node has never registered.
-pub fn has_to_join(config: &Config) -> bool {
+pub fn has_to_join(config: &NodeAgentConfig) -> bool {
     let lacks_certificate =
         Certificates::load(config).is_ok_and(|stored| stored.keys.holder().is_none());
     lacks_certificate && matches!(read_join_token(config), Ok(Some(_)))
@@ -122,7 +122,7 @@ impl Certificates {
     /// # Errors
     /// `JOIN_TOKEN_REQUIRED`, why the control plane refuses the token, `CERTIFICATE_INVALID`.
     pub async fn open(
-        config: &Config,
+        config: &NodeAgentConfig,
         nonce: &str,
         network: Arc<dyn Network>,
     ) -> Result<Self, Fault> {
@@ -158,7 +158,7 @@ impl Certificates {
     }
 
     /// Whether the cluster seems to use TLS, so that the node cannot work without a certificate.
-    fn is_tls_expected(&self, config: &Config) -> bool {
+    fn is_tls_expected(&self, config: &NodeAgentConfig) -> bool {
         let has_former_certificate = self.keys.can_serve();
         has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url))
     }
@@ -167,7 +167,7 @@ impl Certificates {
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`.
-    pub fn load(config: &Config) -> Result<Self, Fault> {
+    pub fn load(config: &NodeAgentConfig) -> Result<Self, Fault> {
         let node = config.node.clone();
         if config.tls.cert_file.is_some() {
             return Self::new(
@@ -186,7 +186,7 @@ impl Certificates {
 
     /// Exchanges the join token for a certificate.
     async fn join(&self, with: JoinCredentials) -> Result<(), Fault> {
-        let subject = Subject::Node(self.node.clone());
+        let subject = CertificateSubject::Node(self.node.clone());
         // Only the certificates of members name hosts.
         let hosts = Vec::new();
         let material =
@@ -214,7 +214,11 @@ impl Certificates {
 
     /// Checks that the stored certificate is this installation's. An expired one may still be good
     /// for a renewal.
-    fn check_belongs_to_installation(&self, config: &Config, nonce: &str) -> Result<(), Fault> {
+    fn check_belongs_to_installation(
+        &self,
+        config: &NodeAgentConfig,
+        nonce: &str,
+    ) -> Result<(), Fault> {
         let why = match self.keys.holder() {
             None => "it has no certificate",
             Some(holder) if !holder.is_valid_for_nonce(nonce) => {
@@ -252,7 +256,7 @@ impl Certificates {
     ///
     /// # Errors
     /// `CONFIG_INVALID` if there are none.
-    pub fn members(&self, config: &Config) -> Result<Vec<String>, Fault> {
+    pub fn members(&self, config: &NodeAgentConfig) -> Result<Vec<String>, Fault> {
         let token_members = self.keys.material().members;
         let members = if config.control_plane.is_empty() {
             &token_members
@@ -273,11 +277,14 @@ impl Certificates {
     ///
     /// # Errors
     /// As [`Self::members`].
-    pub fn dialer_and_members(&self, config: &Config) -> Result<(Dialer, Members), Fault> {
+    pub fn dialer_and_members(
+        &self,
+        config: &NodeAgentConfig,
+    ) -> Result<(Dialer, KnownMembers), Fault> {
         let dialer = dialer(Arc::new(Tcp), config.insecure).with_keys(self.keys());
         Ok((
             dialer.clone(),
-            Members::open(self.members(config)?, &config.state_dir, dialer),
+            KnownMembers::open(self.members(config)?, &config.state_dir, dialer),
         ))
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_kong::admin_api::Credentials;
+use kctl_kong::admin_api::AdminCredentials;
 use kctl_kong::config::{Apply, KongConfig};
 use kctl_kong::environment::Variables;
 use kctl_kong::installation::locate;
@@ -29,7 +29,7 @@ const HOST_HASH_BYTES: usize = 6;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Config {
+pub struct NodeAgentConfig {
     #[serde(default = "host_name")]
     pub node: NodeId,
     #[serde(default = "default_group")]
@@ -41,7 +41,7 @@ pub struct Config {
     /// `KCTL_JOIN_TOKEN` wins over it.
     pub join_token: Option<String>,
     #[serde(default)]
-    pub tls: TlsFiles,
+    pub tls: AgentTlsFiles,
     /// Permits addresses off loopback without encryption.
     #[serde(default)]
     pub insecure: bool,
@@ -55,7 +55,7 @@ pub struct Config {
     pub former_lua_dir: Option<PathBuf>,
     /// What to do when others change kctl's files or directives.
     #[serde(default)]
-    pub drift: Drift,
+    pub drift: DriftPolicy,
     #[serde(default)]
     pub kong: KongSection,
     /// Public keys of minisign. If there are any, the agent uses only plugins that one of them
@@ -88,7 +88,7 @@ pub struct Config {
 /// PEM files with this node's certificate, in place of one that the cluster issues.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct TlsFiles {
+pub struct AgentTlsFiles {
     /// The authority of the members' certificates.
     pub ca_file: Option<PathBuf>,
     /// The certificate, with the common name `node/ID`, followed by those up to the root.
@@ -98,7 +98,7 @@ pub struct TlsFiles {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Drift {
+pub enum DriftPolicy {
     /// Repair the change and report it.
     #[default]
     Heal,
@@ -190,7 +190,7 @@ pub fn default_lua_dir() -> PathBuf {
     "/opt/kctl".into()
 }
 
-impl Config {
+impl NodeAgentConfig {
     /// Reads the file. Replaces a `lua_dir` that is unsafe for root; see [`relocation`].
     ///
     /// # Errors
@@ -278,7 +278,7 @@ impl Config {
     pub fn policy(&self) -> AgentPolicy {
         AgentPolicy {
             reload_interval_ms: self.kong.reload_interval_ms.unwrap_or(RELOAD_INTERVAL_MS),
-            heal: self.drift == Drift::Heal,
+            heal: self.drift == DriftPolicy::Heal,
             drains: self.hooks.is_some(),
             is_passive: self.is_passive,
             ends_with_command: self.ends_with_command,
@@ -306,7 +306,7 @@ impl Config {
             starts_kong: self.is_supervised,
             preflight: section.preflight,
             apply: section.apply,
-            credentials: Credentials::new(
+            credentials: AdminCredentials::new(
                 section.admin_token_file,
                 section.admin_cert_file,
                 section.admin_key_file,

@@ -45,22 +45,22 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::boot_gate::{BootGateOptions, BootOutcome, NextStep};
-use crate::config::Config;
-use crate::goodbye::{self, Ending};
+use crate::config::NodeAgentConfig;
+use crate::goodbye::{self, KongEnding};
 use agent::AgentProcess;
 pub use cli::{command, main};
-use directory::Directory;
+use directory::ContainerDirectory;
 use failed_start::Stderr;
 use gate::{GateEnd, pass_boot_gate};
 use invocation::Invocation;
 pub use kong_settings::EDITED;
 use kong_settings::KongSettings;
-use settings::{Options, Settings};
+use settings::{ContainerOptions, ContainerSettings};
 use signals::Signals;
 use supervisor::Supervisor;
 
 /// Prepares the container and runs the user's command. Returns its exit code.
-async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault> {
+async fn run(command_line: &[OsString], options: &ContainerOptions) -> Result<i32, Fault> {
     let mut signals = Signals::listen()?;
     let container = Container::read(command_line, options)?;
 
@@ -75,7 +75,7 @@ async fn run(command_line: &[OsString], options: &Options) -> Result<i32, Fault>
         return Err(exec(container.build_command()?));
     }
     let _directory_lock = lock?;
-    Directory::write(&container.directory.kong_conf(), container.kong.conf_text())?;
+    ContainerDirectory::write(&container.directory.kong_conf(), container.kong.conf_text())?;
 
     // Get the plugins, and add them to the copy of kong.conf.
     let boot_outcome =
@@ -96,11 +96,11 @@ struct Container<'a> {
     command_line: &'a [OsString],
     variables: Variables,
     kong: KongSettings,
-    directory: Directory,
+    directory: ContainerDirectory,
     /// Kong's prefix.
     prefix: PathBuf,
     /// The agent's configuration.
-    config: Config,
+    config: NodeAgentConfig,
     /// `config` as the text of a file, without the join token.
     agent_toml: String,
     gate: BootGateOptions,
@@ -110,10 +110,10 @@ struct Container<'a> {
 
 impl<'a> Container<'a> {
     /// Reads the command line, kctl's settings and Kong's, and derives the agent's configuration.
-    fn read(command_line: &'a [OsString], options: &Options) -> Result<Self, Fault> {
+    fn read(command_line: &'a [OsString], options: &ContainerOptions) -> Result<Self, Fault> {
         let variables: Variables = process::utf8_variables(std::env::vars_os()).collect();
         let invocation = Invocation::of(command_line);
-        let mut settings = Settings::read(options, &variables)?;
+        let mut settings = ContainerSettings::read(options, &variables)?;
         let kong_conf = invocation.conf.clone().or_else(|| settings.conf());
         let kong = KongSettings::read(kong_conf, &variables)?;
 
@@ -126,7 +126,7 @@ impl<'a> Container<'a> {
             next_step: NextStep::StartsKong,
         };
 
-        let directory = Directory::choose(&variables)?;
+        let directory = ContainerDirectory::choose(&variables)?;
         let (agent_toml, config) =
             settings.agent_config(&directory, &invocation, &invocation.prefix(&kong))?;
         Ok(Self {
@@ -175,14 +175,14 @@ impl<'a> Container<'a> {
     async fn run_node(
         &self,
         boot_outcome: &BootOutcome,
-        options: &Options,
+        options: &ContainerOptions,
         signals: Signals,
     ) -> Result<i32, Fault> {
         let supervisor = match self.start_supervisor(options) {
             Ok(supervisor) => supervisor,
             Err(fault) => {
                 // The boot gate may have registered the node, so tell the cluster that it leaves.
-                goodbye::say(&self.config, Ending::Stopped).await;
+                goodbye::say(&self.config, KongEnding::Stopped).await;
                 return Err(fault);
             }
         };
@@ -194,10 +194,10 @@ impl<'a> Container<'a> {
         Ok(exit.code)
     }
 
-    fn start_supervisor(&self, options: &Options) -> Result<Supervisor, Fault> {
+    fn start_supervisor(&self, options: &ContainerOptions) -> Result<Supervisor, Fault> {
         let directory = &self.directory;
         let config = &self.config;
-        Directory::write(&directory.agent_config(), self.agent_toml.as_bytes())?;
+        ContainerDirectory::write(&directory.agent_config(), self.agent_toml.as_bytes())?;
         let agent = AgentProcess::new(
             directory,
             config,
@@ -245,9 +245,9 @@ impl<'a> Container<'a> {
 /// Also returns the file with the copy of its standard error.
 pub fn find_running_kong() -> Option<(KongConfig, PathBuf)> {
     let directory =
-        Directory::find_in_use(&process::utf8_variables(std::env::vars_os()).collect())?;
+        ContainerDirectory::find_in_use(&process::utf8_variables(std::env::vars_os()).collect())?;
     let agent_toml = std::fs::read_to_string(directory.agent_config()).ok()?;
-    let kong = Config::parse(&agent_toml, &directory.agent_config())
+    let kong = NodeAgentConfig::parse(&agent_toml, &directory.agent_config())
         .ok()?
         .kong()
         .ok()?;

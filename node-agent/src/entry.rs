@@ -28,15 +28,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Agent, Balancer, NodeStatusPublisher};
 use crate::certificates::Certificates;
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::entities::references::References;
 use crate::entities::{applier, configs};
-use crate::goodbye::{self, Ending};
+use crate::goodbye::{self, KongEnding};
 use crate::leader::{CurrentMember, LeaderClient};
 use crate::ledger::Ledger;
-use crate::members::Members;
+use crate::members::KnownMembers;
 use crate::packages::Packages;
-use crate::session::{Downloads, Identity, Session};
+use crate::session::{AgentSession, Downloads, SessionIdentity};
 use crate::traffic::Monitor;
 use crate::{DAEMON, boot_gate, container};
 
@@ -88,12 +88,12 @@ pub fn main(mut args: Vec<OsString>) -> ExitCode {
         }
     }
     DAEMON.run_main(command(), args, |_, config_file, shutdown| async move {
-        run_daemon(Config::load(&config_file)?, shutdown).await
+        run_daemon(NodeAgentConfig::load(&config_file)?, shutdown).await
     })
 }
 
 /// Runs an agent with the real Kong and network.
-async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), Fault> {
+async fn run_daemon(config: NodeAgentConfig, shutdown: CancellationToken) -> Result<(), Fault> {
     let kong = config.kong()?;
     tracing::info!(
         bin = %kong.bin.display(),
@@ -111,7 +111,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
         let shutdown = shutdown.clone();
         async move { shutdown.run_until_cancelled(gateway.watch_upgrades()).await }
     });
-    let ports = Ports {
+    let ports = AgentPorts {
         gateway: gateway.clone(),
         network: Arc::new(Tcp),
         // No receiver is needed: the session logs each rejection itself.
@@ -123,7 +123,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
     // If the Kong of an ephemeral node, such as a container, has ended too, tell the leader that
     // the node is gone.
     if config.ephemeral && goodbye::is_due(&*gateway).await {
-        goodbye::say(&config, Ending::Stopped).await;
+        goodbye::say(&config, KongEnding::Stopped).await;
     }
     Ok(())
 }
@@ -131,7 +131,7 @@ async fn run_daemon(config: Config, shutdown: CancellationToken) -> Result<(), F
 /// The agent's connections to Kong and the network. Simulations pass their own.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "gateways have none")]
-pub struct Ports {
+pub struct AgentPorts {
     pub gateway: Arc<dyn Gateway>,
     pub network: Arc<dyn Network>,
     /// Receives why the control plane rejects the agent, which keeps trying.
@@ -143,16 +143,20 @@ pub struct Ports {
 /// # Errors
 /// If it cannot start: `AGENT_RUNNING`, `LEDGER_CORRUPT`, `STATE_DIR`, `LUA_DIR`.
 pub fn run(
-    config: Config,
-    ports: Ports,
+    config: NodeAgentConfig,
+    ports: AgentPorts,
     shutdown: CancellationToken,
 ) -> LocalBoxFuture<'static, Result<(), Fault>> {
     // A `pub async fn` would be compiled into the unit tests too, with all that it calls.
     Box::pin(run_agent(config, ports, shutdown))
 }
 
-async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) -> Result<(), Fault> {
-    let Ports {
+async fn run_agent(
+    config: NodeAgentConfig,
+    ports: AgentPorts,
+    shutdown: CancellationToken,
+) -> Result<(), Fault> {
+    let AgentPorts {
         gateway,
         network,
         rejection,
@@ -170,7 +174,7 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
     let ledger = ledger.start(&config.node);
     let packages = Packages::from_config(&config)?;
     let _lua_dir_lock = DirectoryLock::acquire(&[&config.lua_dir])?;
-    let identity = Identity::new(&config, ledger.record());
+    let identity = SessionIdentity::new(&config, ledger.record());
 
     let first_status = observe_first_status(&*gateway).await;
 
@@ -197,16 +201,16 @@ async fn run_agent(config: Config, ports: Ports, shutdown: CancellationToken) ->
         current: member_rx,
         dialer: dialer.clone(),
     });
-    let rehearsals = configs::Rehearsals::new(
+    let rehearsals = configs::ConfigRehearser::new(
         gateway.clone(),
         artifacts.clone(),
         packages.clone(),
         config.signed_by.clone(),
     );
     let traffic_monitor = Arc::new(Monitor::new(Timestamp::now()));
-    let session = Session {
+    let session = AgentSession {
         identity,
-        members: Members::open(control_plane, &config.state_dir, dialer.clone()),
+        members: KnownMembers::open(control_plane, &config.state_dir, dialer.clone()),
         certificates,
         dialer,
         specs: specs_tx,

@@ -14,7 +14,7 @@ use kctl_protocol::spec::KongState;
 use kctl_reconcile::gateway::Runtime;
 
 use crate::certificates::{self, Certificates};
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::leader::{self, connect};
 use crate::ledger::Ledger;
 
@@ -27,7 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How the node's Kong ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum KongEnding {
     /// Kong was asked to stop.
     Stopped,
     Crashed,
@@ -58,7 +58,7 @@ async fn is_machine_shutting_down() -> bool {
 
 /// Removes the node from the cluster. Call it once the agent has ended: the control plane hands its
 /// tasks on at once.
-pub(crate) async fn say(config: &Config, ending: Ending) {
+pub(crate) async fn say(config: &NodeAgentConfig, ending: KongEnding) {
     // A node that has never joined is unknown to the cluster.
     if certificates::has_to_join(config) {
         return;
@@ -81,14 +81,14 @@ pub(crate) async fn say(config: &Config, ending: Ending) {
 }
 
 /// Sends the goodbye, and retries while the cluster has no leader.
-async fn send_to_leader(config: &Config, ending: Ending) -> Result<(), Fault> {
+async fn send_to_leader(config: &NodeAgentConfig, ending: KongEnding) -> Result<(), Fault> {
     let record = Ledger::peek(&config.state_dir)?;
     let (dialer, members) = Certificates::load(config)?.dialer_and_members(config)?;
     let request = pb::GoodbyeRequest {
         node: config.node.to_string(),
         install_nonce: record.nonce,
         boot_counter: record.boot,
-        crashed: ending == Ending::Crashed,
+        crashed: ending == KongEnding::Crashed,
     };
 
     loop {

@@ -21,7 +21,7 @@ use kctl_protocol::nonce;
 use kctl_protocol::spec::{Failure, NodeSpec};
 use kctl_reconcile::ledger_state::LedgerState;
 
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 
 /// How many numbers for link directories are reserved with one write.
 const LINK_DIR_NUMBERS_PER_WRITE: u64 = 12;
@@ -63,7 +63,7 @@ fn with_checksum(body: &[u8]) -> Vec<u8> {
     [format!("{}\n", Digest::of(body)).as_bytes(), body].concat()
 }
 
-fn generate_nonce(config: &Config) -> String {
+fn generate_nonce(config: &NodeAgentConfig) -> String {
     let random = uuid::Uuid::new_v4();
     if config.ephemeral {
         nonce::ephemeral(&config.group, random)
@@ -89,7 +89,7 @@ impl Ledger {
     ///
     /// # Errors
     /// As [`Self::open`].
-    pub fn lock(config: &Config) -> Result<Self, Fault> {
+    pub fn lock(config: &NodeAgentConfig) -> Result<Self, Fault> {
         let mut ledger = Self::lock_and_read(&config.state_dir)?;
         if ledger.is_of_other_installation(config) {
             ledger.record.start_over(generate_nonce(config));
@@ -98,7 +98,7 @@ impl Ledger {
     }
 
     /// Whether the ledger no longer fits `config`, so that the node needs a new nonce.
-    fn is_of_other_installation(&self, config: &Config) -> bool {
+    fn is_of_other_installation(&self, config: &NodeAgentConfig) -> bool {
         // Only the nonce of an ephemeral node contains the name of its group.
         let former_group = nonce::group(&self.record.nonce);
         if config.ephemeral {
@@ -350,7 +350,7 @@ fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use kctl_protocol::level::Level;
+    use kctl_protocol::level::FeatureLevel;
     use kctl_protocol::operation_id::OperationId;
     use kctl_protocol::spec::{EntityTask, PluginSpec, ReleaseRef};
 
@@ -369,7 +369,7 @@ mod tests {
         // The old agent got the same generation, without the fields that it did not know.
         // Getting these fields now is no `SPEC_CONFLICT`.
         let record = LedgerState {
-            spec: Some(whole.clone().at_level(Level::ONE)),
+            spec: Some(whole.clone().at_level(FeatureLevel::ONE)),
             ..LedgerState::default()
         };
         assert_eq!(record.admits(&whole), Ok(true));
@@ -421,10 +421,10 @@ mod tests {
         assert!(!ledger.accept(spec(5)).unwrap());
     }
 
-    fn config(state_dir: &Path, keys: &str) -> Config {
-        Config {
+    fn config(state_dir: &Path, keys: &str) -> NodeAgentConfig {
+        NodeAgentConfig {
             state_dir: state_dir.into(),
-            ..Config::parse(keys, Path::new("")).unwrap()
+            ..NodeAgentConfig::parse(keys, Path::new("")).unwrap()
         }
     }
 

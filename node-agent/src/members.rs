@@ -13,14 +13,14 @@ use parking_lot::Mutex;
 const FILE: &str = "members";
 
 #[derive(Debug)]
-pub struct Members {
+pub struct KnownMembers {
     configured: Vec<String>,
     path: PathBuf,
     dialer: Dialer,
     learned: Mutex<Vec<String>>,
 }
 
-impl Members {
+impl KnownMembers {
     /// `configured` must not be empty. If the stored list is unreadable, the agent learns it again.
     pub fn open(configured: Vec<String>, state_dir: &Path, dialer: Dialer) -> Self {
         let path = state_dir.join(FILE);
@@ -95,8 +95,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let dialer = dialer(Arc::new(Tcp), false);
-        let open = || Members::open(vec![url(1), url(2)], dir.path(), dialer.clone());
-        let all = |members: &Members, count| (0..count).map(|n| members.at(n)).collect::<Vec<_>>();
+        let open = || KnownMembers::open(vec![url(1), url(2)], dir.path(), dialer.clone());
+        let all =
+            |members: &KnownMembers, count| (0..count).map(|n| members.at(n)).collect::<Vec<_>>();
         let members = open();
         assert_eq!(all(&members, 2), [url(1), url(2)]);
         members.learn(vec![url(2), url(3)]);

@@ -40,7 +40,7 @@ use std::{fs, io};
 
 use kctl_host::disk::io_failure;
 use kctl_host::durable;
-use kctl_kong::slot::{self, Note, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
+use kctl_kong::slot::{self, SlotNote, TREE_LUA_DIR, modules_dir, read_extras, slot_path};
 use kctl_package::hash_release;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::{Digest, FileEntry};
@@ -52,7 +52,7 @@ use kctl_reconcile::wanted::WantedPlugins;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::relocation;
 pub(crate) use discovered::build_go_artifact;
 pub use link_dir::LinkTargets;
@@ -94,7 +94,7 @@ impl Packages {
     ///
     /// # Errors
     /// `LUA_DIR`.
-    pub fn from_config(config: &Config) -> Result<Self, Fault> {
+    pub fn from_config(config: &NodeAgentConfig) -> Result<Self, Fault> {
         let mut packages = Self::open(&config.lua_dir, config.kong.luarocks.clone())?;
         packages.luarocks.agent_config = Some(config.clone().into());
         relocation::copy_releases(config, &packages.staging_dir())
@@ -157,11 +157,11 @@ impl Packages {
     }
 
     /// The staged `kong/plugins/<plugin>`. It is in the slot, except with the method `path`: that
-    /// slot has only a [`Note`], a file that records where the user's directory is.
+    /// slot has only a [`SlotNote`], a file that records where the user's directory is.
     fn staged_dir(&self, plugin: &PluginName, placement: &Placement) -> PathBuf {
         let slot = self.slot(plugin, placement);
         if let Method::Path { .. } = placement.method
-            && let Some(users_dir) = Note::read(&slot).and_then(|note| note.found)
+            && let Some(users_dir) = SlotNote::read(&slot).and_then(|note| note.found)
         {
             return users_dir;
         }

@@ -11,11 +11,11 @@ use std::{fs, io};
 
 use kctl_conf_editor::kong_conf::is_usable_lua_dir;
 use kctl_host::durable::{make_directories, rename, sync_directory};
-use kctl_host::guarded::{self, Place, find_exposure};
+use kctl_host::guarded::{self, GuardedPath, find_exposure};
 use kctl_net::tls::write_private;
 use kctl_protocol::method::Method;
 
-use crate::config::{Config, default_lua_dir, default_state_dir};
+use crate::config::{NodeAgentConfig, default_lua_dir, default_state_dir};
 
 /// A file in the new directory with the path of the former one. It is written last.
 const COPIED_FROM: &str = "copied-from";
@@ -57,7 +57,7 @@ fn is_copy_of(directory: &Path, former: &Path) -> bool {
 ///
 /// # Errors
 /// Those of the file system.
-pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
+pub fn copy_releases(config: &NodeAgentConfig, staging: &Path) -> io::Result<()> {
     warn_if_exposed(config);
 
     let lua_dir = &config.lua_dir;
@@ -69,7 +69,8 @@ pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
     }
 
     for method in Method::NAMES {
-        let plugins = Place::to_change(&former.join(method)).and_then(|place| place.entries());
+        let plugins =
+            GuardedPath::to_change(&former.join(method)).and_then(|place| place.entries());
         // Skip what cannot be listed, such as the directory of a method that was never used.
         for plugin in plugins.unwrap_or_default() {
             let plugin_dir = lua_dir.join(method).join(plugin.name());
@@ -91,7 +92,7 @@ pub fn copy_releases(config: &Config, staging: &Path) -> io::Result<()> {
 }
 
 /// Warns if a permanent node still works below a directory that others can change.
-fn warn_if_exposed(config: &Config) {
+fn warn_if_exposed(config: &NodeAgentConfig) {
     let exposure = find_exposure(&config.state_dir).or_else(|| find_exposure(&config.lua_dir));
     if let Some(exposure) = exposure
         && !config.ephemeral
@@ -104,7 +105,7 @@ fn warn_if_exposed(config: &Config) {
 }
 
 /// Copies the directory of one release. It gets its final name only when it is complete.
-fn copy_slot(slot: &Place, plugin_dir: &Path, staging: &Path) -> io::Result<()> {
+fn copy_slot(slot: &GuardedPath, plugin_dir: &Path, staging: &Path) -> io::Result<()> {
     let target = plugin_dir.join(slot.name());
     if target.exists() || !slot.metadata()?.is_dir() {
         return Ok(());

@@ -1,6 +1,6 @@
 //! The agent's gRPC stream to the leader of the control plane.
 //!
-//! [`Session::run`] keeps one stream open, and reconnects with backoff when it ends:
+//! [`AgentSession::run`] keeps one stream open, and reconnects with backoff when it ends:
 //!
 //! 1. Choose a member (`search.rs`), and send `Hello` with the node's identity and status.
 //! 2. The leader answers `Welcome`. A follower names the leader, or forwards the stream to it.
@@ -21,7 +21,7 @@ use kctl_kong::process::supervised;
 use kctl_net::network::{Dialer, REDIRECT_UNLESS};
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::agent_message::Body as AgentBody;
 use kctl_protocol::proto::agent::control_message::Body as ControlBody;
@@ -34,11 +34,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificates::Certificates;
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::entities::configs;
 use crate::entities::references::References;
 use crate::leader::{self, CurrentMember, TIMEOUTS};
-use crate::members::Members;
+use crate::members::KnownMembers;
 use crate::packages::Packages;
 use crate::traffic::Monitor;
 pub use downloads::Downloads;
@@ -68,7 +68,7 @@ const CLOSED_WITHOUT_TLS_HINT: &str = "the member closed the connection; if the 
 
 /// The identity of this agent.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct SessionIdentity {
     pub node: String,
     pub group: String,
     /// The random id of this installation of the agent.
@@ -81,8 +81,8 @@ pub struct Identity {
     pub is_supervised: bool,
 }
 
-impl Identity {
-    pub fn new(config: &Config, record: &LedgerState) -> Self {
+impl SessionIdentity {
+    pub fn new(config: &NodeAgentConfig, record: &LedgerState) -> Self {
         Self {
             node: config.node.to_string(),
             group: config.group.to_string(),
@@ -117,9 +117,9 @@ impl Identity {
 
 /// The session's task, with its channels to the rest of the agent.
 #[expect(missing_debug_implementations, reason = "gateways have none")]
-pub struct Session {
-    pub identity: Identity,
-    pub members: Members,
+pub struct AgentSession {
+    pub identity: SessionIdentity,
+    pub members: KnownMembers,
     pub certificates: Certificates,
     pub dialer: Dialer,
     /// Passes the leader's specs to the agent's loop.
@@ -157,7 +157,7 @@ enum SessionEnd {
     Failed(String),
 }
 
-impl Session {
+impl AgentSession {
     /// Runs until `shutdown`. While no control plane answers, the node keeps its present state.
     pub async fn run(self, shutdown: CancellationToken) {
         let position = rand::rng().random_range(0..START_POSITIONS);
@@ -236,7 +236,7 @@ impl Session {
             epoch,
             generation,
             instance,
-            feature_level: Level::SUPPORTED.0,
+            feature_level: FeatureLevel::SUPPORTED.0,
             ephemeral: self.identity.ephemeral(&self.packages, accepted.as_ref()),
         })
     }

@@ -2,7 +2,7 @@
 //! does harm. The agent only counts; the leader judges.
 //!
 //! [`Monitor`] runs beside the agent's main loop, so it also reports while the agent waits for a
-//! Kong that a release has made slow. It does the I/O for the pure [`Recorder`], which builds the
+//! Kong that a release has made slow. It does the I/O for the pure [`TrafficRecorder`], which builds the
 //! report. Three tasks ask the gateway, as often as the recorder's [`Pace`] says, for:
 //!
 //! - samples of Kong's logs,
@@ -24,7 +24,7 @@ use kctl_protocol::spec::{Failure, NodeSpec, NodeStatus, ReleaseRef};
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::{Pace, ProbeOutcome, Traffic, TrafficSample};
 use kctl_reconcile::reconcile::NodeObservation;
-use kctl_reconcile::traffic::recorder::Recorder;
+use kctl_reconcile::traffic::recorder::TrafficRecorder;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -41,7 +41,7 @@ const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub struct Monitor {
     /// Shared by the three tasks, the main loop and the session.
-    recorder: Mutex<Recorder>,
+    recorder: Mutex<TrafficRecorder>,
     /// Ends the pauses between samples when a change begins.
     change_began: Notify,
     /// Wakes the task that reads Kong's routes: after a sample, a turn or a new route watch.
@@ -71,7 +71,7 @@ fn gauge_interval(pace: Pace) -> Duration {
 impl Monitor {
     pub fn new(started_at: Timestamp) -> Self {
         Self {
-            recorder: Mutex::new(Recorder::new(started_at)),
+            recorder: Mutex::new(TrafficRecorder::new(started_at)),
             ..Self::default()
         }
     }
@@ -211,7 +211,7 @@ impl Monitor {
         self.change_began.notify_waiters();
     }
 
-    /// See [`Recorder::find_total_failure`].
+    /// See [`TrafficRecorder::find_total_failure`].
     pub fn find_total_failure(&self, spec: &NodeSpec, loaded_at: Timestamp) -> Option<Failure> {
         self.recorder
             .lock()

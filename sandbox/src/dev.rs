@@ -13,4 +13,4 @@ pub mod postgres;
 mod start_failure;
 pub mod supervise;
 
-pub use plan::{Plan, Request};
+pub use plan::{DevOptions, DevPlan};

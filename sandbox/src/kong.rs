@@ -64,12 +64,12 @@ fn is_nginx(program: &OsString) -> bool {
 /// The name of the executable that makes it simulate `version` of Kong, such as `kong-2.8.0` for
 /// `2.8`. Returns `None` if `version` is not a version number.
 pub fn executable_name(version: &str) -> Option<String> {
-    let full_version = version::Version::of_executable(&format!("kong-{version}"))?;
+    let full_version = version::StandInVersion::of_executable(&format!("kong-{version}"))?;
     Some(format!("kong-{full_version}"))
 }
 
-fn version_of(program: &OsString) -> Option<version::Version> {
-    version::Version::of_executable(Path::new(program).file_name()?.to_str()?)
+fn version_of(program: &OsString) -> Option<version::StandInVersion> {
+    version::StandInVersion::of_executable(Path::new(program).file_name()?.to_str()?)
 }
 
 /// Runs a `kong` command line, the program's name included.

@@ -72,7 +72,7 @@ fn generate() -> Result<String, String> {
 
             variants += &format!("#[doc = {means:?}] {code} = {code:?},\n");
             entries += &format!(
-                "Entry {{ code: Code::{code}, class: Class::{class}, topic: {topic}, \
+                "CodeEntry {{ code: Code::{code}, class: Class::{class}, topic: {topic}, \
                  family: {family:?}, means: {means:?}, why: {why:?}, todo: {todo:?} }},\n"
             );
         }
@@ -84,7 +84,7 @@ fn generate() -> Result<String, String> {
             #[allow(non_camel_case_types, reason = \"users and scripts know the codes in this form\")]
             pub enum Code {{ {variants} }}
         }}
-        static CATALOGUE: &[Entry] = &[{entries}];"
+        static CATALOGUE: &[CodeEntry] = &[{entries}];"
     ))
 }
 

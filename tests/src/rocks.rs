@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use kctl_package::rock::write_source_rock;
 use kctl_protocol::digest::Digest;
-use kctl_rocks::{Manifest, RockFile};
+use kctl_rocks::{RockFile, ServerManifest};
 
 use crate::plugins;
 
@@ -128,7 +128,7 @@ pub fn write_files(directory: &Path, files: &[(String, Vec<u8>)]) {
 pub fn publish(server: &Path, file: &str, bytes: &[u8]) -> PathBuf {
     write_files(server, &[(file.into(), bytes.into())]);
 
-    let mut manifest = Manifest::default();
+    let mut manifest = ServerManifest::default();
     let names = std::fs::read_dir(server)
         .unwrap()
         .map(|entry| entry.unwrap().file_name());

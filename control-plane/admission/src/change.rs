@@ -19,7 +19,7 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1;
 use kctl_state::state::batch::MAX_BATCH;
-use kctl_state::state::changes::{Change, ChangeStep};
+use kctl_state::state::changes::{ChangeRecord, ChangeStep};
 use kctl_state::state::operation::RequestKey;
 
 pub use self::consent::ensure_spares_foreign_configs;
@@ -36,7 +36,7 @@ const MAX_NAMES_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub struct ChangePlan {
     pub group: GroupName,
-    pub change: Change,
+    pub change: ChangeRecord,
     /// One for each step of `change`. `Abort` has an empty request, and `Revert` only its
     /// options.
     pub requests: Vec<v1::ChangeStepRequest>,
@@ -69,9 +69,9 @@ pub fn plan(request: v1::StartChangeRequest) -> Result<ChangePlan, Fault> {
     } else {
         ChangeKind::Apply
     };
-    let change = Change {
+    let change = ChangeRecord {
         intent,
-        ..Change::new(kind, key, request::parse_reason(&request.reason)?)
+        ..ChangeRecord::new(kind, key, request::parse_reason(&request.reason)?)
     };
 
     let mut plan = ChangePlan::new(request::parse_group(&request.group)?, change);
@@ -90,12 +90,12 @@ pub fn parse_intent(intent: &str) -> Result<Option<String>, Fault> {
 }
 
 /// The request id of a step's batch, revision or only install.
-pub fn step_id(group: &GroupName, change: &Change, step: usize) -> String {
+pub fn step_id(group: &GroupName, change: &ChangeRecord, step: usize) -> String {
     request::derive_request_id(&change.request.id, group.as_str(), &step.to_string())
 }
 
 impl ChangePlan {
-    fn new(group: GroupName, change: Change) -> Self {
+    fn new(group: GroupName, change: ChangeRecord) -> Self {
         Self {
             group,
             change,

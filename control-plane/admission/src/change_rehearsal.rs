@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::ReleaseRef;
@@ -25,7 +25,7 @@ pub fn admit_rehearsal(
     request: &v1::RehearseConfigsRequest,
 ) -> Result<RehearsalRequest, Fault> {
     let state = sources.state;
-    if state.feature_level < Level::SIX {
+    if state.feature_level < FeatureLevel::SIX {
         let message = "the rehearsal of configurations needs feature level 6";
         return Err(Fault::new(Code::FEATURE_LEVEL, message)
             .hint("finish the upgrade; kctl status shows each version"));

@@ -232,8 +232,8 @@ pub fn ensure_not_busy<'a>(
     Ok(())
 }
 
-pub fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, Fault> {
-    Ok(exchange::Request {
+pub fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::ConfigRequest, Fault> {
+    Ok(exchange::ConfigRequest {
         entries: request
             .configs
             .iter()
@@ -249,6 +249,6 @@ pub fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::Request, F
             .iter()
             .map(parse_patch)
             .collect::<Result<_, _>>()?,
-        ..exchange::Request::default()
+        ..exchange::ConfigRequest::default()
     })
 }

@@ -6,7 +6,7 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::{Architecture, KongFacts, KongRole};
@@ -106,7 +106,7 @@ pub(super) fn ensure_agents_accept_files(
     for node in operation.nodes() {
         // Agents accept a Go server's options and compiled libraries from feature level 5.
         if let Some(level) = sources.fleet.level(&node)
-            && level < Level::FIVE
+            && level < FeatureLevel::FIVE
         {
             return Err(agent_too_old(&node, &format!("a release with {file}")));
         }

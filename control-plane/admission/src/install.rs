@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
@@ -119,7 +119,7 @@ fn is_held_after_restore(sources: ViewSources<'_>, change: &OperationRequest) ->
         let status = sources.fleet.status(node);
         let plugin = status.and_then(|status| status.plugins.get(&change.plugin));
         plugin.is_some_and(|plugin| plugin.word == StepWord::Held)
-            && sources.fleet.level(node) >= Some(Level::SEVEN)
+            && sources.fleet.level(node) >= Some(FeatureLevel::SEVEN)
     })
 }
 
@@ -174,7 +174,8 @@ fn copy_flags(state: &ClusterState, request: &v1::InstallRequest, operation: &mu
     operation.allow_downgrade = request.allow_downgrade;
     operation.force_config = request.force_config;
     // Members below feature level 5 do not know this field, so it stays unset until then.
-    operation.policy.drops_values = request.drop_values && state.feature_level >= Level::FIVE;
+    operation.policy.drops_values =
+        request.drop_values && state.feature_level >= FeatureLevel::FIVE;
 }
 
 /// Checks by the agents' reports that every node can run the release, and that it replaces no code

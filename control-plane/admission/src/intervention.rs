@@ -3,7 +3,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_rollout::runbook;
 use kctl_state::state::ClusterState;
@@ -53,7 +53,9 @@ impl InterventionRequest {
                 node: request::parse_node(node)?,
             },
             // Members below feature level 5 do not know `Intervention::Undo`.
-            Self::Undo if operation.phase == Phase::RollingBack && state.level() >= Level::FIVE => {
+            Self::Undo
+                if operation.phase == Phase::RollingBack && state.level() >= FeatureLevel::FIVE =>
+            {
                 Intervention::Undo
             }
             Self::Abort | Self::Undo => Intervention::Abort {

@@ -46,13 +46,13 @@ mod undo;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
 use kctl_state::state::installed::InstalledRelease;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, TrafficCheck};
+use kctl_state::state::operation::{Operation, OperationKind, OperationStep, Phase, TrafficCheck};
 use kctl_state::state::target::Target;
 use kctl_views::ViewSources;
 
@@ -61,7 +61,7 @@ pub use pin::pin;
 pub use policy::choose_check;
 pub use rehearsal::gather_dry_runs;
 pub use remove::remove;
-pub use undo::{Obstacle, obstacle_to_undo, undo};
+pub use undo::{BlockingOperation, obstacle_to_undo, undo};
 
 /// The answer to a request.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ impl OperationRequest {
         version: String,
         subject: InstalledRelease<'_>,
         previous: Option<InstalledRelease<'_>>,
-        plan_steps: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<Step>, Fault>,
+        plan_steps: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<OperationStep>, Fault>,
     ) -> Result<Box<Operation>, Fault> {
         let nodes = request::resolve_target(sources.state, &self.group, &self.target)?;
         let mut policy = policy::resolve(self.kind, self.policy, nodes.len())?;
@@ -217,8 +217,8 @@ fn suggest_wait_or_abort(running: &Operation) -> String {
 /// older member would silently drop the setting.
 fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
     // The feature level is the newest format of the state that all members know.
-    const CHECKS_OF_INSTALLS: Level = Level::THREE;
-    const CHECKS_OF_REMOVALS: Level = Level::FOUR;
+    const CHECKS_OF_INSTALLS: FeatureLevel = FeatureLevel::THREE;
+    const CHECKS_OF_REMOVALS: FeatureLevel = FeatureLevel::FOUR;
     let needed_level = match kind {
         OperationKind::Remove => CHECKS_OF_REMOVALS,
         _ => CHECKS_OF_INSTALLS,

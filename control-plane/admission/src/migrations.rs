@@ -14,7 +14,7 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::spec::migration::Migration;
 use kctl_rollout::migrations::is_teardown_waiting;
 use kctl_state::state::history::{Revision, find_undo_target};
-use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, Progress};
+use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, MigrationProgress};
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{Operation, Phase, StepKind};
 use kctl_views::ViewSources;
@@ -27,7 +27,7 @@ pub type MigrationsByRelease = BTreeMap<Digest, Vec<Migration>>;
 
 /// A release that a group is about to get.
 #[derive(Debug)]
-pub struct Candidate {
+pub struct IncomingRelease {
     group: GroupName,
     plugin: PluginName,
     release: Digest,
@@ -36,13 +36,13 @@ pub struct Candidate {
 }
 
 #[derive(Debug, Default)]
-pub struct Checked {
+pub struct CheckedMigrations {
     /// `None` if migrations do not matter, or the release could not be read.
     pub plan: Option<MigrationPlan>,
     pub warnings: Vec<String>,
 }
 
-impl Candidate {
+impl IncomingRelease {
     pub fn of_operation(operation: &Operation, is_forced: bool) -> Self {
         Self {
             group: operation.group.clone(),
@@ -92,7 +92,7 @@ pub fn parse_declared(install: &v1::InstallRequest) -> Result<MigrationsByReleas
 }
 
 /// The releases in the catalogue whose migrations [`check`] needs.
-pub fn list_releases(state: &ClusterState, candidate: &Candidate) -> BTreeSet<Digest> {
+pub fn list_releases(state: &ClusterState, candidate: &IncomingRelease) -> BTreeSet<Digest> {
     let mut releases = BTreeSet::new();
     for group in find_affected_groups(state, candidate) {
         let revisions = list_unrecorded_revisions(group, &candidate.plugin);
@@ -109,19 +109,19 @@ pub fn list_releases(state: &ClusterState, candidate: &Candidate) -> BTreeSet<Di
 /// `MIGRATION_IRREVERSIBLE`.
 pub fn check(
     sources: ViewSources<'_>,
-    candidate: &Candidate,
+    candidate: &IncomingRelease,
     releases: &MigrationsByRelease,
-) -> Result<Checked, Fault> {
+) -> Result<CheckedMigrations, Fault> {
     let groups = find_affected_groups(sources.state, candidate);
     if groups.is_empty() {
-        return Ok(Checked::default());
+        return Ok(CheckedMigrations::default());
     }
     let title = format!("{} {}", candidate.plugin, candidate.version);
     let applied = collect_applied(&groups, &candidate.plugin, releases);
     let Some(of_release) = releases.get(&candidate.release) else {
         let warning =
             format!("kctl cannot read the migrations of {title}, and has not checked them");
-        return Ok(Checked {
+        return Ok(CheckedMigrations {
             plan: None,
             warnings: Vec::from_iter((!applied.is_empty()).then_some(warning)),
         });
@@ -140,7 +140,7 @@ pub fn check(
     if !plan.applied.is_empty() || !plan.of_release.is_empty() {
         warnings.extend(warn_of_unknown_releases(sources.state, candidate, releases));
     }
-    Ok(Checked {
+    Ok(CheckedMigrations {
         plan: Some(plan),
         warnings,
     })
@@ -148,7 +148,10 @@ pub fn check(
 
 /// The groups on the candidate's database. There are none without a database, or if the group has
 /// the release already.
-fn find_affected_groups<'a>(state: &'a ClusterState, candidate: &Candidate) -> Vec<&'a Group> {
+fn find_affected_groups<'a>(
+    state: &'a ClusterState,
+    candidate: &IncomingRelease,
+) -> Vec<&'a Group> {
     let installed = state.plugin(&candidate.group, &candidate.plugin);
     if installed.is_some_and(|plugin| plugin.release == Some(candidate.release)) {
         return Vec::new();
@@ -191,7 +194,7 @@ fn collect_applied(
             entries.extend(migrations.map(|migration| AppliedMigration {
                 migration: migration.clone(),
                 version: revision.version.clone(),
-                progress: Progress::Finished,
+                progress: MigrationProgress::Finished,
             }));
         }
     }
@@ -206,7 +209,7 @@ fn collect_applied(
 fn list_interrupted(sources: ViewSources<'_>, plan: &MigrationPlan) -> Vec<String> {
     let mut names = Vec::new();
     for applied in plan.lacking() {
-        if let Progress::Due(id) = &applied.progress
+        if let MigrationProgress::Due(id) = &applied.progress
             && let Some(install) = sources.state.operations.get(id)
             && is_teardown_waiting(sources.state, sources.fleet, install, sources.now)
         {
@@ -219,7 +222,7 @@ fn list_interrupted(sources: ViewSources<'_>, plan: &MigrationPlan) -> Vec<Strin
 /// Names the releases that reached nodes before the record began, and whose files are gone.
 fn warn_of_unknown_releases(
     state: &ClusterState,
-    candidate: &Candidate,
+    candidate: &IncomingRelease,
     releases: &MigrationsByRelease,
 ) -> Option<String> {
     let plugin = &candidate.plugin;

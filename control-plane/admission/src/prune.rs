@@ -1,6 +1,6 @@
 //! Chooses the releases that a request or the setting `keep_releases` deletes.
 //!
-//! A release that the request selects stays if there is a [`Need`] for it: a group, a node or an
+//! A release that the request selects stays if there is a [`KeepReason`] for it: a group, a node or an
 //! operation uses it, or the next undo would return to it. With `--give-up-undo`, the last reason
 //! does not count.
 
@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_state::state::model::Release;
-use kctl_state::state::operation::{RequestKey, Verdict};
-use kctl_state::state::pruning::{self, Need, PruneRecord, PrunedRelease};
+use kctl_state::state::operation::{NodeVerdict, RequestKey};
+use kctl_state::state::pruning::{self, KeepReason, PruneRecord, PrunedRelease};
 use kctl_state::state::rejections::id_reused;
 use kctl_state::state::{ClusterState, Command};
 use kctl_views::ViewSources;
@@ -51,7 +51,7 @@ fn read_key(state: &ClusterState, request: &v1::PruneRequest) -> Result<Option<R
         return Ok(None);
     }
     let id = request::parse_request_id(&request.request_id)?;
-    if state.feature_level < Level::SIX {
+    if state.feature_level < FeatureLevel::SIX {
         return Ok(None);
     }
     // A repeated command begins with its dry run again, which must count as a retry too.
@@ -245,22 +245,28 @@ fn build_commands(
         .collect()
 }
 
-fn find_need(sources: ViewSources<'_>, release: &Release, gives_up_undo: bool) -> Option<Need> {
+fn find_need(
+    sources: ViewSources<'_>,
+    release: &Release,
+    gives_up_undo: bool,
+) -> Option<KeepReason> {
     match pruning::find_need(sources.state, release, gives_up_undo) {
         None => find_need_of_node(sources, release),
         // Prefer to name a node. The error for an undo suggests `--give-up-undo`, which would not
         // help while a node needs the release too.
-        Some(undo @ Need::Undo(_)) => Some(find_need_of_node(sources, release).unwrap_or(undo)),
+        Some(undo @ KeepReason::Undo(_)) => {
+            Some(find_need_of_node(sources, release).unwrap_or(undo))
+        }
         Some(need) => Some(need),
     }
 }
 
 /// Finds a node that may still run the release, and is staying in the cluster.
-fn find_need_of_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
+fn find_need_of_node(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
     find_running_node(sources, release).or_else(|| find_excused_node(sources, release))
 }
 
-fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
+fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
     sources.fleet.reports.iter().find_map(|(node, report)| {
         let loaded = report
             .status
@@ -269,13 +275,13 @@ fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<Need
             .loaded
             .as_ref()?;
         (loaded.digest == release.digest && sources.state.is_staying(node))
-            .then(|| Need::Node(node.clone()))
+            .then(|| KeepReason::Node(node.clone()))
     })
 }
 
 /// Finds a node without which the replacement of the release went on. Until it reports to this
 /// leader, it may still run the release.
-fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<Need> {
+fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
     sources
         .state
         .operations
@@ -283,8 +289,8 @@ fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<Need
         .filter(|operation| operation.previous == Some(release.digest))
         .flat_map(|operation| &operation.steps)
         .flat_map(|step| &step.nodes)
-        .filter(|(_, entry)| entry.verdict == Some(Verdict::Excused))
+        .filter(|(_, entry)| entry.verdict == Some(NodeVerdict::Excused))
         .map(|(node, _)| node)
         .find(|node| sources.state.is_staying(node) && sources.fleet.status(node).is_none())
-        .map(|node| Need::Node(node.clone()))
+        .map(|node| KeepReason::Node(node.clone()))
 }

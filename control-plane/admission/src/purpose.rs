@@ -13,14 +13,14 @@
 use std::cmp::Ordering;
 
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::Purpose;
 use kctl_protocol::version;
 use kctl_rollout::{runbook, traffic};
-use kctl_state::state::changes::Change;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::{OnFailure, Operation, Preflight, StepKind, TrafficCheck};
 use kctl_views::ViewSources;
@@ -43,10 +43,10 @@ pub(super) fn assign(
 
     // Members below feature level 5 cannot store the purpose. Those below level 3 cannot store the
     // policy of a rescue either.
-    if sources.state.feature_level >= Level::FIVE {
+    if sources.state.feature_level >= FeatureLevel::FIVE {
         operation.policy.purpose = purpose;
     }
-    if purpose != Purpose::Rescue || sources.state.feature_level < Level::THREE {
+    if purpose != Purpose::Rescue || sources.state.feature_level < FeatureLevel::THREE {
         return Ok(());
     }
 
@@ -78,7 +78,7 @@ fn is_step_of_rescue(state: &ClusterState, operation: &Operation) -> bool {
         .flat_map(|group| &group.changes);
     changes
         .filter(|change| change.is_rescue)
-        .filter_map(Change::next_step)
+        .filter_map(ChangeRecord::next_step)
         .any(|step| step.request_ids.contains(&operation.request_id))
 }
 
@@ -141,7 +141,7 @@ pub(super) fn split_by_harm(
     );
     // Another release does not take a configuration back.
     on_routes.retain(
-        |harm| matches!(harm.part, Part::Release(cause) if cause.plugin == operation.plugin),
+        |harm| matches!(harm.part, ChangePart::Release(cause) if cause.plugin == operation.plugin),
     );
     operation.nodes().into_iter().partition(|node| {
         on_routes.iter().any(|harm| harm.nodes.contains(node))

@@ -8,10 +8,10 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_rollout::rehearsal::{choose_node, runs_former_release};
 use kctl_rollout::runbook;
-use kctl_state::state::operation::{OnFailure, Operation, Preflight, Rehearsal, TrafficCheck};
+use kctl_state::state::operation::{OnFailure, Operation, Preflight, RehearsalState, TrafficCheck};
 use kctl_views::ViewSources;
 
 use crate::Decision;
@@ -19,21 +19,21 @@ use crate::release::require_level;
 
 /// Decides whether the operation's rehearsal is due, or is skipped with a reason that the user
 /// sees. Returns `None` if rehearsals do not apply to the operation, as for a first install.
-pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<Rehearsal> {
+pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<RehearsalState> {
     let policy = &operation.policy;
     // False with `--no-traffic-check`, and when the install replaces a release that harms traffic.
     let is_checked_on_traffic = policy.traffic == TrafficCheck::Enforce;
     let is_undo = operation.undo_to.is_some();
     let is_expected = is_checked_on_traffic && !is_undo && replaces_other_code(sources, operation);
-    if !is_expected || sources.state.feature_level < Level::FIVE {
+    if !is_expected || sources.state.feature_level < FeatureLevel::FIVE {
         return None;
     }
     Some(if policy.purpose.goes_back() {
-        Rehearsal::skipped("it is a downgrade")
+        RehearsalState::skipped("it is a downgrade")
     } else if policy.preflight == Preflight::Parse {
-        Rehearsal::skipped("--preflight parse starts no scratch Kong")
+        RehearsalState::skipped("--preflight parse starts no scratch Kong")
     } else {
-        Rehearsal::Due
+        RehearsalState::Due
     })
 }
 
@@ -63,7 +63,11 @@ pub(super) fn reduce_to_rehearsal(
                 .hint("set both, or neither: a real upgrade is rehearsed anyway"),
         );
     }
-    require_level(sources.state.feature_level, Level::FIVE, "a rehearsal")?;
+    require_level(
+        sources.state.feature_level,
+        FeatureLevel::FIVE,
+        "a rehearsal",
+    )?;
     ensure_rehearsal_can_begin(sources, operation)?;
 
     let nodes = operation.nodes();

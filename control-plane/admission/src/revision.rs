@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::{Action, EntityChange};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::routes::RouteScope;
-use kctl_state::state::changes::effects::Part;
-use kctl_state::state::configs::{ConfigRevision, Edit, Edits, PluginEdits, has_lost_configs};
+use kctl_state::state::changes::effects::ChangePart;
+use kctl_state::state::configs::{
+    ConfigRevision, EditSummary, PluginEdits, RevisionEdits, has_lost_configs,
+};
 use kctl_state::state::model::ClusterState;
 use kctl_views::ViewSources;
 
@@ -20,12 +22,12 @@ const LISTED_FIELDS: usize = 16;
 const MAX_SEPARATE_SCOPES: usize = 8;
 
 /// The record of `changes`, without the fields of feature level 7. `values` is their sealed file.
-pub fn record_edits(changes: &[Change], values: Digest) -> Edits {
-    Edits {
+pub fn record_edits(changes: &[EntityChange], values: Digest) -> RevisionEdits {
+    RevisionEdits {
         by_plugin: name_edits(changes),
         values,
         variable_fields: BTreeMap::new(),
-        only_adopts: !changes.is_empty() && changes.iter().all(Change::only_adds_tag),
+        only_adopts: !changes.is_empty() && changes.iter().all(EntityChange::only_adds_tag),
         is_repair: false,
         kept: Vec::new(),
         completes: BTreeSet::new(),
@@ -35,7 +37,7 @@ pub fn record_edits(changes: &[Change], values: Digest) -> Edits {
     }
 }
 
-fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
+fn name_edits(changes: &[EntityChange]) -> BTreeMap<String, PluginEdits> {
     let mut by_plugin = BTreeMap::<_, PluginEdits>::new();
     for change in changes {
         let edits = by_plugin.entry(change.plugin.clone()).or_default();
@@ -49,7 +51,7 @@ fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
             Action::Update if change.only_adds_tag() => "adopted".to_owned(),
             Action::Update => join_names(&Vec::from_iter(list_fields(change))),
         };
-        edits.first.push(Edit {
+        edits.first.push(EditSummary {
             scope: change.names.describe(),
             routes: routes_of(change),
             what,
@@ -59,7 +61,7 @@ fn name_edits(changes: &[Change]) -> BTreeMap<String, PluginEdits> {
     by_plugin
 }
 
-pub fn routes_of(change: &Change) -> RouteScope {
+pub fn routes_of(change: &EntityChange) -> RouteScope {
     let names = &change.names;
     RouteScope {
         route: names.route.clone(),
@@ -70,8 +72,8 @@ pub fn routes_of(change: &Change) -> RouteScope {
     }
 }
 
-/// See [`Edit::fields`].
-fn list_updated_fields(change: &Change) -> BTreeSet<String> {
+/// See [`EditSummary::fields`].
+fn list_updated_fields(change: &EntityChange) -> BTreeSet<String> {
     let fields = list_fields(change);
     if !matches!(change.action, Action::Update)
         || fields.contains("enabled")
@@ -83,7 +85,7 @@ fn list_updated_fields(change: &Change) -> BTreeSet<String> {
 }
 
 /// Lists only the outermost fields. Deeper parts of a path can be keys of a map, which are values.
-fn list_fields(change: &Change) -> BTreeSet<&str> {
+fn list_fields(change: &EntityChange) -> BTreeSet<&str> {
     change
         .fields
         .iter()
@@ -93,7 +95,7 @@ fn list_fields(change: &Change) -> BTreeSet<&str> {
 }
 
 /// Empty if there is nothing to tell apart, or too much.
-pub fn separate_scopes(changes: &[Change]) -> BTreeMap<String, RouteScope> {
+pub fn separate_scopes(changes: &[EntityChange]) -> BTreeMap<String, RouteScope> {
     let scopes: BTreeMap<_, _> = changes
         .iter()
         .map(|change| (change.names.describe(), routes_of(change)))
@@ -135,7 +137,9 @@ pub fn list_lasting_revisions(
         .undo_planner(name, group, &group.changes)
         .list_later_revisions(number)
         .filter_map(|later| match later.part {
-            Part::Configs(revision) if plugins.contains(later.plugin) => Some(revision.number),
+            ChangePart::Configs(revision) if plugins.contains(later.plugin) => {
+                Some(revision.number)
+            }
             _ => None,
         })
         .collect()

@@ -1,6 +1,8 @@
 //! Validates the requests that create a token, or that use a join token.
 
-use kctl_protocol::certificate::{DAY_MS, Holder, JoinRole, Subject, UNLIMITED_USES};
+use kctl_protocol::certificate::{
+    CertificateHolder, CertificateSubject, DAY_MS, JoinRole, UNLIMITED_USES,
+};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
@@ -78,14 +80,14 @@ fn redemption_key(request: &v1::CertifyRequest) -> Digest {
 pub fn build_redemption(
     id: String,
     hash: Digest,
-    holder: Holder,
+    holder: CertificateHolder,
     request: v1::CertifyRequest,
 ) -> Result<AccessChange, Fault> {
     let key = redemption_key(&request);
 
     // The nonce identifies an agent's installation. It names a group only if the node is
     // ephemeral, which means that it joins and leaves without approval.
-    if let Subject::Node(node) = holder.subject
+    if let CertificateSubject::Node(node) = holder.subject
         && let Some(group) = nonce::group(&request.nonce)
     {
         let group = request::parse_group(group)?;

@@ -17,14 +17,14 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::changes::harm::find_rescue;
 use kctl_state::state::history::{Revision, find_undo_target, last_removal_with_entities};
 use kctl_state::state::model::{ClusterState, Group};
-use kctl_state::state::operation::{Operation, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 use kctl_views::ViewSources;
 
 use crate::install::install_revision;
 use crate::policy::reject_accepted_rehearsal;
 use crate::{Decision, hybrid, recognize_retry, request};
 
-pub use self::obstacle::{Obstacle, obstacle_to_undo};
+pub use self::obstacle::{BlockingOperation, obstacle_to_undo};
 
 /// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
 pub(crate) const UNSPECIFIED: u32 = 0;
@@ -225,7 +225,7 @@ fn add_attach_step(
     let no_wave = 0;
     operation
         .steps
-        .push(Step::new(StepKind::Attach, no_wave, []));
+        .push(OperationStep::new(StepKind::Attach, no_wave, []));
     Ok(())
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
@@ -32,7 +32,7 @@ struct Batch {
     /// MessagePack with field names.
     encoded: Vec<u8>,
     count: usize,
-    level: Level,
+    level: FeatureLevel,
     /// Saves decoding `encoded` again. The first [`CommandBatch::take`] empties it.
     decoded: Mutex<Option<Commands>>,
 }
@@ -63,7 +63,7 @@ impl CommandBatch {
     }
 
     /// The feature level (protocol version) that a member needs to understand all the commands.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FeatureLevel {
         self.0.level
     }
 

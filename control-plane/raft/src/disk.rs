@@ -38,7 +38,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Applies the changes in order; returns once they are on disk.
     fn write(&self, changes: Vec<DiskWrite>) -> io::Result<()>;
     /// All records whose key starts with `prefix`, in key order. Verifies their checksums.
-    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>>;
+    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<KeyValue>>;
     /// Duration of a write to the log in a simulation, where a task waits for it. `None`: a thread
     /// waits for the real disk.
     fn simulated_latency(&self) -> Option<Duration> {
@@ -47,7 +47,7 @@ pub trait Disk: Send + Sync + 'static {
 }
 
 /// Key and value.
-pub type Record = (Vec<u8>, Vec<u8>);
+pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 #[derive(Clone, Debug)]
 pub enum DiskWrite {
@@ -212,7 +212,7 @@ impl Disk for SledDisk {
         self.file.sync_data()
     }
 
-    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
+    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<KeyValue>> {
         let read_all = AssertUnwindSafe(|| {
             self.db
                 .scan_prefix(prefix)
@@ -228,7 +228,7 @@ impl Disk for SledDisk {
 }
 
 /// Checks and removes the checksum in front of a stored value.
-fn verify_record(key: &[u8], stored: &[u8]) -> io::Result<Record> {
+fn verify_record(key: &[u8], stored: &[u8]) -> io::Result<KeyValue> {
     match stored.split_first_chunk() {
         Some((checksum, value)) if u32::from_be_bytes(*checksum) == crc(key, value) => {
             Ok((key.to_vec(), value.to_vec()))
@@ -258,7 +258,7 @@ pub(super) fn put_large(prefix: &[u8], value: &[u8]) -> Vec<DiskWrite> {
 }
 
 /// Joins a split value.
-pub(super) fn join_large(records: Vec<Record>) -> Vec<u8> {
+pub(super) fn join_large(records: Vec<KeyValue>) -> Vec<u8> {
     records.into_iter().flat_map(|(_, chunk)| chunk).collect()
 }
 

@@ -24,7 +24,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::mutant::Mutant;
 use parking_lot::Mutex;
 
-use crate::disk::{Disk, DiskWrite, Record, SledDisk, corrupt};
+use crate::disk::{Disk, DiskWrite, KeyValue, SledDisk, corrupt};
 use checkpointer::Checkpointer;
 
 mod checkpointer;
@@ -181,7 +181,7 @@ impl Disk for Journal {
         }
     }
 
-    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
+    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<KeyValue>> {
         // Only sled can be searched, so it must first have everything.
         let mut head = self.head.lock();
         if head.net_changes.is_empty() {

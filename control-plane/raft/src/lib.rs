@@ -58,7 +58,7 @@ use read::ReadBarrier;
 use roster::Roster;
 use types::TypeConfig;
 
-pub use disk::{Disk, DiskWrite, Record};
+pub use disk::{Disk, DiskWrite, KeyValue};
 pub use disks::{Disks, Sled};
 pub use leadership::Leadership;
 pub use machine::AgentUpdates;
@@ -66,7 +66,7 @@ pub use network::PEER_TIMEOUTS;
 pub use propose::ProposeError;
 pub use seed::seed;
 pub use service::RaftRpc;
-pub use types::{MemberAddress, Outcome};
+pub use types::{ApplyOutcome, MemberAddress};
 
 /// A follower misses four heartbeats before it may start an election.
 const HEARTBEAT_MS: u64 = 250;

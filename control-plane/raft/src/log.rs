@@ -306,7 +306,7 @@ mod tests {
     use std::sync::Mutex;
 
     use super::*;
-    use crate::disk::Record;
+    use crate::disk::KeyValue;
 
     /// Records the number of changes in each write.
     #[derive(Default)]
@@ -317,7 +317,7 @@ mod tests {
             self.0.lock().unwrap().push(changes.len());
             Ok(())
         }
-        fn scan(&self, _: &[u8]) -> io::Result<Vec<Record>> {
+        fn scan(&self, _: &[u8]) -> io::Result<Vec<KeyValue>> {
             Ok(Vec::new())
         }
     }

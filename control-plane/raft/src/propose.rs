@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::Consensus;
 use crate::machine::StateMachine;
-use crate::types::{CommandBatch, Commands, Outcome, TypeConfig};
+use crate::types::{ApplyOutcome, CommandBatch, Commands, TypeConfig};
 
 /// Most entries in progress at once: one is written while the next one fills.
 const IN_FLIGHT: usize = 2;
@@ -33,7 +33,7 @@ pub enum ProposeError {
     ShuttingDown,
 }
 
-type OutcomeSender = oneshot::Sender<Result<Vec<Outcome>, ProposeError>>;
+type OutcomeSender = oneshot::Sender<Result<Vec<ApplyOutcome>, ProposeError>>;
 
 /// The commands of one caller.
 pub(super) struct Proposal {
@@ -54,7 +54,7 @@ impl Consensus {
     ///
     /// # Errors
     /// `NotLeader`: the commands have no effect. `Unknown`: they may or may not take effect.
-    pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, ProposeError> {
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Vec<ApplyOutcome>, ProposeError> {
         self.propose_by(commands, CONTROL_PLANE.into()).await
     }
 
@@ -66,7 +66,7 @@ impl Consensus {
         &self,
         commands: Vec<Command>,
         who: String,
-    ) -> Result<Vec<Outcome>, ProposeError> {
+    ) -> Result<Vec<ApplyOutcome>, ProposeError> {
         let (tx, rx) = oneshot::channel();
         self.proposals
             .send(Proposal {
@@ -147,7 +147,7 @@ impl PendingEntry {
 async fn write(
     raft: &Raft<TypeConfig, StateMachine>,
     batch: Commands,
-) -> Result<Vec<Outcome>, ProposeError> {
+) -> Result<Vec<ApplyOutcome>, ProposeError> {
     let batch = CommandBatch::new(batch).map_err(|e| ProposeError::Unknown(e.to_string()))?;
     let response = raft.client_write(batch).await.map_err(classify_error)?;
     Ok(response.data.0)

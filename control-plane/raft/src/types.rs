@@ -12,10 +12,10 @@ pub use crate::batch::{CommandBatch, Commands};
 pub use kctl_state::state::members::MemberAddress;
 
 /// The result of one command.
-pub type Outcome = Result<Vec<Event>, Rejection>;
+pub type ApplyOutcome = Result<Vec<Event>, Rejection>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outcomes(pub Vec<Outcome>);
+pub struct Outcomes(pub Vec<ApplyOutcome>);
 
 openraft::declare_raft_types!(
     pub TypeConfig:

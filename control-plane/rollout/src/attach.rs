@@ -6,7 +6,7 @@
 //! that Kong rejects do not block it.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::spec::{EntityReport, Grant};
@@ -110,7 +110,7 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
 /// before is not sent again, so an equal hash counts too.
 fn has_seen_grant(state: &ClusterState, node: &NodeId, report: &AgentReport, grant: Grant) -> bool {
     let status = &report.status;
-    let level = report.build.level.unwrap_or(Level::SUPPORTED);
+    let level = report.build.level.unwrap_or(FeatureLevel::SUPPORTED);
     status.observed_generation >= grant.index
         || status.spec_hash == node_spec(state, node).at_level(level).hash()
 }

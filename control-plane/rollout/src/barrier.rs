@@ -11,14 +11,14 @@ mod explain;
 mod removal;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::operation::{NodeStep, RETRY_MS, Step, StepKind, Verdict};
+use kctl_state::state::operation::{NodeStep, NodeVerdict, OperationStep, RETRY_MS, StepKind};
 use kctl_state::state::progress::settle_command;
 
 use self::explain::explain_wait;
@@ -32,7 +32,7 @@ pub(crate) use self::removal::check_removal_barrier;
 
 /// Records the verdicts that the agents' reports allow now, and waits for the other dispatched
 /// nodes.
-pub(crate) fn decide_verdicts(round: &PlanningRound<'_>, step: &Step) -> Decision {
+pub(crate) fn decide_verdicts(round: &PlanningRound<'_>, step: &OperationStep) -> Decision {
     let proof = RequiredProof::of(round, step);
     let mut verdicts = Vec::new();
     let mut waits = Vec::new();
@@ -52,11 +52,11 @@ pub(crate) fn decide_verdicts(round: &PlanningRound<'_>, step: &Step) -> Decisio
 /// Returns the verdict on a node that was dispatched under `grant`, or why there is none yet.
 fn judge(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     proof: &RequiredProof,
     joined: &JoinedNode<'_>,
     grant: Grant,
-) -> Result<Verdict, WaitingOn> {
+) -> Result<NodeVerdict, WaitingOn> {
     let dispatched_at = joined.entry.dispatched_at.unwrap_or(round.now);
     let clone_wait = clones::check_node(round, joined.node);
     // If two machines run under this node's id, the answer of one says nothing about the other.
@@ -71,7 +71,7 @@ fn judge(
     }
 
     if can_go_on_without(round, step, joined, answer, dispatched_at) {
-        return Ok(Verdict::Excused);
+        return Ok(NodeVerdict::Excused);
     }
 
     // The hold is checked before the deadline, so that a held node cannot time out.
@@ -82,14 +82,14 @@ fn judge(
     let waiting = clone_wait.unwrap_or_else(|| explain_wait(round, joined, answer, dispatched_at));
     if has_timed_out(round, step, joined, &waiting, dispatched_at) {
         let deadline_ms = round.operation.policy.node_deadline_ms;
-        return Ok(Verdict::Failed(deadline_failure(&waiting, deadline_ms)));
+        return Ok(NodeVerdict::Failed(deadline_failure(&waiting, deadline_ms)));
     }
     Err(waiting)
 }
 
 fn has_timed_out(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     joined: &JoinedNode<'_>,
     waiting: &WaitingOn,
     dispatched_at: Timestamp,
@@ -112,13 +112,13 @@ fn has_timed_out(
 /// there.
 fn can_go_on_without(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     joined: &JoinedNode<'_>,
     answer: Option<&PluginStatus>,
     dispatched_at: Timestamp,
 ) -> bool {
     // Older members would not record that the excused node may still have the plugin.
-    if round.state.feature_level < Level::THREE {
+    if round.state.feature_level < FeatureLevel::THREE {
         return false;
     }
     let awaits_start = !joined.is_ephemeral()
@@ -130,11 +130,11 @@ fn can_go_on_without(
 
 /// Returns the verdict that the answer alone justifies, if any.
 fn judge_answer(
-    step: &Step,
+    step: &OperationStep,
     proof: &RequiredProof<'_>,
     joined: &JoinedNode<'_>,
     answer: &PluginStatus,
-) -> Option<Verdict> {
+) -> Option<NodeVerdict> {
     let status = &joined.report?.status;
     let is_kong_running = status.kong.state == KongState::Running;
 
@@ -150,7 +150,7 @@ fn judge_answer(
     }
 
     if proof.is_given(joined.node, answer) || Mutant::AppliedCountsAsVerified.is_planted() {
-        return Some(Verdict::Verified);
+        return Some(NodeVerdict::Verified);
     }
 
     // A container that is starting or ending is no failure of the release. If it has gone, another
@@ -159,7 +159,7 @@ fn judge_answer(
     if step.kind.must_succeed_everywhere() || may_be_leaving {
         return None;
     }
-    answer.failure.clone().map(Verdict::Failed)
+    answer.failure.clone().map(NodeVerdict::Failed)
 }
 
 fn has_pending_rollback(status: &NodeStatus) -> bool {
@@ -182,7 +182,7 @@ fn deadline_failure(waiting: &WaitingOn, deadline_ms: u64) -> Failure {
 }
 
 /// Nodes that failed in a step that must succeed, and that should try again now.
-pub(crate) fn find_nodes_to_retry(round: &PlanningRound<'_>, step: &Step) -> Vec<NodeId> {
+pub(crate) fn find_nodes_to_retry(round: &PlanningRound<'_>, step: &OperationStep) -> Vec<NodeId> {
     if !step.kind.must_succeed_everywhere() {
         return Vec::new();
     }
@@ -203,7 +203,7 @@ fn is_retry_due(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> b
 }
 
 /// Words the result of a step, such as "3/3 nodes run it".
-pub(crate) fn summarize(round: &PlanningRound<'_>, step: &Step) -> String {
+pub(crate) fn summarize(round: &PlanningRound<'_>, step: &OperationStep) -> String {
     let operation = round.operation;
     let total = step.nodes.len();
     let verified = step.verified_nodes().count();

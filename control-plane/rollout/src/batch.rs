@@ -12,7 +12,7 @@ use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::{Failure, Purpose};
 use kctl_state::state::changes::progress;
 use kctl_state::state::command::Command;
-use kctl_state::state::operation::{Operation, Phase, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationStep, Phase, StepKind};
 use kctl_state::state::{batch, entity_queue};
 
 use super::round::PlanningRound;
@@ -67,7 +67,7 @@ pub(super) fn waiting_on_batch(operation: &Operation, message: String) -> Waitin
 /// that is furthest behind never waits, so one always moves unless it is paused.
 pub(crate) fn check_siblings_caught_up(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
 ) -> Option<WaitingOn> {
     let operation = round.operation;
     let is_taken_together = counts_as_wave(operation, step) || step.kind == StepKind::Preflight;
@@ -128,7 +128,7 @@ fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
 /// Whether the step is a wave. A `rehearsal_only` operation has none, and deletes its files
 /// (`Unstage`) instead. That must wait like a wave, because a sibling's preflight may need the
 /// files.
-fn counts_as_wave(operation: &Operation, step: &Step) -> bool {
+fn counts_as_wave(operation: &Operation, step: &OperationStep) -> bool {
     step.kind.runs_in_waves() || (operation.policy.rehearsal_only && step.kind == StepKind::Unstage)
 }
 

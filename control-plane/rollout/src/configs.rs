@@ -18,7 +18,7 @@ mod explain;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigReport;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
@@ -77,7 +77,7 @@ fn plan_heal_record(
         return None;
     }
     let mut healed = healed.clone();
-    if state.feature_level < Level::SEVEN {
+    if state.feature_level < FeatureLevel::SEVEN {
         healed.plugins.clear();
     }
     Some(Command::RecordHealed {

@@ -11,7 +11,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::operation::{Operation, Phase, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationStep, Phase, StepKind};
 
 use super::fleet::{Fleet, Liveness};
 use super::round::{Decision, PlanningRound};
@@ -46,7 +46,7 @@ pub(super) fn deadline_failure(outage: &WaitingOn, deadline_ms: u64) -> Failure 
 
 /// Keeps a wave from passing while a node that has loaded the release lacks its database. Such a
 /// node cannot show whether the release is healthy.
-pub(super) fn decide_outages(round: &PlanningRound<'_>, step: &Step) -> Option<Decision> {
+pub(super) fn decide_outages(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Decision> {
     if !must_show_health(round.operation, step) {
         return None;
     }
@@ -76,7 +76,7 @@ pub(super) fn decide_outages(round: &PlanningRound<'_>, step: &Step) -> Option<D
 }
 
 /// Whether anything depends on the health of the nodes in `step`, the operation's current one.
-fn must_show_health(operation: &Operation, step: &Step) -> bool {
+fn must_show_health(operation: &Operation, step: &OperationStep) -> bool {
     let loads_release = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
     let has_consequences = operation.has_next_step() || operation.policy.is_watched();
     loads_release && has_consequences && !operation.is_promoted()

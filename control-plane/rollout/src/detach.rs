@@ -17,7 +17,7 @@ use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::plural;
 use kctl_protocol::spec::{EntityReport, Failure, KongRole};
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::operation::{EntityWork, Operation, Phase, Step, StepKind};
+use kctl_state::state::operation::{EntityWork, Operation, OperationStep, Phase, StepKind};
 
 use super::data_planes::{self, WaitUntil};
 use super::fleet::AgentReport;
@@ -36,7 +36,7 @@ const MAX_RESTARTS: usize = 3;
 /// `appliers`: nodes that work on entities for any operation.
 pub(crate) fn decide_applier_work(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     appliers: &mut BTreeSet<NodeId>,
 ) -> Decision {
     if round.operation.entity_work().is_none() || has_only_data_planes(round) {
@@ -46,7 +46,7 @@ pub(crate) fn decide_applier_work(
 }
 
 /// Starts the removal over if an entity has appeared again.
-fn decide_restart(round: &PlanningRound<'_>, step: &Step) -> Decision {
+fn decide_restart(round: &PlanningRound<'_>, step: &OperationStep) -> Decision {
     let operation = round.operation;
     // Only an entity that is found after the detach step restarts the removal. After an abort, the
     // applier's work is no longer `Detach`, and entities may exist.
@@ -75,7 +75,7 @@ fn decide_restart(round: &PlanningRound<'_>, step: &Step) -> Decision {
 ///
 /// Waiting for a scan could deadlock. If one command started both operations, they share a reload.
 /// The entity blocks that reload, so the other operation would never free the applier.
-fn is_deadlocked_by_entity(round: &PlanningRound<'_>, step: &Step) -> bool {
+fn is_deadlocked_by_entity(round: &PlanningRound<'_>, step: &OperationStep) -> bool {
     if find_operation_ahead(round).is_none() {
         return false;
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_state::state::command::Command;
-use kctl_state::state::operation::Step;
+use kctl_state::state::operation::OperationStep;
 
 use super::round::{Decision, PlanningRound};
 use super::{barrier, batch, limits, rescue, traffic};
@@ -15,7 +15,7 @@ use super::{barrier, batch, limits, rescue, traffic};
 /// Lets as many nodes act as the policy, holds and windows, and the group's other operations allow.
 pub(super) fn decide(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     reloading: &mut BTreeMap<GroupName, BTreeSet<NodeId>>,
 ) -> Decision {
     let operation = round.operation;
@@ -64,7 +64,7 @@ pub(super) fn decide(
 /// Selects the candidates that may reload now, and adds them to the group's `reloading` nodes.
 fn limit_reloads(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     candidates: Vec<NodeId>,
     reloading: &mut BTreeSet<NodeId>,
 ) -> Vec<NodeId> {

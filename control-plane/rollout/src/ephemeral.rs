@@ -8,7 +8,7 @@
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongFacts};
 use kctl_protocol::time::Timestamp;
@@ -197,7 +197,7 @@ fn plan_node_expiry(
         // Members below feature level 4 cannot store that.
         EphemeralChange::Excuse {
             start: start(),
-            is_absent: state.feature_level >= Level::FOUR && fleet.is_absent(node),
+            is_absent: state.feature_level >= FeatureLevel::FOUR && fleet.is_absent(node),
         }
     };
     Some(Command::ChangeEphemeral {

@@ -14,7 +14,7 @@ mod report;
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::node_state::NodeState;
@@ -124,7 +124,7 @@ impl Fleet {
     }
 
     /// See [`AgentReport::level`].
-    pub fn level(&self, node: &NodeId) -> Option<Level> {
+    pub fn level(&self, node: &NodeId) -> Option<FeatureLevel> {
         self.reports.get(node)?.level()
     }
 

@@ -18,7 +18,7 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongState};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::operation::{
-    NodeStep, Operation, OperationPause, PauseCause, Step, StepKind,
+    NodeStep, Operation, OperationPause, OperationStep, PauseCause, StepKind,
 };
 
 use super::fleet::Liveness;
@@ -29,7 +29,7 @@ use super::waiting::{self, WaitingOn};
 /// How long a Kong may be unready during a bake, for example to reload for another plugin.
 const MAX_UNREADY_IN_BAKE_MS: u64 = 10_000;
 
-pub(crate) fn decide(round: &PlanningRound<'_>, step: &Step) -> Option<Decision> {
+pub(crate) fn decide(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Decision> {
     let operation = round.operation;
     if !step.kind.runs_in_waves() || operation.is_promoted() {
         return None;
@@ -50,7 +50,7 @@ pub(crate) fn decide(round: &PlanningRound<'_>, step: &Step) -> Option<Decision>
 
 /// Waits for the wave's unhealthy nodes and for its bake. Fails the nodes that do not recover.
 /// Skips nodes that are leaving the cluster or have probably gone.
-pub(crate) fn decide_health(round: &PlanningRound<'_>, wave: &Step) -> Option<Decision> {
+pub(crate) fn decide_health(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<Decision> {
     let proof = RequiredProof::of(round, wave);
     let mut failures = BTreeMap::new();
     let mut waits = Vec::new();
@@ -83,7 +83,7 @@ pub(crate) fn decide_health(round: &PlanningRound<'_>, wave: &Step) -> Option<De
     (!waits.is_empty()).then(|| Decision::wait(waits))
 }
 
-fn check_bake(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+fn check_bake(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<WaitingOn> {
     let operation = round.operation;
     let until = operation.baking_until(operation.cursor)?;
     if round.now >= until {

@@ -58,7 +58,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
 use kctl_state::state::fence;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Operation, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 
 use fleet::Fleet;
 use round::{Decision, PlanningRound};
@@ -70,18 +70,18 @@ pub use self::limits::NOTHING_LEFT;
 /// The result of [`plan`]: the commands to propose, and the reasons to wait that users see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
-pub struct Plan {
+pub struct RolloutPlan {
     pub commands: Vec<Command>,
     pub report: WaitingReport,
 }
 
 /// Makes one round of decisions: at most one command for each live operation.
-pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Plan {
+pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> RolloutPlan {
     // Expire lost ephemeral nodes (such as pods) first. Commands are applied in order, so their
     // last reports then cannot let a step end.
-    let mut plan = Plan {
+    let mut plan = RolloutPlan {
         commands: ephemeral::plan_expiry(state, fleet, now),
-        ..Plan::default()
+        ..RolloutPlan::default()
     };
 
     let mut busy_nodes = BusyNodes::of(state);
@@ -204,7 +204,7 @@ fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
 /// Decides in a step in which each node acts for itself, unlike detach and attach.
 fn decide_node_step(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     busy_nodes: &mut BusyNodes,
 ) -> Decision {
     // Failures come before progress, so that a failing operation ends no step and dispatches no
@@ -232,7 +232,7 @@ fn decide_node_step(
 /// Returns what keeps the step from ending, although all its nodes have a verdict.
 fn decide_barrier(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     watch: Option<&PartWatch<'_>>,
 ) -> Option<Decision> {
     let removal_waits = barrier::check_removal_barrier(round, step);
@@ -257,7 +257,7 @@ fn decide_barrier(
 }
 
 /// The command that moves the cursor, with the summary of the step that users see.
-fn end_step_command(round: &PlanningRound<'_>, step: &Step) -> Command {
+fn end_step_command(round: &PlanningRound<'_>, step: &OperationStep) -> Command {
     let operation = round.operation;
     let summary = rehearsal::extend_summary(operation, step, barrier::summarize(round, step));
     let traffic_summary = traffic::summary::describe_step(round, step);

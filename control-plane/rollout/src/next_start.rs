@@ -12,7 +12,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::PluginStatus;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::operation::{OperationKind, Step, StepKind, Verdict};
+use kctl_state::state::operation::{NodeVerdict, OperationKind, OperationStep, StepKind};
 
 use super::round::PlanningRound;
 use super::traffic;
@@ -23,7 +23,7 @@ const RESTART_MS: u64 = 5_000;
 /// Whether the step ends without the node whose agent reports `answer` about the plugin.
 pub(crate) fn is_deferred(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     node: &NodeId,
     answer: &PluginStatus,
     dispatched_at: Timestamp,
@@ -42,9 +42,9 @@ pub(crate) fn is_deferred(
         }
         (StepKind::Enable, Code::AWAITS_START) => {
             // Once the operation has gone on without one node, it waits for no further restart.
-            let mut entries = operation.steps.iter().flat_map(Step::entries);
+            let mut entries = operation.steps.iter().flat_map(OperationStep::entries);
             round.now.since(dispatched_at) > RESTART_MS
-                || entries.any(|(_, entry)| entry.verdict == Some(Verdict::Excused))
+                || entries.any(|(_, entry)| entry.verdict == Some(NodeVerdict::Excused))
         }
         // A rollback does not wait for a Kong that is down, nor for one that needs the new release.
         (StepKind::Restore | StepKind::Unstage, Code::AWAITS_START | Code::FIX_KEPT) => true,
@@ -52,7 +52,7 @@ pub(crate) fn is_deferred(
     }
 }
 
-fn is_needed_as_canary(round: &PlanningRound<'_>, wave: &Step, node: &NodeId) -> bool {
+fn is_needed_as_canary(round: &PlanningRound<'_>, wave: &OperationStep, node: &NodeId) -> bool {
     let operation = round.operation;
     let down_since = round
         .current_report(node)

@@ -6,7 +6,9 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::Failure;
 use kctl_state::state::batch;
 use kctl_state::state::command::Command;
-use kctl_state::state::operation::{OnFailure, OperationKind, PauseCause, Phase, Step, Verdict};
+use kctl_state::state::operation::{
+    NodeVerdict, OnFailure, OperationKind, OperationStep, PauseCause, Phase,
+};
 use kctl_state::state::progress::settle_command;
 
 use super::fleet::GRACE_MS;
@@ -16,7 +18,7 @@ use super::{database, ephemeral, runbook};
 
 /// Stops the operation if too many nodes failed or vanished, or if no node made progress for too
 /// long.
-pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Command> {
     let operation = round.operation;
     if operation.phase != Phase::Progressing {
         return None;
@@ -45,14 +47,14 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &Step) -> Option<Comman
     // To continue, the operation has to give up the nodes that are stuck.
     let verdicts = step
         .acting_nodes()
-        .map(|node| (node.clone(), Verdict::Failed(stall.clone())))
+        .map(|node| (node.clone(), NodeVerdict::Failed(stall.clone())))
         .collect();
     settle_command(round.state, operation, verdicts)
 }
 
 /// Chooses the failure that says most. A missed deadline says least: a node may miss it before it
 /// learns the real cause, such as an outage of the database.
-fn choose_failure_to_report(step: &Step) -> Option<(&NodeId, &Failure)> {
+fn choose_failure_to_report(step: &OperationStep) -> Option<(&NodeId, &Failure)> {
     step.failed_nodes()
         .min_by_key(|(_, failure)| match failure.code {
             // A rehearsal tests the release itself, so its failure holds for every node.
@@ -92,7 +94,7 @@ pub(super) fn pause_or_roll_back(
 }
 
 /// Returns a failure if nodes act, and none of them got a verdict within the progress deadline.
-fn find_stall(round: &PlanningRound<'_>, step: &Step) -> Option<Failure> {
+fn find_stall(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Failure> {
     let operation = round.operation;
     let node = step.acting_nodes().next()?;
     let deadline_ms = operation.policy.progress_deadline_ms;

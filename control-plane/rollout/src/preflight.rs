@@ -4,7 +4,7 @@
 //! it was asked to.
 
 use kctl_protocol::spec::PreflightCheck;
-use kctl_state::state::operation::Step;
+use kctl_state::state::operation::OperationStep;
 
 use super::round::PlanningRound;
 
@@ -24,7 +24,7 @@ const PHRASES: [(PreflightCheck, &str); 5] = [
 ];
 
 /// Continues a sentence that begins with the verified nodes, such as "3/3 nodes".
-pub(super) fn describe_checks(round: &PlanningRound<'_>, step: &Step) -> String {
+pub(super) fn describe_checks(round: &PlanningRound<'_>, step: &OperationStep) -> String {
     let checks: Vec<_> = step
         .verified_nodes()
         .map(|(node, entry)| {

@@ -5,7 +5,7 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{PluginStatus, ReleaseRef, Stage};
-use kctl_state::state::operation::{Step, StepKind};
+use kctl_state::state::operation::{OperationStep, StepKind};
 use kctl_state::state::target::Target;
 
 use super::round::PlanningRound;
@@ -22,7 +22,7 @@ pub(crate) struct RequiredProof<'a> {
 }
 
 impl<'a> RequiredProof<'a> {
-    pub fn of(round: &PlanningRound<'a>, step: &Step) -> Self {
+    pub fn of(round: &PlanningRound<'a>, step: &OperationStep) -> Self {
         let state = round.state;
         let operation = round.operation;
         let release = state.release_ref(operation.subject_release());

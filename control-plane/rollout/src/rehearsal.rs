@@ -18,8 +18,8 @@ use kctl_protocol::spec::Failure;
 use kctl_state::state::batch::siblings;
 use kctl_state::state::command::Command;
 use kctl_state::state::operation::{
-    Intervention, OnFailure, Operation, Rehearsal, Rehearser, RequestKey, Step, StepKind,
-    TrafficCheck, Verdict,
+    Intervention, NodeVerdict, OnFailure, Operation, OperationStep, RehearsalState, RehearsingNode,
+    RequestKey, StepKind, TrafficCheck,
 };
 
 use super::fleet::Liveness;
@@ -27,13 +27,13 @@ use super::on_failure::pause_or_roll_back;
 use super::round::{Decision, PlanningRound};
 use super::{batch, limits, runbook};
 
-pub use self::choice::{Obstacle, choose_node, runs_former_release, sort_for_configs};
+pub use self::choice::{RehearsalObstacle, choose_node, runs_former_release, sort_for_configs};
 
 /// Only a rehearsing agent counts the plugin's configurations, so the leader's own reports have 0.
 const UNCOUNTED_CONFIGS: u32 = 0;
 
 /// Gives the rehearsal to a node, if it needs one and the best one is free.
-pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Command> {
     if !rehearsal_in(round, step)?.needs_node(step) {
         return None;
     }
@@ -52,8 +52,11 @@ pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &Step) -> Option<
     })
 }
 
-pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
-    let Rehearsal::Running(rehearser) = rehearsal_in(round, step)? else {
+pub(super) fn plan_storing_report(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+) -> Option<Command> {
+    let RehearsalState::Running(rehearser) = rehearsal_in(round, step)? else {
         return None;
     };
     let answer = round.answer(&rehearser.node, rehearser.grant)?;
@@ -66,7 +69,7 @@ pub(super) fn plan_storing_report(round: &PlanningRound<'_>, step: &Step) -> Opt
 ///
 /// Usually a failed rehearsal fails its node, which stops the operation before this rule runs. This
 /// rule covers a node that has been skipped or has left since.
-pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Command> {
     let operation = round.operation;
     // `Unstage` only deletes the files afterwards, so it may have no nodes.
     let has_lost_only_node =
@@ -97,7 +100,10 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &Step) -> Option<Co
 pub(super) fn reword_failure(round: &PlanningRound<'_>, failure: &Failure) -> Failure {
     let operation = round.operation;
     if failure.code == Code::REHEARSAL_FAILED
-        && let Some(report) = operation.rehearsal.as_ref().and_then(Rehearsal::report)
+        && let Some(report) = operation
+            .rehearsal
+            .as_ref()
+            .and_then(RehearsalState::report)
         && let Some(reworded) =
             describe_failure_at(round.state.feature_level, &operation.plugin, report)
     {
@@ -108,7 +114,10 @@ pub(super) fn reword_failure(round: &PlanningRound<'_>, failure: &Failure) -> Fa
 
 /// Aborts a `rehearsal_only` operation whose node or group a person has put on hold. It would lock
 /// its plugin for as long as that lasts.
-pub(super) fn plan_abort_under_hold(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(super) fn plan_abort_under_hold(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+) -> Option<Command> {
     let operation = round.operation;
     if !operation.policy.rehearsal_only {
         return None;
@@ -149,7 +158,11 @@ pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
 }
 
 /// Notes a missing rehearsal in the `summary` of the preflight, which older members store too.
-pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String) -> String {
+pub(super) fn extend_summary(
+    operation: &Operation,
+    step: &OperationStep,
+    summary: String,
+) -> String {
     if step.kind == StepKind::Preflight && began_before_members_could_rehearse(operation) {
         format!("{summary}; not rehearsed, because {OLDER_MEMBER}")
     } else {
@@ -158,7 +171,10 @@ pub(super) fn extend_summary(operation: &Operation, step: &Step, summary: String
 }
 
 /// Keeps the step from ending until there is a report. All nodes have their verdicts by now.
-pub(super) fn decide_missing_report(round: &PlanningRound<'_>, step: &Step) -> Option<Decision> {
+pub(super) fn decide_missing_report(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+) -> Option<Decision> {
     let rehearsal = rehearsal_in(round, step).filter(|rehearsal| rehearsal.report().is_none())?;
     if !rehearsal.needs_node(step) {
         // Its node has finished the preflight like all others, so no report will come any more.
@@ -179,18 +195,25 @@ pub(super) fn decide_missing_report(round: &PlanningRound<'_>, step: &Step) -> O
     })
 }
 
-fn give_up(round: &PlanningRound<'_>, rehearser: Option<&Rehearser>, reason: &str) -> Decision {
+fn give_up(
+    round: &PlanningRound<'_>,
+    rehearser: Option<&RehearsingNode>,
+    reason: &str,
+) -> Decision {
     let report = RehearsalReport::not_rehearsed(UNCOUNTED_CONFIGS, reason);
     Decision::propose(conclude_command(round, rehearser, report))
 }
 
 /// The operation's rehearsal, if `step` is the preflight.
-fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<&'a Rehearsal> {
+fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &OperationStep) -> Option<&'a RehearsalState> {
     let rehearsal = round.operation.rehearsal.as_ref()?;
     (step.kind == StepKind::Preflight).then_some(rehearsal)
 }
 
-fn choose_in_step<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Result<&'a NodeId, Obstacle> {
+fn choose_in_step<'a>(
+    round: &PlanningRound<'_>,
+    step: &'a OperationStep,
+) -> Result<&'a NodeId, RehearsalObstacle> {
     let siblings: Vec<_> = siblings(round.state, round.operation).collect();
     choose_node(
         round.state,
@@ -203,20 +226,20 @@ fn choose_in_step<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Result<&'a N
 }
 
 /// A node that a new leader knows nothing about yet. It may be the best one.
-fn find_unheard_node<'a>(round: &PlanningRound<'_>, step: &'a Step) -> Option<&'a NodeId> {
+fn find_unheard_node<'a>(round: &PlanningRound<'_>, step: &'a OperationStep) -> Option<&'a NodeId> {
     remaining_nodes(step).find(|node| round.fleet.liveness(node, round.now) == Liveness::Unknown)
 }
 
 /// The nodes that could still rehearse: those that have neither failed nor been skipped.
-fn remaining_nodes(step: &Step) -> impl Iterator<Item = &NodeId> {
+fn remaining_nodes(step: &OperationStep) -> impl Iterator<Item = &NodeId> {
     step.entries()
-        .filter(|(_, entry)| matches!(entry.verdict, None | Some(Verdict::Verified)))
+        .filter(|(_, entry)| matches!(entry.verdict, None | Some(NodeVerdict::Verified)))
         .map(|(node, _)| node)
 }
 
 fn conclude_command(
     round: &PlanningRound<'_>,
-    rehearser: Option<&Rehearser>,
+    rehearser: Option<&RehearsingNode>,
     report: RehearsalReport,
 ) -> Command {
     Command::ConcludeRehearsal {

@@ -16,7 +16,7 @@ use kctl_protocol::spec::{PluginStatus, Purpose};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
 use kctl_state::state::intervene::has_room_for;
-use kctl_state::state::operation::{Intervention, RequestKey, Step, StepKind};
+use kctl_state::state::operation::{Intervention, OperationStep, RequestKey, StepKind};
 
 use super::fleet::Liveness;
 use super::round::PlanningRound;
@@ -31,7 +31,7 @@ const OLD_WORKERS_DEADLINE_MS: u64 = 2_000;
 /// its agent has reported about the plugin in this step.
 pub(super) fn can_leave_files_behind(
     round: &PlanningRound<'_>,
-    step: &Step,
+    step: &OperationStep,
     node: &NodeId,
     answer: Option<&PluginStatus>,
     dispatched_at: Timestamp,
@@ -49,7 +49,7 @@ pub(super) fn can_leave_files_behind(
 }
 
 /// Excuses a node as a person would, if it cannot act and the other nodes need not wait for it.
-pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Command> {
+pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Command> {
     let operation = round.operation;
     if operation.purpose() != Purpose::Rescue {
         return None;
@@ -76,7 +76,11 @@ pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &Step) -> Option<Comm
 }
 
 /// Why the rescue goes on without the node; `None` if it has to wait for it.
-fn reason_to_excuse(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> Option<&'static str> {
+fn reason_to_excuse(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+    node: &NodeId,
+) -> Option<&'static str> {
     let is_held = round.state.is_held(node);
     // Undoing a removal restores the plugin's configurations. Kong cannot start with them on a node
     // that lacks the plugin, so every node must get it first. Among the rescues that install a

@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, Grant, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Operation, PauseCause, Phase, Step, TRAFFIC_SEPARATOR};
+use kctl_state::state::operation::{
+    Operation, OperationStep, PauseCause, Phase, TRAFFIC_SEPARATOR,
+};
 
 use super::fleet::{self, Fleet};
 use super::waiting::WaitingOn;
@@ -73,7 +75,7 @@ impl<'a> PlanningRound<'a> {
 
     /// Leaves out a field of a command that members below feature level 5 would drop.
     pub fn omit_below_level_five<T>(&self, field: Option<T>) -> Option<T> {
-        if self.state.feature_level < Level::FIVE {
+        if self.state.feature_level < FeatureLevel::FIVE {
             return None;
         }
         field
@@ -109,7 +111,7 @@ impl<'a> PlanningRound<'a> {
         &self,
         phase: Phase,
         error: Option<Failure>,
-        steps: Vec<Step>,
+        steps: Vec<OperationStep>,
     ) -> Command {
         Command::Reroute {
             operation: self.operation.id.clone(),

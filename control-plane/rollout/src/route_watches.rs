@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::{RouteScope, RouteSelector};
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
@@ -34,10 +34,10 @@ pub fn revision_key(group: &GroupName, revision: &ConfigRevision) -> String {
 }
 
 /// The key under which agents report the routes of a part of a change.
-pub fn part_key(group: &GroupName, part: Part<'_>) -> String {
+pub fn part_key(group: &GroupName, part: ChangePart<'_>) -> String {
     match part {
-        Part::Release(operation) => operation_key(operation),
-        Part::Configs(revision) => revision_key(group, revision),
+        ChangePart::Release(operation) => operation_key(operation),
+        ChangePart::Configs(revision) => revision_key(group, revision),
     }
 }
 

@@ -17,7 +17,9 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_state::state::model::{ClusterState, has_admin_api};
-use kctl_state::state::operation::{Operation, OperationKind, Step, StepKind, Verdict};
+use kctl_state::state::operation::{
+    NodeVerdict, Operation, OperationKind, OperationStep, StepKind,
+};
 use kctl_state::state::target::Target;
 
 use super::waves;
@@ -35,7 +37,7 @@ pub fn install(
     state: &ClusterState,
     nodes: &[NodeId],
     waves: &[String],
-) -> Result<Vec<Step>, Fault> {
+) -> Result<Vec<OperationStep>, Fault> {
     install_after(state, &[], nodes, waves)
 }
 
@@ -48,10 +50,14 @@ pub fn install_after(
     first: &[NodeId],
     others: &[NodeId],
     waves: &[String],
-) -> Result<Vec<Step>, Fault> {
+) -> Result<Vec<OperationStep>, Fault> {
     let mut enable_steps = Vec::new();
     if !first.is_empty() {
-        enable_steps.push(Step::new(StepKind::Enable, 1, first.iter().cloned()));
+        enable_steps.push(OperationStep::new(
+            StepKind::Enable,
+            1,
+            first.iter().cloned(),
+        ));
     }
     let mut order = others.to_vec();
     order.sort_by_key(|node| has_admin_api(&state.nodes, node));
@@ -59,20 +65,20 @@ pub fn install_after(
 
     let all_nodes = first.iter().chain(others).cloned();
     let mut steps = vec![
-        Step::new(StepKind::Stage, NO_WAVE, all_nodes.clone()),
-        Step::new(StepKind::Preflight, NO_WAVE, all_nodes),
+        OperationStep::new(StepKind::Stage, NO_WAVE, all_nodes.clone()),
+        OperationStep::new(StepKind::Preflight, NO_WAVE, all_nodes),
     ];
     // Number the waves again, because the wave of `first` shifts the others.
     for (wave, step) in (1..).zip(enable_steps) {
-        steps.push(Step { wave, ..step });
+        steps.push(OperationStep { wave, ..step });
     }
     Ok(steps)
 }
 
 /// Steps that only rehearse an upgrade on one node, and then delete its files there.
-pub fn rehearse(node: &NodeId) -> Vec<Step> {
+pub fn rehearse(node: &NodeId) -> Vec<OperationStep> {
     [StepKind::Stage, StepKind::Preflight, StepKind::Unstage]
-        .map(|kind| Step::new(kind, NO_WAVE, [node.clone()]))
+        .map(|kind| OperationStep::new(kind, NO_WAVE, [node.clone()]))
         .into()
 }
 
@@ -85,42 +91,46 @@ pub fn remove(
     state: &ClusterState,
     nodes: &[NodeId],
     waves: &[String],
-) -> Result<Vec<Step>, Fault> {
+) -> Result<Vec<OperationStep>, Fault> {
     // This step lists no nodes, because one node does it for the whole group.
-    let mut steps = vec![Step::new(StepKind::Detach, NO_WAVE, [])];
+    let mut steps = vec![OperationStep::new(StepKind::Detach, NO_WAVE, [])];
     let mut order = nodes.to_vec();
     order.sort_by_key(|node| Reverse(has_admin_api(&state.nodes, node)));
     if Mutant::DisableOrderReversed.is_planted() {
         order.sort_by_key(|node| has_admin_api(&state.nodes, node));
     }
     steps.extend(build_waves(state, StepKind::Disable, &order, waves)?);
-    steps.push(Step::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()));
+    steps.push(OperationStep::new(
+        StepKind::Purge,
+        NO_WAVE,
+        nodes.iter().cloned(),
+    ));
     Ok(steps)
 }
 
 /// Steps that roll an install back: first the plugin that runs, then the files.
-pub fn rollback(operation: &Operation) -> Vec<Step> {
+pub fn rollback(operation: &Operation) -> Vec<OperationStep> {
     let enabled = operation.dispatched_nodes(&[StepKind::Enable]);
     let staged =
         operation.dispatched_nodes(&[StepKind::Stage, StepKind::Preflight, StepKind::Enable]);
     let mut steps = Vec::new();
     if !enabled.is_empty() {
-        steps.push(Step::new(StepKind::Restore, NO_WAVE, enabled));
+        steps.push(OperationStep::new(StepKind::Restore, NO_WAVE, enabled));
     }
-    steps.push(Step::new(StepKind::Unstage, NO_WAVE, staged));
+    steps.push(OperationStep::new(StepKind::Unstage, NO_WAVE, staged));
     steps
 }
 
 /// Steps that undo an unfinished removal, in reverse order. Nodes that may have dropped the plugin
 /// get it back, and then its configurations are re-created. Empty if the removal has taken nothing
 /// away yet.
-pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<Step> {
+pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<OperationStep> {
     let mut steps = Vec::new();
     for (wave, nodes) in (1..).zip(list_restore_waves(state, operation)) {
-        steps.push(Step::new(StepKind::Restore, wave, nodes));
+        steps.push(OperationStep::new(StepKind::Restore, wave, nodes));
     }
     if state.has_to_attach(operation) {
-        steps.push(Step::new(StepKind::Attach, NO_WAVE, []));
+        steps.push(OperationStep::new(StepKind::Attach, NO_WAVE, []));
     }
     steps
 }
@@ -156,7 +166,7 @@ fn list_restore_waves(state: &ClusterState, removal: &Operation) -> Vec<Vec<Node
 }
 
 /// Steps that abort an operation.
-pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<Step> {
+pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<OperationStep> {
     match operation.kind {
         OperationKind::Remove => compensate_removal(state, operation),
         OperationKind::Install | OperationKind::Upgrade => rollback(operation),
@@ -166,11 +176,11 @@ pub fn abort(state: &ClusterState, operation: &Operation) -> Vec<Step> {
 /// Steps of a retry: the interrupted step again, and all that follow it. With `failed_only`, only
 /// nodes that failed start over; otherwise all nodes without a verdict do too. Verified and excused
 /// nodes keep their verdict.
-pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
+pub fn retry(operation: &Operation, failed_only: bool) -> Vec<OperationStep> {
     let remaining_steps = operation.steps.get(operation.cursor..).unwrap_or_default();
     let fresh_steps = remaining_steps
         .iter()
-        .map(|step| Step::new(step.kind, step.wave, step.nodes.keys().cloned()));
+        .map(|step| OperationStep::new(step.kind, step.wave, step.nodes.keys().cloned()));
     let mut steps: Vec<_> = fresh_steps.collect();
 
     // In the interrupted step, copy the entries of the nodes that do not start over.
@@ -179,8 +189,8 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
     {
         for (node, entry) in &interrupted.nodes {
             let starts_over = match &entry.verdict {
-                Some(Verdict::Failed(_)) => true,
-                Some(Verdict::Verified | Verdict::Excused) => false,
+                Some(NodeVerdict::Failed(_)) => true,
+                Some(NodeVerdict::Verified | NodeVerdict::Excused) => false,
                 None => !failed_only,
             };
             if !starts_over {
@@ -194,7 +204,7 @@ pub fn retry(operation: &Operation, failed_only: bool) -> Vec<Step> {
 /// Steps that repeat the whole removal, because a configuration of the plugin has appeared after
 /// the detach step. Nodes that have already dropped the plugin only report that again, without a
 /// reload.
-pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
+pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<OperationStep> {
     let mut nodes: BTreeSet<_> = operation.nodes();
     // Include nodes that have joined since, unless they are leaving or silent.
     if operation.target == Target::AllNodes {
@@ -210,9 +220,9 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Step> {
     // began. Should it fail anyway, disable all nodes in one wave.
     remove(state, &nodes, &waves).unwrap_or_else(|_| {
         vec![
-            Step::new(StepKind::Detach, NO_WAVE, []),
-            Step::new(StepKind::Disable, 1, nodes.iter().cloned()),
-            Step::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()),
+            OperationStep::new(StepKind::Detach, NO_WAVE, []),
+            OperationStep::new(StepKind::Disable, 1, nodes.iter().cloned()),
+            OperationStep::new(StepKind::Purge, NO_WAVE, nodes.iter().cloned()),
         ]
     })
 }
@@ -224,14 +234,14 @@ fn build_waves(
     kind: StepKind,
     nodes: &[NodeId],
     waves: &[String],
-) -> Result<Vec<Step>, Fault> {
+) -> Result<Vec<OperationStep>, Fault> {
     let split = waves::split(nodes, waves)?;
     let unmixed_waves = split.iter().flat_map(|wave| {
         wave.chunk_by(|a, b| has_admin_api(&state.nodes, a) == has_admin_api(&state.nodes, b))
     });
     Ok(unmixed_waves
         .zip(1..)
-        .map(|(nodes, wave)| Step::new(kind, wave, nodes.iter().cloned()))
+        .map(|(nodes, wave)| OperationStep::new(kind, wave, nodes.iter().cloned()))
         .collect())
 }
 
@@ -256,7 +266,7 @@ mod tests {
             let record = Node::new(group, String::new(), 1, Default::default(), facts);
             state.nodes.insert(id.clone(), record);
         }
-        let waves = |steps: Vec<Step>, kind| -> Vec<String> {
+        let waves = |steps: Vec<OperationStep>, kind| -> Vec<String> {
             let of_kind = steps.into_iter().filter(|step| step.kind == kind);
             of_kind
                 .map(|step| {

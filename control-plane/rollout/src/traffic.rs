@@ -42,7 +42,7 @@ use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::TrafficReport;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Step, StepKind};
+use kctl_state::state::operation::{OperationStep, StepKind};
 
 use super::fleet::Fleet;
 use super::round::PlanningRound;
@@ -77,7 +77,7 @@ pub fn find_log_fault<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
 
 /// Whether the node may reload at once, beyond the limits on parallel reloads, because the step
 /// takes a harmful release away.
-pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &Step, node: &NodeId) -> bool {
+pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &OperationStep, node: &NodeId) -> bool {
     let operation = round.operation;
     if step.kind != StepKind::Restore && !operation.policy.urgent {
         return false;

@@ -8,9 +8,9 @@ mod releases;
 use kctl_protocol::configs::Drift;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::changes::Change;
-use kctl_state::state::changes::effects::{self, Effect, Part};
-use kctl_state::state::configs::{ConfigRevision, Edit, PluginEdits, has_lost_configs};
+use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::changes::effects::{self, ChangePart, PartEffect};
+use kctl_state::state::configs::{ConfigRevision, EditSummary, PluginEdits, has_lost_configs};
 use kctl_state::state::model::{ClusterState, Group};
 
 use crate::configs::list_reports;
@@ -18,7 +18,7 @@ use crate::fleet::Fleet;
 
 /// What an undo does about one effect of a change.
 #[derive(Clone, Copy, Debug)]
-pub enum Verdict<'a> {
+pub enum UndoVerdict<'a> {
     TakeBack,
     /// The effect has no undo, or the group has the former state already.
     Nothing,
@@ -29,11 +29,11 @@ pub enum Verdict<'a> {
     MayConflict,
     /// The dry run of the step will reject it, unless the user forces it or waits.
     Hindered,
-    Refused(Obstacle<'a>),
+    Refused(UndoObstacle<'a>),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Obstacle<'a> {
+pub enum UndoObstacle<'a> {
     /// The effect has ended harm to clients.
     ReturnsToHarm,
     /// kctl no longer keeps the former state.
@@ -41,9 +41,9 @@ pub enum Obstacle<'a> {
     /// kctl has taken over a copy of the plugin that it cannot restore.
     Adopted,
     /// The group has another release, from this change if the history knows it.
-    Replaced(Option<&'a Change>),
+    Replaced(Option<&'a ChangeRecord>),
     /// The removal of the plugin would delete what this change has configured.
-    Configured(&'a Change),
+    Configured(&'a ChangeRecord),
 }
 
 /// The kept changes of one group.
@@ -54,11 +54,11 @@ pub struct UndoPlanner<'a> {
     pub now: Timestamp,
     pub name: &'a GroupName,
     pub group: &'a Group,
-    pub changes: &'a [Change],
+    pub changes: &'a [ChangeRecord],
     /// Newest first.
-    pub effects: Vec<Effect<'a>>,
+    pub effects: Vec<PartEffect<'a>>,
     /// The effects that later changes have not cancelled.
-    lasting: Vec<Effect<'a>>,
+    lasting: Vec<PartEffect<'a>>,
 }
 
 impl<'a> UndoPlanner<'a> {
@@ -67,7 +67,7 @@ impl<'a> UndoPlanner<'a> {
         fleet: &'a Fleet,
         now: Timestamp,
         (name, group): (&'a GroupName, &'a Group),
-        changes: &'a [Change],
+        changes: &'a [ChangeRecord],
     ) -> Self {
         let effects = effects::list(state, group, changes);
         Self {
@@ -83,34 +83,36 @@ impl<'a> UndoPlanner<'a> {
     }
 
     /// The effects of a change that no undo has taken back, newest first.
-    pub fn list_effects(&self, change: u32) -> impl Iterator<Item = &Effect<'a>> {
+    pub fn list_effects(&self, change: u32) -> impl Iterator<Item = &PartEffect<'a>> {
         let effects = self.effects.iter();
         effects.filter(move |effect| effect.change.number == change && effect.undone_by.is_none())
     }
 
-    pub fn judge(&self, effect: &Effect<'_>) -> Verdict<'a> {
+    pub fn judge(&self, effect: &PartEffect<'_>) -> UndoVerdict<'a> {
         match effect.part {
             _ if effect.has_ended_harm(self.state, self.group) => {
-                Verdict::Refused(Obstacle::ReturnsToHarm)
+                UndoVerdict::Refused(UndoObstacle::ReturnsToHarm)
             }
-            _ if effect.only_adopts() => Verdict::Nothing,
-            Part::Release(operation) => self.judge_release(effect, operation),
-            Part::Configs(revision) => self.judge_configs(effect, revision),
+            _ if effect.only_adopts() => UndoVerdict::Nothing,
+            ChangePart::Release(operation) => self.judge_release(effect, operation),
+            ChangePart::Configs(revision) => self.judge_configs(effect, revision),
         }
     }
 
     /// Whether `kctl undo` will accept the change, as far as the leader knows. With `plugins`, it
     /// takes back only these.
-    pub fn is_certain(&self, change: &Change, plugins: &[String]) -> bool {
+    pub fn is_certain(&self, change: &ChangeRecord, plugins: &[String]) -> bool {
         let mut has_work = change.next_step().is_some();
         for effect in self.list_effects(change.number) {
             if !plugins.is_empty() && !plugins.iter().any(|name| name == effect.plugin) {
                 continue;
             }
             match self.judge(effect) {
-                Verdict::TakeBack => has_work = true,
-                Verdict::Nothing | Verdict::PluginRemoved => {}
-                Verdict::MayConflict | Verdict::Hindered | Verdict::Refused(_) => return false,
+                UndoVerdict::TakeBack => has_work = true,
+                UndoVerdict::Nothing | UndoVerdict::PluginRemoved => {}
+                UndoVerdict::MayConflict | UndoVerdict::Hindered | UndoVerdict::Refused(_) => {
+                    return false;
+                }
             }
         }
         has_work && !change.is_rescue
@@ -118,33 +120,33 @@ impl<'a> UndoPlanner<'a> {
 
     /// The revisions after `revision` that are in effect, except those of its own change and of
     /// repairs. Newest first.
-    pub fn list_later_revisions(&self, revision: u32) -> impl Iterator<Item = &Effect<'a>> {
+    pub fn list_later_revisions(&self, revision: u32) -> impl Iterator<Item = &PartEffect<'a>> {
         let own = self.group.change_of_revision(revision);
         self.lasting.iter().filter(move |later| {
-            matches!(later.part, Part::Configs(other) if other.number > revision)
+            matches!(later.part, ChangePart::Configs(other) if other.number > revision)
                 && own.is_none_or(|own| own.number != later.change.number)
                 && !later.is_repair()
         })
     }
 
-    fn judge_configs(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> Verdict<'a> {
+    fn judge_configs(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> UndoVerdict<'a> {
         let plugin = effect.plugin;
         if has_lost_configs(self.state, self.group, plugin, revision.at) {
-            return Verdict::PluginRemoved;
+            return UndoVerdict::PluginRemoved;
         }
         let configs = &self.group.configs;
         if revision.number > 1 && configs.revision_before(revision).is_none() {
-            return Verdict::Refused(Obstacle::Forgotten);
+            return UndoVerdict::Refused(UndoObstacle::Forgotten);
         }
 
         if self.is_edited_later(effect, revision) || self.is_edited_by_others(effect, revision) {
-            Verdict::MayConflict
+            UndoVerdict::MayConflict
         } else {
-            Verdict::TakeBack
+            UndoVerdict::TakeBack
         }
     }
 
-    fn is_edited_later(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> bool {
+    fn is_edited_later(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
         let plugin = effect.plugin;
         let overlaps = |later: Option<&PluginEdits>| {
             let both = effect.edits().zip(later);
@@ -169,7 +171,7 @@ impl<'a> UndoPlanner<'a> {
         })
     }
 
-    fn is_edited_by_others(&self, effect: &Effect<'_>, revision: &ConfigRevision) -> bool {
+    fn is_edited_by_others(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
         let plugin = effect.plugin;
         let configs = &self.group.configs;
         let own = effect.edits();
@@ -194,7 +196,7 @@ impl<'a> UndoPlanner<'a> {
 }
 
 fn may_touch(edits: &PluginEdits, drift: &Drift) -> bool {
-    let has_drifted_field = |edit: &Edit| {
+    let has_drifted_field = |edit: &EditSummary| {
         let mut fields = drift.fields.iter();
         edit.fields.is_empty()
             || drift.fields.is_empty()

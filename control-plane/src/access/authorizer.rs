@@ -12,7 +12,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use kctl_net::tls::{CertificateStatus, Token};
 use kctl_protocol::audit::CLIENT_METADATA_KEY;
-use kctl_protocol::certificate::{DAY_MS, Subject};
+use kctl_protocol::certificate::{CertificateSubject, DAY_MS};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::time::Timestamp;
@@ -25,7 +25,7 @@ use super::caller::{Caller, Privilege, credentials_required, group_not_allowed, 
 use super::forward::{self, FORWARDED};
 use super::new_tokens::wait_for_token;
 use super::table::AccessRule;
-use crate::config::Config;
+use crate::config::MemberConfig;
 use request_counts::RequestCounts;
 
 pub use request_counts::Permit;
@@ -76,7 +76,7 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    pub fn new(consensus: Consensus, config: &Config) -> Self {
+    pub fn new(consensus: Consensus, config: &MemberConfig) -> Self {
         let renew_expired_ms = u64::from(
             config
                 .tls
@@ -186,7 +186,7 @@ impl Authorizer {
     fn ensure_current_member(&self, certificate: Option<CertificateStatus>) -> Result<(), Fault> {
         if let Some(certificate) = certificate
             && let Ok(verified) = certificate.into_valid()
-            && matches!(verified.holder.subject, Subject::Member(_))
+            && matches!(verified.holder.subject, CertificateSubject::Member(_))
         {
             return self
                 .consensus
@@ -262,8 +262,8 @@ impl Authorizer {
     }
 
     /// A node that was off for a while may still renew its expired certificate. A member may not.
-    fn may_renew(&self, subject: &Subject, expired_at: Timestamp) -> bool {
-        matches!(subject, Subject::Node(_))
+    fn may_renew(&self, subject: &CertificateSubject, expired_at: Timestamp) -> bool {
+        matches!(subject, CertificateSubject::Node(_))
             && Timestamp::now().since(expired_at) < self.renew_expired_ms
     }
 

@@ -10,7 +10,7 @@
 //! on.
 
 use kctl_net::tls::VerifiedCertificate;
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
@@ -59,8 +59,8 @@ impl Caller {
     /// The node whose certificate the caller showed.
     pub fn node(&self) -> Option<&NodeId> {
         match &self.certificate()?.holder.subject {
-            Subject::Node(node) => Some(node),
-            Subject::Member(_) => None,
+            CertificateSubject::Node(node) => Some(node),
+            CertificateSubject::Member(_) => None,
         }
     }
 

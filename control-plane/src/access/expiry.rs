@@ -7,7 +7,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ClusterView, Condition, ExpiryView};
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::access::{Access, TokenPurpose, TokenRecord};
+use kctl_state::state::access::{AccessState, TokenPurpose, TokenRecord};
 use kctl_storage::member_report::MemberReports;
 
 /// How long before the authority's expiry to warn. A company may take weeks to issue a new one.
@@ -21,7 +21,7 @@ const MAX_TOKENS: usize = 20;
 /// Adds the expiries and their warnings to the leader's view.
 pub fn add_expiries(
     view: &mut ClusterView,
-    access: &Access,
+    access: &AccessState,
     authority: Option<Validity>,
     members: &MemberReports,
     now: Timestamp,
@@ -86,7 +86,7 @@ fn validity(token: &TokenRecord) -> Validity {
 }
 
 /// The long-lived tokens of people and scripts that expire next.
-fn tokens_expiring_next(access: &Access, now: Timestamp) -> Vec<(&String, &TokenRecord)> {
+fn tokens_expiring_next(access: &AccessState, now: Timestamp) -> Vec<(&String, &TokenRecord)> {
     let mut tokens: Vec<_> = access
         .tokens
         .iter()

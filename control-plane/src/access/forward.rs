@@ -11,7 +11,7 @@ use kctl_net::network::{Dialer, REDIRECT_UNLESS, Timeouts};
 use kctl_net::tls::CertificateStatus;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_raft::{Consensus, PEER_TIMEOUTS};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -62,7 +62,7 @@ impl Forwarder {
         // member as the caller.
         if self
             .consensus
-            .with_state(|state| state.feature_level < Level::THREE)
+            .with_state(|state| state.feature_level < FeatureLevel::THREE)
         {
             return None;
         }

@@ -26,7 +26,7 @@ use kctl_net::network::Network;
 use kctl_net::tls::{
     self, Authority, Keys, Material, fingerprint, join_token, read, write_private,
 };
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
@@ -38,7 +38,7 @@ use kctl_storage::vault::Vault;
 use tokio_util::sync::CancellationToken;
 
 use super::CertificateNames;
-use crate::config::{Config, TlsFiles};
+use crate::config::{MemberConfig, MemberTlsFiles};
 use crate::membership::levels::Levels;
 
 /// In the data directory: the member's certificate and key.
@@ -52,7 +52,7 @@ const SEALING_CONTEXT: &str = "certificate authority";
 
 #[derive(Clone, Debug)]
 pub struct MemberIdentity {
-    pub config: Arc<Config>,
+    pub config: Arc<MemberConfig>,
     pub consensus: Consensus,
     pub vault: Vault,
     pub keys: Keys,
@@ -63,7 +63,7 @@ pub struct MemberIdentity {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.
-pub fn load_certificates(config: &Config) -> Result<Material, Fault> {
+pub fn load_certificates(config: &MemberConfig) -> Result<Material, Fault> {
     match &config.tls.cert_file {
         Some(_) => load_configured_certificates(config),
         None => Ok(Material::load(&config.data_dir.join(CERTIFICATES_FILE))?.unwrap_or_default()),
@@ -74,17 +74,17 @@ pub fn load_certificates(config: &Config) -> Result<Material, Fault> {
 ///
 /// # Errors
 /// `CERTIFICATE_INVALID`.
-pub fn save_certificates(config: &Config, material: &Material) -> Result<(), Fault> {
+pub fn save_certificates(config: &MemberConfig, material: &Material) -> Result<(), Fault> {
     material.save(&config.data_dir.join(CERTIFICATES_FILE))
 }
 
 /// Whether the member has run before.
-pub fn has_store(config: &Config) -> bool {
+pub fn has_store(config: &MemberConfig) -> bool {
     config.data_dir.join("state").exists()
 }
 
-fn load_configured_certificates(config: &Config) -> Result<Material, Fault> {
-    let TlsFiles {
+fn load_configured_certificates(config: &MemberConfig) -> Result<Material, Fault> {
+    let MemberTlsFiles {
         cert_file,
         key_file,
         ca_file,
@@ -102,7 +102,7 @@ fn load_configured_certificates(config: &Config) -> Result<Material, Fault> {
 /// # Errors
 /// `JOIN_TOKEN_REQUIRED`, why the cluster refuses a token, `CERTIFICATE_INVALID`.
 pub(crate) async fn obtain_first_certificate(
-    config: &Config,
+    config: &MemberConfig,
     keys: &Keys,
     network: Arc<dyn Network>,
 ) -> Result<(), Fault> {
@@ -133,7 +133,7 @@ pub(crate) async fn obtain_first_certificate(
 
 /// Exchanges the join token of a new member for its certificate.
 async fn request_certificate_from_cluster(
-    config: &Config,
+    config: &MemberConfig,
     network: Arc<dyn Network>,
 ) -> Result<Material, Fault> {
     let Some(token) = join_token(config.join_token.as_deref())? else {
@@ -144,7 +144,7 @@ async fn request_certificate_from_cluster(
         .hint("on a machine with kctl: kctl cluster token create; then set KCTL_JOIN_TOKEN here"));
     };
     let names = CertificateNames::from_config(config)?;
-    let subject = Subject::Member(config.id);
+    let subject = CertificateSubject::Member(config.id);
     // Only agents identify their installation with a nonce.
     let nonce = String::new();
     let material = tls::request_certificate(network, &token, &subject, names.all(), nonce).await?;
@@ -154,7 +154,7 @@ async fn request_certificate_from_cluster(
 
 /// Returns the authority of a new cluster: the configured one, the one that an earlier start
 /// saved, or a new one.
-fn load_or_create_authority(config: &Config) -> Result<Authority, Fault> {
+fn load_or_create_authority(config: &MemberConfig) -> Result<Authority, Fault> {
     let files = &config.tls;
     if let Some(certificate) = &files.ca_file
         && let Some(key) = &files.ca_key_file

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, MEMBER_DNS_NAME, Material, new_key};
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_raft::MemberAddress;
 
-use crate::config::Config;
+use crate::config::MemberConfig;
 
 #[derive(Clone, Debug)]
 pub struct CertificateNames {
@@ -43,7 +43,7 @@ impl CertificateNames {
 
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
-    pub fn from_config(config: &Config) -> Result<Self, Fault> {
+    pub fn from_config(config: &MemberConfig) -> Result<Self, Fault> {
         let mut configured = Self::from_address(&config.address()?)?.configured;
         configured.extend(config.tls.names.iter().map(|name| normalize_host(name)));
 
@@ -82,7 +82,7 @@ impl CertificateNames {
     pub fn certify(&self, id: u64, authority: &Authority) -> Result<Material, Fault> {
         let (key, request) = new_key()?;
         let chain = authority.issue(
-            &Subject::Member(id).into(),
+            &CertificateSubject::Member(id).into(),
             &request,
             &self.all(),
             CERTIFICATE_LIFETIME,

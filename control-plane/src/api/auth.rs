@@ -16,7 +16,7 @@ use kctl_admission::request;
 use kctl_admission::token::{build_redemption, parse_purpose, parse_token_name, parse_ttl_ms};
 use kctl_net::network::Dialer;
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Token};
-use kctl_protocol::certificate::{DAY_MS, Holder, Subject};
+use kctl_protocol::certificate::{CertificateHolder, CertificateSubject, DAY_MS};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
@@ -128,7 +128,7 @@ impl AuthApi {
 
     fn issue_certificate(
         &self,
-        holder: &Holder,
+        holder: &CertificateHolder,
         signing_request: &[u8],
         hosts: &[String],
     ) -> Result<v1::Certificate, Fault> {
@@ -289,7 +289,7 @@ impl AuthService for AuthApi {
     ) -> Result<Response<v1::Certificate>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         let token: Token = request.token.parse()?;
-        let subject: Subject = request.subject.parse()?;
+        let subject: CertificateSubject = request.subject.parse()?;
 
         // Callers without a token must not cause signatures or log entries.
         let id = token.id();
@@ -297,8 +297,8 @@ impl AuthService for AuthApi {
         self.member
             .with_state(|state| state.access.find(&id, &hash, Timestamp::now()).map(drop))?;
         let holder = match subject {
-            Subject::Node(node) => Holder::agent(node, &request.nonce),
-            member @ Subject::Member(_) => member.into(),
+            CertificateSubject::Node(node) => CertificateHolder::agent(node, &request.nonce),
+            member @ CertificateSubject::Member(_) => member.into(),
         };
 
         // Issue the certificate first, so that an invalid request does not use up the token.
@@ -327,9 +327,12 @@ impl AuthService for AuthApi {
             }
         };
 
-        let holder = self
-            .member
-            .with_state(|state| Some(Holder::agent(node.clone(), &state.nodes.get(&node)?.nonce)));
+        let holder = self.member.with_state(|state| {
+            Some(CertificateHolder::agent(
+                node.clone(),
+                &state.nodes.get(&node)?.nonce,
+            ))
+        });
         let holder = holder.ok_or_else(|| {
             Fault::new(
                 Code::NODE_NOT_FOUND,

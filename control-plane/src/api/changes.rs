@@ -13,7 +13,7 @@ use kctl_admission::change::steps::ensure_undo_has_work;
 use kctl_admission::change::{self, ChangePlan};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
@@ -91,7 +91,7 @@ impl ChangeService for ChangeApi {
     ) -> Result<Response<v1::ChangeDetails>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
-        self.member.levels.require(Level::SIX).await?;
+        self.member.levels.require(FeatureLevel::SIX).await?;
         let dry_run = request.dry_run;
         let plan = change::plan(request)?;
         if let Some(intent) = &plan.change.intent {
@@ -109,9 +109,9 @@ impl ChangeService for ChangeApi {
         let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
         let level = if request.overwrite {
-            Level::SEVEN
+            FeatureLevel::SEVEN
         } else {
-            Level::SIX
+            FeatureLevel::SIX
         };
         self.member.levels.require(level).await?;
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use kctl_admission::configs::question::list_nodes_to_ask;
 use kctl_inventory::AgentRequest;
-use kctl_kong_config::exchange::{Answer, Question};
+use kctl_kong_config::exchange::{ConfigAnswer, Question};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::is_declarative_file_error;
 use kctl_protocol::fault::Fault;
@@ -56,7 +56,7 @@ impl Comparisons {
         &self,
         group: &GroupName,
         question: &Question,
-    ) -> Result<(NodeId, Answer), Fault> {
+    ) -> Result<(NodeId, ConfigAnswer), Fault> {
         let candidates = self
             .member
             .view(|sources| list_nodes_to_ask(sources, group, question))?;
@@ -100,7 +100,7 @@ impl Comparisons {
         &self,
         nodes: Vec<NodeId>,
         question: &Question,
-        answer: &mut Answer,
+        answer: &mut ConfigAnswer,
     ) -> Result<(), Fault> {
         if nodes.is_empty() {
             return Ok(());
@@ -151,7 +151,7 @@ impl Comparisons {
         node: NodeId,
         question: &EncodedQuestion,
         is_dispensable: bool,
-    ) -> Result<Answer, Fault> {
+    ) -> Result<ConfigAnswer, Fault> {
         let (answer, receiver) = oneshot::channel();
         let id = self.questions.lock().register(OpenQuestion {
             node: node.clone(),

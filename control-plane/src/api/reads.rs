@@ -16,7 +16,7 @@ use kctl_storage::artifacts::CachedArtifact;
 use super::LocalMember;
 use super::artifact::ArtifactApi;
 use crate::access::{Caller, no_caller};
-use crate::http::state::{ConfiguredPlugin, Gauges, MemberReads, Readiness};
+use crate::http::state::{ConfiguredPlugin, Gauges, MemberReadiness, MemberReads};
 
 pub struct LocalReads {
     pub member: Arc<LocalMember>,
@@ -27,7 +27,7 @@ pub struct LocalReads {
 
 #[tonic::async_trait]
 impl MemberReads for LocalReads {
-    fn readiness(&self) -> Readiness {
+    fn readiness(&self) -> MemberReadiness {
         if self.member.consensus.leader_url().is_none() {
             return Err(
                 Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")

@@ -15,7 +15,7 @@ use self::comments::{comment, with_description};
 use self::reads::{READS, ReadRoute};
 use self::schemas::Schemas;
 use super::rpc::REQUEST_ID;
-use super::rpc::method::{self, BYTES, JSON, JSON_LINES, Method, Output, PACKAGE, POOL};
+use super::rpc::method::{self, BYTES, JSON, JSON_LINES, PACKAGE, POOL, RpcMethod, RpcOutput};
 use crate::access::table::{self, AccessRule};
 
 const INTRODUCTION: &str = "Each `POST` calls the gRPC method of that name; a follower forwards it \
@@ -92,7 +92,7 @@ fn list_tags() -> Vec<Value> {
 }
 
 /// Describes the `POST` that calls a gRPC method.
-fn describe_method(method: &Method, schemas: &mut Schemas) -> Value {
+fn describe_method(method: &RpcMethod, schemas: &mut Schemas) -> Value {
     let descriptor = &method.descriptor;
     let service = descriptor.parent_service();
     let description = comment(&descriptor.parent_file(), descriptor.path());
@@ -129,15 +129,15 @@ fn describe_method(method: &Method, schemas: &mut Schemas) -> Value {
     operation
 }
 
-fn describe_response(method: &Method, schemas: &mut Schemas) -> Value {
+fn describe_response(method: &RpcMethod, schemas: &mut Schemas) -> Value {
     let output = method.descriptor.output();
     let mut response = match method.output() {
-        Output::Json => json_response(output.name(), schemas.response(&output)),
-        Output::Bytes(_) => json!({
+        RpcOutput::Json => json_response(output.name(), schemas.response(&output)),
+        RpcOutput::Bytes(_) => json!({
             "description": "The content of the file.",
             "content": { BYTES: binary_schema() },
         }),
-        Output::JsonLines => json!({
+        RpcOutput::JsonLines => json!({
             "description": "One object a line. If the stream fails, the last line has `error` in \
                 place of `result`.",
             "content": { JSON_LINES: { "schema": {

@@ -26,7 +26,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use self::codec::DynamicCodec;
-use self::method::Method;
+use self::method::RpcMethod;
 use super::errors::{fault_response, http_status, no_such_method};
 use super::state::{Context, HandlerState, HttpState};
 use crate::access::{ConnectionPeer, MAX_ANONYMOUS_MESSAGE, Permit, Privilege};
@@ -51,7 +51,7 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
 
 async fn transcode(
     state: &HttpState,
-    method: &Method,
+    method: &RpcMethod,
     request: Request,
 ) -> Result<Response, Rejection> {
     reject_browsers(request.headers())?;
@@ -116,7 +116,7 @@ impl Credentials {
 /// running until it is dropped.
 async fn admit(
     state: &HttpState,
-    method: &Method,
+    method: &RpcMethod,
     credentials: &Credentials,
 ) -> Result<(usize, Option<Permit>), Fault> {
     let Some(authorizer) = &state.authorizer else {
@@ -141,7 +141,7 @@ async fn admit(
 
 async fn call_grpc(
     state: &HttpState,
-    method: &Method,
+    method: &RpcMethod,
     credentials: Credentials,
     messages: Vec<DynamicMessage>,
 ) -> Result<Response, Rejection> {

@@ -23,7 +23,7 @@ use crate::access::{Authorizer, Caller};
 use crate::metrics::Counters;
 
 /// Whether this member can answer reads. The fault says what is missing; `/readyz` returns it.
-pub type Readiness = Result<(), Fault>;
+pub type MemberReadiness = Result<(), Fault>;
 
 /// Metrics of this member that are not part of the view.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,7 +44,7 @@ pub struct ConfiguredPlugin {
 /// What a member knows besides the view.
 #[tonic::async_trait]
 pub trait MemberReads: Send + Sync {
-    fn readiness(&self) -> Readiness;
+    fn readiness(&self) -> MemberReadiness;
 
     fn gauges(&self) -> Gauges;
 

@@ -9,7 +9,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_raft::Consensus;
 use kctl_state::state::Command;
 use kctl_storage::artifacts::Artifacts;
@@ -30,7 +30,7 @@ impl Levels {
     ///
     /// # Errors
     /// `FEATURE_LEVEL`, with the member that is in the way; `NO_QUORUM`.
-    pub async fn require(&self, needed: Level) -> Result<(), Fault> {
+    pub async fn require(&self, needed: FeatureLevel) -> Result<(), Fault> {
         let is_allowed = || {
             self.consensus
                 .with_state(|state| !state.is_new() && state.level() >= needed)

@@ -57,7 +57,7 @@ impl Cluster {
         MembershipView {
             me: 1,
             applied_index: 1_000,
-            level: Level::TWO,
+            level: FeatureLevel::TWO,
             wanted: &self.wanted,
             actual: &self.actual,
             reports: &self.reports,
@@ -80,7 +80,7 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
 
     // The leader is at index 1,000. The learner has received and applied only 10 entries.
     let promotion = Some(MembershipChange::Promote(4));
-    let mut report = report_at_level(Level::TWO);
+    let mut report = report_at_level(FeatureLevel::TWO);
     report.applied_index = 10;
     cluster.reports.insert(4, report.clone());
     assert_ne!(next_change(cluster.view()), promotion);
@@ -105,7 +105,7 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
         4,
         MemberReport {
             applied_index: 999,
-            ..report_at_level(Level::ONE)
+            ..report_at_level(FeatureLevel::ONE)
         },
     );
     assert_eq!(
@@ -115,7 +115,7 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
     );
 }
 
-fn report_at_level(level: Level) -> MemberReport {
+fn report_at_level(level: FeatureLevel) -> MemberReport {
     MemberReport {
         level,
         version: "0.1.0".into(),
@@ -139,17 +139,17 @@ fn used_cluster() -> ClusterState {
 }
 
 /// Asks for level 3 while member 1 supports it, and member 3 is silent.
-fn require_level_three(state: &ClusterState, level_of_member_2: Level) -> Result<(), Fault> {
+fn require_level_three(state: &ClusterState, level_of_member_2: FeatureLevel) -> Result<(), Fault> {
     let reports = BTreeMap::from([
-        (1, report_at_level(Level::THREE)),
+        (1, report_at_level(FeatureLevel::THREE)),
         (2, report_at_level(level_of_member_2)),
     ]);
-    ensure_all_support(state, &reports, Level::THREE)
+    ensure_all_support(state, &reports, FeatureLevel::THREE)
 }
 
 #[test]
 fn an_older_member_blocks_a_level() {
-    let fault = require_level_three(&new_cluster(), Level::TWO).unwrap_err();
+    let fault = require_level_three(&new_cluster(), FeatureLevel::TWO).unwrap_err();
     assert!(
         fault
             .message
@@ -159,12 +159,12 @@ fn an_older_member_blocks_a_level() {
 
 #[test]
 fn a_silent_member_does_not_keep_a_new_cluster_from_starting() {
-    require_level_three(&new_cluster(), Level::THREE).unwrap();
+    require_level_three(&new_cluster(), FeatureLevel::THREE).unwrap();
 }
 
 #[test]
 fn a_silent_member_blocks_a_level_once_the_cluster_is_in_use() {
-    let fault = require_level_three(&used_cluster(), Level::THREE).unwrap_err();
+    let fault = require_level_three(&used_cluster(), FeatureLevel::THREE).unwrap_err();
     assert!(fault.message.contains("member 3 does not answer"));
 }
 
@@ -172,22 +172,34 @@ fn a_silent_member_blocks_a_level_once_the_cluster_is_in_use() {
 fn a_removed_member_blocks_no_level() {
     let mut state = used_cluster();
     state.members.insert(3, member(MemberState::Removed));
-    require_level_three(&state, Level::THREE).unwrap();
+    require_level_three(&state, FeatureLevel::THREE).unwrap();
 }
 
 #[test]
 fn the_level_rises_to_that_of_the_oldest_member() {
-    let later = Level(Level::SUPPORTED.0 + 1);
+    let later = FeatureLevel(FeatureLevel::SUPPORTED.0 + 1);
     for (current, oldest, expected) in [
         // A member of level 2 cannot decode the command that raises the level.
-        (Level::ONE, Level::TWO, None),
-        (Level::ONE, Level::THREE, Some(Level::THREE)),
-        (Level::ONE, Level::FOUR, Some(Level::FOUR)),
-        (Level::THREE, Level::THREE, None),
-        (Level::THREE, Level::FOUR, Some(Level::FOUR)),
+        (FeatureLevel::ONE, FeatureLevel::TWO, None),
+        (
+            FeatureLevel::ONE,
+            FeatureLevel::THREE,
+            Some(FeatureLevel::THREE),
+        ),
+        (
+            FeatureLevel::ONE,
+            FeatureLevel::FOUR,
+            Some(FeatureLevel::FOUR),
+        ),
+        (FeatureLevel::THREE, FeatureLevel::THREE, None),
+        (
+            FeatureLevel::THREE,
+            FeatureLevel::FOUR,
+            Some(FeatureLevel::FOUR),
+        ),
         // The leader never goes beyond the level that its own build supports.
-        (Level::THREE, later, Some(Level::SUPPORTED)),
-        (Level::SUPPORTED, later, None),
+        (FeatureLevel::THREE, later, Some(FeatureLevel::SUPPORTED)),
+        (FeatureLevel::SUPPORTED, later, None),
     ] {
         let state = ClusterState {
             members: Cluster::new().wanted,

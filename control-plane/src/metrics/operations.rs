@@ -4,7 +4,7 @@
 //! begins, and when the operation ends.
 
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationKind, OperationStep, Phase, StepKind};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
@@ -141,7 +141,7 @@ impl OperationCounters {
         );
     }
 
-    fn time_nodes(&self, step: &Step) {
+    fn time_nodes(&self, step: &OperationStep) {
         let histogram = self
             .node_steps
             .get_or_create(&[("step", step.kind.as_str())]);

@@ -44,7 +44,7 @@ struct FormatMarker {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct BackupManifest {
     pub format: u32,
     /// Version of the member that wrote it.
     pub kctl: String,
@@ -62,7 +62,7 @@ pub struct Manifest {
     /// Operations that were running; restoring aborts them.
     pub live_operations: Vec<OperationId>,
     /// In the order of the file.
-    pub parts: Vec<Part>,
+    pub parts: Vec<BackupEntry>,
 }
 
 /// A plugin that was installed when the backup was made.
@@ -76,14 +76,14 @@ pub struct PluginPart {
 
 /// One entry of the tar file: the state or an artifact.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct BackupEntry {
     pub name: String,
     /// In bytes.
     pub size: u64,
     pub sha256: Digest,
 }
 
-impl Manifest {
+impl BackupManifest {
     /// Describes the state. The writer adds the parts as it writes them.
     fn new(state: &kctl_state::state::ClusterState, index: u64, at: Timestamp) -> Self {
         let mut plugins = Vec::new();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_net::network::Dialer;
 use kctl_protocol::certificate::CertificateReport;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::WhoAmIRequest;
 use kctl_protocol::proto::v1::auth_service_client::AuthServiceClient;
 use kctl_protocol::spec::DiskSpace;
@@ -22,7 +22,7 @@ pub struct MemberReport {
     pub disk: Option<DiskSpace>,
     /// The version of kctl, and the highest feature level that it supports.
     pub version: String,
-    pub level: Level,
+    pub level: FeatureLevel,
     pub certificate: Option<CertificateReport>,
     /// Public ids of the keys in its `sealing_key_file`.
     pub sealing_keys: Vec<String>,
@@ -36,10 +36,10 @@ pub const UNREPORTED_VERSION: &str = "0.1.0";
 
 /// Finds the level of a member that is too old to report one. Of the two builds of 0.1.0, only the
 /// second has `AuthService`.
-pub async fn probe_level(dialer: &Dialer, url: &str) -> Option<Level> {
+pub async fn probe_level(dialer: &Dialer, url: &str) -> Option<FeatureLevel> {
     let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
     match client.who_am_i(WhoAmIRequest {}).await {
-        Ok(_) => Some(Level::TWO),
-        Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(Level::ONE),
+        Ok(_) => Some(FeatureLevel::TWO),
+        Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(FeatureLevel::ONE),
     }
 }

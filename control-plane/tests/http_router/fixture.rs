@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kctl_control_plane::access::Caller;
 use kctl_control_plane::http;
 use kctl_control_plane::http::state::{
-    ConfiguredPlugin, Gauges, HttpState, MemberReads, Readiness,
+    ConfiguredPlugin, Gauges, HttpState, MemberReadiness, MemberReads,
 };
 use kctl_protocol::attention;
 use kctl_protocol::codes::Code;
@@ -42,7 +42,7 @@ impl Server {
         Self::start_with(view, Ok(())).await
     }
 
-    pub async fn start_with(view: StatusView, readiness: Readiness) -> Self {
+    pub async fn start_with(view: StatusView, readiness: MemberReadiness) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (views, receiver) = watch::channel(Arc::new(view));
@@ -89,11 +89,11 @@ impl Server {
 }
 
 /// A member with one ended operation, one revision and one change.
-struct FakeMember(Readiness);
+struct FakeMember(MemberReadiness);
 
 #[tonic::async_trait]
 impl MemberReads for FakeMember {
-    fn readiness(&self) -> Readiness {
+    fn readiness(&self) -> MemberReadiness {
         self.0.clone()
     }
 
@@ -164,7 +164,7 @@ impl MemberReads for FakeMember {
     }
 }
 
-pub fn not_ready() -> Readiness {
+pub fn not_ready() -> MemberReadiness {
     Err(Fault::new(Code::NO_QUORUM, "no leader is known"))
 }
 

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_state::state::changes::effects::Effect;
+use kctl_state::state::changes::effects::PartEffect;
 use kctl_state::state::changes::incomplete::is_incomplete;
-use kctl_state::state::changes::{self, Change, ChangeStep, progress};
+use kctl_state::state::changes::{self, ChangeRecord, ChangeStep, progress};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
@@ -29,7 +29,7 @@ impl ViewSources<'_> {
     pub fn changes(
         &self,
         name: &GroupName,
-        is_wanted: impl Fn(&Change) -> bool,
+        is_wanted: impl Fn(&ChangeRecord) -> bool,
     ) -> Vec<v1::ChangeView> {
         self.select_changes(name, |_, change| is_wanted(change))
     }
@@ -37,7 +37,7 @@ impl ViewSources<'_> {
     fn select_changes(
         &self,
         name: &GroupName,
-        is_wanted: impl Fn(&UndoPlanner<'_>, &Change) -> bool,
+        is_wanted: impl Fn(&UndoPlanner<'_>, &ChangeRecord) -> bool,
     ) -> Vec<v1::ChangeView> {
         let Some(group) = self.state.groups.get(name) else {
             return Vec::new();
@@ -61,7 +61,7 @@ impl ViewSources<'_> {
     }
 
     /// The view of a change that is not stored.
-    pub fn planned_change(&self, name: &GroupName, change: &Change) -> v1::ChangeView {
+    pub fn planned_change(&self, name: &GroupName, change: &ChangeRecord) -> v1::ChangeView {
         v1::ChangeView {
             created_at: None,
             outcome: String::new(),
@@ -87,7 +87,11 @@ impl ViewSources<'_> {
         views
     }
 
-    fn build_change_view(&self, history: &UndoPlanner<'_>, change: &Change) -> v1::ChangeView {
+    fn build_change_view(
+        &self,
+        history: &UndoPlanner<'_>,
+        change: &ChangeRecord,
+    ) -> v1::ChangeView {
         let UndoPlanner { name, group, .. } = *history;
         let effects: Vec<_> = history
             .effects
@@ -145,7 +149,8 @@ impl ViewSources<'_> {
             undone_by: undone_by.into_iter().collect(),
             rescue: change.is_rescue,
             obstacle: None,
-            undoable: self.state.feature_level >= Level::SIX && history.is_certain(change, &[]),
+            undoable: self.state.feature_level >= FeatureLevel::SIX
+                && history.is_certain(change, &[]),
             incomplete: is_incomplete(self.state, group, change, &history.effects),
         }
     }
@@ -245,7 +250,7 @@ fn hide_refusal(group: &Group, mut view: v1::ChangeView) -> v1::ChangeView {
 fn decide_outcome(
     is_running: bool,
     failure: Option<&Fault>,
-    effects: &[&Effect<'_>],
+    effects: &[&PartEffect<'_>],
 ) -> ChangeOutcome {
     let is_in_effect = effects.iter().any(|effect| effect.undone_by.is_none());
     match failure {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_kong_config::compare::{Action, Change, Comparison, FieldChange};
-use kctl_kong_config::exchange::{ListedConfig, State};
+use kctl_kong_config::compare::{Action, ConfigComparison, EntityChange, FieldChange};
+use kctl_kong_config::exchange::{ListedConfig, SyncState};
 use kctl_kong_config::message::to_message;
 use kctl_kong_config::problem::EntryProblem;
 use kctl_protocol::configs::ConfigState;
@@ -37,16 +37,16 @@ pub fn config_view(
         effective,
         unknown_fields,
     } = listed;
-    let managed = state != State::Foreign;
+    let managed = state != SyncState::Foreign;
     let is_pending = entry.id.as_ref().is_some_and(|id| pending_ids.contains(id));
     let view_state = match state {
-        State::Foreign => ConfigState::Foreign,
+        SyncState::Foreign => ConfigState::Foreign,
         _ if suspended.contains(&entry.name) => ConfigState::Suspended,
-        State::InSync => ConfigState::InSync,
-        State::Drift | State::Missing if is_pending => ConfigState::Waiting,
-        State::Drift => ConfigState::Drift,
-        State::Missing => ConfigState::Missing,
-        State::Invalid => ConfigState::Invalid,
+        SyncState::InSync => ConfigState::InSync,
+        SyncState::Drift | SyncState::Missing if is_pending => ConfigState::Waiting,
+        SyncState::Drift => ConfigState::Drift,
+        SyncState::Missing => ConfigState::Missing,
+        SyncState::Invalid => ConfigState::Invalid,
     };
     v1::ConfigView {
         config: Some(to_message(&entry)),
@@ -57,7 +57,7 @@ pub fn config_view(
     }
 }
 
-pub fn change_view(change: &Change) -> v1::ConfigChange {
+pub fn change_view(change: &EntityChange) -> v1::ConfigChange {
     v1::ConfigChange {
         action: change.action.into(),
         id: change.id.clone(),
@@ -150,7 +150,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
 }
 
 /// Counts the changes, as in "2 created, 1 deleted". It never shows a configuration's values.
-pub fn summarize(comparison: &Comparison) -> String {
+pub fn summarize(comparison: &ConfigComparison) -> String {
     let mut parts = Vec::new();
     for (action, word) in [
         (Action::Create, "created"),

@@ -1,7 +1,7 @@
 //! The view of the configurations that deny requests which used to succeed.
 
 use kctl_protocol::attention::MAX_NAMED;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_rollout::traffic::later::routes::find_denials;
@@ -40,7 +40,7 @@ fn build_view(history: &UndoPlanner<'_>, open: &OpenDenials<'_>) -> v1::DenialsV
         } else {
             plugins.clone()
         },
-        overwrite: !is_certain(&plugins) && history.state.feature_level >= Level::SEVEN,
+        overwrite: !is_certain(&plugins) && history.state.feature_level >= FeatureLevel::SEVEN,
     };
     v1::DenialsView {
         revision: open.revision,

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::exchange::{Answer, InheritedConfig};
+use kctl_kong_config::exchange::{ConfigAnswer, InheritedConfig};
 use kctl_protocol::proto::v1;
 use serde_json::Value;
 
 /// `entry_count` is the number of configurations in the request.
-pub fn list_inherited(answer: &Answer, entry_count: usize) -> Vec<v1::InheritedConfig> {
+pub fn list_inherited(answer: &ConfigAnswer, entry_count: usize) -> Vec<v1::InheritedConfig> {
     let requested_ids = find_requested_ids(answer, entry_count);
     answer
         .forecast
@@ -19,7 +19,7 @@ pub fn list_inherited(answer: &Answer, entry_count: usize) -> Vec<v1::InheritedC
 }
 
 /// The ids of the configurations that the request describes or changes.
-fn find_requested_ids(answer: &Answer, entry_count: usize) -> BTreeSet<&String> {
+fn find_requested_ids(answer: &ConfigAnswer, entry_count: usize) -> BTreeSet<&String> {
     let comparison = &answer.comparison;
     // The agent compares one list: the request's `entry_count` configurations, then the stored
     // ones. `ids` maps a position in that list to the configuration's id.

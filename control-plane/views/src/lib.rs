@@ -42,7 +42,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::undo::UndoPlanner;
 use kctl_rollout::waiting::{WaitingOn, WaitingReport};
-use kctl_state::state::changes::Change;
+use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::model::{ClusterState, Group};
 
 pub use audit::audit;
@@ -69,7 +69,7 @@ impl<'a> ViewSources<'a> {
         &self,
         name: &'a GroupName,
         group: &'a Group,
-        changes: &'a [Change],
+        changes: &'a [ChangeRecord],
     ) -> UndoPlanner<'a> {
         UndoPlanner::new(self.state, self.fleet, self.now, (name, group), changes)
     }

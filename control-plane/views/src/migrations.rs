@@ -2,7 +2,7 @@
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::migrations::{AppliedMigration, Progress};
+use kctl_state::state::migrations::{AppliedMigration, MigrationProgress};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::Operation;
 
@@ -30,7 +30,7 @@ fn build_view(plugin: &PluginName, applied: &AppliedMigration) -> v1::MigrationV
         plugin: plugin.to_string(),
         name: applied.name().to_owned(),
         version: applied.version.clone(),
-        teardown_pending: applied.progress == Progress::Pending,
-        uncertain: applied.progress == Progress::Uncertain,
+        teardown_pending: applied.progress == MigrationProgress::Pending,
+        uncertain: applied.progress == MigrationProgress::Uncertain,
     }
 }

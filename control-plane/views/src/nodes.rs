@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1;
@@ -114,7 +114,7 @@ impl ViewSources<'_> {
         for condition in &status.conditions {
             let mut condition = v1::Condition::from(condition.clone());
             if let Some(facts) = &mut condition.facts
-                && self.state.feature_level < Level::SEVEN
+                && self.state.feature_level < FeatureLevel::SEVEN
             {
                 // An older leader cannot restore a configuration.
                 facts.restore.clear();
@@ -161,7 +161,7 @@ impl ViewSources<'_> {
     /// Whether the agent has received the node's current desired state.
     fn has_newest_spec(&self, id: &NodeId, report: &AgentReport) -> bool {
         // Agents announce their feature level only from level 3 on.
-        let agent_level = report.level().unwrap_or(Level::TWO);
+        let agent_level = report.level().unwrap_or(FeatureLevel::TWO);
         // An older agent gets the spec without the fields that it does not know.
         let newest = node_spec(self.state, id).at_level(agent_level);
         report.status.spec_hash == newest.hash()

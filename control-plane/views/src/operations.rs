@@ -14,7 +14,9 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
 use kctl_state::state::intervene::{can_excuse, suggest_excuse};
-use kctl_state::state::operation::{NodeStep, Operation, Step, StepKind, StepPhase, Verdict};
+use kctl_state::state::operation::{
+    NodeStep, NodeVerdict, Operation, OperationStep, StepKind, StepPhase,
+};
 
 use crate::rehearsal::rehearsal;
 use crate::secret_fields::mask_stored;
@@ -81,7 +83,7 @@ impl ViewSources<'_> {
     fn build_operation_view(
         &self,
         operation: &Operation,
-        step_view: impl Fn(&Step) -> v1::StepView,
+        step_view: impl Fn(&OperationStep) -> v1::StepView,
     ) -> v1::OperationView {
         let traffic = self.traffic(operation).unwrap_or_default();
         let mut view = v1::OperationView {
@@ -157,7 +159,7 @@ impl ViewSources<'_> {
     fn step<'n>(
         &self,
         operation: &Operation,
-        step: &Step,
+        step: &OperationStep,
         nodes: impl Iterator<Item = (&'n NodeId, &'n Arc<NodeStep>)>,
     ) -> v1::StepView {
         v1::StepView {
@@ -180,7 +182,7 @@ impl ViewSources<'_> {
     fn node_step(
         &self,
         operation: &Operation,
-        step: &Step,
+        step: &OperationStep,
         id: &NodeId,
         node: &NodeStep,
     ) -> v1::NodeStepView {
@@ -192,13 +194,13 @@ impl ViewSources<'_> {
         };
 
         match (&node.verdict, node.grant) {
-            (Some(Verdict::Verified), _) => view.status = NodeResult::Verified.into(),
-            (Some(Verdict::Failed(failure)), _) => {
+            (Some(NodeVerdict::Verified), _) => view.status = NodeResult::Verified.into(),
+            (Some(NodeVerdict::Failed(failure)), _) => {
                 view.status = NodeResult::Failed.into();
                 view.code = failure.code.to_string();
                 view.message = failure.message.clone();
             }
-            (Some(Verdict::Excused), _) => {
+            (Some(NodeVerdict::Excused), _) => {
                 view.status = NodeResult::Excused.into();
                 // An excuse without a recorded reason means that the node's Kong was down, so the
                 // leader has deferred its reload.

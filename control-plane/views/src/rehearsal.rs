@@ -3,7 +3,7 @@
 use kctl_protocol::proto::v1;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::rehearsal::{OLDER_MEMBER, began_before_members_could_rehearse};
-use kctl_state::state::operation::{Operation, Rehearsal};
+use kctl_state::state::operation::{Operation, RehearsalState};
 
 use crate::text_or_empty;
 
@@ -14,12 +14,12 @@ pub(super) fn rehearsal(fleet: &Fleet, operation: &Operation) -> Option<v1::Rehe
         .finished_at
         .is_none_or(|at| at >= fleet.leader_since);
     if ran_under_this_leader && began_before_members_could_rehearse(operation) {
-        return Some(build_view(&Rehearsal::skipped(OLDER_MEMBER)));
+        return Some(build_view(&RehearsalState::skipped(OLDER_MEMBER)));
     }
     operation.rehearsal.as_ref().map(build_view)
 }
 
-fn build_view(rehearsal: &Rehearsal) -> v1::RehearsalView {
+fn build_view(rehearsal: &RehearsalState) -> v1::RehearsalView {
     let node = text_or_empty(rehearsal.rehearser().map(|rehearser| &rehearser.node));
     let result = rehearsal
         .report()

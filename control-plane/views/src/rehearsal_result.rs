@@ -1,6 +1,6 @@
 //! Reads the result of a rehearsal from an agent's answer, and words it for clients.
 
-use kctl_kong_config::exchange::{Answer, RehearsalRequest};
+use kctl_kong_config::exchange::{ConfigAnswer, RehearsalRequest};
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
@@ -14,7 +14,7 @@ pub struct RehearsalResult {
 
 impl RehearsalResult {
     /// `None` if the change is invalid, or has no effect on requests.
-    pub fn read(request: &RehearsalRequest, node: NodeId, answer: &Answer) -> Option<Self> {
+    pub fn read(request: &RehearsalRequest, node: NodeId, answer: &ConfigAnswer) -> Option<Self> {
         if !answer.comparison.problems.is_empty() {
             return None;
         }
@@ -49,7 +49,7 @@ impl RehearsalResult {
 fn report_older_agent(
     request: &RehearsalRequest,
     node: &NodeId,
-    answer: &Answer,
+    answer: &ConfigAnswer,
 ) -> Option<RehearsalReport> {
     let changes = answer.comparison.changes.iter();
     let count = changes.filter(|change| change.affects_requests()).count();
@@ -72,7 +72,7 @@ mod tests {
         RehearsalResult::read(
             request,
             NodeId::parse("kong-1").unwrap(),
-            &Answer::default(),
+            &ConfigAnswer::default(),
         )
     }
 

@@ -12,7 +12,7 @@ mod routes;
 use std::collections::BTreeSet;
 
 use kctl_protocol::proto::v1;
-use kctl_protocol::routes::{RouteCounts, Series};
+use kctl_protocol::routes::{RouteCounts, SpanSeries};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History};
 use kctl_rollout::route_watches::operation_key;
@@ -56,7 +56,7 @@ impl Sample<'_> {
 
     /// Sums the spans of one of the node's series that began in this sample's time. Agents end a
     /// span at their own reload, so none mixes the two releases.
-    fn sum(&self, series: &Series) -> RouteCounts {
+    fn sum(&self, series: &SpanSeries) -> RouteCounts {
         let from = self.traffic.node_time(self.from);
         let until = self.traffic.node_time(self.history.until);
         let (spans, _later_spans) = series.split_at(until);

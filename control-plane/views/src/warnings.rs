@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::digest::FileEntry;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::{DUMP_FILE, KongRole, KongState, Runtime};
@@ -101,7 +101,9 @@ impl ViewSources<'_> {
 
     /// Warns if the cluster is below feature level 3, from which it checks releases on traffic.
     fn warn_of_unchecked_traffic(&self, operation: &Operation) -> Option<String> {
-        if operation.kind == OperationKind::Remove || self.state.feature_level >= Level::THREE {
+        if operation.kind == OperationKind::Remove
+            || self.state.feature_level >= FeatureLevel::THREE
+        {
             return None;
         }
         let warning = "a member runs an older kctl, so the release is not checked on traffic \

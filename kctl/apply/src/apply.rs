@@ -16,13 +16,13 @@ mod with_install;
 
 use std::collections::BTreeMap;
 
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::{show_plan, show_warnings};
 use kctl_client::query::group_plugins;
 use kctl_client::request::{choose_request_id, group_name};
-use kctl_client::{CliError, CommandContext, Outcome, note};
+use kctl_client::{CliError, CommandContext, CommandOutcome, note};
 use kctl_install::konnect;
 use kctl_install::source::NewLock;
 use kctl_kong_config::review::covers;
@@ -34,10 +34,10 @@ use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::args::ApplyArgs;
 use crate::change::{confirm, ensure_can_ask};
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::plan::rehearsal::skip_new_code;
 use crate::plan::releases::Timing;
-use crate::plan::{self, Plan};
+use crate::plan::{self, ApplyPlan};
 use crate::plugins::PluginChanges;
 use crate::problem::{UNCHANGED, outdated};
 use crate::report::DiffOutput;
@@ -47,7 +47,7 @@ pub use with_install::install_and_apply;
 
 /// The state that the command wants.
 struct Wanted {
-    files: Files,
+    files: MergedDeckFiles,
     changes: PluginChanges,
     /// The release of every listed plugin, whether the group has it already or not.
     digests: BTreeMap<String, String>,
@@ -55,9 +55,11 @@ struct Wanted {
     saved_plan: Option<SavedPlan>,
 }
 
-pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
+pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> CommandOutcome {
     let layout = match ctx.printer.format {
-        Format::Table | Format::Wide | Format::Name => Layout::choose(ctx, &args.flow),
+        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name => {
+            Layout::choose(ctx, &args.flow)
+        }
         _ => Layout::OneDocument,
     };
     let mut results = Results::new(ctx, layout);
@@ -65,11 +67,11 @@ pub async fn run(ctx: &CommandContext, args: ApplyArgs) -> Outcome {
     results.finish(outcome).await
 }
 
-async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> Outcome {
+async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> CommandOutcome {
     let ctx = results.ctx;
     let mut wanted = match &args.plan {
         Some(path) => Wanted::from_plan(ctx, saved_plan::load(path)?, args).await?,
-        None => match Files::read(&args.files) {
+        None => match MergedDeckFiles::read(&args.files) {
             Ok(files) => Wanted::from_files(ctx, files, args).await?,
             Err(problems) => return results.show(DiffOutput::from_problems(problems)),
         },
@@ -91,7 +93,11 @@ async fn apply(results: &mut Results<'_>, args: &ApplyArgs) -> Outcome {
 }
 
 impl Wanted {
-    async fn from_files(ctx: &CommandContext, mut files: Files, args: &ApplyArgs) -> Outcome<Self> {
+    async fn from_files(
+        ctx: &CommandContext,
+        mut files: MergedDeckFiles,
+        args: &ApplyArgs,
+    ) -> CommandOutcome<Self> {
         let changes = PluginChanges::find(ctx, &mut files, &args.plugins, &args.flow).await?;
         Ok(Self {
             files,
@@ -102,7 +108,11 @@ impl Wanted {
         })
     }
 
-    async fn from_plan(ctx: &CommandContext, saved: SavedPlan, args: &ApplyArgs) -> Outcome<Self> {
+    async fn from_plan(
+        ctx: &CommandContext,
+        saved: SavedPlan,
+        args: &ApplyArgs,
+    ) -> CommandOutcome<Self> {
         let files = restore_files(&saved, args);
         Ok(Self {
             changes: PluginChanges::none(ctx, &files, &args.plugins, &args.flow).await?,
@@ -115,22 +125,26 @@ impl Wanted {
 }
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
-fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> Files {
+fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> MergedDeckFiles {
     // A plan does not record whether its files had `_kctl.plugins`, but such a plan is always
     // checked by its changes. A wrong flag does no harm: it only lets the command skip writing
     // configurations when there are none to change.
     let may_list_plugins = saved.is_checked_by_changes();
-    Files {
+    MergedDeckFiles {
         request: saved.request.clone(),
         env_values: saved.env_values.merge_with_environment(),
         show_env_values: args.files.show_env_values,
         failure_note: UNCHANGED,
         lists_plugins: may_list_plugins,
-        ..Files::default()
+        ..MergedDeckFiles::default()
     }
 }
 
-async fn join_or_start(results: &mut Results<'_>, wanted: Wanted, args: &ApplyArgs) -> Outcome {
+async fn join_or_start(
+    results: &mut Results<'_>,
+    wanted: Wanted,
+    args: &ApplyArgs,
+) -> CommandOutcome {
     let ctx = results.ctx;
     let mut intent = None;
     if !args.flow.dry_run && by_leader::is_supported(ctx).await? {
@@ -161,7 +175,7 @@ async fn plan_and_start(
     mut wanted: Wanted,
     intent: Option<&str>,
     args: &ApplyArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let needs_plan = match &wanted.saved_plan {
         Some(saved) => {
             // Add the installs and removals of the plan that are still open.
@@ -202,7 +216,7 @@ async fn apply_only_configs(
     wanted: &Wanted,
     intent: Option<&str>,
     args: &ApplyArgs,
-) -> Outcome {
+) -> CommandOutcome {
     show_warnings(args.flow.progress, &wanted.changes.warnings);
     warn_of_unused_rollout_options(&wanted.changes, args);
     let mut request = configs::build_request(&wanted.files, &args.plugins.rollout, intent);
@@ -231,11 +245,11 @@ fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
 async fn execute(
     results: &mut Results<'_>,
     wanted: &Wanted,
-    mut plan: Plan,
+    mut plan: ApplyPlan,
     konnect: &KonnectPlan<'_>,
     intent: Option<&str>,
     args: &ApplyArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let Wanted { files, changes, .. } = wanted;
     let flow = &args.flow;
     plan.report.show_warnings(flow.progress);
@@ -287,7 +301,7 @@ async fn run_by_leader(
     konnect: &KonnectPlan<'_>,
     intent: &str,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let Wanted { files, changes, .. } = wanted;
     let ctx = results.ctx;
     let requests = steps
@@ -311,9 +325,9 @@ async fn run_by_leader(
 async fn rehearse(
     ctx: &CommandContext,
     changes: &PluginChanges,
-    plan: &mut Plan,
+    plan: &mut ApplyPlan,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     if flow.dry_run && !changes.installs.is_empty() {
         let skipped = skip_new_code(&changes.options, "kctl diff -f FILE --rehearse");
         plan.report.add_rehearsal(skipped);
@@ -332,7 +346,7 @@ async fn rehearse(
 }
 
 /// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
-fn ensure_can_finish(changes: &PluginChanges, plan: &Plan, flow: &FlowArgs) -> Outcome {
+fn ensure_can_finish(changes: &PluginChanges, plan: &ApplyPlan, flow: &FlowArgs) -> CommandOutcome {
     // The id may not be used until the installs are done.
     choose_request_id(&flow.request_id)?;
     // `after_installs` counts the configurations that can be compared only after the installs.
@@ -359,8 +373,8 @@ async fn save_lock(
     results: &Results<'_>,
     lock: Option<&NewLock>,
     digests: &[String],
-    outcome: Outcome,
-) -> Outcome {
+    outcome: CommandOutcome,
+) -> CommandOutcome {
     let Some(lock) = lock else {
         return outcome;
     };

@@ -5,15 +5,15 @@ use kctl_client::client::ConfigApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::{show_news, show_plan};
 use kctl_client::request::{choose_request_id, new_request_id};
-use kctl_client::{CommandContext, Outcome, confirmation};
+use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest,
 };
 
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::follow;
 use crate::problem::outdated;
 use crate::rehearsal::{NEEDS_OPERATOR, OLDER_MEMBER, announce_long_wait, report_not_rehearsed};
@@ -25,7 +25,7 @@ pub async fn confirm_and_apply(
     ctx: &CommandContext,
     apply: ApplyConfigsRequest,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let group = apply.configs.as_ref().map(|request| request.group.clone());
     let no_files = None;
     let report = confirm_and_start(ctx, apply, no_files, flow).await?;
@@ -46,9 +46,9 @@ pub async fn confirm_and_apply(
 pub(crate) async fn confirm_and_start(
     ctx: &CommandContext,
     apply: ApplyConfigsRequest,
-    files: Option<&Files>,
+    files: Option<&MergedDeckFiles>,
     flow: &FlowArgs,
-) -> Outcome<DiffOutput> {
+) -> CommandOutcome<DiffOutput> {
     let is_planned = !apply.fingerprint.is_empty();
     let request_id = choose_request_id(&flow.request_id)?;
     // If the user has reviewed the differences, the leader must apply exactly those. Otherwise it
@@ -101,7 +101,7 @@ pub(crate) async fn confirm_and_start(
 }
 
 /// Shows the differences and asks for confirmation.
-pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
+pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> CommandOutcome {
     if flow.yes {
         return Ok(());
     }
@@ -110,7 +110,7 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> Outcome {
     confirmation::require_typed_word("yes")
 }
 
-pub fn ensure_can_ask() -> Outcome {
+pub fn ensure_can_ask() -> CommandOutcome {
     confirmation::ensure_terminal("changing plugin configurations")
 }
 
@@ -154,7 +154,7 @@ async fn send(ctx: &CommandContext, apply: &ApplyConfigsRequest) -> Result<Confi
             .client
             .level()
             .await
-            .is_ok_and(|level| level < Level::SIX)
+            .is_ok_and(|level| level < FeatureLevel::SIX)
     {
         comparison.rehearsal = Some(report_not_rehearsed(OLDER_MEMBER));
     }

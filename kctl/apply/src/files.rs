@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_kong_config::deck::{
-    self, DeckProblem, FilePosition, LocatedEntry, PluginRequirement, Source,
+    self, DeckProblem, DeckSource, FilePosition, LocatedEntry, PluginRequirement,
 };
 use kctl_kong_config::message::to_message;
 use kctl_kong_config::scope::DeclaredObject;
@@ -19,7 +19,7 @@ use crate::problem::{ProblemOutput, UNCHANGED};
 
 /// The decK files of one command, merged.
 #[derive(Clone, Debug, Default)]
-pub struct Files {
+pub struct MergedDeckFiles {
     pub request: ConfigsRequest,
     /// How many services, routes and so on the files have, by kind. kctl leaves these to decK.
     pub left_alone: BTreeMap<String, usize>,
@@ -43,7 +43,7 @@ pub struct Files {
     pub is_one_step: bool,
 }
 
-impl Files {
+impl MergedDeckFiles {
     /// Whether the files list plugins to install, and neither write nor delete a configuration.
     pub fn has_only_plugins(&self) -> bool {
         let request = &self.request;
@@ -155,9 +155,13 @@ impl Files {
 /// later.
 pub fn parse_recording_env_values<T>(
     contents: &[(String, Vec<u8>)],
-    parse: impl Fn(&[Source<'_>], &dyn Fn(&str) -> Option<String>) -> Result<T, Vec<DeckProblem>>,
+    parse: impl Fn(&[DeckSource<'_>], &dyn Fn(&str) -> Option<String>) -> Result<T, Vec<DeckProblem>>,
 ) -> Result<(T, BTreeSet<String>), Vec<ProblemOutput>> {
-    let sources = Vec::from_iter(contents.iter().map(|(name, bytes)| Source { name, bytes }));
+    let sources = Vec::from_iter(
+        contents
+            .iter()
+            .map(|(name, bytes)| DeckSource { name, bytes }),
+    );
     let used_values = RefCell::new(BTreeSet::new());
     let read_variable = |name: &str| -> Option<String> {
         let value = std::env::var(name).ok()?;

@@ -14,12 +14,12 @@ use kctl_client::options::{FlowArgs, ProgressStyle};
 use kctl_client::output::{detail, render};
 use kctl_client::progress::{WaitThrottle, read_clock, show_warnings};
 use kctl_client::query::fetch_config_history;
-use kctl_client::{CliError, CommandContext, Outcome, note, plain_note};
+use kctl_client::{CliError, CommandContext, CommandOutcome, note, plain_note};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ConfigRevisionView, ErrorView};
 use kctl_protocol::report::change::Achievement;
-use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ pub async fn wait_and_print(
     revision: u32,
     mut report: DiffOutput,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     if revision == NO_NEW_REVISION {
         return report.print(ctx);
     }
@@ -90,7 +90,7 @@ pub async fn wait_and_print(
 }
 
 /// Prints each configuration that Kong has rejected, and fails if there is one.
-fn ensure_none_rejected(newest: &ConfigRevisionView, masked_values: &EnvValues) -> Outcome {
+fn ensure_none_rejected(newest: &ConfigRevisionView, masked_values: &EnvValues) -> CommandOutcome {
     for problem in &newest.refused {
         plain_note!(
             "✖ Kong rejected {}\n    {}",
@@ -114,7 +114,7 @@ async fn wait_for_newest_revision(
     group: &str,
     own_revision: u32,
     flow: &FlowArgs,
-) -> Outcome<Vec<ConfigRevisionView>> {
+) -> CommandOutcome<Vec<ConfigRevisionView>> {
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
     let history = SuggestedCommand::new("config history").group(group);
@@ -229,8 +229,8 @@ fn describe_harm(
     Report {
         lines: Vec::new(),
         results: vec![
-            Line::of_problem(Mark::Failure, &harm.message, &harm.code),
-            Line::new(mark, outcome),
+            ReportLine::of_problem(Mark::Failure, &harm.message, &harm.code),
+            ReportLine::new(mark, outcome),
         ],
         next: vec![next],
     }

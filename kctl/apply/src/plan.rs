@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use kctl_client::options::{AcceptArg, value_name};
 use kctl_client::output::adapt_suggestions;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::options::InstallOptions;
 use kctl_kong_config::prune::list_deleted_ids;
 use kctl_protocol::codes::Code;
@@ -24,7 +24,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ForecastRequest};
 
 use crate::change::{compare, drop_traffic_warnings};
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::plugins::PluginChanges;
 use crate::report::DiffOutput;
 pub(crate) use comparison::check_without_schemas;
@@ -39,7 +39,7 @@ const READ_ONLY_WARNING: &str = "apply cannot write these configurations, becaus
                                  neither a database nor --own-config";
 
 #[derive(Debug)]
-pub struct Plan {
+pub struct ApplyPlan {
     pub report: DiffOutput,
     /// The changes of `report`, without its masking of values from environment variables.
     pub changes: Vec<ConfigChange>,
@@ -47,7 +47,7 @@ pub struct Plan {
     pub uncompared: BTreeSet<String>,
     /// Configurations to write before the installs instead of after them, because the new releases
     /// reject the values that Kong has now.
-    pub before_installs: Option<Files>,
+    pub before_installs: Option<MergedDeckFiles>,
     /// kctl may not write this group's configurations.
     pub is_read_only: bool,
     /// What a [`rehearsal`] compares. It has the uncompared plugins too, because their
@@ -55,7 +55,7 @@ pub struct Plan {
     request: ForecastRequest,
 }
 
-impl Plan {
+impl ApplyPlan {
     /// The value for [`InstallOptions::drop_values`]. A plan without problems loses only values
     /// that the user wants to lose.
     pub fn list_plugins_that_drop_values(&self) -> BTreeSet<String> {
@@ -70,10 +70,10 @@ impl Plan {
 
 pub async fn make(
     ctx: &CommandContext,
-    files: &Files,
+    files: &MergedDeckFiles,
     plugins: &PluginChanges,
     timing: Timing,
-) -> Outcome<Plan> {
+) -> CommandOutcome<ApplyPlan> {
     let options = &plugins.options;
     let ReleasePlan {
         mut installs,
@@ -142,7 +142,7 @@ pub async fn make(
         report.add_warning(adapt_suggestions(&report.masked_values.mask_text(&warning)));
     }
     report.mask_plan();
-    Ok(Plan {
+    Ok(ApplyPlan {
         report,
         changes,
         uncompared,
@@ -155,7 +155,7 @@ pub async fn make(
 /// The step that writes the values would refuse them only after the installs.
 fn ensure_no_return_to_harm(
     comparison: &ConfigComparison,
-    files: &Files,
+    files: &MergedDeckFiles,
     options: &InstallOptions,
 ) -> Result<(), Fault> {
     let accepted = options.policy().accept;
@@ -173,10 +173,10 @@ fn ensure_no_return_to_harm(
 /// there are no such plugins, or if the releases that run now would reject the new values.
 async fn select_configs_before_installs(
     ctx: &CommandContext,
-    files: &Files,
+    files: &MergedDeckFiles,
     plugins: &BTreeSet<String>,
     changes: &[ConfigChange],
-) -> Outcome<Option<Files>> {
+) -> CommandOutcome<Option<MergedDeckFiles>> {
     if plugins.is_empty() {
         return Ok(None);
     }

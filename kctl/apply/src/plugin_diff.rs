@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use kctl_install::release_diff::FieldChange;
+use kctl_install::release_diff::SchemaFieldDiff;
 use kctl_package::Package;
-use kctl_package::diff::Change;
+use kctl_package::diff::FileChangeKind;
 use kctl_protocol::proto::v1::PluginView;
 use kctl_protocol::version;
 use serde::Serialize;
@@ -18,7 +18,7 @@ pub struct Install {
     pub digest: String,
     /// Empty for a first install.
     pub files: Vec<ChangedFile>,
-    pub fields: Vec<FieldChange>,
+    pub fields: Vec<SchemaFieldDiff>,
     /// The former and the new priority, if they differ.
     pub priority: Option<[f64; 2]>,
     pub dropped: Vec<DroppedValue>,
@@ -30,7 +30,7 @@ pub struct Install {
 #[derive(Debug, Serialize)]
 pub struct ChangedFile {
     pub path: String,
-    pub change: Change,
+    pub change: FileChangeKind,
 }
 
 /// A value in Kong that the release has no field for.

@@ -20,15 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_client::options::FlowArgs;
 use kctl_client::query::group_plugins;
 use kctl_client::request::{build_policy, group_name, new_request_id};
-use kctl_client::{CliError, CommandContext, Outcome, release};
-use kctl_install::check::{Candidate, CheckedPlugin, check_for_group, prepare};
+use kctl_client::{CliError, CommandContext, CommandOutcome, release};
+use kctl_install::check::{CheckedPlugin, PackedPlugin, check_for_group, prepare};
 use kctl_install::go_server::inherit_options;
 use kctl_install::konnect;
 use kctl_install::libraries::drop_unwanted_loaders;
 use kctl_install::options::InstallOptions;
 use kctl_install::resolve::{ResolvedPlugin, resolve};
 use kctl_install::source::args::RocksArgs;
-use kctl_install::source::{Destination, NewLock};
+use kctl_install::source::{InstallDestination, NewLock};
 use kctl_kong_config::deck::PluginRequirement;
 use kctl_konnect::plan::{KonnectGoal, KonnectPlan};
 use kctl_konnect::session::KonnectSession;
@@ -39,7 +39,7 @@ use kctl_protocol::proto::v1::PluginView;
 use kctl_source::find_installed;
 
 use crate::args::FilePluginsArgs;
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use location::{ReleaseLocation, locate_release};
 use matching::{check_version, has_same_content, has_version};
 use sources::{SourceRequest, SourceRequests, find_entry};
@@ -63,10 +63,10 @@ impl PluginChanges {
     /// Reads the group's plugins, and plans no change yet.
     pub async fn none(
         ctx: &CommandContext,
-        files: &Files,
+        files: &MergedDeckFiles,
         args: &FilePluginsArgs,
         flow: &FlowArgs,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         let group = group_name(&files.request.group);
         // These options are for the installs. The caller handles the dry run and the confirmation,
         // and keeps the request id and `--detach` for the whole change.
@@ -102,10 +102,10 @@ impl PluginChanges {
     /// Those of packing and of the linter; `CONFIG_PLUGIN_VERSION`, `PLUGIN_TWICE`.
     pub async fn find(
         ctx: &CommandContext,
-        files: &mut Files,
+        files: &mut MergedDeckFiles,
         args: &FilePluginsArgs,
         flow: &FlowArgs,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         if args.prune_plugins && !files.lists_plugins {
             return Err(CliError::usage(
                 Code::TARGET_REQUIRED,
@@ -165,7 +165,7 @@ impl PluginChanges {
         ctx: &'a CommandContext,
         listed: impl IntoIterator<Item = &String>,
         flow: &'a FlowArgs,
-    ) -> Outcome<KonnectPlan<'a>> {
+    ) -> CommandOutcome<KonnectPlan<'a>> {
         let Some(session) = KonnectSession::open(ctx, &self.options.request.group, flow).await?
         else {
             return Ok(KonnectPlan::default());
@@ -184,7 +184,7 @@ impl PluginChanges {
         ctx: &CommandContext,
         entries: &[PluginRequirement],
         rocks: &RocksArgs,
-    ) -> Outcome<Vec<Candidate>> {
+    ) -> CommandOutcome<Vec<PackedPlugin>> {
         let mut requests = SourceRequests::default();
         let mut candidates = Vec::new();
         for entry in deduplicate(entries)? {
@@ -239,8 +239,8 @@ impl PluginChanges {
         &mut self,
         ctx: &CommandContext,
         sources: SourceRequest<'_>,
-    ) -> Outcome<Vec<ResolvedPlugin>> {
-        let destination = Destination {
+    ) -> CommandOutcome<Vec<ResolvedPlugin>> {
+        let destination = InstallDestination {
             cluster: Some((ctx, &self.options.request.group)),
             kong: self.options.lint.kong,
             may_ask: false,
@@ -281,7 +281,11 @@ impl PluginChanges {
     }
 
     /// Whether the group lacks the files of `package`. Fails if the entry names a wrong version.
-    fn needs_install(&mut self, entry: &PluginRequirement, package: &Package) -> Outcome<bool> {
+    fn needs_install(
+        &mut self,
+        entry: &PluginRequirement,
+        package: &Package,
+    ) -> CommandOutcome<bool> {
         let installed_with_same_files = self
             .find_current(package.plugin.as_str())
             .filter(|current| has_same_content(package, current));
@@ -319,7 +323,7 @@ impl PluginChanges {
 
     /// Handles each installed plugin that the files do not list. If they configure it, it stays.
     /// Otherwise `--prune-plugins` removes it, and without that option the report only names it.
-    fn decide_on_unlisted(&mut self, files: &mut Files, prune_plugins: bool) {
+    fn decide_on_unlisted(&mut self, files: &mut MergedDeckFiles, prune_plugins: bool) {
         let configured = files.list_configured_plugins();
         for PluginView { name, .. } in &self.installed {
             if self.listed.contains(name) {

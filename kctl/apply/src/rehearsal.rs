@@ -11,7 +11,7 @@ use kctl_install::check::CheckedPlugin;
 use kctl_install::install;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ComingRelease, ConfigComparison, ForecastRequest, RehearsalView, RehearseConfigsRequest,
 };
@@ -21,7 +21,7 @@ pub(crate) const OLDER_MEMBER: &str = "a member runs an older kctl";
 pub(crate) const NEEDS_OPERATOR: &str = "that needs the role operator";
 
 #[derive(Debug, Default)]
-pub struct GatewayChange {
+pub struct ChangeToRehearse {
     /// The group and the configurations, with the schemas and routes that Kong still lacks.
     pub request: ForecastRequest,
     pub releases: Vec<CheckedPlugin>,
@@ -30,7 +30,7 @@ pub struct GatewayChange {
     pub accept: Vec<String>,
 }
 
-impl GatewayChange {
+impl ChangeToRehearse {
     /// Turns the failures of its rehearsal into warnings.
     pub fn accept_findings(&mut self) {
         self.accept = vec![value_name(Some(AcceptArg::Rehearsal))];
@@ -55,7 +55,7 @@ impl GatewayChange {
     }
 
     async fn send(self, ctx: &CommandContext) -> Result<ConfigComparison, Fault> {
-        if ctx.client.level().await? < Level::SIX {
+        if ctx.client.level().await? < FeatureLevel::SIX {
             return Ok(skip(OLDER_MEMBER));
         }
         install::upload_provisionally(ctx, &self.releases).await?;

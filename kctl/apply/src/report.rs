@@ -7,12 +7,12 @@ mod text;
 
 use std::collections::BTreeMap;
 
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_client::options::ProgressStyle;
 use kctl_client::output::adapt_suggestions;
 use kctl_client::progress::{show_log_note, show_warnings};
-use kctl_client::{CliError, CommandContext, Outcome};
-use kctl_install::rehearse::Rehearsals;
+use kctl_client::{CliError, CommandContext, CommandOutcome};
+use kctl_install::rehearse::RehearsalResults;
 use kctl_kong_config::deck::FilePosition;
 use kctl_kong_config::message::parse_entry;
 use kctl_kong_config::secret::mask_by_signs;
@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::args::FilesArgs;
 use crate::environment::EnvValues;
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::inline_json::inline_json;
 use crate::plugin_diff::{Install, Removal};
 use crate::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED, explain_quoting};
@@ -45,7 +45,7 @@ pub struct DiffOutput {
     pub from_deck: Vec<String>,
     /// The rehearsals of the upgrades, with the values that Kong has now.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub rehearsals: Option<Rehearsals>,
+    pub rehearsals: Option<RehearsalResults>,
     /// The rehearsal of the whole change, if that affects configurations.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<RehearsalView>,
@@ -82,7 +82,7 @@ pub struct DiffOutput {
 
 impl DiffOutput {
     /// `files` is `None` for a command without files, such as `kctl config set`.
-    pub fn new(mut comparison: ConfigComparison, files: Option<&Files>) -> Self {
+    pub fn new(mut comparison: ConfigComparison, files: Option<&MergedDeckFiles>) -> Self {
         let masked_values = choose_masked_values(files);
         masked_values.mask(&mut comparison);
 
@@ -129,7 +129,7 @@ impl DiffOutput {
     }
 
     /// Prints the report to standard output, and fails if there are problems.
-    pub fn print(&self, ctx: &CommandContext) -> Outcome {
+    pub fn print(&self, ctx: &CommandContext) -> CommandOutcome {
         ctx.printer.print_data(&inline_json(self), "config", || {
             self.render_as(ctx.printer.format)
         })?;
@@ -137,7 +137,7 @@ impl DiffOutput {
     }
 
     /// Gives the exit code of a printed report.
-    pub fn ensure_no_problem(&self) -> Outcome {
+    pub fn ensure_no_problem(&self) -> CommandOutcome {
         if self.problems.is_empty() {
             Ok(())
         } else if self.is_refused() {
@@ -148,8 +148,8 @@ impl DiffOutput {
         }
     }
 
-    fn render_as(&self, format: Format) -> String {
-        if format == Format::Markdown {
+    fn render_as(&self, format: OutputFormat) -> String {
+        if format == OutputFormat::Markdown {
             markdown::render(self)
         } else {
             self.render()
@@ -209,7 +209,7 @@ impl DiffOutput {
 }
 
 /// Values from the environment may be secrets, so the output hides them unless the user asks.
-fn choose_masked_values(files: Option<&Files>) -> EnvValues {
+fn choose_masked_values(files: Option<&MergedDeckFiles>) -> EnvValues {
     let Some(files) = files else {
         return EnvValues::without_files();
     };
@@ -223,7 +223,7 @@ fn choose_masked_values(files: Option<&Files>) -> EnvValues {
 impl ProblemOutput {
     /// Adds the file and line to a problem. The leader names configurations only by their index in
     /// the request: `index` has the problem, and `other` is a second one that is involved.
-    fn locate(problem: ConfigProblem, files: Option<&Files>) -> Self {
+    fn locate(problem: ConfigProblem, files: Option<&MergedDeckFiles>) -> Self {
         let code = Code::parse(&problem.code);
         let entry = files.zip(problem.index);
         // The configuration refers to a route, say, that is in the files but not yet in Kong.
@@ -269,7 +269,7 @@ impl ProblemOutput {
 }
 
 /// Says that Kong lacks the object in the `field` of a configuration, such as its `route`.
-fn describe_unknown_target(files: &Files, index: u32, field: &str) -> Option<String> {
+fn describe_unknown_target(files: &MergedDeckFiles, index: u32, field: &str) -> Option<String> {
     let entry = parse_entry(files.request.configs.get(index as usize)?).ok()?;
     let (kind, name) = entry
         .scope
@@ -280,10 +280,10 @@ fn describe_unknown_target(files: &Files, index: u32, field: &str) -> Option<Str
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read
 /// it there.
-pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcome {
+pub fn print_error_for_scripts(ctx: &CommandContext, outcome: CommandOutcome) -> CommandOutcome {
     let is_for_scripts = !matches!(
         ctx.printer.format,
-        Format::Table | Format::Wide | Format::Name
+        OutputFormat::Table | OutputFormat::Wide | OutputFormat::Name
     );
     if let Err(CliError::Fault(fault) | CliError::Usage(fault)) = &outcome
         && is_for_scripts
@@ -298,8 +298,11 @@ pub fn print_error_for_scripts(ctx: &CommandContext, outcome: Outcome) -> Outcom
 }
 
 /// Reads the files of a command. Prints their problems, if any, and fails then.
-pub fn read_files_or_report(ctx: &CommandContext, args: &FilesArgs) -> Outcome<Files> {
-    Files::read(args).or_else(|problems| {
+pub fn read_files_or_report(
+    ctx: &CommandContext,
+    args: &FilesArgs,
+) -> CommandOutcome<MergedDeckFiles> {
+    MergedDeckFiles::read(args).or_else(|problems| {
         // With problems, `print` itself returns `LintErrors`.
         DiffOutput::from_problems(problems).print(ctx)?;
         Err(CliError::LintErrors)

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kctl_client::{Outcome, file};
+use kctl_client::{CommandOutcome, file};
 use kctl_install::check::CheckedPlugin;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
@@ -17,8 +17,8 @@ use kctl_protocol::proto::v1::{ConfigChange, ConfigsRequest, RockOrigin};
 use serde::{Deserialize, Serialize};
 
 use crate::environment::EnvValues;
-use crate::files::Files;
-use crate::plan::Plan;
+use crate::files::MergedDeckFiles;
+use crate::plan::ApplyPlan;
 use crate::plugins::PluginChanges;
 use crate::problem::{NEW_PLAN, outdated};
 
@@ -184,7 +184,12 @@ fn find_installed_digest(plugin_changes: &PluginChanges, plugin: &str) -> Option
 }
 
 /// Only the user can read the file, because it has the secret values of the request.
-pub fn save(path: &Path, files: &Files, plugin_changes: &PluginChanges, plan: &Plan) -> Outcome {
+pub fn save(
+    path: &Path,
+    files: &MergedDeckFiles,
+    plugin_changes: &PluginChanges,
+    plan: &ApplyPlan,
+) -> CommandOutcome {
     // `from_deck` lists the routes, services and consumers that decK has to create first.
     let format = if files.lists_plugins || !plan.report.from_deck.is_empty() {
         CHANGES_FORMAT

@@ -15,7 +15,7 @@ use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_protocol::audit::CLIENT_METADATA_KEY;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{self, ClusterView, StatusRequest, StatusView};
 use tokio::sync::Mutex;
 use tonic::metadata::AsciiMetadataValue;
@@ -24,7 +24,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::context::Context;
+use crate::context::ClusterContext;
 use artifact_cache::ArtifactCache;
 use leader_search::{LeaderSearch, may_succeed_elsewhere};
 
@@ -34,7 +34,7 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 
 /// A connection that names the caller in every request.
-pub type Connection = InterceptedService<Channel, CallerHeaders>;
+pub type ClusterConnection = InterceptedService<Channel, CallerHeaders>;
 
 /// Adds the caller's identity to each request.
 #[derive(Clone, Debug)]
@@ -73,17 +73,17 @@ impl Interceptor for CallerHeaders {
 }
 
 /// The client of one gRPC service.
-pub trait Api {
+pub trait ServiceClient {
     /// A client that accepts answers as large as members may send them.
-    fn over(connection: Connection) -> Self;
+    fn over(connection: ClusterConnection) -> Self;
 }
 
 macro_rules! services {
     ($($name:ident: $module:ident::$client:ident,)+) => { $(
-        pub type $name = v1::$module::$client<Connection>;
+        pub type $name = v1::$module::$client<ClusterConnection>;
 
-        impl Api for $name {
-            fn over(connection: Connection) -> Self {
+        impl ServiceClient for $name {
+            fn over(connection: ClusterConnection) -> Self {
                 Self::new(connection).max_decoding_message_size(MAX_MESSAGE)
             }
         }
@@ -104,7 +104,7 @@ services! {
 
 /// The connection of the last call that succeeded. The next call tries it first.
 #[derive(Debug, Default)]
-struct LastConnection(Mutex<Option<Connection>>);
+struct LastConnection(Mutex<Option<ClusterConnection>>);
 
 /// A clone starts without a connection, because it may go to another thread. The thread that opened
 /// a connection also drives it, so a shared one would stall while that thread waits at a prompt.
@@ -117,7 +117,7 @@ impl Clone for LastConnection {
 #[derive(Clone, Debug)]
 pub struct Client {
     /// The members' URLs and the user's credentials.
-    pub context: Context,
+    pub context: ClusterContext,
     caller: CallerHeaders,
     dialer: Dialer,
     last_connection: LastConnection,
@@ -129,7 +129,7 @@ pub struct Client {
 impl Client {
     /// # Errors
     /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
-    pub fn new(context: Context) -> Result<Self, Fault> {
+    pub fn new(context: ClusterContext) -> Result<Self, Fault> {
         let keys = context.keys()?;
         // A token never travels in the clear, e.g. to another cluster that --server names.
         let token = if keys.always_encrypts() {
@@ -142,7 +142,7 @@ impl Client {
         Ok(Self::with_dialer(context, caller, dialer))
     }
 
-    fn with_dialer(context: Context, caller: CallerHeaders, dialer: Dialer) -> Self {
+    fn with_dialer(context: ClusterContext, caller: CallerHeaders, dialer: Dialer) -> Self {
         Self {
             context,
             caller,
@@ -163,9 +163,9 @@ impl Client {
     ) -> Result<Self, Fault> {
         let insecure = false;
         let dialer = dialer(Arc::new(Tcp), insecure).with_keys(Keys::new(certificates)?);
-        let context = Context {
+        let context = ClusterContext {
             endpoints,
-            ..Context::default()
+            ..ClusterContext::default()
         };
         Ok(Self::with_dialer(
             context,
@@ -180,9 +180,9 @@ impl Client {
     /// None in practice.
     pub fn local(url: String, network: Arc<dyn Network>) -> Result<Self, Fault> {
         let insecure = false;
-        let context = Context {
+        let context = ClusterContext {
             endpoints: vec![url],
-            ..Context::default()
+            ..ClusterContext::default()
         };
         let caller = CallerHeaders::new(None)?;
         Ok(Self {
@@ -235,7 +235,7 @@ impl Client {
     ///
     /// # Errors
     /// That of the last member to fail.
-    pub async fn connect_any(&self) -> Result<Connection, Fault> {
+    pub async fn connect_any(&self) -> Result<ClusterConnection, Fault> {
         let attempts = self
             .context
             .endpoints
@@ -251,7 +251,7 @@ impl Client {
     ///
     /// # Errors
     /// `FEATURE_LEVEL`, and those of the call.
-    pub async fn require_level(&self, needed: Level, what: &str) -> Result<(), Fault> {
+    pub async fn require_level(&self, needed: FeatureLevel, what: &str) -> Result<(), Fault> {
         let view = self.cluster().await?;
         if view.feature_level >= needed.0 {
             return Ok(());
@@ -278,8 +278,8 @@ impl Client {
     }
 
     /// The feature level that all members have.
-    pub async fn level(&self) -> Result<Level, Fault> {
-        Ok(Level(self.cluster().await?.feature_level))
+    pub async fn level(&self) -> Result<FeatureLevel, Fault> {
+        Ok(FeatureLevel(self.cluster().await?.feature_level))
     }
 
     /// The status as the leader sees it.
@@ -293,7 +293,7 @@ impl Client {
     }
 
     /// Sends one request to the leader, as [`Self::call`] does. `method` is e.g. `NodeApi::get`.
-    pub async fn unary<A: Api, R: Clone, T>(
+    pub async fn unary<A: ServiceClient, R: Clone, T>(
         &self,
         method: impl AsyncFn(&mut A, R) -> Result<Response<T>, Status>,
         request: R,
@@ -310,7 +310,7 @@ impl Client {
     ///
     /// # Errors
     /// The call's own fault, or `UNREACHABLE` / `NO_QUORUM` after 15 s of retries.
-    pub async fn call<T, F>(&self, mut send: impl FnMut(Connection) -> F) -> Result<T, Fault>
+    pub async fn call<T, F>(&self, mut send: impl FnMut(ClusterConnection) -> F) -> Result<T, Fault>
     where
         F: Future<Output = Result<T, Status>>,
     {

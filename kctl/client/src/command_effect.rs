@@ -6,7 +6,7 @@
 
 /// What a command does to Kong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum CommandEffect {
     /// Nothing, except that an interrupted change is finished.
     Reads,
     /// The command changes Kong, and repairs edits of kctl's files and settings.
@@ -15,7 +15,7 @@ pub enum Effect {
     Intervenes,
 }
 
-impl Effect {
+impl CommandEffect {
     /// `None` for a command that needs a cluster, or neither a cluster nor a Kong.
     pub fn of(noun: &str, verb: &str) -> Option<Self> {
         match (noun, verb) {

@@ -13,7 +13,9 @@ use kctl_protocol::proto::v1::{
 use tonic::Status;
 
 use crate::Client;
-use crate::client::{Api as _, ChangeApi, Connection, GroupApi, NodeApi, OperationApi, PluginApi};
+use crate::client::{
+    ChangeApi, ClusterConnection, GroupApi, NodeApi, OperationApi, PluginApi, ServiceClient as _,
+};
 use crate::context_choice::choose_context;
 use crate::global_flags::Global;
 use crate::output::replace_controls;
@@ -140,7 +142,9 @@ fn to_sorted_candidates(names: impl Iterator<Item = String>) -> Vec<CompletionCa
 }
 
 /// Candidates from the cluster that the unfinished command would use.
-fn from_cluster<F>(fetch: impl Fn(Connection) -> F + Send + Sync + 'static) -> ArgValueCandidates
+fn from_cluster<F>(
+    fetch: impl Fn(ClusterConnection) -> F + Send + Sync + 'static,
+) -> ArgValueCandidates
 where
     F: Future<Output = Result<Vec<CompletionCandidate>, Status>>,
 {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use kctl_protocol::codes::Code;
 
 use crate::output::print_to_stderr;
-use crate::{CliError, Outcome, progress};
+use crate::{CliError, CommandOutcome, progress};
 
 static HAS_ASKED: AtomicBool = AtomicBool::new(false);
 
@@ -21,7 +21,7 @@ pub fn has_terminal() -> bool {
 
 /// # Errors
 /// `CONSENT_REQUIRED` if standard input is no terminal.
-pub fn ensure_terminal(what: &str) -> Outcome {
+pub fn ensure_terminal(what: &str) -> CommandOutcome {
     if has_terminal() {
         return Ok(());
     }
@@ -37,7 +37,7 @@ pub fn ensure_terminal(what: &str) -> Outcome {
 ///
 /// # Errors
 /// `CONSENT_REFUSED`.
-pub fn require_typed_word(word: &str) -> Outcome {
+pub fn require_typed_word(word: &str) -> CommandOutcome {
     if ask(&format!("Type {word} to continue: "))? == word {
         HAS_ASKED.store(true, Ordering::Relaxed);
         return Ok(());

@@ -17,12 +17,12 @@ use toml_edit::{DocumentMut, Item, Table, value};
 pub struct ConfigFile {
     pub current: Option<String>,
     #[serde(default)]
-    pub contexts: BTreeMap<String, Context>,
+    pub contexts: BTreeMap<String, ClusterContext>,
     #[serde(default)]
     pub rocks: RocksConfig,
 }
 
-/// The table `[rocks]`; [`kctl_source::Config`] explains its keys.
+/// The table `[rocks]`; [`kctl_source::RocksSettings`] explains its keys.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RocksConfig {
@@ -31,7 +31,7 @@ pub struct RocksConfig {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Context {
+pub struct ClusterContext {
     #[serde(default)]
     pub endpoints: Vec<String>,
     #[serde(default)]
@@ -41,7 +41,7 @@ pub struct Context {
     pub token: Option<String>,
 }
 
-impl Context {
+impl ClusterContext {
     /// The stored token, unless it is missing or malformed.
     fn parse_token(&self) -> Option<Token> {
         self.token.as_deref()?.parse().ok()
@@ -106,7 +106,7 @@ fn config_path() -> Option<PathBuf> {
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn load_rocks_config() -> Result<kctl_source::Config, Fault> {
+pub fn load_rocks_config() -> Result<kctl_source::RocksSettings, Fault> {
     // Without a home directory, the empty path reads like a missing file.
     let path = config_path().unwrap_or_default();
     let text = read_text(&path);
@@ -120,7 +120,7 @@ pub fn load_rocks_config() -> Result<kctl_source::Config, Fault> {
         RocksConfig::default()
     };
     let directory = path.parent().map(Path::to_owned).unwrap_or_default();
-    Ok(kctl_source::Config {
+    Ok(kctl_source::RocksSettings {
         servers,
         credentials,
         directory,
@@ -189,11 +189,11 @@ pub fn context_table<'a>(document: &'a mut DocumentMut, name: &str) -> &'a mut I
 ///
 /// # Errors
 /// `CONFIG_INVALID`.
-pub fn store(name: &str, context: &Context) -> Result<PathBuf, Fault> {
+pub fn store(name: &str, context: &ClusterContext) -> Result<PathBuf, Fault> {
     edit(|document| write_context(document, name, context))
 }
 
-fn write_context(document: &mut DocumentMut, name: &str, context: &Context) {
+fn write_context(document: &mut DocumentMut, name: &str, context: &ClusterContext) {
     document["current"] = value(name);
     let table = context_table(document, name);
     table["endpoints"] = value(context.endpoints.iter().collect::<toml_edit::Array>());
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn storing_a_secure_context_clears_insecure() {
         let mut document: DocumentMut = "[contexts.a]\ninsecure = true\n".parse().unwrap();
-        write_context(&mut document, "a", &Context::default());
+        write_context(&mut document, "a", &ClusterContext::default());
         assert!(!document.to_string().contains("insecure"));
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the [`Context`] of a command: the control plane that it talks to.
+//! Chooses the [`ClusterContext`] of a command: the control plane that it talks to.
 //!
 //! Flags override the environment, which overrides the configuration file.
 
@@ -10,7 +10,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::spelling::did_you_mean;
 
-use crate::context::{Context, invalid_config, load_file};
+use crate::context::{ClusterContext, invalid_config, load_file};
 use crate::global_flags::Global;
 
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7101";
@@ -22,12 +22,12 @@ const DEFAULT_CONTEXT_NAME: &str = "default";
 ///
 /// # Errors
 /// `CONFIG_INVALID`, `CONTEXT_NOT_FOUND`, `ADDRESS_INVALID`, `INSECURE_ADDRESS`.
-pub fn choose_context(global: &Global) -> Result<Context, Fault> {
+pub fn choose_context(global: &Global) -> Result<ClusterContext, Fault> {
     let mut context = match load_stored_context(global) {
         Ok(context) => context,
         // With --server, a broken file does not matter, but an unknown context still does.
         Err(fault) if !global.server.is_empty() && fault.code != Code::CONTEXT_NOT_FOUND => {
-            Context::default()
+            ClusterContext::default()
         }
         Err(fault) => return Err(fault),
     };
@@ -69,10 +69,10 @@ pub fn token_from_environment() -> Result<Option<String>, Fault> {
     Ok(Some(token?.trim().to_owned()))
 }
 
-fn load_stored_context(global: &Global) -> Result<Context, Fault> {
-    let default = Context {
+fn load_stored_context(global: &Global) -> Result<ClusterContext, Fault> {
+    let default = ClusterContext {
         endpoints: vec![DEFAULT_ENDPOINT.into()],
-        ..Context::default()
+        ..ClusterContext::default()
     };
     // The default file may be missing, but a file that the user has named must exist.
     if let Some(path) = std::env::var_os("KCTL_CONFIG")
@@ -121,7 +121,7 @@ pub fn choose_name(global: &Global) -> Result<String, Fault> {
 pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Result<String, Fault> {
     let current = choose_name(global)?;
     let contexts = load_file()?.contexts;
-    let is_same_cluster = |context: &Context| context.is_cluster_of(url, token);
+    let is_same_cluster = |context: &ClusterContext| context.is_cluster_of(url, token);
     let is_named_by_user = global.context.is_some();
     if is_named_by_user {
         return Ok(current);

@@ -26,7 +26,7 @@ pub enum CliError {
     },
 }
 
-pub type Outcome<T = ()> = Result<T, CliError>;
+pub type CommandOutcome<T = ()> = Result<T, CliError>;
 
 /// The exit code if no member answers, or the cluster has no leader.
 const NO_MEMBERS: u8 = 7;

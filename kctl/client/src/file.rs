@@ -8,20 +8,20 @@ use std::path::{Path, PathBuf};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use crate::Outcome;
+use crate::CommandOutcome;
 
 const READABLE_BY_ALL: u32 = 0o644;
 
 /// What a path of the user leads to.
 #[derive(Debug)]
-pub enum Target {
+pub enum PathTarget {
     /// A regular file, which may not exist yet. The path is not that of a link.
     File(PathBuf),
     /// A device or a pipe, such as `/dev/null`. A rename would destroy it.
     Stream,
 }
 
-impl Target {
+impl PathTarget {
     pub fn of(path: &Path) -> io::Result<Self> {
         match fs::metadata(path) {
             Ok(metadata) if !metadata.is_file() => return Ok(Self::Stream),
@@ -48,17 +48,17 @@ pub fn read_pem(path: &Path) -> Result<String, Fault> {
 
 /// Writes to a path that the user gave with the flag `option`. It follows links, and replaces a
 /// regular file atomically.
-pub fn write(path: &Path, bytes: &[u8], option: &str) -> Outcome {
+pub fn write(path: &Path, bytes: &[u8], option: &str) -> CommandOutcome {
     let explain = |error| write_error(path, option, &error);
-    match Target::of(path).map_err(explain)? {
-        Target::File(file) => replace(&file, bytes, option),
-        Target::Stream => Ok(fs::write(path, bytes).map_err(explain)?),
+    match PathTarget::of(path).map_err(explain)? {
+        PathTarget::File(file) => replace(&file, bytes, option),
+        PathTarget::Stream => Ok(fs::write(path, bytes).map_err(explain)?),
     }
 }
 
 /// Replaces `path` atomically, even if it is a link. This is for names that kctl chooses, where a
 /// link may be another user's.
-pub fn replace(path: &Path, bytes: &[u8], option: &str) -> Outcome {
+pub fn replace(path: &Path, bytes: &[u8], option: &str) -> CommandOutcome {
     kctl_net::file::replace(path, READABLE_BY_ALL, |file| file.write_all(bytes))
         .map_err(|error| write_error(path, option, &error).into())
 }
@@ -68,7 +68,7 @@ pub fn write_output(
     chosen: Option<PathBuf>,
     default_name: PathBuf,
     bytes: &[u8],
-) -> Outcome<PathBuf> {
+) -> CommandOutcome<PathBuf> {
     match &chosen {
         Some(path) => write(path, bytes, "--file")?,
         None => replace(&default_name, bytes, "--file")?,
@@ -87,9 +87,9 @@ pub fn create(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Checks that [`write()`] could create its temporary file.
-pub fn ensure_writable(path: &Path, option: &str) -> Outcome {
+pub fn ensure_writable(path: &Path, option: &str) -> CommandOutcome {
     let explain = |error| write_error(path, option, &error);
-    if let Target::File(file) = Target::of(path).map_err(explain)? {
+    if let PathTarget::File(file) = PathTarget::of(path).map_err(explain)? {
         kctl_net::file::create_temp_beside(&file, READABLE_BY_ALL).map_err(explain)?;
     }
     Ok(())

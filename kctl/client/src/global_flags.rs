@@ -18,7 +18,7 @@ pub struct Global {
         value_name = "FORMAT",
         help_heading = "Output"
     )]
-    pub output: Option<Format>,
+    pub output: Option<OutputFormat>,
     /// Also print the steps that went well, and all figures.
     #[arg(short, long, global = true, help_heading = "Output")]
     pub verbose: bool,
@@ -67,7 +67,7 @@ pub struct Global {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     #[value(alias = "human")]
     Table,
     Wide,

@@ -23,7 +23,7 @@ pub mod release;
 pub mod request;
 
 pub use client::Client;
-pub use fail::{CliError, Outcome};
+pub use fail::{CliError, CommandOutcome};
 
 use output::Printer;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use kctl_lint::{KongTarget, Policy, parse_policy};
+use kctl_lint::{KongTarget, RuleOverride, parse_policy};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::millis;
 use kctl_protocol::traffic::LONGEST_WATCH_MS;
@@ -283,7 +283,7 @@ pub struct LintPolicyArgs {
     pub kong: Option<KongTarget>,
     /// Change the level of a rule to error, warning, note or off; repeatable.
     #[arg(long, value_name = "RULE=LEVEL", value_parser = parse_policy, value_delimiter = ',')]
-    pub policy: Vec<Policy>,
+    pub policy: Vec<RuleOverride>,
     /// Skip the linter.
     #[arg(long)]
     pub no_lint: bool,

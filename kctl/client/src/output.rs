@@ -20,11 +20,11 @@ use std::sync::{Mutex, PoisonError};
 
 use console::Term;
 use kctl_protocol::attention::MAX_NAMED;
-use kctl_protocol::report::{Detail, Report};
+use kctl_protocol::report::{Report, ReportDetail};
 use serde::Serialize;
 
-use crate::global_flags::{Format, Global};
-use crate::{CliError, Outcome};
+use crate::global_flags::{Global, OutputFormat};
+use crate::{CliError, CommandOutcome};
 pub use attachments::attach;
 
 pub use kctl_protocol::report::group_by_key;
@@ -57,17 +57,17 @@ pub fn set_verbose(is_verbose: bool) {
     IS_VERBOSE.store(is_verbose, Ordering::Relaxed);
 }
 
-pub fn detail() -> Detail {
+pub fn detail() -> ReportDetail {
     if IS_VERBOSE.load(Ordering::Relaxed) {
-        Detail::Full
+        ReportDetail::Full
     } else {
-        Detail::Brief
+        ReportDetail::Brief
     }
 }
 
 /// Prints a step that went well, if the user has asked for details.
 pub fn show_detail(text: &str) {
-    if detail() == Detail::Full {
+    if detail() == ReportDetail::Full {
         plain_note!("{text}");
     }
 }
@@ -92,7 +92,7 @@ const LIST_LIMIT: usize = 20;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
-    pub format: Format,
+    pub format: OutputFormat,
     /// Whether tables have their header row.
     pub headers: bool,
 }
@@ -129,18 +129,18 @@ pub fn build_wide_table(
 impl Printer {
     pub fn new(global: &Global) -> Self {
         Self {
-            format: global.output.unwrap_or(Format::Table),
+            format: global.output.unwrap_or(OutputFormat::Table),
             headers: !global.no_headers,
         }
     }
 
     pub fn is_table(&self) -> bool {
-        matches!(self.format, Format::Table | Format::Wide)
+        matches!(self.format, OutputFormat::Table | OutputFormat::Wide)
     }
 
     /// Whether descriptions summarise nothing.
     pub fn is_whole(&self) -> bool {
-        self.format == Format::Wide || detail() == Detail::Full
+        self.format == OutputFormat::Wide || detail() == ReportDetail::Full
     }
 
     /// The length above which a description summarises a list.
@@ -165,7 +165,7 @@ impl Printer {
         value: &T,
         name: &str,
         text: impl FnOnce() -> String,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         self.print_data(value, name, || adapt_for_people(&text()))
     }
 
@@ -175,22 +175,22 @@ impl Printer {
         value: &T,
         name: &str,
         text: impl FnOnce() -> String,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         if let Some(document) = attachments::merge(value) {
             return self.print_data(&document, name, text);
         }
         self.print_text(&match self.format {
-            Format::Table | Format::Wide => return print_folded(&text()),
-            Format::Markdown => text(),
-            Format::Json | Format::Sarif => to_pretty_json(value) + "\n",
-            Format::Jsonl => to_json(value) + "\n",
-            Format::Yaml => serde_norway::to_string(value).unwrap_or_default(),
-            Format::Name => format!("{name}\n"),
+            OutputFormat::Table | OutputFormat::Wide => return print_folded(&text()),
+            OutputFormat::Markdown => text(),
+            OutputFormat::Json | OutputFormat::Sarif => to_pretty_json(value) + "\n",
+            OutputFormat::Jsonl => to_json(value) + "\n",
+            OutputFormat::Yaml => serde_norway::to_string(value).unwrap_or_default(),
+            OutputFormat::Name => format!("{name}\n"),
         })
     }
 
     /// Prints text whatever the format.
-    pub fn print_text(&self, text: &str) -> Outcome {
+    pub fn print_text(&self, text: &str) -> CommandOutcome {
         write(text.as_bytes())
     }
 
@@ -201,25 +201,25 @@ impl Printer {
         values: &[T],
         name: impl Fn(&T) -> String,
         table: impl FnOnce(bool) -> Table,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         match self.format {
-            Format::Jsonl => self.print_text(&prefix_lines("", values.iter().map(to_json))),
-            Format::Name => self.print_text(&prefix_lines("", values.iter().map(name))),
+            OutputFormat::Jsonl => self.print_text(&prefix_lines("", values.iter().map(to_json))),
+            OutputFormat::Name => self.print_text(&prefix_lines("", values.iter().map(name))),
             // `-o name` is handled above, so the name is not used.
             format => self.print_data(&values, "", || {
-                self.render_table(&table(format == Format::Wide))
+                self.render_table(&table(format == OutputFormat::Wide))
             }),
         }
     }
 }
 
 /// Prints text for people to standard output.
-pub fn print_folded(text: &str) -> Outcome {
+pub fn print_folded(text: &str) -> CommandOutcome {
     write(fold::fold(text, terminal::measure_width(&Term::stdout())).as_bytes())
 }
 
 /// Writes to standard output; a reader such as `head` may close it at any time.
-pub fn write(bytes: &[u8]) -> Outcome {
+pub fn write(bytes: &[u8]) -> CommandOutcome {
     terminal::erase_status();
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {

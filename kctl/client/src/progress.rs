@@ -28,7 +28,7 @@ use crate::options::ProgressStyle;
 use crate::output::{
     adapt_suggestions, print_to_stderr, remember_changes, render, show_detail, terminal, warn,
 };
-use crate::{CliError, Client, Outcome, note};
+use crate::{CliError, Client, CommandOutcome, note};
 use lines::ProgressLines;
 pub use lines::describe_progress;
 pub use traffic::render_traffic_table;
@@ -132,7 +132,7 @@ pub async fn follow(
     style: ProgressStyle,
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
-) -> Outcome<OperationView> {
+) -> CommandOutcome<OperationView> {
     let mut views = follow_all(
         client,
         std::slice::from_ref(operation),
@@ -151,7 +151,7 @@ pub async fn follow_all(
     style: ProgressStyle,
     timeout: Option<Duration>,
     until: fn(&OperationView) -> bool,
-) -> Outcome<Vec<OperationView>> {
+) -> CommandOutcome<Vec<OperationView>> {
     let Some(first) = operations.first() else {
         return Ok(Vec::new());
     };
@@ -199,7 +199,7 @@ async fn watch(
     id: &str,
     lines: &RefCell<ProgressLines>,
     until: fn(&OperationView) -> bool,
-) -> Outcome<OperationView> {
+) -> CommandOutcome<OperationView> {
     loop {
         let request = GetOperationRequest { id: id.to_owned() };
         let mut stream = client.unary(OperationApi::watch, request).await?;

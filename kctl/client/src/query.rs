@@ -14,7 +14,7 @@ use kctl_protocol::version::kong_numbers;
 
 use crate::client::{AuthApi, ChangeApi, ClusterApi, ConfigApi, NodeApi, OperationApi, PluginApi};
 use crate::output::remember_changes;
-use crate::{Client, CommandContext, Outcome};
+use crate::{Client, CommandContext, CommandOutcome};
 
 /// The installed plugins of all groups.
 pub async fn all_plugins(client: &Client) -> Result<Vec<PluginView>, Fault> {
@@ -34,7 +34,11 @@ pub async fn group_plugins(ctx: &CommandContext, group: &str) -> Result<Vec<Plug
 
 /// # Errors
 /// `PLUGIN_NOT_INSTALLED`, and those of the call.
-pub async fn get_plugin(ctx: &CommandContext, name: &str, group: &str) -> Outcome<PluginView> {
+pub async fn get_plugin(
+    ctx: &CommandContext,
+    name: &str,
+    group: &str,
+) -> CommandOutcome<PluginView> {
     let request = GetPluginRequest {
         name: name.to_owned(),
         group: group.to_owned(),
@@ -118,7 +122,7 @@ pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
     client.unary(AuthApi::who_am_i, WhoAmIRequest {}).await
 }
 
-pub async fn fetch_operation(ctx: &CommandContext, id: &str) -> Outcome<OperationView> {
+pub async fn fetch_operation(ctx: &CommandContext, id: &str) -> CommandOutcome<OperationView> {
     let request = GetOperationRequest { id: id.to_owned() };
     let view = ctx.client.unary(OperationApi::get, request).await?;
     remember_changes([&view]);

@@ -7,7 +7,7 @@ use kctl_protocol::proto::v1::{DownloadRequest, PluginView};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::Client;
-use crate::client::{Api as _, ArtifactApi};
+use crate::client::{ArtifactApi, ServiceClient as _};
 
 /// Downloads the release with this digest. An artifact carries no version, so the caller names it.
 pub async fn download(client: &Client, digest: &str, version: &str) -> Result<Package, Fault> {

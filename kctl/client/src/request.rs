@@ -2,16 +2,16 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{Probe, RolloutPolicy, Target};
 use kctl_protocol::time::millis;
 
 use crate::options::{AcceptArg, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};
-use crate::{CliError, CommandContext, Outcome};
+use crate::{CliError, CommandContext, CommandOutcome};
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes
 /// everywhere by accident.
-pub fn parse_target(args: &TargetArgs, example: &str) -> Outcome<(Target, String)> {
+pub fn parse_target(args: &TargetArgs, example: &str) -> CommandOutcome<(Target, String)> {
     // An empty name stands for the default group.
     let group = args.group.clone().unwrap_or_default();
     let names_nodes = !args.nodes.is_empty();
@@ -49,18 +49,22 @@ pub async fn build_policy(
     args: &RolloutArgs,
 ) -> Result<RolloutPolicy, Fault> {
     if !args.probes.probe.is_empty() {
-        ctx.client.require_level(Level::THREE, "--probe").await?;
+        ctx.client
+            .require_level(FeatureLevel::THREE, "--probe")
+            .await?;
     }
     if args.accept.contains(&AcceptArg::Rehearsal) {
         ctx.client
-            .require_level(Level::SIX, "--accept rehearsal")
+            .require_level(FeatureLevel::SIX, "--accept rehearsal")
             .await?;
     } else if args.accept.contains(&AcceptArg::Open) {
         ctx.client
-            .require_level(Level::FIVE, "--accept open")
+            .require_level(FeatureLevel::FIVE, "--accept open")
             .await?;
     } else if !args.accept.is_empty() {
-        ctx.client.require_level(Level::FOUR, "--accept").await?;
+        ctx.client
+            .require_level(FeatureLevel::FOUR, "--accept")
+            .await?;
     }
 
     let probe = |request: &String| Probe {
@@ -101,7 +105,9 @@ pub async fn read_max_watch(
     args: WatchLimitArgs,
 ) -> Result<Option<u64>, Fault> {
     if args.max_watch_ms.is_some() {
-        ctx.client.require_level(Level::SIX, "--max-watch").await?;
+        ctx.client
+            .require_level(FeatureLevel::SIX, "--max-watch")
+            .await?;
     }
 
     Ok(args.max_watch_ms)
@@ -115,7 +121,7 @@ pub fn new_request_id() -> String {
 }
 
 /// Validates `--request-id`, or generates an id.
-pub fn choose_request_id(given: &Option<String>) -> Outcome<String> {
+pub fn choose_request_id(given: &Option<String>) -> CommandOutcome<String> {
     let Some(id) = given else {
         return Ok(new_request_id());
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use kctl_client::options::LintPolicyArgs;
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_install::check::ensure_no_clash;
 use kctl_install::source;
@@ -16,14 +16,14 @@ use kctl_package::{KnownKong, Package, module_name, native};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::spec::{Architecture, Failure, PreflightCheck};
-use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_reconcile::gateway::{PluginListChanges as _, Preflight, Runtime as _};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::TreeRelease;
 use crate::args::ExportPreflight;
 use crate::image::BaseImage;
 use crate::machine_kong::TemporaryKong;
-use crate::tree::Tree;
+use crate::tree::ExportTree;
 
 /// Fails on conflicts between the releases, on errors of the linter, and on required modules that
 /// neither the export nor Kong has.
@@ -36,7 +36,7 @@ pub fn check_releases(
     kongs: &[KnownKong],
     image: &BaseImage,
     image_has_libraries: bool,
-) -> Outcome {
+) -> CommandOutcome {
     check_no_conflicts(releases)?;
 
     let files = releases
@@ -102,7 +102,7 @@ pub fn ensure_libraries_fit(releases: &[TreeRelease]) -> Result<(), Fault> {
 }
 
 /// Fails if two releases are of the same plugin, or have different modules of the same name.
-pub fn check_no_conflicts(releases: &[TreeRelease]) -> Outcome {
+pub fn check_no_conflicts(releases: &[TreeRelease]) -> CommandOutcome {
     let packages: Vec<&Package> = releases
         .iter()
         .map(|release| &release.loaded.package)
@@ -169,10 +169,10 @@ impl LocalKong {
     /// Runs the preflight on a copy of the tree. Returns Kong's version, unless it cannot test.
     pub async fn test(
         &self,
-        tree: &Tree<'_>,
+        tree: &ExportTree<'_>,
         image: &BaseImage,
         preflight: ExportPreflight,
-    ) -> Outcome<Option<String>> {
+    ) -> CommandOutcome<Option<String>> {
         if !self.can_test {
             return Ok(None);
         }
@@ -216,7 +216,12 @@ impl LocalKong {
     }
 
     /// Writes the plugins to `lua_dir`, and a kong.conf that loads them from there.
-    fn write_tree_and_conf(&self, tree: &Tree<'_>, lua_dir: &Path, image: &BaseImage) -> Outcome {
+    fn write_tree_and_conf(
+        &self,
+        tree: &ExportTree<'_>,
+        lua_dir: &Path,
+        image: &BaseImage,
+    ) -> CommandOutcome {
         tree.write_files(lua_dir)?;
         // Leave out the image's plugins and settings that may work only in the final container.
         let reduced_image = image.for_test();

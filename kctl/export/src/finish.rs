@@ -1,7 +1,7 @@
 //! The last steps of `kctl plugin export`: says what changes in the container image, tests the
 //! plugins in Kong, writes them, and prints the result. All checks come before the first write.
 //!
-//! A [`Tree`] has the new files in memory. The [`Target`] is the directory that gets them, and may
+//! A [`ExportTree`] has the new files in memory. The [`ExportDirectory`] is the directory that gets them, and may
 //! hold an earlier export.
 //!
 //! `target.image` has the Kong settings of the image that the export is added to. `target.lua_dir`
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use kctl_client::output::{Printer, prefix_lines};
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_install::source::NewLock;
 use kctl_kong::environment::variable as variable_for_setting;
 use kctl_protocol::attention::join_names;
@@ -23,8 +23,8 @@ use serde::Serialize;
 use crate::args::ExportArgs;
 use crate::check::{self, LocalKong};
 use crate::machine_kong::unless_interrupted;
-use crate::target::Target;
-use crate::tree::Tree;
+use crate::target::ExportDirectory;
+use crate::tree::ExportTree;
 use crate::{TreeRelease, env_file};
 
 #[derive(Serialize)]
@@ -48,12 +48,12 @@ struct PluginOutput {
 pub(crate) async fn test_and_write(
     printer: &Printer,
     args: &ExportArgs,
-    target: &Target,
+    target: &ExportDirectory,
     releases: &[TreeRelease],
     kong: Option<&LocalKong>,
     lock: Option<&NewLock>,
-) -> Outcome {
-    let tree = Tree::of(releases, args.socket_dir.as_deref())?;
+) -> CommandOutcome {
+    let tree = ExportTree::of(releases, args.socket_dir.as_deref())?;
     let settings = tree.settings(&target.lua_dir, &target.image)?;
     ensure_no_needed_plugin_is_dropped(target, &tree)?;
     announce_lost_files(target, &tree, releases);
@@ -86,8 +86,11 @@ pub(crate) async fn test_and_write(
 }
 
 /// Fails if the export would delete the image's only copy of a plugin that its Kong loads.
-fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Result<(), Fault> {
-    let Target { image, lua_dir, .. } = target;
+fn ensure_no_needed_plugin_is_dropped(
+    target: &ExportDirectory,
+    tree: &ExportTree<'_>,
+) -> Result<(), Fault> {
+    let ExportDirectory { image, lua_dir, .. } = target;
     for plugin in target.list_dropped(tree) {
         let is_listed = image.plugins().contains(&plugin.as_str());
         let has_other_copy = image
@@ -106,8 +109,8 @@ fn ensure_no_needed_plugin_is_dropped(target: &Target, tree: &Tree<'_>) -> Resul
 }
 
 /// Says which plugins and Lua modules the export deletes or replaces.
-fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[TreeRelease]) {
-    let Target { image, lua_dir, .. } = target;
+fn announce_lost_files(target: &ExportDirectory, tree: &ExportTree<'_>, releases: &[TreeRelease]) {
+    let ExportDirectory { image, lua_dir, .. } = target;
     for plugin in target.list_dropped(tree) {
         plain_note!("▲ deletes    {plugin} of the earlier export");
     }
@@ -132,7 +135,7 @@ fn announce_lost_files(target: &Target, tree: &Tree<'_>, releases: &[TreeRelease
 
 /// Names the image's settings that the export adds to, such as `plugins`. This leaves out those of
 /// plugin servers, because the export overwrites a server's socket and commands.
-fn announce_extended_settings(target: &Target, settings: &BTreeMap<String, String>) {
+fn announce_extended_settings(target: &ExportDirectory, settings: &BTreeMap<String, String>) {
     let image = &target.image;
     let extended = Vec::from_iter(
         settings
@@ -145,7 +148,7 @@ fn announce_extended_settings(target: &Target, settings: &BTreeMap<String, Strin
 }
 
 /// `tested_with` is the version of the Kong that has loaded the plugins, if one has.
-fn warn_of_untested_plugins(tree: &Tree<'_>, tested_with: Option<&str>) {
+fn warn_of_untested_plugins(tree: &ExportTree<'_>, tested_with: Option<&str>) {
     if tested_with.is_none() {
         plain_note!(
             "▲ no Kong has loaded these plugins; to test them, run this command in Kong's image"
@@ -166,7 +169,7 @@ fn print_result(
     releases: &[TreeRelease],
     environment: &BTreeMap<String, String>,
     tested_with: Option<String>,
-) -> Outcome {
+) -> CommandOutcome {
     let plugins = releases
         .iter()
         .map(|release| &release.loaded.package)

@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use kctl_client::output::Printer;
 use kctl_client::query::{group_kongs, group_nodes, group_plugins};
 use kctl_client::request::group_name;
-use kctl_client::{CommandContext, Outcome, plain_note, release};
+use kctl_client::{CommandContext, CommandOutcome, plain_note, release};
 use kctl_install::catalogue;
 use kctl_install::check::print_contents;
 use kctl_install::resolve::{ResolvedPlugin, resolve};
@@ -34,13 +34,13 @@ use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{NodeView, PluginView};
-use kctl_source::{Destination, Options, PUBLIC_SERVER};
+use kctl_source::{DependencyTarget, PUBLIC_SERVER, SourceOptions};
 
 use args::ExportArgs;
 use check::LocalKong;
 pub use check::check_no_conflicts;
 use finish::test_and_write;
-use target::Target;
+use target::ExportDirectory;
 
 /// A release to write into a Lua tree.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ struct ImageDestination {
     kongs: Vec<KnownKong>,
 }
 
-impl Destination for ImageDestination {
+impl DependencyTarget for ImageDestination {
     async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
         Ok(self.kongs.clone())
     }
@@ -86,8 +86,8 @@ impl Destination for ImageDestination {
 }
 
 /// Exports the plugins of the sources on the command line.
-pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
-    let output_dir = Target::of(args)?;
+pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> CommandOutcome {
+    let output_dir = ExportDirectory::of(args)?;
     let requested_version = args.linter.kong;
     let local_kong = LocalKong::find(requested_version).await;
     let image_kong = check::choose_kong(local_kong.as_ref(), requested_version)
@@ -127,9 +127,9 @@ pub async fn export_sources(printer: &Printer, args: &ExportArgs) -> Outcome {
 async fn pack_sources(
     args: &ExportArgs,
     destination: &ImageDestination,
-) -> Outcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
+) -> CommandOutcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
     let single_plugin_option = args.source.single_plugin_option();
-    let request = args.source.request_with(Options {
+    let request = args.source.request_with(SourceOptions {
         takes_all_plugins: single_plugin_option.is_none(),
         ..args.source.options()
     })?;
@@ -140,7 +140,10 @@ async fn pack_sources(
 }
 
 /// Completes a packed plugin with its priority and its signature, and prints its summary.
-fn prepare_release(plugin: ResolvedPlugin, local_kong: Option<&LocalKong>) -> Outcome<TreeRelease> {
+fn prepare_release(
+    plugin: ResolvedPlugin,
+    local_kong: Option<&LocalKong>,
+) -> CommandOutcome<TreeRelease> {
     let mut loaded = plugin.loaded;
     // A plugin in Go may take its priority from an environment variable. If this machine has a
     // Kong, the command probably runs in the image's build, and so sees the right value.
@@ -204,8 +207,8 @@ fn warn_of_skipped_executables(plugins: &[ResolvedPlugin]) {
 }
 
 /// Exports the plugins that are installed in a group.
-pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcome {
-    let output_dir = Target::of(args)?;
+pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> CommandOutcome {
+    let output_dir = ExportDirectory::of(args)?;
     let group = group_name(&args.group);
     let plugins = group_plugins(ctx, group).await?;
     let nodes = group_nodes(ctx, group).await?;
@@ -249,7 +252,10 @@ pub async fn export_installed(ctx: &CommandContext, args: &ExportArgs) -> Outcom
     .await
 }
 
-async fn download_release(ctx: &CommandContext, plugin: &PluginView) -> Outcome<TreeRelease> {
+async fn download_release(
+    ctx: &CommandContext,
+    plugin: &PluginView,
+) -> CommandOutcome<TreeRelease> {
     // Fail while an operation is changing the plugin.
     let required_version = None;
     release::ensure_settled(plugin, required_version)?;

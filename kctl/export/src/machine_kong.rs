@@ -1,7 +1,7 @@
 //! Runs this machine's Kong executable from a temporary directory, for `plugin export` and `plugin
 //! try`. So neither touches a Kong that runs here.
 //!
-//! Both reuse the agent's code. There, an [`Identity`] holds the user and the environment variables
+//! Both reuse the agent's code. There, an [`KongIdentity`] holds the user and the environment variables
 //! with which Kong's commands run.
 
 use std::collections::BTreeMap;
@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kctl_client::output::prefix_lines;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_conf_editor::dialect::Dialect;
-use kctl_kong::admin_api::Credentials;
+use kctl_kong::admin_api::AdminCredentials;
 use kctl_kong::config::KongConfig;
 use kctl_kong::environment::Environment;
-use kctl_kong::identity::{Identity, KongPaths, Source};
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::identity::{IdentitySource, KongIdentity, KongPaths};
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::installation::locate;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_kong::scratch::launcher::Launcher;
@@ -70,22 +70,22 @@ impl TemporaryKong {
     }
 
     /// Kong's command line, with the variables of the user's shell for plugins to read.
-    pub fn cli_with_users_variables(&self) -> Cli {
+    pub fn cli_with_users_variables(&self) -> KongCli {
         let identity = self.adapter.identity();
         // The adapter reads the variables from Kong's master process, but none runs here. So use
         // those of this process. `likely_variables` never passes root's variables to another user.
-        let with_variables = Identity {
+        let with_variables = KongIdentity {
             variables: identity.likely_variables(),
             ..Arc::unwrap_or_clone(identity)
         };
-        Cli::new(&self.config.bin, Arc::new(with_variables))
+        KongCli::new(&self.config.bin, Arc::new(with_variables))
     }
 
     /// What a rehearsal needs to start this Kong. It gets no settings from `KONG_*` variables
     /// besides `settings`.
     pub fn launcher<'a>(
         &'a self,
-        cli: &'a Cli,
+        cli: &'a KongCli,
         dialect: Dialect,
         settings: &'a Environment,
     ) -> Launcher<'a> {
@@ -129,7 +129,7 @@ fn describe_as_node(bin: PathBuf, work_dir: &Path) -> KongConfig {
         lua_dir: work_dir.join("releases"),
         preflight: Default::default(),
         apply: Default::default(),
-        credentials: Credentials::new(None, None, None),
+        credentials: AdminCredentials::new(None, None, None),
         former_lua_dir: None,
         server_env: Default::default(),
     }
@@ -150,7 +150,9 @@ pub fn render_settings(settings: &BTreeMap<String, String>) -> String {
 
 /// Drops `work` when a signal arrives, which stops its temporary Kong. That Kong does not get the
 /// terminal's signals itself.
-pub async fn unless_interrupted<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub async fn unless_interrupted<T>(
+    work: impl Future<Output = CommandOutcome<T>>,
+) -> CommandOutcome<T> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -171,8 +173,8 @@ fn must_drop_root_for(bin: &Path) -> bool {
             prefix: &prefix,
             state_dir: &default_state_dir(),
         };
-        let identity = Identity::find(paths, ProcessTree::of(&prefix).as_ref());
-        let is_user_known = identity.source != Source::Guess;
+        let identity = KongIdentity::find(paths, ProcessTree::of(&prefix).as_ref());
+        let is_user_known = identity.source != IdentitySource::Guess;
         identity.rights.drops_root() && is_user_known
     };
     let prefixes_of_running_kongs = process::prefixes();

@@ -1,4 +1,4 @@
-//! Writes the files of `kctl plugin export` (a [`Tree`]) to the directory of `--to`.
+//! Writes the files of `kctl plugin export` (a [`ExportTree`]) to the directory of `--to`.
 //!
 //! An export has a manifest that lists its files. The next export replaces or deletes only those.
 
@@ -9,28 +9,28 @@ use std::{fs, io};
 use kctl_client::output;
 use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
 use kctl_protocol::codes::Code;
-use kctl_protocol::export::{MANIFEST, Manifest};
+use kctl_protocol::export::{ExportManifest, MANIFEST};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 
 use crate::args::ExportArgs;
 use crate::env_file::{ENVIRONMENT_FILE, format_assignments};
 use crate::image::BaseImage;
-use crate::tree::{Tree, make_absolute, write, write_error};
+use crate::tree::{ExportTree, make_absolute, write, write_error};
 
 /// The directory of `--to`. It may be a volume, so kctl replaces its files and not the directory
 /// itself.
-pub struct Target {
+pub struct ExportDirectory {
     dir: PathBuf,
     /// The path at which Kong will see the directory.
     pub lua_dir: PathBuf,
     /// The settings of the container image that the export is added to.
     pub image: BaseImage,
     /// What an earlier export wrote there.
-    former: Manifest,
+    former: ExportManifest,
 }
 
-impl Target {
+impl ExportDirectory {
     /// Checks that the directory is new, empty, or holds an earlier export.
     pub fn of(args: &ExportArgs) -> Result<Self, Fault> {
         let dir = make_absolute(&args.to)?;
@@ -62,7 +62,7 @@ impl Target {
     }
 
     /// The plugins of the earlier export that `tree` lacks.
-    pub fn list_dropped(&self, tree: &Tree<'_>) -> Vec<&PluginName> {
+    pub fn list_dropped(&self, tree: &ExportTree<'_>) -> Vec<&PluginName> {
         self.former
             .plugins
             .keys()
@@ -73,7 +73,7 @@ impl Target {
     /// Writes the export, unless that would overwrite a file that no export has written.
     pub fn write(
         &self,
-        tree: &Tree<'_>,
+        tree: &ExportTree<'_>,
         environment: &BTreeMap<String, String>,
     ) -> Result<(), Fault> {
         let former = self.former.files();
@@ -95,7 +95,7 @@ impl Target {
 
     fn replace_files(
         &self,
-        tree: &Tree<'_>,
+        tree: &ExportTree<'_>,
         environment: &BTreeMap<String, String>,
     ) -> io::Result<()> {
         for path in self.former.files() {

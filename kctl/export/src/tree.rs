@@ -15,7 +15,7 @@ use kctl_conf_editor::kong_conf::{ConfChange, KongConf, ManagedLuaPath};
 use kctl_host::durable::make_directories;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
-use kctl_protocol::export::{ExportedRelease, Manifest};
+use kctl_protocol::export::{ExportManifest, ExportedRelease};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Failure, ReleaseRef};
@@ -28,8 +28,8 @@ const FILE_MODE: u32 = 0o644;
 const EXECUTABLE_MODE: u32 = 0o755;
 
 #[derive(Debug)]
-pub struct Tree<'a> {
-    pub(crate) manifest: Manifest,
+pub struct ExportTree<'a> {
+    pub(crate) manifest: ExportManifest,
     /// By their path in the export.
     files: BTreeMap<String, File<'a>>,
     /// Where the servers of plugins in Go listen.
@@ -42,10 +42,10 @@ struct File<'a> {
     mode: u32,
 }
 
-impl<'a> Tree<'a> {
+impl<'a> ExportTree<'a> {
     pub fn of(releases: &'a [TreeRelease], socket_dir: Option<&Path>) -> Result<Self, Fault> {
         let mut tree = Self {
-            manifest: Manifest::default(),
+            manifest: ExportManifest::default(),
             files: BTreeMap::new(),
             socket_dir: make_absolute(
                 socket_dir.unwrap_or(Path::new(servers::DEFAULT_SOCKET_DIR)),

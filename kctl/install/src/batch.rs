@@ -7,7 +7,7 @@ use kctl_client::options::FlowArgs;
 use kctl_client::output::prefix_lines;
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{self, verdict};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::preview;
 use kctl_protocol::proto::v1::{BatchAccepted, OperationAccepted};
@@ -40,7 +40,7 @@ pub(crate) async fn finish(
     flow: &FlowArgs,
     plugins: &[String],
     wording: summary::Wording,
-) -> Outcome {
+) -> CommandOutcome {
     progress::show_remarks(flow.progress, &accepted.operations);
     if flow.dry_run {
         return ctx
@@ -81,7 +81,7 @@ pub fn resource_names(plugins: &[String]) -> String {
     names.join("\n")
 }
 
-fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> Outcome {
+fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> CommandOutcome {
     let operations: Vec<_> = accepted
         .operations
         .iter()

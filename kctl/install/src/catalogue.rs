@@ -3,11 +3,11 @@
 //! The catalogue is the control plane's list of all uploaded releases, installed or not.
 
 use kctl_client::query::{all_plugins, get_plugin, list_releases};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_package::{Package, check_version, without_revision};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{PluginView, ReleaseView};
 
 /// Splits `NAME[@VERSION]`.
@@ -47,7 +47,7 @@ pub async fn find(
     ctx: &CommandContext,
     reference: &str,
     group: Option<&str>,
-) -> Outcome<ReleaseView> {
+) -> CommandOutcome<ReleaseView> {
     let (name, version) = split_reference(reference)?;
     let version = match (version, group) {
         (Some(version), _) => version.to_owned(),
@@ -57,7 +57,7 @@ pub async fn find(
 
     // An older leader does not know the method.
     ctx.client
-        .require_level(Level::THREE, "reading a release from the cluster")
+        .require_level(FeatureLevel::THREE, "reading a release from the cluster")
         .await?;
     let releases = list_releases(&ctx.client, name).await?;
     if let Some(release) = releases.iter().find(|release| release.version == version) {

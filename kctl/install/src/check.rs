@@ -6,8 +6,8 @@ use kctl_client::output::{detail, prefix_lines, print_to_stderr};
 use kctl_client::progress::show_news;
 use kctl_client::query::{group_kongs, group_nodes, group_plugins};
 use kctl_client::request::group_name;
-use kctl_client::{CliError, CommandContext, Outcome, plain_note};
-use kctl_lint::instance::Changes;
+use kctl_client::{CliError, CommandContext, CommandOutcome, plain_note};
+use kctl_lint::instance::InstanceEdits;
 use kctl_lint::{KongTarget, LintReport, Severity};
 use kctl_package::go::ServerOptions;
 use kctl_package::{KnownKong, LoadedPackage, OtherRelease, Package, find_clashes, vault};
@@ -16,7 +16,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{InstallRequest, NodeView, PluginView};
-use kctl_protocol::report::{Detail, Line, Mark, merge_lines};
+use kctl_protocol::report::{Mark, ReportDetail, ReportLine, merge_lines};
 use kctl_protocol::spec::{Architecture, SERVER_FILE};
 
 use crate::options::InstallOptions;
@@ -27,7 +27,7 @@ use crate::{catalogue, go_server, instances, libraries, source};
 
 /// A packed plugin that is not yet checked against its target group.
 #[derive(Debug)]
-pub struct Candidate {
+pub struct PackedPlugin {
     pub loaded: LoadedPackage,
     /// Empty if the plugin has none.
     pub signature: String,
@@ -51,7 +51,7 @@ pub async fn prepare(
     ctx: &CommandContext,
     plugins: Vec<ResolvedPlugin>,
     options: &InstallOptions,
-) -> Outcome<Vec<Candidate>> {
+) -> CommandOutcome<Vec<PackedPlugin>> {
     let mut candidates = Vec::new();
     for ResolvedPlugin { source, loaded } in plugins {
         let mut loaded =
@@ -76,7 +76,7 @@ pub async fn prepare(
         // This may add a suffix to the version. The signature names only the plugin and its digest.
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
         record_source(&source, &loaded.package);
-        candidates.push(Candidate { loaded, signature });
+        candidates.push(PackedPlugin { loaded, signature });
     }
     Ok(candidates)
 }
@@ -84,9 +84,9 @@ pub async fn prepare(
 /// Lints the plugins, and compares them with those of the target group.
 pub async fn check_for_group(
     ctx: &CommandContext,
-    candidates: Vec<Candidate>,
+    candidates: Vec<PackedPlugin>,
     options: &InstallOptions,
-) -> Outcome<Vec<CheckedPlugin>> {
+) -> CommandOutcome<Vec<CheckedPlugin>> {
     let group = group_name(&options.request.group);
     let lint = &options.lint;
     lint_candidates(ctx, &candidates, lint, group).await?;
@@ -108,7 +108,7 @@ pub async fn check_for_group(
 
     Ok(candidates
         .into_iter()
-        .map(|Candidate { loaded, signature }| CheckedPlugin {
+        .map(|PackedPlugin { loaded, signature }| CheckedPlugin {
             package: loaded.package,
             signature,
         })
@@ -118,10 +118,10 @@ pub async fn check_for_group(
 /// Lints each plugin for the group's versions of Kong, and prints the results.
 async fn lint_candidates(
     ctx: &CommandContext,
-    candidates: &[Candidate],
+    candidates: &[PackedPlugin],
     lint: &LintPolicyArgs,
     group: &str,
-) -> Outcome {
+) -> CommandOutcome {
     let kongs = match lint.kong {
         Some(kong) => vec![kong.into()],
         // No version of Kong is needed, so do not ask the cluster for them.
@@ -129,7 +129,7 @@ async fn lint_candidates(
         None => find_kongs_to_lint_for(ctx, group).await?,
     };
     let mut summaries = Vec::new();
-    for Candidate { loaded, .. } in candidates {
+    for PackedPlugin { loaded, .. } in candidates {
         let reports = match source::lint_silently(loaded, lint, &kongs) {
             // With several plugins, the error must say which one has failed.
             Err(CliError::Fault(mut fault)) if candidates.len() > 1 => {
@@ -146,20 +146,20 @@ async fn lint_candidates(
 }
 
 /// The first warning. A clean result is a detail.
-fn describe_lint(report: &LintReport) -> Option<Line> {
+fn describe_lint(report: &LintReport) -> Option<ReportLine> {
     let Some(first) = report
         .findings
         .iter()
         .find(|finding| finding.severity >= Severity::Warning)
     else {
-        return (detail() == Detail::Full)
-            .then(|| Line::new(Mark::Success, format!("lint: {}", report.summary())));
+        return (detail() == ReportDetail::Full)
+            .then(|| ReportLine::new(Mark::Success, format!("lint: {}", report.summary())));
     };
     let more = match report.warnings {
         0 | 1 => String::new(),
         warnings => format!(" (and {} more)", warnings - 1),
     };
-    Some(Line::new(
+    Some(ReportLine::new(
         Mark::Warning,
         format!("lint: {}{more}", first.message),
     ))
@@ -198,7 +198,7 @@ pub fn print_contents(verb: &str, package: &Package) {
 
 /// Like [`print_contents`], but an ordinary package is a detail.
 fn print_special_contents(package: &Package) {
-    if detail() == Detail::Full {
+    if detail() == ReportDetail::Full {
         print_contents("packed", package);
         return;
     }
@@ -213,7 +213,7 @@ fn print_special_contents(package: &Package) {
 fn describe_special_contents(package: &Package) -> String {
     let mut text = describe_go_server(package);
     // What `--as` and `--priority` have changed.
-    text += &Changes::of(package).to_string();
+    text += &InstanceEdits::of(package).to_string();
     text += &prefix_lines(
         "  with       ",
         package.extras.iter().map(|extra| &extra.entry.path),
@@ -332,7 +332,10 @@ fn print_nginx_settings(package: &Package, agents_set_them: bool) -> Result<(), 
 }
 
 /// The versions of Kong in the group; the newest known version if no node reports one.
-pub async fn find_kongs_to_lint_for(ctx: &CommandContext, group: &str) -> Outcome<Vec<KnownKong>> {
+pub async fn find_kongs_to_lint_for(
+    ctx: &CommandContext,
+    group: &str,
+) -> CommandOutcome<Vec<KnownKong>> {
     let mut kongs = group_kongs(ctx, group).await?;
     // Kongs of one release `line`, such as 3.9, with the same modules give the same findings.
     kongs.sort_by_key(|kong| kong.line);

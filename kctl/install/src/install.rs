@@ -11,24 +11,24 @@
 //! cluster.
 
 use bytes::Bytes;
-use kctl_client::client::{Api as _, ArtifactApi, PluginApi};
+use kctl_client::client::{ArtifactApi, PluginApi, ServiceClient as _};
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_detail;
 use kctl_client::query::group_plugins;
 use kctl_client::request::{group_name, new_request_id};
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_package::upload::messages;
 use kctl_package::{Package, PackagedFile};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::upload_message::Part;
 use kctl_protocol::proto::v1::{
     BatchAccepted, DeclaredFiles, DeclaredMigration, DeclaredMigrations, FileView,
     InstallBatchRequest, InstallRequest, OperationAccepted, UploadMessage,
 };
-use kctl_source::Request;
+use kctl_source::FetchRequest;
 
 use crate::args::InstallArgs;
 use crate::check::{self, CheckedPlugin};
@@ -36,7 +36,7 @@ use crate::konnect::{adapt_answer, around_install};
 use crate::operation::finish;
 use crate::options::{InstallOptions, single_plugin_option};
 use crate::resolve::{ResolvedPlugin, resolve};
-use crate::source::{Destination, NewLock};
+use crate::source::{InstallDestination, NewLock};
 use crate::summary::Wording;
 use crate::{batch, rehearse, reproduce};
 
@@ -48,7 +48,11 @@ pub struct CheckedInstall {
     pub lock: Option<NewLock>,
 }
 
-pub async fn run(ctx: &CommandContext, args: &InstallArgs, sources: Request) -> Outcome {
+pub async fn run(
+    ctx: &CommandContext,
+    args: &InstallArgs,
+    sources: FetchRequest,
+) -> CommandOutcome {
     let install = CheckedInstall::prepare(ctx, args, sources).await?;
     install.roll_out(ctx).await
 }
@@ -58,10 +62,10 @@ impl CheckedInstall {
     pub async fn prepare(
         ctx: &CommandContext,
         args: &InstallArgs,
-        sources: Request,
-    ) -> Outcome<Self> {
+        sources: FetchRequest,
+    ) -> CommandOutcome<Self> {
         let options = InstallOptions::of(ctx, args).await?;
-        let destination = Destination {
+        let destination = InstallDestination {
             cluster: Some((ctx, group_name(&options.request.group))),
             kong: args.linter.kong,
             may_ask: !args.flow.yes,
@@ -79,7 +83,7 @@ impl CheckedInstall {
     }
 
     /// Runs the remaining steps, and writes the lock file.
-    pub async fn roll_out(&self, ctx: &CommandContext) -> Outcome {
+    pub async fn roll_out(&self, ctx: &CommandContext) -> CommandOutcome {
         let Self {
             plugins, options, ..
         } = self;
@@ -91,7 +95,7 @@ impl CheckedInstall {
         around_install(ctx, plugins, options, Box::pin(self.change_nodes(ctx))).await
     }
 
-    async fn change_nodes(&self, ctx: &CommandContext) -> Outcome {
+    async fn change_nodes(&self, ctx: &CommandContext) -> CommandOutcome {
         let Self {
             plugins, options, ..
         } = self;
@@ -153,7 +157,7 @@ pub async fn upload_and_start(
 /// The lock file is written only if the group has these releases, or may still get them.
 async fn should_save_lock(
     ctx: &CommandContext,
-    outcome: &Outcome,
+    outcome: &CommandOutcome,
     group: &str,
     plugins: &[CheckedPlugin],
 ) -> bool {
@@ -181,7 +185,7 @@ pub async fn check_go_plugins(
     }
     // Members below this feature level are too old to store such a plugin.
     ctx.client
-        .require_level(Level::FOUR, "a plugin in Go")
+        .require_level(FeatureLevel::FOUR, "a plugin in Go")
         .await?;
 
     let dry_run = true;
@@ -380,7 +384,7 @@ pub async fn follow_started(
     ctx: &CommandContext,
     answers: Vec<OperationAccepted>,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let (accepted, names) = batch::collect_started(answers);
     if let ([answer], [name]) = (&accepted.operations[..], &names[..]) {
         return finish_one(ctx, answer.clone(), flow, name, name).await;
@@ -394,7 +398,7 @@ async fn finish_one(
     flow: &FlowArgs,
     name: &str,
     release: &str,
-) -> Outcome {
+) -> CommandOutcome {
     adapt_answer(&mut accepted);
     let resource = format!("plugin/{name}");
     let wording = Wording::of_install(release);
@@ -408,7 +412,7 @@ async fn finish_batch(
     mut accepted: BatchAccepted,
     flow: &FlowArgs,
     names: &[String],
-) -> Outcome {
+) -> CommandOutcome {
     accepted.operations.iter_mut().for_each(adapt_answer);
     let started = accepted.operations.clone();
     let outcome = batch::finish(ctx, accepted, flow, names, Wording::default()).await;
@@ -422,7 +426,7 @@ pub async fn follow(
     mut accepted: BatchAccepted,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
-) -> Outcome {
+) -> CommandOutcome {
     let [CheckedPlugin { package, .. }] = plugins else {
         let names = Vec::from_iter(plugins.iter().map(CheckedPlugin::name));
         return finish_batch(ctx, accepted, &options.flow, &names).await;
@@ -442,7 +446,7 @@ pub async fn follow_step(
     started: Vec<OperationAccepted>,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
-) -> Outcome {
+) -> CommandOutcome {
     let (mut accepted, names) = batch::collect_started(started);
     let started = std::mem::take(&mut accepted.operations);
     for plugin in plugins {

@@ -3,20 +3,20 @@
 //! An instance is a copy of a plugin under another name; see [`kctl_lint::instance`]. Both options
 //! rewrite the plugin's files, so kctl downloads the installed release to see how it was installed.
 //!
-//! After `install auth --as auth-b --priority 5`, [`Changes::of`] finds the `original` name `auth`
-//! and the `priority` 5 in the package. In a [`Source`], `choice.instance` is the value of `--as`.
+//! After `install auth --as auth-b --priority 5`, [`InstanceEdits::of`] finds the `original` name `auth`
+//! and the `priority` 5 in the package. In a [`PluginSource`], `choice.instance` is the value of `--as`.
 
 use kctl_client::query::group_plugins;
 use kctl_client::request::group_name;
 use kctl_client::{CommandContext, plain_note, release};
-use kctl_lint::instance::{self, Changes};
+use kctl_lint::instance::{self, InstanceEdits};
 use kctl_package::go::ServerOptions;
 use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{InstallRequest, PluginView};
 use kctl_protocol::spec::{Architecture, SERVER_FILE};
-use kctl_source::Source;
+use kctl_source::PluginSource;
 
 use crate::catalogue;
 
@@ -27,7 +27,7 @@ use crate::catalogue;
 /// `INSTANCE_NAME_TAKEN`.
 pub(crate) async fn prepare_instance_upgrade(
     ctx: &CommandContext,
-    source: &Source,
+    source: &PluginSource,
     loaded: LoadedPackage,
     request: &InstallRequest,
 ) -> Result<LoadedPackage, Fault> {
@@ -46,8 +46,8 @@ pub(crate) async fn prepare_instance_upgrade(
     }
 
     let installed = release::download(&ctx.client, &view.digest, &view.version).await?;
-    let original = Changes::of(&loaded.package).original;
-    let is_copy_of_same_plugin = Changes::of(&installed).original == original;
+    let original = InstanceEdits::of(&loaded.package).original;
+    let is_copy_of_same_plugin = InstanceEdits::of(&installed).original == original;
     if is_copy_of_same_plugin {
         return keep_priority(source, loaded, &installed);
     }
@@ -70,7 +70,7 @@ pub(crate) async fn prepare_instance_upgrade(
 /// - A plugin in Go always inherits it, as one of the options of its server.
 /// - A plugin in Lua inherits it only with `--as`. Without, `warn_of_lost_priority` warns.
 pub fn keep_priority(
-    source: &Source,
+    source: &PluginSource,
     loaded: LoadedPackage,
     installed: &Package,
 ) -> Result<LoadedPackage, Fault> {
@@ -81,12 +81,12 @@ pub fn keep_priority(
     if !is_instance {
         return Ok(loaded);
     }
-    let has_new_priority = Changes::of(&loaded.package).priority.is_some();
+    let has_new_priority = InstanceEdits::of(&loaded.package).priority.is_some();
     if has_new_priority {
         return Ok(loaded);
     }
     let new_name = None;
-    instance::make(loaded, new_name, Changes::of(installed).priority)
+    instance::make(loaded, new_name, InstanceEdits::of(installed).priority)
 }
 
 /// Gives a plugin in Go the priority and arguments that the user chose before, unless it has new
@@ -107,10 +107,10 @@ fn inherit_server_options(
 /// other options. A version names one digest, so the cluster would reject the upload otherwise.
 pub(crate) async fn avoid_version_conflict(
     ctx: &CommandContext,
-    source: &Source,
+    source: &PluginSource,
     package: &mut Package,
 ) -> Result<(), Fault> {
-    let lua_priority = Changes::of(package).priority;
+    let lua_priority = InstanceEdits::of(package).priority;
     // A plugin in Go keeps the options of its server in `SERVER_FILE`.
     let has_given_options = lua_priority.is_some() || package.file(SERVER_FILE).is_some();
     if !has_given_options {
@@ -206,12 +206,12 @@ pub(crate) async fn warn_of_lost_priority(
         return;
     };
     // A plugin in Go loses nothing, because it inherits the installed priority.
-    if Changes::of(package).priority.is_some() || !package.runtime().is_lua() {
+    if InstanceEdits::of(package).priority.is_some() || !package.runtime().is_lua() {
         return;
     }
     // An old release that the members lost must not prevent its upgrade.
     let old = release::download(&ctx.client, &view.digest, &view.version).await;
-    if let Some(priority) = old.ok().and_then(|old| Changes::of(&old).priority) {
+    if let Some(priority) = old.ok().and_then(|old| InstanceEdits::of(&old).priority) {
         plain_note!(
             "▲ {} {} was installed with --priority {priority}; \
              this release has the PRIORITY of its handler",

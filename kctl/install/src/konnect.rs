@@ -4,7 +4,7 @@ use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::{has_stopped, verdict};
 use kctl_client::request::new_request_id;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_konnect::execute::CommandWork;
 use kctl_konnect::plan::{KonnectGoal, KonnectGoals, KonnectPlan, ReleaseChecks};
 use kctl_konnect::session::KonnectSession;
@@ -22,7 +22,7 @@ pub async fn around_install(
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
     work: CommandWork<'_>,
-) -> Outcome {
+) -> CommandOutcome {
     let Some(session) = KonnectSession::open(ctx, &options.request.group, &options.flow).await?
     else {
         return work.await;
@@ -47,7 +47,7 @@ async fn join_installs(
     running: Vec<OperationAccepted>,
     flow: &FlowArgs,
     work: CommandWork<'_>,
-) -> Outcome {
+) -> CommandOutcome {
     if flow.detach || flow.dry_run {
         return install::follow_started(ctx, running, flow).await;
     }
@@ -63,7 +63,7 @@ pub async fn around_installed(
     plugins: impl IntoIterator<Item = &String>,
     flow: &FlowArgs,
     work: CommandWork<'_>,
-) -> Outcome {
+) -> CommandOutcome {
     let Some(session) = KonnectSession::open(ctx, group, flow).await? else {
         return work.await;
     };
@@ -78,7 +78,7 @@ pub async fn plan_removals<'a>(
     group: &str,
     requests: &[RemoveRequest],
     flow: &'a FlowArgs,
-) -> Outcome<(KonnectPlan<'a>, Vec<OperationAccepted>)> {
+) -> CommandOutcome<(KonnectPlan<'a>, Vec<OperationAccepted>)> {
     let Some(session) = KonnectSession::open(ctx, group, flow).await? else {
         return Ok(Default::default());
     };
@@ -146,7 +146,7 @@ pub fn list_installed<'a>(plugins: impl IntoIterator<Item = &'a String>) -> Konn
 async fn find_started(
     session: &KonnectSession<'_>,
     goals: &KonnectGoals,
-) -> Outcome<Vec<OperationAccepted>> {
+) -> CommandOutcome<Vec<OperationAccepted>> {
     let mut running = Vec::new();
     for (plugin, goal) in goals {
         let wanted_digest = match goal {

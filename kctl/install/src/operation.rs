@@ -8,7 +8,7 @@ use kctl_client::output::adapt_suggestions;
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{self, verdict};
 use kctl_client::query::all_nodes;
-use kctl_client::{CommandContext, Outcome, note};
+use kctl_client::{CommandContext, CommandOutcome, note};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence;
@@ -27,7 +27,7 @@ pub async fn finish(
     flow: &FlowArgs,
     name: &str,
     wording: Wording,
-) -> Outcome {
+) -> CommandOutcome {
     progress::show_remarks(flow.progress, std::slice::from_ref(&accepted));
     let Some(view) = &accepted.operation else {
         return ctx
@@ -87,7 +87,7 @@ pub async fn follow_rollback(
     flow: &FlowArgs,
     name: &str,
     describe_success: impl Fn(&OperationView) -> String,
-) -> Outcome {
+) -> CommandOutcome {
     let view = progress::follow(
         &ctx.client,
         operation,
@@ -184,7 +184,7 @@ pub async fn follow_operations(
     ctx: &CommandContext,
     answers: &[OperationAccepted],
     flow: &FlowArgs,
-) -> Outcome<Vec<OperationView>> {
+) -> CommandOutcome<Vec<OperationView>> {
     progress::show_remarks(flow.progress, answers);
     let started: Vec<_> = answers
         .iter()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kctl_client::options::{FlowArgs, LintPolicyArgs, value_name};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::method::Method;
 use kctl_protocol::proto::v1::{InstallRequest, RolloutPolicy, Target};
@@ -28,7 +28,7 @@ pub struct InstallOptions {
 }
 
 impl InstallOptions {
-    pub(crate) async fn of(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Self> {
+    pub(crate) async fn of(ctx: &CommandContext, args: &InstallArgs) -> CommandOutcome<Self> {
         let (target, group) = parse_target(&args.target, "kctl plugin install … --all-nodes")?;
         let (method, place) = parse_method(&args.method)?;
         ensure_method_allows_file_changes(args, method)?;
@@ -60,7 +60,7 @@ impl InstallOptions {
     }
 
     /// The defaults, for all nodes of a group.
-    pub fn for_group(group: &str, flow: FlowArgs) -> Outcome<Self> {
+    pub fn for_group(group: &str, flow: FlowArgs) -> CommandOutcome<Self> {
         let request = InstallRequest {
             target: Some(Target {
                 all_nodes: true,
@@ -98,7 +98,10 @@ impl InstallOptions {
 }
 
 /// Fails if an option changes the plugin's files, although the nodes use their own copies.
-fn ensure_method_allows_file_changes(args: &InstallArgs, method: Option<InstallMethod>) -> Outcome {
+fn ensure_method_allows_file_changes(
+    args: &InstallArgs,
+    method: Option<InstallMethod>,
+) -> CommandOutcome {
     if method == Some(InstallMethod::Path) && !args.source.nginx.is_empty() {
         return Err(CliError::usage(
             Code::METHOD_INVALID,
@@ -134,7 +137,7 @@ pub fn single_plugin_option(args: &InstallArgs) -> Option<&'static str> {
 }
 
 /// Returns the requested method, if any, and its place on the nodes: `--tree` or `--path`.
-pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String)> {
+pub fn parse_method(args: &MethodArgs) -> CommandOutcome<(Option<InstallMethod>, String)> {
     // --tree, --make and --path imply their method.
     let implied = if args.tree.is_some() || args.make {
         Some(InstallMethod::Luarocks)
@@ -167,7 +170,7 @@ pub fn parse_method(args: &MethodArgs) -> Outcome<(Option<InstallMethod>, String
 }
 
 /// What every install takes from the command line. It has no plugin, target or policy yet.
-pub fn build_install_request(group: &str, flow: &FlowArgs) -> Outcome<InstallRequest> {
+pub fn build_install_request(group: &str, flow: &FlowArgs) -> CommandOutcome<InstallRequest> {
     Ok(InstallRequest {
         request_id: choose_request_id(&flow.request_id)?,
         group: group.to_owned(),

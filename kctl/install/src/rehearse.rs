@@ -7,16 +7,16 @@
 
 use kctl_client::output::{prefix_lines, warn};
 use kctl_client::request::new_request_id;
-use kctl_client::{CliError, CommandContext, Outcome, note, progress};
+use kctl_client::{CliError, CommandContext, CommandOutcome, note, progress};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::Phase;
 use kctl_protocol::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use kctl_protocol::rehearsal::Severity;
 use kctl_protocol::rehearsal_text::{
     advise_on_failures, describe_warnings, is_among, list_findings, qualify_success, summarize,
 };
-use kctl_protocol::report::{Detail, Line, Mark};
+use kctl_protocol::report::{Mark, ReportDetail, ReportLine};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -47,8 +47,8 @@ struct Skipped {
 }
 
 impl Skipped {
-    fn describe(&self) -> Line {
-        Line::new(
+    fn describe(&self) -> ReportLine {
+        ReportLine::new(
             Mark::Gap,
             format!("{} {}: {}", self.plugin, self.version, self.message),
         )
@@ -104,8 +104,10 @@ pub async fn run(
     ctx: &CommandContext,
     plugins: Vec<CheckedPlugin>,
     options: &InstallOptions,
-) -> Outcome {
-    ctx.client.require_level(Level::FIVE, "--rehearse").await?;
+) -> CommandOutcome {
+    ctx.client
+        .require_level(FeatureLevel::FIVE, "--rehearse")
+        .await?;
     let level = ctx.client.level().await?;
     let plugin_count = plugins.len();
     let Selection {
@@ -175,7 +177,7 @@ fn build_output(views: &[OperationView], skipped: &[Skipped], plugin_count: usiz
 
 /// Collects the results of several rehearsals, for a command that prints them later with its plan.
 #[derive(Debug, Default, Serialize)]
-pub struct Rehearsals {
+pub struct RehearsalResults {
     /// Their ids.
     pub operations: Vec<String>,
     /// What they found, for people.
@@ -191,10 +193,10 @@ pub struct Rehearsals {
     pub plugins: Vec<String>,
     /// What was skipped, and the errors.
     #[serde(skip)]
-    pub remarks: Vec<Line>,
+    pub remarks: Vec<ReportLine>,
 }
 
-impl Rehearsals {
+impl RehearsalResults {
     /// Rehearses one batch of plugins, and adds the result. It leaves out the differences that
     /// the plan shows as its `outcome`, unless they stop an upgrade.
     pub async fn add(
@@ -203,8 +205,10 @@ impl Rehearsals {
         plugins: Vec<CheckedPlugin>,
         options: &InstallOptions,
         outcome: &[DifferenceView],
-    ) -> Outcome {
-        ctx.client.require_level(Level::FIVE, "--rehearse").await?;
+    ) -> CommandOutcome {
+        ctx.client
+            .require_level(FeatureLevel::FIVE, "--rehearse")
+            .await?;
         let Selection {
             upgrades,
             skipped,
@@ -248,7 +252,7 @@ async fn select_upgrades(
     ctx: &CommandContext,
     plugins: Vec<CheckedPlugin>,
     options: &InstallOptions,
-) -> Outcome<Selection> {
+) -> CommandOutcome<Selection> {
     let mut plan_options = options.clone();
     plan_options.request.rehearse = false;
     // The leader recognises retries by the request id, so leave the user's id for the rehearsal.
@@ -297,7 +301,7 @@ async fn rehearse(
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
     shown_warnings: &[String],
-) -> Outcome<Vec<OperationView>> {
+) -> CommandOutcome<Vec<OperationView>> {
     upload_provisionally(ctx, plugins).await?;
     // With `rehearse` set in the request, a dry run starts operations that only rehearse.
     let started = request_dry_run(ctx, plugins, options).await?;
@@ -335,12 +339,12 @@ fn describe_result(view: &OperationView, shown: &RehearsalView, verdict: Verdict
         None if verdict == Verdict::Passed => " It has no configuration to rehearse.".to_owned(),
         None => String::new(),
     };
-    let findings = prefix_lines("  ", list_findings(shown, Detail::Full));
+    let findings = prefix_lines("  ", list_findings(shown, ReportDetail::Full));
     format!("{findings}{result}; nothing was changed.{summary}\n")
 }
 
 /// Each error has a code and the next command.
-fn list_errors(level: Level, views: &[OperationView]) -> Vec<Line> {
+fn list_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<ReportLine> {
     let mut lines: Vec<_> = list_causes(views)
         .map(|(code, message)| match code {
             // The message would repeat the first finding.
@@ -350,14 +354,14 @@ fn list_errors(level: Level, views: &[OperationView]) -> Vec<Line> {
             ),
             _ => format!("{code} {message}; for help: kctl explain {code}"),
         })
-        .map(|text| Line::new(Mark::Failure, text))
+        .map(|text| ReportLine::new(Mark::Failure, text))
         .collect();
     lines.dedup();
     lines
 }
 
 /// The last lines.
-fn describe_errors(level: Level, views: &[OperationView]) -> Vec<String> {
+fn describe_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<String> {
     let errors = list_errors(level, views)
         .into_iter()
         .map(|line| line.to_string());
@@ -386,7 +390,7 @@ mod tests {
         ] {
             let views = [Code::BATCH_WENT_BACK, cause].map(failed_with);
             assert_eq!(Verdict::of(&views), verdict);
-            assert_eq!(describe_errors(Level::SIX, &views).len(), 1);
+            assert_eq!(describe_errors(FeatureLevel::SIX, &views).len(), 1);
         }
     }
 }

@@ -2,9 +2,9 @@
 
 mod fields;
 
-pub use fields::FieldChange;
-use kctl_client::Outcome;
-use kctl_lint::{Fields, inspect};
+pub use fields::SchemaFieldDiff;
+use kctl_client::CommandOutcome;
+use kctl_lint::{FieldsByPath, inspect};
 use kctl_package::LoadedPackage;
 use kctl_package::diff::{self, FileChange};
 use serde::Serialize;
@@ -13,27 +13,27 @@ use serde::Serialize;
 pub struct PluginDiff {
     pub plugin: String,
     /// The release in the cluster.
-    pub old: Side,
+    pub old: DiffSide,
     /// The source.
-    pub new: Side,
+    pub new: DiffSide,
     /// Whether the digests differ. A different version alone is no difference.
     pub differs: bool,
     pub files: Vec<FileChange>,
-    pub fields: Vec<FieldChange>,
+    pub fields: Vec<SchemaFieldDiff>,
     /// Why `fields` may be incomplete.
     pub warnings: Vec<String>,
 }
 
 /// One side of the comparison.
 #[derive(Debug, Serialize)]
-pub struct Side {
+pub struct DiffSide {
     version: String,
     digest: String,
     /// `None` if the handler does not load.
     pub priority: Option<f64>,
 }
 
-pub fn compare(old: &LoadedPackage, new: &LoadedPackage) -> Outcome<PluginDiff> {
+pub fn compare(old: &LoadedPackage, new: &LoadedPackage) -> CommandOutcome<PluginDiff> {
     let mut warnings = Vec::new();
     let (old_side, old_fields) = inspect_side(old, "the release", &mut warnings)?;
     let (new_side, new_fields) = inspect_side(new, "the source", &mut warnings)?;
@@ -60,7 +60,7 @@ fn inspect_side(
     loaded: &LoadedPackage,
     label: &str,
     warnings: &mut Vec<String>,
-) -> Outcome<(Side, Option<Fields>)> {
+) -> CommandOutcome<(DiffSide, Option<FieldsByPath>)> {
     let inspection = inspect(loaded)?;
     match &inspection.schema {
         Err(why) => warnings.push(format!(
@@ -72,7 +72,7 @@ fn inspect_side(
         )),
         Ok(_) => {}
     }
-    let side = Side {
+    let side = DiffSide {
         version: loaded.package.version.clone(),
         digest: loaded.package.digest().to_string(),
         priority: inspection.handler.ok().and_then(|handler| handler.priority),
@@ -105,7 +105,7 @@ impl PluginDiff {
         } else if self.warnings.is_empty() {
             text += "no schema field differs\n";
         }
-        text.extend(self.fields.iter().map(FieldChange::line));
+        text.extend(self.fields.iter().map(SchemaFieldDiff::line));
         text.extend(self.warnings.iter().map(|warning| format!("▲ {warning}\n")));
 
         // The files are untrusted, so their control characters must not reach the terminal.

@@ -1,7 +1,7 @@
 //! Follows removals that the leader has started, and words their result.
 
 use kctl_client::options::{FlowArgs, TargetArgs};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{BatchAccepted, OperationAccepted};
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -14,7 +14,7 @@ pub async fn follow_started(
     answers: Vec<OperationAccepted>,
     target: &TargetArgs,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let (accepted, names) = batch::collect_started(answers);
     follow_batch(ctx, accepted, &names, target, flow).await
 }
@@ -25,7 +25,7 @@ pub async fn follow_batch(
     names: &[String],
     target: &TargetArgs,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     batch::finish(ctx, accepted, flow, names, word_result(names, target, "")).await
 }
 

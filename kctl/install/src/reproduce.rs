@@ -6,14 +6,14 @@ use std::sync::{Mutex, PoisonError};
 
 use kctl_client::client::OperationApi;
 use kctl_client::output::set_next_command;
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{GetOperationRequest, OperationAccepted, OperationView};
 use kctl_protocol::rehearsal::DifferenceKind;
 use kctl_protocol::spec::Runtime;
 use kctl_protocol::suggestion::SuggestedCommand;
-use kctl_source::{Options, Source};
+use kctl_source::{PluginSource, SourceOptions};
 
 /// The trial of each packed plugin. Global like the output streams: a process runs one command.
 static TRIALS: Mutex<BTreeMap<String, Trial>> = Mutex::new(BTreeMap::new());
@@ -24,7 +24,7 @@ struct Trial {
     runtime: Runtime,
 }
 
-pub(crate) fn record_source(source: &Source, package: &Package) {
+pub(crate) fn record_source(source: &PluginSource, package: &Package) {
     let Some(command) = build_command(source, package) else {
         return;
     };
@@ -38,8 +38,8 @@ pub(crate) fn record_source(source: &Source, package: &Package) {
 
 /// `None` unless a local path and a few options give the same release. Downloaded files are
 /// temporary, and their URLs may have credentials.
-fn build_command(source: &Source, package: &Package) -> Option<SuggestedCommand> {
-    let Options {
+fn build_command(source: &PluginSource, package: &Package) -> Option<SuggestedCommand> {
+    let SourceOptions {
         choice,
         load,
         allow_build,
@@ -115,7 +115,7 @@ pub(crate) fn suggest_comparison(view: &OperationView) -> Option<String> {
 pub(crate) async fn advise_on_outcome(
     ctx: &CommandContext,
     started: &[OperationAccepted],
-    outcome: &Outcome,
+    outcome: &CommandOutcome,
 ) {
     if !matches!(outcome, Err(CliError::OperationFailed)) {
         return;

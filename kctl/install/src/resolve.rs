@@ -1,9 +1,9 @@
 //! The first step of an install: turns paths, URLs and names into packed plugins.
 
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_package::LoadedPackage;
 use kctl_protocol::codes::Code;
-use kctl_source::{Destination, FetchedSources, Request, Source};
+use kctl_source::{DependencyTarget, FetchRequest, FetchedSources, PluginSource};
 
 use crate::source::{self, NewLock, Terminal};
 
@@ -11,17 +11,17 @@ use crate::source::{self, NewLock, Terminal};
 #[derive(Debug)]
 pub struct ResolvedPlugin {
     /// Where it came from. Its signature may be beside it.
-    pub source: Source,
+    pub source: PluginSource,
     pub loaded: LoadedPackage,
 }
 
 /// Packs every plugin of the request. With `single_plugin_option`, several plugins are an error
 /// that names this option. Also returns the lock to write once the command has succeeded.
 pub async fn resolve(
-    request: Request,
-    destination: &impl Destination,
+    request: FetchRequest,
+    destination: &impl DependencyTarget,
     single_plugin_option: Option<&str>,
-) -> Outcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
+) -> CommandOutcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
     let mut fetched = FetchedSources::new(
         request.with_installed_origins(destination).await?,
         &Terminal,

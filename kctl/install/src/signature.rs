@@ -7,7 +7,7 @@ use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
-use kctl_source::Source;
+use kctl_source::PluginSource;
 
 pub fn signing_error(what: impl Display, why: impl Display) -> Fault {
     Fault::new(Code::SIGNING_FAILED, format!("{what}: {why}"))
@@ -15,8 +15,8 @@ pub fn signing_error(what: impl Display, why: impl Display) -> Fault {
 
 /// Where the signature of a source belongs: `rate-guard.minisig` beside `rate-guard`, or
 /// `rate-guard.NAME.minisig` with `--as NAME`. That of a download is in the working directory.
-pub fn default_signature_path(source: &Source, package: &Package) -> PathBuf {
-    let Source {
+pub fn default_signature_path(source: &PluginSource, package: &Package) -> PathBuf {
+    let PluginSource {
         path,
         is_download,
         options,
@@ -53,7 +53,7 @@ pub fn with_suffix(path: &Path, ending: &str) -> PathBuf {
 /// As [`read_signature`].
 pub fn find_signature(
     given: Option<&Path>,
-    source: &Source,
+    source: &PluginSource,
     package: &Package,
 ) -> Result<String, Fault> {
     if let Some(path) = given {

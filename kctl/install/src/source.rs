@@ -1,7 +1,7 @@
 //! Turns the sources on the command line (paths, URLs, names of rocks) into linted packages.
 //!
 //! The crate `kctl-source` fetches and packs them, but knows neither clap nor the terminal nor the
-//! cluster. This module supplies those: the request, [`Terminal`] and [`Destination`].
+//! cluster. This module supplies those: the request, [`Terminal`] and [`InstallDestination`].
 
 pub mod args;
 mod destination;
@@ -9,26 +9,26 @@ mod lock;
 mod plan;
 
 use kctl_client::options::LintPolicyArgs;
-use kctl_client::{Outcome, context, plain_note};
+use kctl_client::{CommandOutcome, context, plain_note};
 use kctl_lint::{KongTarget, LintReport, SandboxEvaluator, format_location, instance};
 use kctl_package::{Evaluator, KnownKong, LoadOptions, LoadedPackage};
 use kctl_protocol::fault::Fault;
-use kctl_source::{Config, FetchedSources, Host, PluginChoice, Source};
+use kctl_source::{FetchedSources, PluginChoice, PluginSource, RocksSettings, SourceHost};
 
 use args::SourceArgs;
-pub use destination::Destination;
+pub use destination::InstallDestination;
 pub use lock::NewLock;
 
 /// Gives `kctl-source` the user's configuration and the Lua sandbox, and prints its progress.
 #[derive(Debug)]
 pub struct Terminal;
 
-impl Host for Terminal {
+impl SourceHost for Terminal {
     fn lua(&self) -> &dyn Evaluator {
         &SandboxEvaluator
     }
 
-    fn config(&self) -> Result<Config, Fault> {
+    fn config(&self) -> Result<RocksSettings, Fault> {
         context::load_rocks_config()
     }
 
@@ -45,11 +45,11 @@ impl Host for Terminal {
 pub async fn run_without_cluster(
     args: &SourceArgs,
     kong: Option<KongTarget>,
-    command: impl AsyncFnOnce(&Source) -> Outcome,
-) -> Outcome {
+    command: impl AsyncFnOnce(&PluginSource) -> CommandOutcome,
+) -> CommandOutcome {
     let mut fetched = FetchedSources::new(args.request()?, &Terminal).await?;
     let mut plugins = fetched.one_plugin();
-    let destination = Destination {
+    let destination = InstallDestination {
         cluster: None,
         kong,
         // Do not prompt for permission to use the public rocks server.
@@ -65,8 +65,8 @@ pub async fn run_without_cluster(
 /// to be written.
 pub async fn add_dependencies(
     fetched: &mut FetchedSources,
-    plugins: &mut [Source],
-    destination: &impl kctl_source::Destination,
+    plugins: &mut [PluginSource],
+    destination: &impl kctl_source::DependencyTarget,
 ) -> Result<Option<NewLock>, Fault> {
     let resolution = fetched.add_dependencies(plugins, destination).await?;
     plan::print(fetched, &resolution);
@@ -77,12 +77,12 @@ pub async fn add_dependencies(
 }
 
 /// Packs the chosen plugin.
-pub fn pack_chosen_plugin(source: &Source) -> Result<LoadedPackage, Fault> {
+pub fn pack_chosen_plugin(source: &PluginSource) -> Result<LoadedPackage, Fault> {
     pack(source, &source.load_options()?)
 }
 
 /// Packs a plugin, then applies `--as` and `--priority`.
-pub fn pack(source: &Source, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
+pub fn pack(source: &PluginSource, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
     let PluginChoice {
         instance, priority, ..
     } = &source.options.choice;
@@ -97,7 +97,7 @@ pub fn lint_for_kongs(
     loaded: &LoadedPackage,
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
-) -> Outcome<Vec<LintReport>> {
+) -> CommandOutcome<Vec<LintReport>> {
     let reports = lint_silently(loaded, args, kongs)?;
     for report in &reports {
         plain_note!("✔ lint       {}", report.summary());
@@ -110,7 +110,7 @@ pub fn lint_silently(
     loaded: &LoadedPackage,
     args: &LintPolicyArgs,
     kongs: &[KnownKong],
-) -> Outcome<Vec<LintReport>> {
+) -> CommandOutcome<Vec<LintReport>> {
     if args.no_lint {
         return Ok(Vec::new());
     }

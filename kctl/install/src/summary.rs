@@ -8,7 +8,7 @@ use kctl_protocol::operation::{OperationKind, Phase};
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{OperationAccepted, OperationView};
 use kctl_protocol::report::change::{Achievement, describe_pause};
-use kctl_protocol::report::{Line, Mark};
+use kctl_protocol::report::{Mark, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 /// What only the command knows about its result.
@@ -59,7 +59,7 @@ pub fn add_operations(
     }
 }
 
-fn list_remarks(view: &OperationView, note: &str) -> Vec<Line> {
+fn list_remarks(view: &OperationView, note: &str) -> Vec<ReportLine> {
     let is_removal = view.kind == OperationKind::Remove;
     let mut lines = Vec::new();
     // The question before a removal has named them.
@@ -67,14 +67,14 @@ fn list_remarks(view: &OperationView, note: &str) -> Vec<Line> {
         let count = (view.configurations as usize).saturating_sub(view.refused.len());
         let configs = plural::count(count, "configuration");
         let mark = if is_removal { Mark::Remove } else { Mark::Add };
-        lines.push(Line::new(
+        lines.push(ReportLine::new(
             mark,
             format!("{configs} of {}", view.plugins.join(" ")),
         ));
     }
     // While some nodes lack the plugin, advice on using it would be unsafe.
     if is_removal || !view.partial {
-        lines.extend(note.lines().map(|text| Line::new(Mark::Remark, text)));
+        lines.extend(note.lines().map(|text| ReportLine::new(Mark::Remark, text)));
     }
     let relies_on_user = view
         .policy
@@ -83,7 +83,7 @@ fn list_remarks(view: &OperationView, note: &str) -> Vec<Line> {
     if relies_on_user && !kctl_konnect::settings::applies_to(&view.group) {
         let gap = "kctl did not check the control plane for configurations of the plugin: \
                    it relied on --configs-gone";
-        lines.push(Line::new(Mark::Gap, gap));
+        lines.push(ReportLine::new(Mark::Gap, gap));
     }
     lines
 }

@@ -7,9 +7,9 @@ use kctl_protocol::fault::Fault;
 use reqwest::Url;
 
 #[derive(Clone, Debug)]
-pub struct Address(Url);
+pub struct KonnectAddress(Url);
 
-impl Address {
+impl KonnectAddress {
     /// # Errors
     /// `CONFIG_INVALID`. The message omits the text, which may be a misplaced token.
     pub fn parse(text: &str) -> Result<Self, Fault> {
@@ -70,7 +70,7 @@ mod tests {
             ("https://konnect.test/v2/control-planes/1/nodes", false),
             ("kpat_secret", false),
         ] {
-            assert_eq!(Address::parse(text).is_ok(), is_valid, "{text}");
+            assert_eq!(KonnectAddress::parse(text).is_ok(), is_valid, "{text}");
         }
     }
 }

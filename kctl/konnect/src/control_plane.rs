@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::transport::Transport;
+use crate::transport::KonnectTransport;
 
 const ENTITIES: &str = "core-entities";
 const DEFAULT_WORKSPACE: &str = "default";
@@ -84,7 +84,7 @@ impl fmt::Display for Configuration {
 }
 
 #[derive(Debug, Deserialize)]
-pub struct DataPlane {
+pub struct KonnectDataPlane {
     #[serde(default)]
     pub hostname: String,
     last_ping: Option<i64>,
@@ -98,13 +98,13 @@ struct Workspace {
 
 /// Every call can fail with `KONNECT_DENIED` or `KONNECT_FAILED`.
 #[derive(Debug)]
-pub struct ControlPlane(Transport);
+pub struct ControlPlane(KonnectTransport);
 
 impl ControlPlane {
     /// # Errors
     /// `KONNECT_GROUP` for a group of control planes and for its members: their data planes also
     /// get configurations that kctl would not see.
-    pub async fn open(transport: Transport) -> Result<Self, Fault> {
+    pub async fn open(transport: KonnectTransport) -> Result<Self, Fault> {
         let plane = Self(transport);
         let kind: String = plane.read_field(&[], "/config/cluster_type").await?;
         let relation = if kind == "CLUSTER_TYPE_CONTROL_PLANE_GROUP" {
@@ -181,7 +181,7 @@ impl ControlPlane {
     }
 
     /// The connected data planes that do not run the newest configuration.
-    pub async fn list_lagging_data_planes(&self) -> Result<Vec<DataPlane>, Fault> {
+    pub async fn list_lagging_data_planes(&self) -> Result<Vec<KonnectDataPlane>, Fault> {
         let expected: String = self
             .read_field(&["expected-config-hash"], "/expected_hash")
             .await?;
@@ -190,9 +190,9 @@ impl ControlPlane {
         Ok(planes)
     }
 
-    pub async fn list_connected_data_planes(&self) -> Result<Vec<DataPlane>, Fault> {
+    pub async fn list_connected_data_planes(&self) -> Result<Vec<KonnectDataPlane>, Fault> {
         let url = self.0.address.join(&["nodes"]);
-        let listed = self.list::<DataPlane>(&url, &NODE_PAGING).await?;
+        let listed = self.list::<KonnectDataPlane>(&url, &NODE_PAGING).await?;
         let mut planes = listed.ok_or_else(|| not_found(&url))?;
         let oldest_ping = Timestamp::now().as_second() - MAX_SILENCE_SECONDS;
         planes.retain(|plane| plane.last_ping.is_none_or(|ping| ping >= oldest_ping));

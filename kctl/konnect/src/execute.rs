@@ -3,22 +3,22 @@
 use std::pin::Pin;
 
 use kctl_client::progress::interrupt::until_ctrl_c;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::PluginView;
 
-use crate::order::{SchemaState, Step};
+use crate::order::{KonnectStep, SchemaState};
 use crate::plan::{KonnectGoal, KonnectPlan, PluginSteps, describe_misfits};
 use crate::release::{find_misfits, schema_text};
 use crate::session::KonnectSession;
 
 /// What a command does without Konnect. It is boxed, because such futures are large.
-pub type CommandWork<'a> = Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+pub type CommandWork<'a> = Pin<Box<dyn Future<Output = CommandOutcome> + 'a>>;
 
 impl KonnectPlan<'_> {
-    pub async fn run_around(&self, work: CommandWork<'_>) -> Outcome {
+    pub async fn run_around(&self, work: CommandWork<'_>) -> CommandOutcome {
         let session = match &self.session {
             Some(session) if !session.flow.dry_run => session,
             _ => return work.await,
@@ -70,22 +70,24 @@ fn name_way_back(session: &KonnectSession<'_>, plugins: &[&str]) {
     }
 }
 
-/// Runs the steps before [`Step::ChangeNodes`].
-async fn prepare(session: &KonnectSession<'_>, planned: &PluginSteps) -> Outcome {
+/// Runs the steps before [`KonnectStep::ChangeNodes`].
+async fn prepare(session: &KonnectSession<'_>, planned: &PluginSteps) -> CommandOutcome {
     let plugin = &planned.plugin;
     for step in &planned.steps {
         match (step, &planned.goal) {
-            (Step::PutSchema, KonnectGoal::Release(package)) => upload(session, package).await?,
-            (Step::DeleteSchema, _) => delete_schema(session, plugin).await?,
-            (Step::CheckConfigurations, KonnectGoal::Release(package)) => {
+            (KonnectStep::PutSchema, KonnectGoal::Release(package)) => {
+                upload(session, package).await?
+            }
+            (KonnectStep::DeleteSchema, _) => delete_schema(session, plugin).await?,
+            (KonnectStep::CheckConfigurations, KonnectGoal::Release(package)) => {
                 ensure_fit(session, package).await?
             }
-            (Step::CheckConfigurations, _) => session.ensure_unconfigured(plugin).await?,
-            (Step::WaitForDataPlanes, _) => {
+            (KonnectStep::CheckConfigurations, _) => session.ensure_unconfigured(plugin).await?,
+            (KonnectStep::WaitForDataPlanes, _) => {
                 session.wait_for_data_planes().await?;
                 session.report("the data planes are current");
             }
-            (Step::ChangeNodes | Step::PutSchema, _) => break,
+            (KonnectStep::ChangeNodes | KonnectStep::PutSchema, _) => break,
         }
     }
     Ok(())
@@ -95,11 +97,11 @@ async fn prepare(session: &KonnectSession<'_>, planned: &PluginSteps) -> Outcome
 async fn complete(
     session: &KonnectSession<'_>,
     planned: &PluginSteps,
-    outcome: &Outcome,
-) -> Outcome {
+    outcome: &CommandOutcome,
+) -> CommandOutcome {
     let view = session.find_plugin(&planned.plugin).await?;
     let settled = view.as_ref().filter(|view| view.operation.is_empty());
-    let is_upload_planned = planned.steps.last() == Some(&Step::PutSchema);
+    let is_upload_planned = planned.steps.last() == Some(&KonnectStep::PutSchema);
     match (&planned.goal, settled) {
         (KonnectGoal::Release(package), Some(view))
             if view.digest == package.digest().to_string() =>
@@ -129,7 +131,7 @@ async fn complete(
     Ok(())
 }
 
-async fn follow_release(session: &KonnectSession<'_>, view: &PluginView) -> Outcome {
+async fn follow_release(session: &KonnectSession<'_>, view: &PluginView) -> CommandOutcome {
     let package = session.download(view).await?;
     if session.compare_schema(&package).await? == SchemaState::Same {
         return Ok(());
@@ -142,7 +144,7 @@ async fn upload_if_everywhere(
     session: &KonnectSession<'_>,
     view: &PluginView,
     package: &Package,
-) -> Outcome {
+) -> CommandOutcome {
     if !session.targets_all_nodes(view).await? {
         warn_of_pending_upload(session, &view.name);
         return Ok(());
@@ -166,7 +168,7 @@ fn warn_of_pending_upload(session: &KonnectSession<'_>, plugin: &str) {
     ));
 }
 
-async fn upload(session: &KonnectSession<'_>, package: &Package) -> Outcome {
+async fn upload(session: &KonnectSession<'_>, package: &Package) -> CommandOutcome {
     let Package {
         plugin, version, ..
     } = package;
@@ -179,7 +181,7 @@ async fn upload(session: &KonnectSession<'_>, package: &Package) -> Outcome {
     Ok(())
 }
 
-async fn delete_schema(session: &KonnectSession<'_>, plugin: &str) -> Outcome {
+async fn delete_schema(session: &KonnectSession<'_>, plugin: &str) -> CommandOutcome {
     if let Err(fault) = session.konnect().await?.delete_schema(plugin).await {
         // Konnect's refusal does not name a configuration that was created after the scan.
         session.ensure_unconfigured(plugin).await?;
@@ -190,7 +192,7 @@ async fn delete_schema(session: &KonnectSession<'_>, plugin: &str) -> Outcome {
 }
 
 /// Konnect applies a new schema to a configuration only when that is written.
-async fn ensure_fit(session: &KonnectSession<'_>, package: &Package) -> Outcome {
+async fn ensure_fit(session: &KonnectSession<'_>, package: &Package) -> CommandOutcome {
     let plugin = package.plugin.as_str();
     let configurations = session.konnect().await?.list_configurations(plugin).await?;
     let misfits = find_misfits(&configurations, None, package)?;

@@ -22,6 +22,6 @@ pub mod session;
 pub mod settings;
 mod transport;
 
-pub use address::Address;
-pub use control_plane::{Configuration, ControlPlane, DataPlane, StoredSchema};
-pub use transport::Transport;
+pub use address::KonnectAddress;
+pub use control_plane::{Configuration, ControlPlane, KonnectDataPlane, StoredSchema};
+pub use transport::KonnectTransport;

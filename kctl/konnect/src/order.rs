@@ -10,7 +10,7 @@ use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Step {
+pub enum KonnectStep {
     PutSchema,
     /// From then on, the plugin cannot be configured.
     DeleteSchema,
@@ -21,7 +21,7 @@ pub enum Step {
     ChangeNodes,
 }
 
-impl Step {
+impl KonnectStep {
     pub fn describe(self) -> &'static str {
         match self {
             Self::PutSchema => "upload the release's schema",
@@ -43,7 +43,7 @@ pub enum SchemaState {
 
 /// The fields of the wanted release, compared with those of the running one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FieldChange {
+pub enum SchemaFieldChanges {
     None,
     Adds,
     Drops,
@@ -52,7 +52,7 @@ pub enum FieldChange {
 
 /// How a stored configuration suits the wanted release, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fit {
+pub enum ConfigFit {
     Fits,
     /// It has values for fields that the release lacks. Without them, both releases accept it.
     Outdated,
@@ -60,36 +60,43 @@ pub enum Fit {
 }
 
 /// The steps towards a release. `None` if data planes would reject a configuration in any order.
-pub fn plan_release(schema: SchemaState, fields: FieldChange, worst: Fit) -> Option<Vec<Step>> {
-    use Step::{ChangeNodes, CheckConfigurations, PutSchema, WaitForDataPlanes};
+pub fn plan_release(
+    schema: SchemaState,
+    fields: SchemaFieldChanges,
+    worst: ConfigFit,
+) -> Option<Vec<KonnectStep>> {
+    use KonnectStep::{ChangeNodes, CheckConfigurations, PutSchema, WaitForDataPlanes};
     let schema_first = [
         PutSchema,
         CheckConfigurations,
         WaitForDataPlanes,
         ChangeNodes,
     ];
-    let steps: &[Step] = match (worst, fields) {
+    let steps: &[KonnectStep] = match (worst, fields) {
         // A write under the new schema would add fields that the running release lacks.
-        (Fit::Rejected, _) | (Fit::Outdated, FieldChange::Adds | FieldChange::AddsAndDrops) => {
+        (ConfigFit::Rejected, _)
+        | (ConfigFit::Outdated, SchemaFieldChanges::Adds | SchemaFieldChanges::AddsAndDrops) => {
             return None;
         }
-        (Fit::Outdated, _) => &schema_first,
+        (ConfigFit::Outdated, _) => &schema_first,
         // Under the former schema, any write during the rollout could bring the field back.
-        (Fit::Fits, FieldChange::Drops) if schema != SchemaState::Missing => &schema_first,
+        (ConfigFit::Fits, SchemaFieldChanges::Drops) if schema != SchemaState::Missing => {
+            &schema_first
+        }
         // In this order, a rollback needs no call to Konnect.
-        (Fit::Fits, _) => &[ChangeNodes, PutSchema],
+        (ConfigFit::Fits, _) => &[ChangeNodes, PutSchema],
     };
     Some(skip_done(steps, schema))
 }
 
 /// The order of Kong's manual, for a user who accepts that data planes lag for a while.
-pub fn plan_forced_release(schema: SchemaState) -> Vec<Step> {
-    skip_done(&[Step::PutSchema, Step::ChangeNodes], schema)
+pub fn plan_forced_release(schema: SchemaState) -> Vec<KonnectStep> {
+    skip_done(&[KonnectStep::PutSchema, KonnectStep::ChangeNodes], schema)
 }
 
 /// The steps for a plugin without configurations.
-pub fn plan_removal(schema: SchemaState) -> Vec<Step> {
-    use Step::{ChangeNodes, CheckConfigurations, DeleteSchema, WaitForDataPlanes};
+pub fn plan_removal(schema: SchemaState) -> Vec<KonnectStep> {
+    use KonnectStep::{ChangeNodes, CheckConfigurations, DeleteSchema, WaitForDataPlanes};
     skip_done(
         &[
             DeleteSchema,
@@ -101,10 +108,10 @@ pub fn plan_removal(schema: SchemaState) -> Vec<Step> {
     )
 }
 
-fn skip_done(steps: &[Step], schema: SchemaState) -> Vec<Step> {
+fn skip_done(steps: &[KonnectStep], schema: SchemaState) -> Vec<KonnectStep> {
     let done = match schema {
-        SchemaState::Missing => Step::DeleteSchema,
-        SchemaState::Same => Step::PutSchema,
+        SchemaState::Missing => KonnectStep::DeleteSchema,
+        SchemaState::Same => KonnectStep::PutSchema,
         SchemaState::Different => return steps.to_vec(),
     };
     steps.iter().copied().filter(|step| *step != done).collect()
@@ -112,9 +119,9 @@ fn skip_done(steps: &[Step], schema: SchemaState) -> Vec<Step> {
 
 #[cfg(test)]
 mod tests {
-    use super::FieldChange::{Adds, AddsAndDrops, Drops};
+    use super::KonnectStep::*;
+    use super::SchemaFieldChanges::{Adds, AddsAndDrops, Drops};
     use super::SchemaState::{Different, Missing, Same};
-    use super::Step::*;
     use super::*;
 
     #[test]
@@ -125,7 +132,7 @@ mod tests {
             (Different, AddsAndDrops),
         ] {
             assert_eq!(
-                plan_release(schema, fields, Fit::Fits),
+                plan_release(schema, fields, ConfigFit::Fits),
                 Some(vec![ChangeNodes, PutSchema])
             );
         }
@@ -139,7 +146,7 @@ mod tests {
             WaitForDataPlanes,
             ChangeNodes,
         ];
-        for fit in [Fit::Fits, Fit::Outdated] {
+        for fit in [ConfigFit::Fits, ConfigFit::Outdated] {
             assert_eq!(plan_release(Different, Drops, fit).unwrap(), steps);
             assert_eq!(plan_release(Same, Drops, fit).unwrap(), steps[1..]);
         }
@@ -148,7 +155,10 @@ mod tests {
 
     #[test]
     fn no_order_is_safe_if_no_values_fit_both_releases() {
-        assert_eq!(plan_release(Different, Adds, Fit::Rejected), None);
-        assert_eq!(plan_release(Different, AddsAndDrops, Fit::Outdated), None);
+        assert_eq!(plan_release(Different, Adds, ConfigFit::Rejected), None);
+        assert_eq!(
+            plan_release(Different, AddsAndDrops, ConfigFit::Outdated),
+            None
+        );
     }
 }

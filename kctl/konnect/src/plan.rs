@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::options::LintPolicyArgs;
 use kctl_client::output::{attach, print_folded};
 use kctl_package::Package;
@@ -10,7 +10,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use serde_json::json;
 
-use crate::order::{self, FieldChange, Fit, SchemaState, Step};
+use crate::order::{self, ConfigFit, KonnectStep, SchemaFieldChanges, SchemaState};
 use crate::release::{Misfit, compare_fields, find_misfits, schema_text};
 use crate::session::KonnectSession;
 
@@ -36,13 +36,13 @@ pub struct ReleaseChecks<'a> {
 pub(crate) struct PluginSteps {
     pub plugin: String,
     pub goal: KonnectGoal,
-    pub steps: Vec<Step>,
+    pub steps: Vec<KonnectStep>,
 }
 
 impl PluginSteps {
     pub fn begins_in_konnect(&self) -> bool {
         !matches!(self.goal, KonnectGoal::Installed)
-            && self.steps.first() != Some(&Step::ChangeNodes)
+            && self.steps.first() != Some(&KonnectStep::ChangeNodes)
     }
 }
 
@@ -59,7 +59,7 @@ impl<'a> KonnectPlan<'a> {
         mut session: KonnectSession<'a>,
         goals: KonnectGoals,
         checks: ReleaseChecks<'_>,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         for (plugin, goal) in &goals {
             if matches!(goal, KonnectGoal::Release(_))
                 && session.find_plugin(plugin).await?.is_none()
@@ -85,7 +85,7 @@ impl<'a> KonnectPlan<'a> {
         }
         if plugins
             .iter()
-            .any(|plugin| plugin.steps.contains(&Step::PutSchema))
+            .any(|plugin| plugin.steps.contains(&KonnectStep::PutSchema))
         {
             session.warn_of_other_data_planes().await?;
         }
@@ -102,7 +102,7 @@ impl<'a> KonnectPlan<'a> {
     pub fn uploads_schema(&self) -> bool {
         self.plugins
             .iter()
-            .any(|plugin| plugin.steps.contains(&Step::PutSchema))
+            .any(|plugin| plugin.steps.contains(&KonnectStep::PutSchema))
     }
 
     /// Whether Konnect changes before the nodes. The leader should then accept a dry run first.
@@ -115,16 +115,16 @@ async fn plan_release(
     session: &KonnectSession<'_>,
     wanted: &Package,
     checks: ReleaseChecks<'_>,
-) -> Outcome<Vec<Step>> {
+) -> CommandOutcome<Vec<KonnectStep>> {
     session.lint(wanted, checks.lint)?;
     if !wanted.runtime().is_lua() {
-        return Ok(vec![Step::ChangeNodes]);
+        return Ok(vec![KonnectStep::ChangeNodes]);
     }
     let plugin = wanted.plugin.as_str();
     let schema = session.compare_schema(wanted).await?;
     let running = download_running(session, plugin).await?;
 
-    let mut fields = FieldChange::None;
+    let mut fields = SchemaFieldChanges::None;
     let mut misfits = Vec::new();
     let keeps_schema = running.as_ref().map(schema_text) == Some(schema_text(wanted));
     if schema != SchemaState::Missing && !keeps_schema {
@@ -137,7 +137,7 @@ async fn plan_release(
 
     let worst = misfits.iter().map(|misfit| misfit.fit).max();
     let objection = describe_misfits(session, wanted, misfits);
-    match order::plan_release(schema, fields, worst.unwrap_or(Fit::Fits)) {
+    match order::plan_release(schema, fields, worst.unwrap_or(ConfigFit::Fits)) {
         Some(steps) => {
             if worst.is_some() && session.flow.dry_run {
                 session.warn(format!(
@@ -163,7 +163,7 @@ async fn plan_release(
 pub async fn download_running(
     session: &KonnectSession<'_>,
     plugin: &str,
-) -> Outcome<Option<Package>> {
+) -> CommandOutcome<Option<Package>> {
     let Some(view) = session.find_plugin(plugin).await? else {
         return Ok(None);
     };
@@ -187,10 +187,13 @@ pub(crate) fn describe_misfits(
     )
 }
 
-async fn plan_removal(session: &KonnectSession<'_>, plugin: &str) -> Outcome<Vec<Step>> {
+async fn plan_removal(
+    session: &KonnectSession<'_>,
+    plugin: &str,
+) -> CommandOutcome<Vec<KonnectStep>> {
     // The schema of a plugin that kctl does not manage is not ours to delete.
     if session.find_plugin(plugin).await?.is_none() {
-        return Ok(vec![Step::ChangeNodes]);
+        return Ok(vec![KonnectStep::ChangeNodes]);
     }
     session.wait_until_removable(plugin).await?;
     let schema = match session.konnect().await?.find_schema(plugin).await? {
@@ -200,21 +203,24 @@ async fn plan_removal(session: &KonnectSession<'_>, plugin: &str) -> Outcome<Vec
     Ok(order::plan_removal(schema))
 }
 
-async fn preview_upload(session: &KonnectSession<'_>, plugin: &str) -> Outcome<Vec<Step>> {
+async fn preview_upload(
+    session: &KonnectSession<'_>,
+    plugin: &str,
+) -> CommandOutcome<Vec<KonnectStep>> {
     if let Some(running) = download_running(session, plugin).await?
         && session.compare_schema(&running).await? != SchemaState::Same
     {
-        return Ok(vec![Step::PutSchema]);
+        return Ok(vec![KonnectStep::PutSchema]);
     }
     Ok(Vec::new())
 }
 
-fn show(session: &KonnectSession<'_>, plugins: &[PluginSteps]) -> Outcome {
+fn show(session: &KonnectSession<'_>, plugins: &[PluginSteps]) -> CommandOutcome {
     let mut text = String::new();
     let mut entries = Vec::new();
     for PluginSteps { plugin, steps, .. } in plugins {
         entries.push(json!({"plugin": plugin, "steps": steps}));
-        if matches!(steps[..], [] | [Step::ChangeNodes]) {
+        if matches!(steps[..], [] | [KonnectStep::ChangeNodes]) {
             text += &format!("kctl changes nothing in Konnect for {plugin}.\n");
             continue;
         }
@@ -222,7 +228,7 @@ fn show(session: &KonnectSession<'_>, plugins: &[PluginSteps]) -> Outcome {
         for (index, step) in steps.iter().enumerate() {
             text += &format!("  {} {}", index + 1, step.describe());
             let is_last = index + 1 == steps.len();
-            if is_last && *step == Step::PutSchema {
+            if is_last && *step == KonnectStep::PutSchema {
                 text += ", if all nodes of the group run the release";
             }
             text += "\n";

@@ -10,11 +10,11 @@ use kctl_package::{KnownKong, Package};
 use serde_json::{Value, json};
 
 use crate::Configuration;
-use crate::order::{FieldChange, Fit};
+use crate::order::{ConfigFit, SchemaFieldChanges};
 
 /// A configuration that does not suit a release.
 pub(crate) struct Misfit {
-    pub fit: Fit,
+    pub fit: ConfigFit,
     /// Names the configuration and its fields, but no values.
     pub line: String,
 }
@@ -24,15 +24,18 @@ pub fn schema_text(package: &Package) -> &str {
     std::str::from_utf8(package.file("schema.lua").unwrap_or_default()).unwrap_or_default()
 }
 
-pub(crate) fn compare_fields(running: &Package, wanted: &Package) -> io::Result<FieldChange> {
+pub(crate) fn compare_fields(
+    running: &Package,
+    wanted: &Package,
+) -> io::Result<SchemaFieldChanges> {
     let (Some(old), Some(new)) = (list_fields(running)?, list_fields(wanted)?) else {
-        return Ok(FieldChange::None);
+        return Ok(SchemaFieldChanges::None);
     };
     Ok(match (new.is_subset(&old), old.is_subset(&new)) {
-        (true, true) => FieldChange::None,
-        (false, true) => FieldChange::Adds,
-        (true, false) => FieldChange::Drops,
-        (false, false) => FieldChange::AddsAndDrops,
+        (true, true) => SchemaFieldChanges::None,
+        (false, true) => SchemaFieldChanges::Adds,
+        (true, false) => SchemaFieldChanges::Drops,
+        (false, false) => SchemaFieldChanges::AddsAndDrops,
     })
 }
 
@@ -76,9 +79,9 @@ pub(crate) fn find_misfits(
             rejected_by_wanted[index].is_empty() && rejected_by_running[index].is_empty();
         misfits.push(Misfit {
             fit: if suits_both {
-                Fit::Outdated
+                ConfigFit::Outdated
             } else {
-                Fit::Rejected
+                ConfigFit::Rejected
             },
             line: format!("{}: {}", configurations[index], fields.join(", ")),
         });

@@ -8,7 +8,7 @@ use kctl_client::progress::{show_plan, show_warnings};
 use kctl_client::query::{fetch_operation, group_nodes, group_plugins};
 use kctl_client::release::download;
 use kctl_client::request::{group_name, new_request_id};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_kong_config::ordering::depends_on;
 use kctl_lint::{LintReport, Severity, format_location};
 use kctl_package::Package;
@@ -47,7 +47,7 @@ impl<'a> KonnectSession<'a> {
         ctx: &'a CommandContext,
         group: &str,
         flow: &'a FlowArgs,
-    ) -> Outcome<Option<Self>> {
+    ) -> CommandOutcome<Option<Self>> {
         let group = group_name(group).to_owned();
         let Some(konnect_group) = settings::find_group() else {
             return Ok(None);
@@ -85,13 +85,13 @@ impl<'a> KonnectSession<'a> {
             .await
     }
 
-    pub async fn find_plugin(&self, plugin: &str) -> Outcome<Option<PluginView>> {
+    pub async fn find_plugin(&self, plugin: &str) -> CommandOutcome<Option<PluginView>> {
         let plugins = group_plugins(self.ctx, &self.group).await?;
         Ok(plugins.into_iter().find(|view| view.name == plugin))
     }
 
     /// The operation that is changing the plugin.
-    pub async fn find_operation(&self, plugin: &str) -> Outcome<Option<OperationView>> {
+    pub async fn find_operation(&self, plugin: &str) -> CommandOutcome<Option<OperationView>> {
         match self.find_plugin(plugin).await? {
             Some(view) if !view.operation.is_empty() => {
                 Ok(Some(fetch_operation(self.ctx, &view.operation).await?))
@@ -105,7 +105,7 @@ impl<'a> KonnectSession<'a> {
     }
 
     /// Whether the plugin was installed for the whole group.
-    pub async fn targets_all_nodes(&self, view: &PluginView) -> Outcome<bool> {
+    pub async fn targets_all_nodes(&self, view: &PluginView) -> CommandOutcome<bool> {
         if view.target_nodes.is_empty() {
             return Ok(true);
         }
@@ -144,7 +144,7 @@ impl<'a> KonnectSession<'a> {
 
     /// Checks Konnect's rules. `args` is `None` for a release that the group has accepted before.
     /// Then, and with `--no-lint`, only an unusable schema is an error.
-    pub fn lint(&self, package: &Package, args: Option<&LintPolicyArgs>) -> Outcome {
+    pub fn lint(&self, package: &Package, args: Option<&LintPolicyArgs>) -> CommandOutcome {
         let policies = args.map(|args| args.policy.as_slice()).unwrap_or_default();
         let is_strict = args.is_some_and(|args| !args.no_lint);
         let report = LintReport::default().with_konnect_rules(&package.clone().into(), policies)?;
@@ -164,7 +164,7 @@ impl<'a> KonnectSession<'a> {
 
     /// The order protects only the group's nodes. This is no error, because Konnect also counts
     /// data planes that have just stopped.
-    pub async fn warn_of_other_data_planes(&self) -> Outcome {
+    pub async fn warn_of_other_data_planes(&self) -> CommandOutcome {
         let connected = self
             .konnect()
             .await?
@@ -182,7 +182,7 @@ impl<'a> KonnectSession<'a> {
         Ok(())
     }
 
-    pub async fn ensure_unconfigured(&self, plugin: &str) -> Outcome {
+    pub async fn ensure_unconfigured(&self, plugin: &str) -> CommandOutcome {
         let all = self.konnect().await?.list_all_configurations().await?;
         let (configurations, others): (Vec<_>, Vec<_>) = all
             .into_iter()
@@ -200,7 +200,7 @@ impl<'a> KonnectSession<'a> {
             .into())
     }
 
-    fn ensure_not_in_orderings(&self, plugin: &str, others: &[Configuration]) -> Outcome {
+    fn ensure_not_in_orderings(&self, plugin: &str, others: &[Configuration]) -> CommandOutcome {
         let lines: Vec<_> = others
             .iter()
             .filter(|other| depends_on(&other.entity, plugin))
@@ -219,7 +219,7 @@ impl<'a> KonnectSession<'a> {
     }
 
     /// The leader rejects even the plan of a removal while a node has cached a configuration.
-    pub async fn wait_until_removable(&self, plugin: &str) -> Outcome {
+    pub async fn wait_until_removable(&self, plugin: &str) -> CommandOutcome {
         self.ensure_unconfigured(plugin).await?;
         let request = RemoveRequest {
             request_id: new_request_id(),
@@ -249,7 +249,7 @@ impl<'a> KonnectSession<'a> {
         }
     }
 
-    pub async fn wait_for_data_planes(&self) -> Outcome {
+    pub async fn wait_for_data_planes(&self) -> CommandOutcome {
         let poller = self.start_polling();
         loop {
             let planes = self.konnect().await?.list_lagging_data_planes().await?;

@@ -8,7 +8,7 @@ use kctl_client::request::group_name;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use crate::{Address, ControlPlane, Transport};
+use crate::{ControlPlane, KonnectAddress, KonnectTransport};
 
 const URL: &str = "KCTL_KONNECT_URL";
 const GROUP: &str = "KCTL_KONNECT_GROUP";
@@ -58,10 +58,10 @@ pub fn applies_to(group: &str) -> bool {
 }
 
 pub async fn connect(style: ProgressStyle) -> Result<ControlPlane, Fault> {
-    let address = Address::parse(&read_variable(URL).unwrap_or_default())?;
+    let address = KonnectAddress::parse(&read_variable(URL).unwrap_or_default())?;
     let proxies = kctl_source::read_proxies(read_variable)?;
     let report_pause = move |text: String| show_warnings(style, [&text]);
-    ControlPlane::open(Transport::new(
+    ControlPlane::open(KonnectTransport::new(
         address,
         &read_token()?,
         proxies,

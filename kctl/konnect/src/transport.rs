@@ -13,7 +13,7 @@ use reqwest::header::RETRY_AFTER;
 use reqwest::{Client, ClientBuilder, Method, Proxy, StatusCode, Url, redirect};
 use serde_json::Value;
 
-use crate::address::Address;
+use crate::address::KonnectAddress;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Kong's own clients retry a 429 this often, and pause this long without `Retry-After`.
@@ -28,14 +28,14 @@ const MAX_QUOTED_CHARS: usize = 500;
 
 const REPEAT: &str = "repeat the command later; to work without Konnect, unset KCTL_KONNECT_URL";
 
-pub struct Transport {
-    pub(crate) address: Address,
+pub struct KonnectTransport {
+    pub(crate) address: KonnectAddress,
     client: Client,
     token: String,
     report_pause: Box<dyn Fn(String) + Send + Sync>,
 }
 
-impl std::fmt::Debug for Transport {
+impl std::fmt::Debug for KonnectTransport {
     /// Omits the token.
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{:?}", self.address)
@@ -49,13 +49,13 @@ struct Answer {
     body: Value,
 }
 
-impl Transport {
+impl KonnectTransport {
     /// `report_pause` gets a sentence before each wait that Konnect causes.
     ///
     /// # Errors
     /// `CONFIG_INVALID` for a malformed token, `KONNECT_FAILED` without a certificate store.
     pub fn new(
-        address: Address,
+        address: KonnectAddress,
         token: &str,
         proxies: Vec<Proxy>,
         report_pause: impl Fn(String) + Send + Sync + 'static,

@@ -9,7 +9,7 @@ use super::child::{self, ChildOutput, Death};
 use super::go_plugin;
 use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::report::{LintReport, apply_policies};
-use super::rules::Policy;
+use super::rules::RuleOverride;
 
 /// How many directories above a file are tried as its Lua root.
 const MAX_LUA_ROOTS: usize = 5;
@@ -33,7 +33,7 @@ const LOAD_RULES: [Code; 5] = [
 pub fn check_package(
     loaded: &LoadedPackage,
     kong: &KnownKong,
-    policies: &[Policy],
+    policies: &[RuleOverride],
 ) -> std::io::Result<LintReport> {
     // A Go plugin is checked as a Lua plugin with the same priority, phases and schema.
     if let Some(lua) = go_plugin::as_lua(loaded) {

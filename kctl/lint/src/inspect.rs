@@ -18,13 +18,13 @@ const KONGS: [(u32, u32); 5] = [(3, 9), (3, 4), (2, 8), (1, 5), (0, 14)];
 /// The attributes of a field, such as `type` and `default`, without its inner fields.
 pub type Attributes = BTreeMap<String, Value>;
 /// The fields of a schema by their paths.
-pub type Fields = BTreeMap<String, Attributes>;
+pub type FieldsByPath = BTreeMap<String, Attributes>;
 
 /// What `lua/inspect.lua` found. An error is Lua's message.
 #[derive(Debug, Deserialize)]
 pub struct Inspection {
     pub handler: Result<Handler, String>,
-    pub schema: Result<Schema, String>,
+    pub schema: Result<InspectedSchema, String>,
     /// Modules that the plugin required, and that are neither in the release nor in Kong.
     pub foreign: Vec<String>,
 }
@@ -37,10 +37,10 @@ pub struct Handler {
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Schema {
+pub struct InspectedSchema {
     /// `None` in the format from before Kong 1.0.
     pub name: Option<String>,
-    pub fields: Fields,
+    pub fields: FieldsByPath,
     /// Paths whose definitions come from modules that the linter only simulates.
     pub simulated: Vec<String>,
 }

@@ -16,7 +16,7 @@ mod wrap;
 use std::fmt;
 
 use kctl_package::go::ServerOptions;
-use kctl_package::lua::{Token, stream_tokens};
+use kctl_package::lua::{LuaToken, stream_tokens};
 use kctl_package::{LoadedPackage, Package, packing_error, parse_plugin_name};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -37,13 +37,13 @@ const SINGLETONS: [(&str, &str); 6] = [
 
 /// What `--as` and `--priority` did to a release.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct InstanceEdits {
     /// The plugin that it is an instance of.
     pub original: Option<String>,
     pub priority: Option<i32>,
 }
 
-impl Changes {
+impl InstanceEdits {
     /// Reads the changes back from the code that kctl has wrapped around the handler.
     pub fn of(package: &Package) -> Self {
         let Some((_path, source)) = find_module(package, "handler") else {
@@ -54,7 +54,7 @@ impl Changes {
     }
 }
 
-impl fmt::Display for Changes {
+impl fmt::Display for InstanceEdits {
     /// One line for each change.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(original) = &self.original {
@@ -185,7 +185,7 @@ pub fn with_priority(package: &Package, priority: i32) -> Result<Package, Fault>
         let (source, changes) = wrap::unwrap_handler(source);
         wrap::wrap_handler(
             &source,
-            &Changes {
+            &InstanceEdits {
                 priority: Some(priority),
                 ..changes
             },
@@ -218,7 +218,11 @@ fn ensure_no_singleton(package: &Package) -> Result<(), Fault> {
 
 fn returns_empty_table(source: &[u8]) -> bool {
     let tokens = stream_tokens(source).map(|(token, _)| token);
-    tokens.eq([Token::Name("return"), Token::Sign(b'{'), Token::Sign(b'}')])
+    tokens.eq([
+        LuaToken::Name("return"),
+        LuaToken::Sign(b'{'),
+        LuaToken::Sign(b'}'),
+    ])
 }
 
 /// Compares the loaded instance with the request.

@@ -11,7 +11,7 @@ use kctl_protocol::name::PluginName;
 use super::inspect::inspect;
 use super::job::RawFinding;
 use super::report::{LintReport, apply_policies};
-use super::rules::Policy;
+use super::rules::RuleOverride;
 
 const SCHEMA: &str = "schema.lua";
 const TYPEDEFS: &str = "kong.db.schema.typedefs";
@@ -27,7 +27,7 @@ impl LintReport {
     pub fn with_konnect_rules(
         mut self,
         loaded: &LoadedPackage,
-        policies: &[Policy],
+        policies: &[RuleOverride],
     ) -> std::io::Result<Self> {
         let package = &loaded.package;
         let mut found = check_sources(package);

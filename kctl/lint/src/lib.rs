@@ -33,11 +33,11 @@ mod values;
 
 pub use check::check_package;
 pub use child::SANDBOX_SUBCOMMAND;
-pub use inspect::{Attributes, Fields, Inspection, Schema, inspect};
+pub use inspect::{Attributes, FieldsByPath, InspectedSchema, Inspection, inspect};
 pub use isolated::main;
 pub use report::{LintReport, Verdict};
 pub use rockspec::SandboxEvaluator;
-pub use rules::{Policy, Severity, default_level, parse_policy};
+pub use rules::{RuleOverride, Severity, default_level, parse_policy};
 pub use show::{format_location, render_sarif, render_text};
 pub use target::KongTarget;
 pub use upgrade::UpgradeCheck;

@@ -10,14 +10,14 @@ use kctl_protocol::{plural, word_enum};
 use serde::Serialize;
 
 use super::job::{FileHeader, RawFinding};
-use super::rules::{self, Policy, Severity};
+use super::rules::{self, RuleOverride, Severity};
 use super::target::KongTarget;
 
 /// A report shows at most this many findings of one rule.
 const MAX_PER_RULE: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct LintFinding {
     /// Stable code.
     pub rule: Code,
     pub severity: Severity,
@@ -34,7 +34,7 @@ pub struct Finding {
     pub missing_module: Option<String>,
 }
 
-impl Finding {
+impl LintFinding {
     /// A finding about the whole plugin.
     pub(super) fn of_plugin(rule: Code, severity: Severity, message: String, help: String) -> Self {
         Self {
@@ -71,10 +71,10 @@ pub struct LintReport {
     pub needs: Vec<String>,
     pub errors: usize,
     pub warnings: usize,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<LintFinding>,
     /// Further findings of rules that have too many to show.
     #[serde(skip)]
-    pub omitted: Vec<Finding>,
+    pub omitted: Vec<LintFinding>,
 }
 
 word_enum! {
@@ -104,7 +104,7 @@ impl LintReport {
     }
 
     /// Replaces the findings, and derives the counts and the verdict from them.
-    pub(super) fn with_findings(self, mut findings: Vec<Finding>) -> Self {
+    pub(super) fn with_findings(self, mut findings: Vec<LintFinding>) -> Self {
         findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
         let omitted = take_excess(&mut findings);
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
@@ -134,13 +134,13 @@ impl LintReport {
 
     /// The report for a plugin that could not be packed.
     pub fn from_pack_error(error: &Fault, name: &str, kong: KongTarget) -> Self {
-        Self::new(name, "", kong).with_findings(vec![Finding::of_pack_error(error)])
+        Self::new(name, "", kong).with_findings(vec![LintFinding::of_pack_error(error)])
     }
 
     /// The report for a plugin that is refused only for its rockspec or name: that error and the
     /// findings in its files.
     pub fn with_pack_error(error: &Fault, report: Self) -> Self {
-        let mut findings = vec![Finding::of_pack_error(error)];
+        let mut findings = vec![LintFinding::of_pack_error(error)];
         findings.extend(report.findings);
         Self {
             findings,
@@ -153,7 +153,7 @@ impl LintReport {
     }
 
     /// Adds a finding for each module that clashes with one of another release.
-    pub fn with_clashes(mut self, clashes: &[Clash], policies: &[Policy]) -> Self {
+    pub fn with_clashes(mut self, clashes: &[Clash], policies: &[RuleOverride]) -> Self {
         let raw =
             |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
         let mut all = self.take_findings();
@@ -166,18 +166,18 @@ impl LintReport {
     }
 
     /// The shown and the omitted findings.
-    pub fn all_findings(&self) -> impl Iterator<Item = &Finding> {
+    pub fn all_findings(&self) -> impl Iterator<Item = &LintFinding> {
         self.findings.iter().chain(&self.omitted)
     }
 
     /// Takes out the shown and the omitted findings.
-    pub(super) fn take_findings(&mut self) -> Vec<Finding> {
+    pub(super) fn take_findings(&mut self) -> Vec<LintFinding> {
         self.findings.append(&mut self.omitted);
         std::mem::take(&mut self.findings)
     }
 
     /// The first error.
-    pub fn first_error(&self) -> Option<&Finding> {
+    pub fn first_error(&self) -> Option<&LintFinding> {
         self.findings.iter().find(|f| f.severity == Severity::Error)
     }
 
@@ -197,7 +197,7 @@ impl LintReport {
 }
 
 /// Takes out the findings of each rule beyond [`MAX_PER_RULE`].
-fn take_excess(findings: &mut Vec<Finding>) -> Vec<Finding> {
+fn take_excess(findings: &mut Vec<LintFinding>) -> Vec<LintFinding> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let excess = findings.extract_if(.., |finding| {
         let count = counts.entry(finding.rule.to_string()).or_default();
@@ -212,9 +212,9 @@ fn take_excess(findings: &mut Vec<Finding>) -> Vec<Finding> {
 pub fn apply_policies(
     raw_findings: Vec<RawFinding>,
     files: &[FileHeader],
-    policies: &[Policy],
-) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = Vec::new();
+    policies: &[RuleOverride],
+) -> Vec<LintFinding> {
+    let mut findings: Vec<LintFinding> = Vec::new();
     let mut seen = BTreeSet::new();
     for raw in raw_findings {
         let Some(rule) = rules::find(&raw.rule) else {
@@ -228,7 +228,7 @@ pub fn apply_policies(
             Code::DEPENDENCY | Code::OTHER_PLUGIN => raw.module,
             _ => None,
         };
-        let finding = Finding {
+        let finding = LintFinding {
             rule: raw.rule,
             severity,
             file: users_path.unwrap_or(raw.file),
@@ -252,7 +252,7 @@ pub fn apply_policies(
 
 /// The severity from the last `--policy` for the rule, else the rule's own. `None` if the policy
 /// turns the rule off.
-fn effective_severity(rule: &rules::Rule, policies: &[Policy]) -> Option<Severity> {
+fn effective_severity(rule: &rules::LintRule, policies: &[RuleOverride]) -> Option<Severity> {
     match policies.iter().rfind(|policy| policy.rule == rule.code) {
         Some(policy) => policy.severity,
         None => Some(rule.severity),

@@ -19,12 +19,12 @@ word_enum! {
 }
 
 #[derive(Debug)]
-pub struct Rule {
+pub struct LintRule {
     pub code: Code,
     pub severity: Severity,
 }
 
-impl Rule {
+impl LintRule {
     /// What to do, formatted as the end of a line: no capital, no full stop.
     pub fn help(&self) -> String {
         let todo = self.code.todo();
@@ -35,11 +35,11 @@ impl Rule {
     }
 }
 
-const fn rule(code: Code, severity: Severity) -> Rule {
-    Rule { code, severity }
+const fn rule(code: Code, severity: Severity) -> LintRule {
+    LintRule { code, severity }
 }
 
-pub const RULES: &[Rule] = &[
+pub const RULES: &[LintRule] = &[
     rule(Code::SYNTAX_ERROR, Error),
     rule(Code::SYNTAX_ERROR_UNUSED, Warning),
     rule(Code::HANDLER_MISSING, Error),
@@ -105,7 +105,7 @@ pub const RULES: &[Rule] = &[
 ];
 
 /// The rule of a code; `None` for the errors of packing.
-pub fn find(code: &Code) -> Option<&'static Rule> {
+pub fn find(code: &Code) -> Option<&'static LintRule> {
     RULES.iter().find(|r| r.code == *code)
 }
 
@@ -117,7 +117,7 @@ pub fn default_level(code: &Code) -> Option<&'static str> {
 
 /// `RULE=error|warning|note|off`, as `--policy` takes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct RuleOverride {
     pub rule: Code,
     /// `None` for off.
     pub severity: Option<Severity>,
@@ -125,7 +125,7 @@ pub struct Policy {
 
 /// # Errors
 /// A message for the command line. Rules about what Kong refuses always stay errors.
-pub fn parse_policy(text: &str) -> Result<Policy, String> {
+pub fn parse_policy(text: &str) -> Result<RuleOverride, String> {
     let Some((code, level)) = text.split_once('=') else {
         return Err(format!("{text:?} is not RULE=error|warning|note|off"));
     };
@@ -144,7 +144,7 @@ pub fn parse_policy(text: &str) -> Result<Policy, String> {
              --no-lint skips the linter"
         ));
     }
-    Ok(Policy {
+    Ok(RuleOverride {
         rule: rule.code.clone(),
         severity,
     })
@@ -174,7 +174,7 @@ mod tests {
             RULES.len(),
             "a line in lint.txt that is no rule"
         );
-        let help = find(&Code::SYNTAX_ERROR).map(Rule::help);
+        let help = find(&Code::SYNTAX_ERROR).map(LintRule::help);
         assert_eq!(help.as_deref(), Some("correct the line that is named"));
     }
 
@@ -182,14 +182,14 @@ mod tests {
     fn a_policy_sets_a_level_but_cannot_lower_an_error() {
         assert_eq!(
             parse_policy("RUNS_COMMANDS=error"),
-            Ok(Policy {
+            Ok(RuleOverride {
                 rule: Code::RUNS_COMMANDS,
                 severity: Some(Error)
             })
         );
         assert_eq!(
             parse_policy("FFI=off"),
-            Ok(Policy {
+            Ok(RuleOverride {
                 rule: Code::FFI,
                 severity: None
             })

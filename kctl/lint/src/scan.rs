@@ -28,12 +28,12 @@ const ENTRY_POINTS: [&str; 7] = [
 
 /// The plugin's files by key, read once.
 #[derive(Debug)]
-pub struct Sources<'a> {
+pub struct PluginTexts<'a> {
     job: &'a PluginJob,
     scans: BTreeMap<&'a str, Scan>,
 }
 
-impl<'a> Sources<'a> {
+impl<'a> PluginTexts<'a> {
     pub fn new(job: &'a PluginJob, files: &'a [Vec<u8>]) -> Self {
         let lua = job
             .files

@@ -3,7 +3,7 @@
 use kctl_protocol::plural;
 use serde_json::{Value, json};
 
-use super::report::{Finding, LintReport, Verdict};
+use super::report::{LintFinding, LintReport, Verdict};
 use super::rules::{self, Severity};
 
 /// Lists the findings, each with what to do. Notes are only counted, unless `show_notes` is set.
@@ -53,7 +53,7 @@ pub fn render_text(reports: &[LintReport], show_notes: bool) -> String {
     out
 }
 
-fn render_finding(finding: &Finding) -> String {
+fn render_finding(finding: &LintFinding) -> String {
     let place = format_location(&finding.file, finding.line as usize);
     // Lua's own message may begin with the same place.
     let message = finding
@@ -106,7 +106,7 @@ pub fn render_sarif(reports: &[LintReport]) -> Value {
     })
 }
 
-fn to_sarif_result(finding: &Finding, plugin: &str) -> Value {
+fn to_sarif_result(finding: &LintFinding, plugin: &str) -> Value {
     let text = if finding.help.is_empty() {
         finding.message.clone()
     } else {

@@ -13,14 +13,14 @@ mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::lua::{Access, Kind, Node, NodeId, Program, Syntax, add_file};
+use kctl_package::lua::{NameUse, NodeId, Program, Syntax, SyntaxKind, SyntaxNode, add_file};
 use kctl_package::module_name;
 use kctl_protocol::codes::Code;
 
-use self::flow::{Flow, Value};
+use self::flow::{Flow, FlowValue};
 use self::spelling::find_closest;
 use super::job::{PluginJob, RawFinding};
-use super::scan::Sources;
+use super::scan::PluginTexts;
 
 /// Larger files are data or generated code.
 const MAX_FILE_BYTES: usize = 256 << 10;
@@ -46,7 +46,7 @@ const SCHEMA_KEYWORDS: [&str; 7] = [
 
 /// The results of loading the plugin, from `lua/facts.lua`.
 #[derive(Debug)]
-pub struct Facts {
+pub struct LoadFacts {
     /// The files that LuaJIT compiles.
     pub valid_files: BTreeSet<String>,
     /// The globals that Kong or a file of the release sets.
@@ -60,8 +60,8 @@ pub struct Facts {
 pub fn find(
     job: &PluginJob,
     files: &[Vec<u8>],
-    sources: &Sources<'_>,
-    facts: &Facts,
+    sources: &PluginTexts<'_>,
+    facts: &LoadFacts,
     has_run: &dyn Fn(&str) -> bool,
 ) -> Vec<RawFinding> {
     let reachable = sources.reachable_files();
@@ -103,7 +103,7 @@ pub fn find(
 fn parse_files<'a>(
     job: &'a PluginJob,
     files: &'a [Vec<u8>],
-    facts: &Facts,
+    facts: &LoadFacts,
     is_used: &dyn Fn(&str) -> bool,
 ) -> (Program<'a>, BTreeMap<String, NodeId>) {
     let mut program = Program::default();
@@ -141,12 +141,12 @@ fn is_test(file: &str) -> bool {
 fn check_phase<'a>(
     program: &Program<'a>,
     flow: &mut Flow<'a>,
-    node: &Node<'a>,
+    node: &SyntaxNode<'a>,
 ) -> Option<RawFinding> {
-    let Kind::Assignment { target, value, .. } = node.kind else {
+    let SyntaxKind::Assignment { target, value, .. } = node.kind else {
         return None;
     };
-    let Kind::Member { table, name, .. } = *program.kind(target) else {
+    let SyntaxKind::Member { table, name, .. } = *program.kind(target) else {
         return None;
     };
     let handler = flow.find_handler(table)?;
@@ -154,7 +154,7 @@ fn check_phase<'a>(
     let is_function = flow
         .values(value)
         .iter()
-        .any(|value| matches!(value, Value::Function(_)));
+        .any(|value| matches!(value, FlowValue::Function(_)));
     if !is_function || is_method_used(program, flow, name) {
         return None;
     }
@@ -170,7 +170,11 @@ fn check_phase<'a>(
 }
 
 /// The phase of which the handler's member `name` is a misspelling or an abbreviation.
-fn find_meant_phase<'a>(flow: &Flow<'a>, handler: Value<'a>, name: &str) -> Option<&'static str> {
+fn find_meant_phase<'a>(
+    flow: &Flow<'a>,
+    handler: FlowValue<'a>,
+    name: &str,
+) -> Option<&'static str> {
     let is_private_on_purpose = name.starts_with('_');
     if is_private_on_purpose || pdk::PHASES.contains(&name) {
         return None;
@@ -188,10 +192,10 @@ fn is_method_used(program: &Program<'_>, flow: &Flow<'_>, method: &str) -> bool 
     let may_be_handler =
         |table: NodeId| flow.values(table).is_empty() || flow.find_handler(table).is_some();
     program.nodes.iter().any(|node| match node.kind {
-        Kind::Member {
+        SyntaxKind::Member {
             table,
             name,
-            access: Access::Read,
+            access: NameUse::Read,
             ..
         } => name == method && may_be_handler(table),
         _ => false,
@@ -203,13 +207,13 @@ fn is_method_used(program: &Program<'_>, flow: &Flow<'_>, method: &str) -> bool 
 fn check_member<'a>(
     program: &Program<'a>,
     flow: &Flow<'a>,
-    facts: &Facts,
-    node: &Node<'a>,
+    facts: &LoadFacts,
+    node: &SyntaxNode<'a>,
 ) -> Option<RawFinding> {
-    let Kind::Member {
+    let SyntaxKind::Member {
         table,
         name,
-        access: Access::Read,
+        access: NameUse::Read,
         ..
     } = node.kind
     else {
@@ -241,22 +245,22 @@ enum MemberVerdict {
 fn judge_member<'a>(
     program: &Program<'a>,
     flow: &Flow<'a>,
-    facts: &Facts,
-    table: Value<'a>,
+    facts: &LoadFacts,
+    table: FlowValue<'a>,
     name: &'a str,
 ) -> MemberVerdict {
     if flow.is_assigned(table, name) {
         return MemberVerdict::MayBeRight;
     }
     match table {
-        Value::Library(path) => match pdk::suggest(path, name) {
+        FlowValue::Library(path) => match pdk::suggest(path, name) {
             Some(meant) => MemberVerdict::Misspelt {
                 rule: Code::PDK_MISSPELT,
                 message: format!("the PDK has no {path}.{name}; did you mean {meant}?"),
             },
             None => MemberVerdict::MayBeRight,
         },
-        Value::Config(path) => match suggest_field(program, facts, path, name) {
+        FlowValue::Config(path) => match suggest_field(program, facts, path, name) {
             Some(meant) => MemberVerdict::Misspelt {
                 rule: Code::FIELD_MISSPELT,
                 message: format!("the schema has no field {path}.{name}; did you mean {meant}?"),
@@ -264,14 +268,21 @@ fn judge_member<'a>(
             None => MemberVerdict::MayBeRight,
         },
         // `ELEMENT` stands for computed keys, with which the table could have any member.
-        Value::Table(_) if !flow.is_assigned(table, flow::ELEMENT) => MemberVerdict::NotInLiteral,
+        FlowValue::Table(_) if !flow.is_assigned(table, flow::ELEMENT) => {
+            MemberVerdict::NotInLiteral
+        }
         _ => MemberVerdict::MayBeRight,
     }
 }
 
 /// The field that `name` most likely means in the record at `path`. `None` if `name` may be right,
 /// or resembles no field.
-fn suggest_field(program: &Program<'_>, facts: &Facts, path: &str, name: &str) -> Option<String> {
+fn suggest_field(
+    program: &Program<'_>,
+    facts: &LoadFacts,
+    path: &str,
+    name: &str,
+) -> Option<String> {
     let fields = facts.fields.get(path)?;
     if fields.contains(name) || ADDED_FIELDS.contains(&name) {
         return None;
@@ -284,21 +295,21 @@ fn suggest_field(program: &Program<'_>, facts: &Facts, path: &str, name: &str) -
 }
 
 /// `redis.host` for `redis_host`, if the record at `path` has that.
-fn find_nested_field(facts: &Facts, path: &str, name: &str) -> Option<String> {
+fn find_nested_field(facts: &LoadFacts, path: &str, name: &str) -> Option<String> {
     let (record, field) = name.split_once('_')?;
     let fields = facts.fields.get(&format!("{path}.{record}"))?;
     fields.contains(field).then(|| format!("{record}.{field}"))
 }
 
 /// Whether schema.lua defines the field in code that did not run, such as that for another Kong.
-fn is_conditional_field(program: &Program<'_>, facts: &Facts, field: &str) -> bool {
+fn is_conditional_field(program: &Program<'_>, facts: &LoadFacts, field: &str) -> bool {
     // schema.lua has these keys anyway, so finding one there would prove nothing.
     let is_in_other_record = facts.fields.values().any(|names| names.contains(field));
     if is_in_other_record || SCHEMA_KEYWORDS.contains(&field) {
         return false;
     }
-    let defines_field = |node: &Node<'_>| match node.kind {
-        Kind::Member { name, access, .. } => name == field && access == Access::Write,
+    let defines_field = |node: &SyntaxNode<'_>| match node.kind {
+        SyntaxKind::Member { name, access, .. } => name == field && access == NameUse::Write,
         _ => false,
     };
     program

@@ -16,8 +16,8 @@ use kctl_protocol::digest::FileEntry;
 use kctl_protocol::name::PluginName;
 
 use super::check::check_package;
-use super::report::{Finding, LintReport, Verdict};
-use super::rules::{Policy, Severity};
+use super::report::{LintFinding, LintReport, Verdict};
+use super::rules::{RuleOverride, Severity};
 use super::target::KongTarget;
 
 const TRY_ONE_NODE_HELP: &str =
@@ -26,7 +26,7 @@ const TRY_ONE_NODE_HELP: &str =
 #[derive(Clone, Copy, Debug)]
 pub struct UpgradeCheck<'a> {
     pub target: KongTarget,
-    pub policies: &'a [Policy],
+    pub policies: &'a [RuleOverride],
 }
 
 impl UpgradeCheck<'_> {
@@ -55,7 +55,7 @@ impl UpgradeCheck<'_> {
 
         // `MODULE_TAKEN` means that Kong ships a module of the same name. Drop that finding for a
         // borrowed module: the report of the release that owns the module has it already.
-        let is_borrowed = |finding: &Finding| {
+        let is_borrowed = |finding: &LintFinding| {
             borrowed_files
                 .iter()
                 .any(|file| file.entry.path == finding.file)
@@ -82,7 +82,7 @@ impl UpgradeCheck<'_> {
         why: String,
         help: String,
     ) -> LintReport {
-        let warning = Finding::of_plugin(Code::PLUGIN_NOT_OURS, Severity::Warning, why, help);
+        let warning = LintFinding::of_plugin(Code::PLUGIN_NOT_OURS, Severity::Warning, why, help);
         let findings = self
             .check_name_is_free(plugin)
             .into_iter()
@@ -101,7 +101,7 @@ impl UpgradeCheck<'_> {
 
     /// Sets the severity of a finding by whether the running version has it too. A policy for its
     /// rule wins.
-    fn adjust_severity(self, finding: &mut Finding, current_report: Option<&LintReport>) {
+    fn adjust_severity(self, finding: &mut LintFinding, current_report: Option<&LintReport>) {
         if self
             .policies
             .iter()
@@ -129,7 +129,7 @@ impl UpgradeCheck<'_> {
     }
 
     /// Compares the findings without the version of Kong that their messages name.
-    fn has_same_finding(self, current_report: &LintReport, finding: &Finding) -> bool {
+    fn has_same_finding(self, current_report: &LintReport, finding: &LintFinding) -> bool {
         let message = finding
             .message
             .replace(&format!("Kong {}", self.target), "");
@@ -141,11 +141,11 @@ impl UpgradeCheck<'_> {
         })
     }
 
-    fn check_name_is_free(self, plugin: &PluginName) -> Option<Finding> {
+    fn check_name_is_free(self, plugin: &PluginName) -> Option<LintFinding> {
         let fault = self.target.ensure_not_bundled(plugin).err()?;
         let help = "before the upgrade, install the plugin under another name, move its \
             configurations and remove it";
-        Some(Finding::of_plugin(
+        Some(LintFinding::of_plugin(
             fault.code,
             Severity::Error,
             fault.message,
@@ -153,14 +153,14 @@ impl UpgradeCheck<'_> {
         ))
     }
 
-    fn check_version_is_known(self) -> Option<Finding> {
+    fn check_version_is_known(self) -> Option<LintFinding> {
         let target = self.target;
         let newest = KongTarget::default();
         if target.number() <= newest.number() {
             return None;
         }
         let message = format!("kctl knows Kong only up to {newest}, not what {target} changed");
-        Some(Finding::of_plugin(
+        Some(LintFinding::of_plugin(
             Code::LOAD_UNCERTAIN,
             Severity::Warning,
             message,
@@ -171,7 +171,7 @@ impl UpgradeCheck<'_> {
 
 /// Turns an error into a warning. The linter reports it for the current Kong too, although the
 /// plugin runs there.
-fn soften_false_alarm(finding: &mut Finding, current_report: &LintReport) {
+fn soften_false_alarm(finding: &mut LintFinding, current_report: &LintReport) {
     finding.message = format!(
         "{}; the linter says so for Kong {} too, which runs the plugin",
         finding.message, current_report.kong

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Host {
+pub enum HostAddress {
     Ip(IpAddr),
     Name(String),
 }
@@ -30,7 +30,7 @@ fn has_port(text: &str) -> bool {
     text.parse::<SocketAddr>().is_ok() || text.split_once(':').is_some_and(is_host_and_port)
 }
 
-impl Host {
+impl HostAddress {
     /// Accepts a host name, or an IP address with or without brackets.
     pub fn parse(text: &str) -> Result<Self, Fault> {
         let bracketed = text
@@ -133,7 +133,7 @@ impl Host {
     }
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for HostAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ip(ip) => ip.fmt(f),
@@ -159,7 +159,7 @@ mod tests {
             ("::ffff:10.0.0.1", "https://10.0.0.1:7101"),
             ("CP1.example.com.", "https://cp1.example.com:7101"),
         ] {
-            assert_eq!(Host::parse(text).unwrap().url(7101), url);
+            assert_eq!(HostAddress::parse(text).unwrap().url(7101), url);
         }
     }
 
@@ -179,7 +179,7 @@ mod tests {
             ("[10.0.0.1]", "neither"),
             ("a\"\nid = 2", "neither"),
         ] {
-            let fault = Host::parse(text).unwrap_err();
+            let fault = HostAddress::parse(text).unwrap_err();
             assert_eq!(fault.code, Code::ADDRESS_INVALID, "{text}: {fault}");
             assert!(fault.message.contains(why), "{text}: {fault}");
         }

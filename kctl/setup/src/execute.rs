@@ -7,18 +7,18 @@ use std::os::unix::fs::{PermissionsExt as _, fchown, lchown, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::files::USER;
 use crate::machine::{self, write_error};
-use crate::plan::{Account, Plan, Readers, Step};
-use crate::service::{self, Daemon};
+use crate::plan::{Readers, SetupPlan, SetupStep, SystemAccount};
+use crate::service::{self, StartedDaemon};
 
 /// The steps that differ between members and nodes.
 #[expect(async_fn_in_trait, reason = "a command runs on one thread")]
-pub trait Role {
+pub trait SetupRole {
     /// Gets the machine's certificate.
     async fn join(&self) -> Result<(), Fault>;
 
@@ -35,14 +35,14 @@ pub trait Role {
     async fn prepare_kong(&self) {}
 
     /// Logs the user in at the first member.
-    async fn log_in(&self) -> Outcome {
+    async fn log_in(&self) -> CommandOutcome {
         Ok(())
     }
 }
 
 /// `timeout` limits each step that waits for the cluster.
-pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
-    let timeout_error = |what: &Step| {
+pub async fn run(plan: &SetupPlan, role: &impl SetupRole, timeout: Duration) -> CommandOutcome {
+    let timeout_error = |what: &SetupStep| {
         Fault::new(
             Code::UNREACHABLE,
             format!("could not {what} within {timeout:?}"),
@@ -54,32 +54,32 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
 
     for step in &plan.steps {
         match step {
-            Step::Join => tokio::time::timeout(timeout, role.join())
+            SetupStep::Join => tokio::time::timeout(timeout, role.join())
                 .await
                 .map_err(|_| timeout_error(step))??,
-            Step::CreateUser => create_user()?,
-            Step::OwnDataDir(path) => {
-                let owner = look_up_ids(Account::SystemUser)?;
+            SetupStep::CreateUser => create_user()?,
+            SetupStep::OwnDataDir(path) => {
+                let owner = look_up_ids(SystemAccount::SystemUser)?;
                 give_directory_to(path, owner).map_err(|e| write_error(path, &e))?;
             }
-            Step::CopyExecutable { from, to } => {
+            SetupStep::CopyExecutable { from, to } => {
                 File::open(from)
                     .and_then(|file| write(to, file, 0o755, None))
                     .map_err(|e| write_error(to, &e))?;
             }
             // The link is another name for the `kctl` in the same directory.
-            Step::Link(path) => symlink("kctl", path).map_err(|e| write_error(path, &e))?,
-            Step::Write {
+            SetupStep::Link(path) => symlink("kctl", path).map_err(|e| write_error(path, &e))?,
+            SetupStep::Write {
                 path,
                 text,
                 readers,
             } => write_text(path, text, *readers)?,
-            Step::TakeOver(_) => role.take_over()?,
-            Step::PrepareKong => role.prepare_kong().await,
-            Step::ReloadUnits => systemctl(&["daemon-reload"])?,
-            Step::Enable(service) => systemctl(&["enable", service.unit()])?,
-            Step::Start(service) => systemctl(&["start", service.unit()])?,
-            Step::Spawn {
+            SetupStep::TakeOver(_) => role.take_over()?,
+            SetupStep::PrepareKong => role.prepare_kong().await,
+            SetupStep::ReloadUnits => systemctl(&["daemon-reload"])?,
+            SetupStep::Enable(service) => systemctl(&["enable", service.unit()])?,
+            SetupStep::Start(service) => systemctl(&["start", service.unit()])?,
+            SetupStep::Spawn {
                 service,
                 program,
                 account,
@@ -90,22 +90,22 @@ pub async fn run(plan: &Plan, role: &impl Role, timeout: Duration) -> Outcome {
                     account.map(look_up_ids).transpose()?,
                 )?);
             }
-            Step::Await(service) => {
-                let daemon = Daemon {
+            SetupStep::Await(service) => {
+                let daemon = StartedDaemon {
                     service: *service,
                     spawned: spawned.take(),
                 };
                 daemon.watch(role.wait_until_ready(), timeout).await?;
             }
-            Step::LogIn => tokio::time::timeout(timeout, role.log_in())
+            SetupStep::LogIn => tokio::time::timeout(timeout, role.log_in())
                 .await
                 .map_err(|_| timeout_error(step))??,
         }
 
         match (step, &spawned) {
             // These report their own result.
-            (Step::LogIn | Step::PrepareKong, _) => {}
-            (Step::Spawn { .. }, Some(spawned)) => {
+            (SetupStep::LogIn | SetupStep::PrepareKong, _) => {}
+            (SetupStep::Spawn { .. }, Some(spawned)) => {
                 plain_note!("✔ {step} (process {})", spawned.id())
             }
             _ => plain_note!("✔ {step}"),
@@ -119,10 +119,10 @@ fn systemctl(args: &[&str]) -> Result<(), Fault> {
 }
 
 /// The user id and group id of an account.
-fn look_up_ids(account: Account) -> Result<(u32, u32), Fault> {
+fn look_up_ids(account: SystemAccount) -> Result<(u32, u32), Fault> {
     match account {
-        Account::Owner { uid, gid } => Ok((uid, gid)),
-        Account::SystemUser => machine::find_system_user().ok_or_else(|| {
+        SystemAccount::Owner { uid, gid } => Ok((uid, gid)),
+        SystemAccount::SystemUser => machine::find_system_user().ok_or_else(|| {
             Fault::new(Code::SETUP_FAILED, format!("there is no user {USER}"))
                 .hint("create it, then run this command again")
         }),

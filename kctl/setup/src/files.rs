@@ -6,13 +6,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use kctl_client::paths::{AGENT_CONFIG, MEMBER_CONFIG};
-use kctl_doctor::discovery::Installation;
+use kctl_doctor::discovery::DiscoveredKong;
 use kctl_node_agent::config::default_state_dir;
 use kctl_node_agent::relocation;
 use kctl_protocol::name::{GroupName, NodeId};
 use toml_edit::{Array, Value};
 
-use crate::address::Host;
+use crate::address::HostAddress;
 
 const DATA_DIR: &str = "/var/lib/kctl-control-plane";
 /// Where the archive puts the executable; the units in `deploy/systemd` name it.
@@ -90,7 +90,7 @@ pub fn drop_in_path(unit: &str) -> PathBuf {
 /// The text of member.toml. `join` lists the members to ask; it is `None` for the first member.
 pub fn member_config(
     id: u64,
-    host: &Host,
+    host: &HostAddress,
     listen: IpAddr,
     port: u16,
     join: Option<&[String]>,
@@ -130,7 +130,7 @@ pub enum NodeKind<'a> {
 pub fn agent_config(
     kind: NodeKind<'_>,
     group: &GroupName,
-    kong: &Installation,
+    kong: &DiscoveredKong,
     local_lua_dir: Option<&PathBuf>,
 ) -> String {
     let identity = match kind {

@@ -4,7 +4,7 @@
 
 use kctl_client::Client;
 use kctl_client::client::ClusterApi;
-use kctl_client::context::Context;
+use kctl_client::context::ClusterContext;
 use kctl_client::query::who_am_i;
 use kctl_net::tls::{Material, Token, fingerprint};
 use kctl_protocol::codes::{Code, Topic};
@@ -34,10 +34,10 @@ impl JoinToken {
 
     /// Checks that a member answers, and that the token is neither unknown, revoked nor expired.
     pub async fn check(&self) -> Result<(), Fault> {
-        let client = Client::new(Context {
+        let client = Client::new(ClusterContext {
             endpoints: self.token.members.clone(),
             token: Some(self.token.to_string()),
-            ..Context::default()
+            ..ClusterContext::default()
         })?;
         match who_am_i(&client).await {
             Ok(_) => Ok(()),
@@ -59,10 +59,10 @@ impl JoinToken {
 
         // The cluster may have replaced its authority in the meantime. So connect to the token's
         // members, and see whether the authorities that this machine trusts accept them.
-        let client = Client::new(Context {
+        let client = Client::new(ClusterContext {
             endpoints: self.token.members.clone(),
             ca: Some(certificates.trusted.clone()),
-            ..Context::default()
+            ..ClusterContext::default()
         })?;
         match client.unary(ClusterApi::version, VersionRequest {}).await {
             Ok(_) => Ok(true),

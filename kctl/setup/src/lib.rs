@@ -22,12 +22,12 @@ pub mod machine;
 pub mod plan;
 pub mod service;
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::{Printer, prefix_lines};
 use kctl_protocol::certificate::JoinRole;
 use serde::Serialize;
 
-use plan::Plan;
+use plan::SetupPlan;
 
 /// The command with which a machine joins. The token is its last word, and scripts rely on that.
 pub fn join_command(role: JoinRole, group: &str, token: &str) -> String {
@@ -69,12 +69,12 @@ struct StepView {
 /// `-o json` includes the fields of `subject`. `-o name` prints only `name`, such as `node/ID`.
 pub fn print_report(
     printer: &Printer,
-    plan: &Plan,
+    plan: &SetupPlan,
     subject: impl Serialize,
     name: &str,
     result_text: Option<String>,
-) -> Outcome {
-    let view = |step: &plan::Step| StepView {
+) -> CommandOutcome {
+    let view = |step: &plan::SetupStep| StepView {
         action: step.action(),
         description: step.to_string(),
     };

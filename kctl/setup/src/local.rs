@@ -16,22 +16,22 @@ mod settle;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_client::command_effect::Effect;
-use kctl_client::{CliError, Client, Outcome, output, plain_note};
+use kctl_client::command_effect::CommandEffect;
+use kctl_client::{CliError, Client, CommandOutcome, output, plain_note};
 use kctl_protocol::spec::{KongFacts, KongRole};
 use kctl_protocol::time::Timestamp;
 
 use daemons::Daemons;
-use directory::Directory;
+use directory::LocalDirectory;
 
 /// How long the agent measures traffic before a change, if Kong's logs give no baseline.
 const BASELINE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub struct Request {
+pub struct LocalRequest {
     pub conf: Option<PathBuf>,
     pub prefix: Option<PathBuf>,
-    pub effect: Effect,
+    pub effect: CommandEffect,
     /// The command installs or removes plugins, or would do so without `--dry-run`.
     pub changes_plugins: bool,
     /// The command may start scratch Kongs to compare their answers.
@@ -44,12 +44,12 @@ pub struct Request {
     pub retry_key: Option<String>,
 }
 
-/// `command` gets the client of the member, and the request id for a [`Request::retry_key`].
+/// `command` gets the client of the member, and the request id for a [`LocalRequest::retry_key`].
 pub async fn run(
-    request: Request,
-    command: impl AsyncFnOnce(Client, Option<String>) -> Outcome,
-) -> Outcome {
-    let directory = Directory::open()?;
+    request: LocalRequest,
+    command: impl AsyncFnOnce(Client, Option<String>) -> CommandOutcome,
+) -> CommandOutcome {
+    let directory = LocalDirectory::open()?;
     let started_at = Timestamp::now();
     let config = kong::find(&directory, &request)
         .await
@@ -81,7 +81,7 @@ pub async fn run(
 
         directory.end_command();
         settle::wait_until_idle(&client, request.effect).await?;
-        if request.effect == Effect::Changes {
+        if request.effect == CommandEffect::Changes {
             settle::report_repairs(&client, started_at).await?;
         }
         settle::wait_for_migrations(&gateway).await;
@@ -98,10 +98,10 @@ pub async fn run(
 }
 
 /// Waits for the daemons, for the work of earlier commands, and for a baseline of the traffic.
-async fn prepare_for_command(daemons: &Daemons, request: &Request) -> Outcome {
+async fn prepare_for_command(daemons: &Daemons, request: &LocalRequest) -> CommandOutcome {
     let kong = daemons.wait_until_ready().await?;
     // A command that shows or steers an operation must not wait for that operation to end.
-    if request.effect != Effect::Intervenes {
+    if request.effect != CommandEffect::Intervenes {
         settle::finish_earlier_work(&daemons.client, request).await?;
     }
     if request.changes_plugins {

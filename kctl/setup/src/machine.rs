@@ -8,12 +8,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::files::{self, LOCAL_BIN, Service, USER};
-use crate::plan::{Executable, Machine, Unit};
+use crate::plan::{Executable, Machine, UnitFacts};
 
 const SERVICES: [Service; 3] = [Service::Member, Service::Agent, Service::Gate];
 /// A root shell from `su` or cron may lack these in its PATH.
@@ -24,7 +24,7 @@ const PLACEHOLDER: &str = "kctl: placeholder";
 
 /// Checks that root calls, and waits for another `init` to end. The lock lasts until the file is
 /// dropped. A dry run takes no lock, and gets `None`.
-pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
+pub fn lock_as_root(dry_run: bool) -> CommandOutcome<Option<File>> {
     if !rustix::process::geteuid().is_root() {
         let fault = Fault::new(
             Code::ROOT_REQUIRED,
@@ -52,7 +52,7 @@ pub fn lock_as_root(dry_run: bool) -> Outcome<Option<File>> {
 }
 
 /// Finds what is installed already. `kong_unit` is the systemd unit that starts Kong, if any.
-pub fn survey(kong_unit: Option<&str>) -> Outcome<Machine> {
+pub fn survey(kong_unit: Option<&str>) -> CommandOutcome<Machine> {
     let (bin, executable) = find_executable()?;
     // The daemons run kctl's executable through links with their own names.
     let links = SERVICES
@@ -111,7 +111,7 @@ fn find_executable() -> io::Result<(PathBuf, Executable)> {
     ))
 }
 
-fn read_units() -> Result<BTreeMap<Service, Unit>, Fault> {
+fn read_units() -> Result<BTreeMap<Service, UnitFacts>, Fault> {
     let mut units = BTreeMap::new();
     for service in SERVICES {
         let show = |name| read_unit_property(service.unit(), name);
@@ -119,7 +119,7 @@ fn read_units() -> Result<BTreeMap<Service, Unit>, Fault> {
         if has_real_unit(service)? || exists(&files::unit_path(service.unit())) {
             units.insert(
                 service,
-                Unit {
+                UnitFacts {
                     is_enabled: show("UnitFileState")? == "enabled",
                     user: show("User")?,
                 },

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use kctl_client::paths::{AGENT_CONFIG, MEMBER_CONFIG};
 
 use crate::files::{self, GATE_DROP_IN, Service};
-pub use step::{Account, Readers, Step};
+pub use step::{Readers, SetupStep, SystemAccount};
 
 /// What both roles need to know about the machine.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +23,7 @@ pub struct Machine {
     /// The names of the daemons' links that exist in `bin`.
     pub links: BTreeSet<&'static str>,
     /// kctl's units that are installed; `None` without a running systemd.
-    pub units: Option<BTreeMap<Service, Unit>>,
+    pub units: Option<BTreeMap<Service, UnitFacts>>,
     /// The drop-ins of `init` that exist already.
     pub drop_ins: BTreeSet<PathBuf>,
 }
@@ -40,7 +40,7 @@ pub enum Executable {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Unit {
+pub struct UnitFacts {
     pub is_enabled: bool,
     /// Its `User=`; empty if it has none.
     pub user: String,
@@ -52,7 +52,7 @@ pub struct MemberFacts {
     pub new_config: Option<String>,
     pub data_dir: PathBuf,
     pub has_raft_data: bool,
-    pub account: Account,
+    pub account: SystemAccount,
     pub user_exists: bool,
     /// It has a join token and no certificate yet.
     pub needs_certificate: bool,
@@ -63,7 +63,7 @@ pub struct MemberFacts {
 }
 
 #[derive(Clone, Debug)]
-pub struct NodeFacts {
+pub struct NodeSetupFacts {
     pub config: AgentConfig,
     pub is_running: bool,
     pub is_kong_running: bool,
@@ -87,23 +87,24 @@ pub enum AgentConfig {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
-    pub steps: Vec<Step>,
+pub struct SetupPlan {
+    pub steps: Vec<SetupStep>,
     pub warnings: Vec<String>,
 }
 
-pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
-    let mut plan = Plan::default();
+pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> SetupPlan {
+    let mut plan = SetupPlan::default();
     let account = facts.account;
 
     if facts.needs_certificate {
-        plan.steps.push(Step::Join);
+        plan.steps.push(SetupStep::Join);
     }
-    if account == Account::SystemUser && !facts.user_exists {
-        plan.steps.push(Step::CreateUser);
+    if account == SystemAccount::SystemUser && !facts.user_exists {
+        plan.steps.push(SetupStep::CreateUser);
     }
     if !facts.has_raft_data {
-        plan.steps.push(Step::OwnDataDir(facts.data_dir.clone()));
+        plan.steps
+            .push(SetupStep::OwnDataDir(facts.data_dir.clone()));
     }
     if let Some(text) = &facts.new_config {
         plan.add_file(MEMBER_CONFIG, text, Readers::Member(account));
@@ -117,7 +118,7 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
     plan.add_start_steps(machine, Service::Member, facts.is_running, Some(account));
 
     if facts.is_first {
-        plan.steps.push(Step::LogIn);
+        plan.steps.push(SetupStep::LogIn);
     }
     if facts.is_on_loopback {
         plan.warnings
@@ -127,37 +128,38 @@ pub fn plan_member(machine: &Machine, facts: &MemberFacts) -> Plan {
 }
 
 /// Whether the member's unit needs a drop-in to run as `account`.
-fn has_unit_with_wrong_user(machine: &Machine, account: Account) -> bool {
+fn has_unit_with_wrong_user(machine: &Machine, account: SystemAccount) -> bool {
     let Some(units) = &machine.units else {
         return false;
     };
     match units.get(&Service::Member) {
         // This plan writes the unit, which then names the system user.
-        None => account != Account::SystemUser,
+        None => account != SystemAccount::SystemUser,
         // The unit of the release archive names no user, because an archive cannot create one.
         // It runs as root, so only the system user needs a drop-in.
-        Some(unit) if unit.user.is_empty() => account == Account::SystemUser,
+        Some(unit) if unit.user.is_empty() => account == SystemAccount::SystemUser,
         // A unit that names a user keeps it.
         Some(_) => false,
     }
 }
 
-pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
-    let mut plan = Plan::default();
+pub fn plan_node(machine: &Machine, facts: &NodeSetupFacts) -> SetupPlan {
+    let mut plan = SetupPlan::default();
 
     // Joining stores the node's spec too. Without one, the boot gate would keep Kong from starting
     // while no member answers.
     if !facts.is_running {
-        plan.steps.push(Step::Join);
+        plan.steps.push(SetupStep::Join);
     }
     if let AgentConfig::Missing(text) | AgentConfig::OtherToken(text) = &facts.config {
         plan.add_file(AGENT_CONFIG, text, Readers::RootOnly);
     }
-    plan.steps.extend(facts.local.clone().map(Step::TakeOver));
+    plan.steps
+        .extend(facts.local.clone().map(SetupStep::TakeOver));
     // Once the agent runs, the boot gate only checks the plugins and does not correct them. So
     // correct them first, or the gate would reject a Kong that starts right after this command.
     if !facts.is_running && !facts.is_kong_running {
-        plan.steps.push(Step::PrepareKong);
+        plan.steps.push(SetupStep::PrepareKong);
     }
 
     plan.add_install_steps(machine, &[Service::Agent, Service::Gate]);
@@ -184,9 +186,9 @@ pub fn plan_node(machine: &Machine, facts: &NodeFacts) -> Plan {
     plan
 }
 
-impl Plan {
+impl SetupPlan {
     fn add_file(&mut self, path: impl AsRef<Path>, text: &str, readers: Readers) {
-        self.steps.push(Step::Write {
+        self.steps.push(SetupStep::Write {
             path: path.as_ref().to_owned(),
             text: text.to_owned(),
             readers,
@@ -201,7 +203,7 @@ impl Plan {
     }
 
     /// Makes the unit `kong` wait for the boot gate, and the agent's unit follow `kong`.
-    fn tie_to_kong_unit(&mut self, machine: &Machine, facts: &NodeFacts, kong: &str) {
+    fn tie_to_kong_unit(&mut self, machine: &Machine, facts: &NodeSetupFacts, kong: &str) {
         if !facts.has_gate {
             self.add_missing_drop_in(machine, kong, GATE_DROP_IN);
         }
@@ -217,7 +219,7 @@ impl Plan {
         let kctl = machine.bin.join("kctl");
         match &machine.executable {
             Executable::Installed => {}
-            Executable::Missing(from) => self.steps.push(Step::CopyExecutable {
+            Executable::Missing(from) => self.steps.push(SetupStep::CopyExecutable {
                 from: from.clone(),
                 to: kctl,
             }),
@@ -232,7 +234,7 @@ impl Plan {
         self.steps.extend(
             programs
                 .difference(&machine.links)
-                .map(|name| Step::Link(machine.bin.join(name))),
+                .map(|name| SetupStep::Link(machine.bin.join(name))),
         );
 
         let Some(units) = &machine.units else { return };
@@ -254,13 +256,13 @@ impl Plan {
         machine: &Machine,
         service: Service,
         is_running: bool,
-        account: Option<Account>,
+        account: Option<SystemAccount>,
     ) {
         if let Some(units) = &machine.units {
             self.add_systemd_steps(units, service, is_running);
         } else {
             if !is_running {
-                self.steps.push(Step::Spawn {
+                self.steps.push(SetupStep::Spawn {
                     service,
                     program: machine.bin.join(service.program()),
                     account,
@@ -274,29 +276,29 @@ impl Plan {
                 service.command_line(&machine.bin)
             ));
         }
-        self.steps.push(Step::Await(service));
+        self.steps.push(SetupStep::Await(service));
     }
 
     fn add_systemd_steps(
         &mut self,
-        units: &BTreeMap<Service, Unit>,
+        units: &BTreeMap<Service, UnitFacts>,
         service: Service,
         is_running: bool,
     ) {
         let writes_files = self
             .steps
             .iter()
-            .any(|step| matches!(step, Step::Write { .. }));
+            .any(|step| matches!(step, SetupStep::Write { .. }));
         // Also reload for a daemon that does not run yet: an earlier `init` may have written its
         // unit, and then failed before the reload.
         if writes_files || !is_running {
-            self.steps.push(Step::ReloadUnits);
+            self.steps.push(SetupStep::ReloadUnits);
         }
         if !units.get(&service).is_some_and(|unit| unit.is_enabled) {
-            self.steps.push(Step::Enable(service));
+            self.steps.push(SetupStep::Enable(service));
         }
         if !is_running {
-            self.steps.push(Step::Start(service));
+            self.steps.push(SetupStep::Start(service));
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use kctl_client::{CliError, Outcome, plain_note};
+use kctl_client::{CliError, CommandOutcome, plain_note};
 use kctl_net::tls::JOIN_TOKEN_VAR;
 use kctl_protocol::codes::{self, Code};
 use kctl_protocol::fault::Fault;
@@ -24,7 +24,7 @@ const LAST_LINES: usize = 5;
 
 /// Starts the daemon so that it outlives this command and its terminal. `user`: its user id and
 /// group id.
-pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outcome<Child> {
+pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> CommandOutcome<Child> {
     // The first member prints a token, so the log is private.
     let path = service.log_file();
     let log = File::options()
@@ -62,19 +62,19 @@ pub fn spawn(service: Service, program: &Path, user: Option<(u32, u32)>) -> Outc
 }
 
 #[derive(Debug)]
-pub struct Daemon {
+pub struct StartedDaemon {
     pub service: Service,
     /// Its process, if this command started it without systemd.
     pub spawned: Option<Child>,
 }
 
-impl Daemon {
+impl StartedDaemon {
     /// Waits for `ready`. Ends early, with the daemon's own error, if the daemon exits.
     pub async fn watch(
         mut self,
         ready: impl Future<Output = Result<(), Fault>>,
         timeout: Duration,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let exit = Poller::every(POLL_INTERVAL).until(|| self.has_exited());
         // These futures change nothing, so `select!` may cancel them at any point.
         let has_exited = tokio::select! {
@@ -88,7 +88,7 @@ impl Daemon {
     }
 
     /// Always fails, with the last lines of the daemon's log or the error in them.
-    async fn explain_failure(&self, has_exited: bool) -> Outcome {
+    async fn explain_failure(&self, has_exited: bool) -> CommandOutcome {
         let program = self.service.program();
         let log = self.log_command();
         // The journal may not have the last lines yet.

@@ -16,7 +16,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use kctl_package::{
-    Evaluator, LoadOptions, LoadedPackage, Sources, is_rockspec, packing_error, read, sources_of,
+    Evaluator, FoundPlugins, LoadOptions, LoadedPackage, is_rockspec, packing_error, read,
+    sources_of,
 };
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -63,7 +64,7 @@ pub fn build_and_read(
     reference: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<(Sources, String), Fault> {
+) -> Result<(FoundPlugins, String), Fault> {
     let (sources, rockspec) = locate_sources(reference, lua)?;
     let luarocks = find_luarocks()?;
 

@@ -17,15 +17,16 @@ use kctl_package::{KnownKong, OtherRelease, Package, RockContents, without_revis
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::PluginView;
 use kctl_rocks::{
-    KongRocks, LockedRock, Provided, Provider, Requirement, RockVersion, Root, Solution, split_name,
+    LockedRock, Provided, ProvidedRocks, Provider, Requirement, RockVersion, RootPlugin, Solution,
+    split_name,
 };
 
 use crate::releases::ClusterReleases;
 use crate::rocks::{self, Rock};
-use crate::{FetchedSources, Source};
+use crate::{FetchedSources, PluginSource};
 
 /// Where the plugins will run.
-pub trait Destination {
+pub trait DependencyTarget {
     /// The Kongs that will load the plugins; empty if they are unknown.
     fn kongs(&self) -> impl Future<Output = Result<Vec<KnownKong>, Fault>>;
 
@@ -48,8 +49,8 @@ pub trait Destination {
 #[derive(Debug, Default)]
 pub struct Resolution {
     /// What each plugin requires.
-    pub roots: Vec<Root>,
-    pub kongs: Vec<KongRocks>,
+    pub roots: Vec<RootPlugin>,
+    pub kongs: Vec<ProvidedRocks>,
     pub provided: Provided,
     /// The dependencies that the nodes have.
     pub on_nodes: Vec<String>,
@@ -61,8 +62,8 @@ impl FetchedSources {
     /// Adds to each of `plugins` the rocks that it needs.
     pub async fn add_dependencies(
         &mut self,
-        plugins: &mut [Source],
-        destination: &impl Destination,
+        plugins: &mut [PluginSource],
+        destination: &impl DependencyTarget,
     ) -> Result<Resolution, Fault> {
         let mut input = SolverInput::default();
         for plugin in plugins.iter() {
@@ -103,10 +104,10 @@ impl FetchedSources {
     /// Runs the solver, and adds the rocks that it chose to `plugins`.
     async fn resolve(
         &mut self,
-        plugins: &mut [Source],
+        plugins: &mut [PluginSource],
         mut input: SolverInput,
-        kongs: Vec<KongRocks>,
-        destination: &impl Destination,
+        kongs: Vec<ProvidedRocks>,
+        destination: &impl DependencyTarget,
     ) -> Result<Resolution, Fault> {
         if let Some(fault) = input.parse_error.take() {
             return Err(fault);
@@ -156,7 +157,7 @@ impl FetchedSources {
     /// Gives each plugin those of the chosen `rocks` that it needs.
     fn attach_libraries(
         &self,
-        plugins: &mut [Source],
+        plugins: &mut [PluginSource],
         solution: &Solution,
         rocks: &[(Rock, RockContents)],
     ) {
@@ -184,8 +185,8 @@ impl FetchedSources {
     fn ask_to_fetch_missing(
         &mut self,
         input: &SolverInput,
-        kongs: &[KongRocks],
-        destination: &impl Destination,
+        kongs: &[ProvidedRocks],
+        destination: &impl DependencyTarget,
     ) -> Result<bool, Fault> {
         // The installed plugins are not known yet; only `resolve` asks for them.
         let provided = self.collect_provided(kongs, &[], input);
@@ -208,7 +209,7 @@ impl FetchedSources {
     /// Collects the rocks that need not be packed, each with what provides it.
     fn collect_provided(
         &self,
-        kongs: &[KongRocks],
+        kongs: &[ProvidedRocks],
         installed: &[PluginView],
         input: &SolverInput,
     ) -> Provided {
@@ -267,7 +268,7 @@ impl FetchedSources {
 /// dependency has a newer version now.
 async fn fetch_same_version_releases(
     input: &SolverInput,
-    destination: &impl Destination,
+    destination: &impl DependencyTarget,
 ) -> Result<Vec<OtherRelease>, Fault> {
     let mut releases = Vec::new();
     for (name, version) in &input.version_by_plugin {
@@ -325,12 +326,12 @@ fn list_rocks_on_nodes(solution: &Solution, input: &SolverInput) -> Vec<String> 
 }
 
 /// The rocks of these Kongs; without any, those of the newest version.
-fn rocks_of(kongs: &[KnownKong]) -> Vec<KongRocks> {
+fn rocks_of(kongs: &[KnownKong]) -> Vec<ProvidedRocks> {
     let newest = [KnownKong::of_line(KnownKong::NEWEST)];
     let kongs = if kongs.is_empty() { &newest } else { kongs };
     kongs
         .iter()
-        .map(|kong| KongRocks {
+        .map(|kong| ProvidedRocks {
             version: kong.version.clone(),
             reported: kong.shipped.rocks.clone(),
         })

@@ -17,8 +17,8 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, LOCATION};
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url};
 
-pub use credentials::Credentials;
-pub use failure::{Failure, FailureKind};
+pub use credentials::RocksCredentials;
+pub use failure::{DownloadFailure, FailureKind};
 
 /// A release page redirects to a mirror, and that to a store; more redirects are a loop.
 const MAX_REDIRECTS: usize = 5;
@@ -30,7 +30,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(640);
 
 #[derive(Debug)]
 pub struct Downloader {
-    pub credentials: Credentials,
+    pub credentials: RocksCredentials,
     /// Built for the first download.
     client: OnceCell<HttpClient>,
 }
@@ -44,7 +44,7 @@ struct HttpClient {
 
 /// The last answer after all redirects.
 #[derive(Debug)]
-pub struct Answer {
+pub struct DownloadResponse {
     pub url: Url,
     pub status: StatusCode,
     pub headers: HeaderMap,
@@ -53,7 +53,7 @@ pub struct Answer {
 }
 
 impl Downloader {
-    pub fn new(credentials: Credentials) -> Self {
+    pub fn new(credentials: RocksCredentials) -> Self {
         Self {
             credentials,
             client: OnceCell::new(),
@@ -64,7 +64,7 @@ impl Downloader {
     ///
     /// # Errors
     /// `DOWNLOAD_FAILED`, `ARCHIVE_TOO_LARGE`.
-    pub async fn fetch_file(&self, url: &Url, limit: u64) -> Result<Answer, Fault> {
+    pub async fn fetch_file(&self, url: &Url, limit: u64) -> Result<DownloadResponse, Fault> {
         let answer = self.get(url, HeaderMap::new(), limit).await?;
         if answer.status.is_success() {
             Ok(answer)
@@ -73,13 +73,18 @@ impl Downloader {
         }
     }
 
-    /// Like [`Self::fetch_file`], but returns an error status such as 404 as an [`Answer`]. A
-    /// [`Failure`] is a [`Fault`] with a kind, which tells whether the server is down.
-    pub async fn get(&self, url: &Url, headers: HeaderMap, limit: u64) -> Result<Answer, Failure> {
+    /// Like [`Self::fetch_file`], but returns an error status such as 404 as an [`DownloadResponse`]. A
+    /// [`DownloadFailure`] is a [`Fault`] with a kind, which tells whether the server is down.
+    pub async fn get(
+        &self,
+        url: &Url,
+        headers: HeaderMap,
+        limit: u64,
+    ) -> Result<DownloadResponse, DownloadFailure> {
         let mut response = self.follow_redirects(url, headers).await?;
         let status = response.status();
         let headers = response.headers().clone();
-        let mut answer = Answer {
+        let mut answer = DownloadResponse {
             url: response.url().clone(),
             status,
             headers,
@@ -107,7 +112,7 @@ impl Downloader {
         &self,
         first_url: &Url,
         headers: HeaderMap,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, DownloadFailure> {
         let mut url = first_url.clone();
         for redirects in 0..=MAX_REDIRECTS {
             // A server that has sent a redirect is not down, whatever happens next.

@@ -1,7 +1,7 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
 //! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. Each
-//! argument of the command is a [`Reference`], and what it yields on disk is a [`Source`].
+//! argument of the command is a [`SourceReference`], and what it yields on disk is a [`PluginSource`].
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too.
@@ -25,23 +25,23 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{Lock, Requirement};
 
-use crate::host::Host;
+use crate::host::SourceHost;
 use crate::origins::Origins;
-use crate::rocks::{Catalog, PublishedRock, Rock, Servers};
-use crate::{Options, PluginChoice, Reference, Request, Source, bundled};
+use crate::rocks::{PublishedRock, Rock, RockCatalog, Servers};
+use crate::{FetchRequest, PluginChoice, PluginSource, SourceOptions, SourceReference, bundled};
 
 /// The sources on disk. Dropping this deletes the downloads.
 #[derive(Debug)]
 pub struct FetchedSources {
-    pub(super) options: Options,
+    pub(super) options: SourceOptions,
     /// In the order of the command, but a plugin comes first.
-    pub(super) sources: Vec<Source>,
+    pub(super) sources: Vec<PluginSource>,
     /// The rocks of the command; after [`Self::add_dependencies`], their dependencies too.
     pub rocks: Vec<Rock>,
     /// Records what the command fetches. [`Self::lock`] completes it with the entries of `rocks`.
     pub(super) new_lock: Lock,
     /// Downloads the rocks, and checks them against an existing lock.
-    pub(super) catalog: Catalog,
+    pub(super) catalog: RockCatalog,
     /// The servers from which the installed rocks came. Their upgrades come from there too.
     pub(super) origins: Origins,
     /// The libraries that the command names. The solver chooses their versions later.
@@ -82,8 +82,11 @@ impl From<Fault> for FetchError {
 
 impl FetchedSources {
     /// Fetches the sources of `request`, in the order of the command line.
-    pub async fn new(request: Request, host: &'static dyn Host) -> Result<Self, FetchError> {
-        let Request {
+    pub async fn new(
+        request: FetchRequest,
+        host: &'static dyn SourceHost,
+    ) -> Result<Self, FetchError> {
+        let FetchRequest {
             options,
             references,
             origins,
@@ -113,11 +116,11 @@ impl FetchedSources {
     }
 
     fn without_sources(
-        options: Options,
+        options: SourceOptions,
         mut origins: Origins,
-        host: &'static dyn Host,
+        host: &'static dyn SourceHost,
     ) -> Result<Self, Fault> {
-        let mut catalog = Catalog::new(Servers::open(&options.servers, host)?);
+        let mut catalog = RockCatalog::new(Servers::open(&options.servers, host)?);
         catalog.allows_native = options.load.allow_native;
         // The target is the installed plugin that the command replaces. Its server is preferred.
         origins.set_target(&options.choice);
@@ -140,7 +143,7 @@ impl FetchedSources {
     /// from it, if it has named any.
     async fn add_reference(
         &mut self,
-        reference: Reference,
+        reference: SourceReference,
         chosen_plugins: Vec<PluginChoice>,
         role: RockRole,
     ) -> Result<(), FetchError> {
@@ -148,12 +151,12 @@ impl FetchedSources {
             self.origins.set_target(replaced_plugin);
         }
         match reference {
-            Reference::Path(path) => {
+            SourceReference::Path(path) => {
                 let downloaded_from = None;
                 self.add_file(path, downloaded_from).await?
             }
-            Reference::Url(url) => self.add_url(&url).await?,
-            Reference::Rock(wanted) => self
+            SourceReference::Url(url) => self.add_url(&url).await?,
+            SourceReference::Rock(wanted) => self
                 .add_rock(wanted.clone(), role)
                 .await
                 .map_err(|error| bundled::explain_missing_rock(&wanted, error))?,
@@ -212,8 +215,8 @@ impl FetchedSources {
         &self.catalog.servers
     }
 
-    fn new_source(&self, path: PathBuf) -> Source {
-        Source::new(path, self.options.clone(), self.servers().host)
+    fn new_source(&self, path: PathBuf) -> PluginSource {
+        PluginSource::new(path, self.options.clone(), self.servers().host)
     }
 
     /// Adds a downloaded rock as a source. `published` is set for a plugin, and has the version and

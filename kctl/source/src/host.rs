@@ -7,13 +7,13 @@ use kctl_package::Evaluator;
 use kctl_protocol::fault::Fault;
 
 /// The program that uses this crate.
-pub trait Host: std::fmt::Debug {
+pub trait SourceHost: std::fmt::Debug {
     /// Runs rockspecs.
     fn lua(&self) -> &dyn Evaluator;
 
     /// # Errors
     /// `CONFIG_INVALID`.
-    fn config(&self) -> Result<Config, Fault>;
+    fn config(&self) -> Result<RocksSettings, Fault>;
 
     /// Reports that a download begins.
     fn report_download(&self, url: &str);
@@ -24,7 +24,7 @@ pub trait Host: std::fmt::Debug {
 
 /// What the user's configuration says about rocks servers.
 #[derive(Debug)]
-pub struct Config {
+pub struct RocksSettings {
     /// The servers to use instead of the public one.
     pub servers: Vec<String>,
     /// URL of a server → file with its password or token.

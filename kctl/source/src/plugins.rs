@@ -13,7 +13,7 @@ use kctl_package::{LoadedPackage, RockContents};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use crate::{FetchedSources, PluginChoice, Source, rocks};
+use crate::{FetchedSources, PluginChoice, PluginSource, rocks};
 
 /// What an attempt to pack a source shows.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,13 +27,13 @@ enum Content {
 
 impl FetchedSources {
     /// The first source, with all others as its libraries.
-    pub fn one_plugin(&self) -> Vec<Source> {
-        let is_further_plugin = |_: &Source| false;
+    pub fn one_plugin(&self) -> Vec<PluginSource> {
+        let is_further_plugin = |_: &PluginSource| false;
         self.group_by_plugin(is_further_plugin)
     }
 
     /// The source of each plugin. A library belongs to the plugin before it.
-    pub fn each_plugin(&self) -> Result<Vec<Source>, Fault> {
+    pub fn each_plugin(&self) -> Result<Vec<PluginSource>, Fault> {
         // Report an invalid --name before anything else.
         if let Some(first) = self.sources.first() {
             first.load_options()?;
@@ -49,7 +49,7 @@ impl FetchedSources {
     /// Joins sources that have executables of the same plugins, such as an archive for
     /// each architecture.
     pub(super) fn join_go_builds(&mut self) {
-        let mut joined: Vec<Source> = Vec::new();
+        let mut joined: Vec<PluginSource> = Vec::new();
         let mut index_by_plugins: BTreeMap<BTreeSet<String>, usize> = BTreeMap::new();
         for source in std::mem::take(&mut self.sources) {
             let Some(plugins) = list_joinable_plugins(&source) else {
@@ -66,7 +66,7 @@ impl FetchedSources {
         self.sources = joined;
     }
 
-    fn contains_plugin(&self, source: &Source) -> bool {
+    fn contains_plugin(&self, source: &PluginSource) -> bool {
         source.is_marked_as_plugin()
             || source.has_choices()
             || self.inspect(source) == Content::Plugin
@@ -74,13 +74,13 @@ impl FetchedSources {
 
     /// This is not the opposite of [`Self::contains_plugin`]. A source that fails to pack may be
     /// neither, and the mark as a plugin is ignored here, because the first source gets it unseen.
-    fn is_library(&self, source: &Source) -> bool {
+    fn is_library(&self, source: &PluginSource) -> bool {
         !source.has_choices() && self.inspect(source) == Content::Library
     }
 
     /// Returns the plugins, each with the libraries after it. The first source is always one.
-    fn group_by_plugin(&self, is_plugin: impl Fn(&Source) -> bool) -> Vec<Source> {
-        let mut plugins: Vec<Source> = Vec::new();
+    fn group_by_plugin(&self, is_plugin: impl Fn(&PluginSource) -> bool) -> Vec<PluginSource> {
+        let mut plugins: Vec<PluginSource> = Vec::new();
         for source in &self.sources {
             match plugins.last_mut() {
                 Some(last) if !is_plugin(source) => last.dependencies.push(source.path.clone()),
@@ -122,7 +122,7 @@ impl FetchedSources {
         self.sources = reordered;
     }
 
-    fn inspect(&self, source: &Source) -> Content {
+    fn inspect(&self, source: &PluginSource) -> Content {
         let loaded = source.load(&self.options.load);
         if self.is_library_mistaken_for_plugin(source, &loaded) {
             return Content::Library;
@@ -145,7 +145,7 @@ impl FetchedSources {
     /// `loaded` is the result of packing the source as a plugin.
     fn is_library_mistaken_for_plugin(
         &self,
-        source: &Source,
+        source: &PluginSource,
         loaded: &Result<LoadedPackage, Fault>,
     ) -> bool {
         if self.options.load.ignore_rockspec {
@@ -167,7 +167,10 @@ impl FetchedSources {
 
     /// The path and content of each module of a library. `None` if the rock may be a plugin: it has
     /// "kong" in its name, or LuaRocks would install a plugin from it.
-    fn read_library_modules(&self, Source { path, .. }: &Source) -> Option<Vec<(String, Vec<u8>)>> {
+    fn read_library_modules(
+        &self,
+        PluginSource { path, .. }: &PluginSource,
+    ) -> Option<Vec<(String, Vec<u8>)>> {
         let info = rocks::describe(path, self.catalog.lua()).ok()?;
         if info.name.contains("kong") {
             return None;
@@ -178,7 +181,7 @@ impl FetchedSources {
 }
 
 /// The plugins in Go of a source. `None` if it has none, or if the caller has chosen its plugins.
-fn list_joinable_plugins(source: &Source) -> Option<BTreeSet<String>> {
+fn list_joinable_plugins(source: &PluginSource) -> Option<BTreeSet<String>> {
     if source.has_choices() {
         return None;
     }
@@ -186,7 +189,7 @@ fn list_joinable_plugins(source: &Source) -> Option<BTreeSet<String>> {
 }
 
 /// Chooses each plugin of a source that has several, if the command takes them all.
-fn choose_all_if_wanted(mut source: Source) -> Source {
+fn choose_all_if_wanted(mut source: PluginSource) -> PluginSource {
     let options = &source.options;
     if !options.takes_all_plugins || options.choice.name.is_some() {
         return source;
@@ -207,7 +210,7 @@ fn choose_all_if_wanted(mut source: Source) -> Source {
 
 /// Returns a copy of the source for each of its choices. A source without choices is unchanged,
 /// with the command's own options.
-fn split_by_choice(source: Source) -> Vec<Source> {
+fn split_by_choice(source: PluginSource) -> Vec<PluginSource> {
     if !source.has_choices() {
         return vec![source];
     }

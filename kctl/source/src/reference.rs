@@ -27,13 +27,13 @@ const FILE_ENDINGS: [&str; 12] = [
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reference {
+pub enum SourceReference {
     Path(PathBuf),
     Url(Url),
     Rock(Requirement),
 }
 
-impl Reference {
+impl SourceReference {
     /// Reads one word. A path is relative to `directory`.
     ///
     /// # Errors
@@ -129,10 +129,10 @@ fn parse_version(word: &str) -> Option<RockVersion> {
     }
 }
 
-fn misplaced_version_error(previous: &Reference, version: &RockVersion) -> Fault {
+fn misplaced_version_error(previous: &SourceReference, version: &RockVersion) -> Fault {
     let message = format!("{version} is no file, and a version can only follow the name of a rock");
     let hint = match previous {
-        Reference::Path(path) if path.to_str().is_some_and(is_full_name) && path.exists() => {
+        SourceReference::Path(path) if path.to_str().is_some_and(is_full_name) && path.exists() => {
             format!(
                 "{0} exists here, so kctl took it as a path; for the rock write {0}@{version}",
                 path.display()
@@ -152,13 +152,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(directory.path().join("here/too")).unwrap();
         let parse = |line: &str| {
-            let all = Reference::parse_all(line.split(' ').map(Path::new), |word| {
-                Reference::parse(word, directory.path())
+            let all = SourceReference::parse_all(line.split(' ').map(Path::new), |word| {
+                SourceReference::parse(word, directory.path())
             });
-            let describe = |reference: &Reference| match reference {
-                Reference::Path(_) => "path".to_owned(),
-                Reference::Url(_) => "url".to_owned(),
-                Reference::Rock(rock) => rock.to_string(),
+            let describe = |reference: &SourceReference| match reference {
+                SourceReference::Path(_) => "path".to_owned(),
+                SourceReference::Url(_) => "url".to_owned(),
+                SourceReference::Rock(rock) => rock.to_string(),
             };
             all.map_or_else(
                 |fault| fault.code.to_string(),

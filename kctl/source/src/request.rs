@@ -9,19 +9,19 @@ use kctl_protocol::nginx::NginxSetting;
 use kctl_protocol::proto::v1::RockOrigin;
 
 use crate::origins::Origins;
-use crate::{Destination, Reference};
+use crate::{DependencyTarget, SourceReference};
 
 #[derive(Debug)]
-pub struct Request {
-    pub(crate) options: Options,
+pub struct FetchRequest {
+    pub(crate) options: SourceOptions,
     /// The sources, each with the plugins to pack from it. A source without choices of its own
     /// uses `options.choice`.
-    pub(crate) references: Vec<(Reference, Vec<PluginChoice>)>,
+    pub(crate) references: Vec<(SourceReference, Vec<PluginChoice>)>,
     pub(crate) origins: Origins,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct SourceOptions {
     pub choice: PluginChoice,
     /// How to pack. Its name and version are unset, because `choice` has them.
     pub load: LoadOptions,
@@ -54,8 +54,8 @@ pub struct PluginChoice {
     pub as_version: Option<String>,
 }
 
-impl Request {
-    pub fn new(options: Options, references: Vec<Reference>) -> Self {
+impl FetchRequest {
+    pub fn new(options: SourceOptions, references: Vec<SourceReference>) -> Self {
         let references = references
             .into_iter()
             .map(|reference| (reference, Vec::new()))
@@ -69,7 +69,7 @@ impl Request {
 
     /// Adds a source. With a `choice`, it must have that plugin. A source from which several
     /// plugins are chosen is listed, and fetched, only once.
-    pub fn add(&mut self, reference: Reference, choice: Option<PluginChoice>) {
+    pub fn add(&mut self, reference: SourceReference, choice: Option<PluginChoice>) {
         let Some(choice) = choice else {
             self.references.push((reference, Vec::new()));
             return;
@@ -98,12 +98,12 @@ impl Request {
     /// Reads where the installed rocks came from, if the command names a rock.
     pub async fn with_installed_origins(
         mut self,
-        destination: &impl Destination,
+        destination: &impl DependencyTarget,
     ) -> Result<Self, Fault> {
         if self
             .references
             .iter()
-            .any(|(reference, _)| matches!(reference, Reference::Rock(_)))
+            .any(|(reference, _)| matches!(reference, SourceReference::Rock(_)))
         {
             self.origins.installed = destination.plugins().await?;
         }

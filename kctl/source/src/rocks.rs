@@ -18,7 +18,9 @@ mod rockspec;
 mod server;
 mod servers;
 
-pub use catalog::{Catalog, PublishedRock, Rock, WantedBy, describe, origin, parse_requirements};
-pub use lock_file::LockFile;
-pub use server::Server;
+pub use catalog::{
+    PublishedRock, Rock, RockCatalog, WantedBy, describe, origin, parse_requirements,
+};
+pub use lock_file::RockLockFile;
+pub use server::RocksServer;
 pub use servers::{Offer, PUBLIC_SERVER, Servers};

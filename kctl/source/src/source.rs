@@ -13,24 +13,24 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use kctl_package::{
-    LoadOptions, LoadedPackage, Sources, add_dependencies, go, native, parse_plugin_name, read,
-    read_published,
+    FoundPlugins, LoadOptions, LoadedPackage, add_dependencies, go, native, parse_plugin_name,
+    read, read_published,
 };
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1::RockOrigin;
 
-use crate::host::Host;
+use crate::host::SourceHost;
 use crate::rocks::PublishedRock;
-use crate::{Options, PluginChoice, build};
+use crate::{PluginChoice, SourceOptions, build};
 
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct PluginSource {
     pub path: PathBuf,
     /// The command named it by a URL or as a rock.
     pub is_download: bool,
-    pub options: Options,
+    pub options: SourceOptions,
     /// Set if the source is a rock that was downloaded as a plugin; `None` for a library and for a
     /// local source. It has the version and the origin that the release gets.
     pub(crate) published: Option<PublishedRock>,
@@ -44,9 +44,9 @@ pub struct Source {
     /// Which libraries kctl chose from rocks servers to meet its requirements. The package records
     /// them.
     pub(crate) libraries: Vec<RockOrigin>,
-    host: &'static dyn Host,
+    host: &'static dyn SourceHost,
     /// The results of reading the Lua sources. Clones share them, so that a source is read once.
-    lua_cache: Rc<RefCell<BTreeMap<ReadKey, Result<Sources, Fault>>>>,
+    lua_cache: Rc<RefCell<BTreeMap<ReadKey, Result<FoundPlugins, Fault>>>>,
     /// Likewise for a plugin in Go, by the name that was asked for.
     go_cache: Rc<RefCell<BTreeMap<Option<PluginName>, GoResult>>>,
 }
@@ -64,8 +64,12 @@ struct ReadKey {
     is_plugin_rock: bool,
 }
 
-impl Source {
-    pub(crate) fn new(path: PathBuf, options: Options, host: &'static dyn Host) -> Self {
+impl PluginSource {
+    pub(crate) fn new(
+        path: PathBuf,
+        options: SourceOptions,
+        host: &'static dyn SourceHost,
+    ) -> Self {
         Self {
             path,
             is_download: false,
@@ -104,7 +108,7 @@ impl Source {
     /// # Errors
     /// Those of an invalid name.
     pub fn load_options(&self) -> Result<LoadOptions, Fault> {
-        let Options { choice, load, .. } = &self.options;
+        let SourceOptions { choice, load, .. } = &self.options;
         let will_rename = choice.instance.is_some();
         // A plugin that gets a new name (`--as`) may have the name of one of Kong's bundled
         // plugins.
@@ -193,7 +197,7 @@ impl Source {
     }
 
     /// Reads the Lua sources, or returns the cached result for these options.
-    fn read(&self, options: &LoadOptions) -> Result<Sources, Fault> {
+    fn read(&self, options: &LoadOptions) -> Result<FoundPlugins, Fault> {
         let LoadOptions {
             name,
             allow_native,

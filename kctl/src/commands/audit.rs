@@ -10,8 +10,8 @@ use std::path::Path;
 use kctl_client::client::ClusterApi;
 use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Printer, Table, build_wide_table, format_time, replace_controls};
-use kctl_client::{CommandContext, Outcome};
-use kctl_protocol::audit::{Record, verify};
+use kctl_client::{CommandContext, CommandOutcome};
+use kctl_protocol::audit::{AuditEntry, verify};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
@@ -49,9 +49,9 @@ impl ChainEnd {
 /// Verifying a file needs no control plane, and so does not call `ctx`.
 pub(crate) async fn run(
     printer: &Printer,
-    ctx: impl FnOnce() -> Outcome<CommandContext>,
+    ctx: impl FnOnce() -> CommandOutcome<CommandContext>,
     args: AuditArgs,
-) -> Outcome {
+) -> CommandOutcome {
     if let Some(AuditCommand::Verify { file: Some(file) }) = &args.command {
         // Only the control plane knows where the chain should end.
         let expected_end = None;
@@ -90,7 +90,7 @@ pub(crate) async fn run(
 }
 
 /// Reads the output of `kctl audit -o json` (one array) or `-o jsonl` (a record on each line).
-fn read_records(path: &Path) -> Outcome<Vec<AuditRecord>> {
+fn read_records(path: &Path) -> CommandOutcome<Vec<AuditRecord>> {
     let records = parse_records(path).map_err(|why| {
         Fault::at_path(Code::AUDIT_UNREADABLE, path, why)
             .hint("name a file that kctl audit -o jsonl wrote")
@@ -112,10 +112,10 @@ fn verify_and_print(
     printer: &Printer,
     records: Vec<AuditRecord>,
     expected_end: Option<ChainEnd>,
-) -> Outcome {
+) -> CommandOutcome {
     let records = records
         .into_iter()
-        .map(Record::try_from)
+        .map(AuditEntry::try_from)
         .collect::<Result<Vec<_>, _>>()?;
     let chain_error = |why: String| {
         Fault::new(Code::AUDIT_BROKEN, why)

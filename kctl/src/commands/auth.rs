@@ -1,18 +1,18 @@
 //! `kctl auth …`: logs people and scripts in and out, and manages their tokens.
 //!
-//! A login stores a [`Context`]: the URLs of a cluster's members, its certificate authorities, and
+//! A login stores a [`ClusterContext`]: the URLs of a cluster's members, its certificate authorities, and
 //! the user's token.
 
 pub mod token;
 
 use kctl_client::client::AuthApi;
-use kctl_client::context::{self, Context};
+use kctl_client::context::{self, ClusterContext};
 use kctl_client::context_choice::{choose_name, choose_name_for_login, token_from_environment};
 use kctl_client::file::read_pem;
 use kctl_client::global_flags::Global;
 use kctl_client::output::format_time;
 use kctl_client::query::{get_cluster, who_am_i};
-use kctl_client::{CliError, Client, CommandContext, Outcome, confirmation, plain_note};
+use kctl_client::{CliError, Client, CommandContext, CommandOutcome, confirmation, plain_note};
 use kctl_net::file;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -23,9 +23,9 @@ use crate::cli::{AuthCommand, LoginArgs};
 /// `ctx` is lazy, because a login has to work before any context exists.
 pub(crate) async fn run(
     global: &Global,
-    ctx: impl FnOnce() -> Outcome<CommandContext>,
+    ctx: impl FnOnce() -> CommandOutcome<CommandContext>,
     command: AuthCommand,
-) -> Outcome {
+) -> CommandOutcome {
     match command {
         AuthCommand::Login(args) => login(global, args).await,
         AuthCommand::Logout => logout(global, &ctx()?).await,
@@ -59,7 +59,7 @@ fn describe(caller: &CallerView) -> String {
 }
 
 /// Takes the token from the command line, the environment, a prompt or standard input.
-fn read_token(token: Option<String>) -> Outcome<String> {
+fn read_token(token: Option<String>) -> CommandOutcome<String> {
     if let Some(token) = token {
         return Ok(token.trim().to_owned());
     }
@@ -77,7 +77,7 @@ fn read_token(token: Option<String>) -> Outcome<String> {
 }
 
 /// Logs in, and stores the token, the cluster's authorities and its members as a context.
-pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
+pub(crate) async fn login(global: &Global, args: LoginArgs) -> CommandOutcome {
     let current_name = choose_name(global)?;
     let contexts = context::load_file()?.contexts;
     let stored_context = contexts.get(&current_name).cloned();
@@ -113,7 +113,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
             .filter(|stored| stored.is_cluster_of(&endpoints[0], &parsed_token))
             .and_then(|stored| stored.ca.clone()),
     };
-    let mut context = Context {
+    let mut context = ClusterContext {
         endpoints,
         insecure: global.insecure,
         ca,
@@ -133,7 +133,7 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> Outcome {
 }
 
 /// If the context has a one-time token, replaces it with a lasting one and stores the context.
-async fn exchange_one_time_token(name: &str, context: &mut Context) -> Outcome {
+async fn exchange_one_time_token(name: &str, context: &mut ClusterContext) -> CommandOutcome {
     let client = Client::new(context.clone())?;
     let new_token: NewToken = client.unary(AuthApi::login, LoginRequest {}).await?;
     // The answer is empty if the token was a lasting one already.
@@ -146,7 +146,7 @@ async fn exchange_one_time_token(name: &str, context: &mut Context) -> Outcome {
 }
 
 /// Adds the cluster's authorities and its other members to the context. Returns who is logged in.
-async fn complete_context(context: &mut Context) -> Outcome<CallerView> {
+async fn complete_context(context: &mut ClusterContext) -> CommandOutcome<CallerView> {
     let client = Client::new(context.clone())?;
     let caller = who_am_i(&client).await?;
     if !caller.trusted.is_empty() {
@@ -164,7 +164,7 @@ async fn complete_context(context: &mut Context) -> Outcome<CallerView> {
     Ok(caller)
 }
 
-async fn logout(global: &Global, ctx: &CommandContext) -> Outcome {
+async fn logout(global: &Global, ctx: &CommandContext) -> CommandOutcome {
     // The token is deleted from the file even if the control plane cannot revoke it.
     let revocation = ctx.client.unary(AuthApi::logout, LogoutRequest {}).await;
     let name = choose_name(global)?;

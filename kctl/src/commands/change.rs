@@ -14,7 +14,7 @@ pub mod text;
 use kctl_client::CommandContext;
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 
 /// Turns an older member's answer to a call of the change service into `FEATURE_LEVEL`, with a
 /// command that works there. Checking the level only after a failure saves an undo a request.
@@ -25,7 +25,7 @@ pub(crate) async fn explain_old_members<T>(
     alternative: &str,
 ) -> Result<T, Fault> {
     if answer.as_ref().is_err_and(may_lack_service)
-        && let Err(fault) = ctx.client.require_level(Level::SIX, what).await
+        && let Err(fault) = ctx.client.require_level(FeatureLevel::SIX, what).await
         && fault.code == Code::FEATURE_LEVEL
     {
         return Err(fault.hint(format!("until all members are upgraded: {alternative}")));

@@ -9,7 +9,7 @@ pub mod status;
 
 use kctl_client::global_flags::Global;
 use kctl_client::output::Printer;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::certificate::JoinRole;
 
 use super::auth::token;
@@ -19,9 +19,9 @@ use crate::cli::{ClusterCommand, JoinTokenCommand};
 pub(crate) async fn run(
     global: &Global,
     printer: &Printer,
-    ctx: impl FnOnce() -> Outcome<CommandContext>,
+    ctx: impl FnOnce() -> CommandOutcome<CommandContext>,
     command: ClusterCommand,
-) -> Outcome {
+) -> CommandOutcome {
     match command {
         ClusterCommand::Init(args) => init::run(global, printer, args).await,
         ClusterCommand::Inspect { file } => backup::inspect(printer, &file),

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 use clap_complete::env::{Bash, Elvish, EnvCompleter, Fish, Powershell, Zsh};
 use clap_complete::{CompleteEnv, Shell};
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::write;
 
 use crate::cli::Cli;
@@ -28,7 +28,7 @@ fn zsh_autoload(program: &str) -> String {
     )
 }
 
-pub fn run(shell: Shell) -> Outcome {
+pub fn run(shell: Shell) -> CommandOutcome {
     let program_path = std::env::args_os().next().unwrap_or_default();
     let program = if Path::new(&program_path).ends_with(OTHER_NAME) {
         OTHER_NAME

@@ -8,7 +8,7 @@ mod names;
 use std::path::Path;
 
 use kctl_client::output::{Printer, prefix_lines, warn};
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_conf_editor::dialect::{Dialect, Grammar, YmlKey};
 use kctl_conf_editor::kong_conf::{ConfChange, ManagedLuaPath, WrongFileKind};
 use kctl_conf_editor::node_conf::NodeConf;
@@ -42,7 +42,7 @@ struct ConfEditOutput {
     warnings: Vec<String>,
 }
 
-pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
+pub fn run(printer: &Printer, command: &ConfCommand) -> CommandOutcome {
     match command {
         ConfCommand::Get { file } => get(printer, file),
         ConfCommand::Add(args) => {
@@ -62,7 +62,7 @@ pub fn run(printer: &Printer, command: &ConfCommand) -> Outcome {
     }
 }
 
-fn get(printer: &Printer, args: &ConfFileArgs) -> Outcome {
+fn get(printer: &Printer, args: &ConfFileArgs) -> CommandOutcome {
     let grammar = choose_grammar(args)?;
     let file = read(args, grammar, "get")?;
     let plugins = file.conf.plugins().map_err(|e| conf_error(e, &args.conf))?;
@@ -84,7 +84,7 @@ fn edit(
     verb: &str,
     edit_args: &ConfEditArgs,
     mut change: ConfChange,
-) -> Outcome {
+) -> CommandOutcome {
     let args = &edit_args.file;
     let grammar = choose_grammar(args)?;
     let to_error = |e: Failure| conf_error(e, &args.conf);
@@ -152,7 +152,7 @@ fn describe_edit(output: &ConfEditOutput) -> String {
 }
 
 /// Chooses the file's syntax, which depends on the version of Kong.
-fn choose_grammar(args: &ConfFileArgs) -> Outcome<Grammar> {
+fn choose_grammar(args: &ConfFileArgs) -> CommandOutcome<Grammar> {
     if let Some(version) = &args.kong {
         return Dialect::grammar_of(version).map_err(|failure| {
             CliError::usage(
@@ -185,7 +185,7 @@ fn plugins_key(grammar: Grammar) -> &'static str {
 }
 
 /// Reads the file. Fails if Kong takes no settings from it. `subcommand` is for the hint.
-fn read(args: &ConfFileArgs, grammar: Grammar, subcommand: &str) -> Outcome<ConfFile> {
+fn read(args: &ConfFileArgs, grammar: Grammar, subcommand: &str) -> CommandOutcome<ConfFile> {
     let file = ConfFile::read(&args.conf, grammar).map_err(|e| conf_error(e, &args.conf))?;
     let Some(other_format) = file.wrong_file_kind() else {
         return Ok(file);

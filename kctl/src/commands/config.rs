@@ -11,11 +11,11 @@ mod show;
 mod undo;
 
 use kctl_apply::apply;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 
 use crate::cli::ConfigCommand;
 
-pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: ConfigCommand) -> CommandOutcome {
     match command {
         ConfigCommand::List(args) => show::list(ctx, args).await,
         ConfigCommand::Get(args) => show::get(ctx, args).await,

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use kctl_client::context::{self, Context};
+use kctl_client::context::{self, ClusterContext};
 use kctl_client::output::{Printer, build_table};
-use kctl_client::{Outcome, file, plain_note};
+use kctl_client::{CommandOutcome, file, plain_note};
 use kctl_net::endpoint;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -14,7 +14,7 @@ use toml_edit::value;
 
 use crate::cli::ContextCommand;
 
-pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
+pub fn run(printer: &Printer, command: ContextCommand) -> CommandOutcome {
     match command {
         ContextCommand::List => list(printer),
         ContextCommand::Use { name } => make_current(&name),
@@ -26,7 +26,7 @@ pub fn run(printer: &Printer, command: ContextCommand) -> Outcome {
     }
 }
 
-fn make_current(name: &str) -> Outcome {
+fn make_current(name: &str) -> CommandOutcome {
     let contexts = context::load_file()?.contexts;
     if !contexts.contains_key(name) {
         let similar = did_you_mean(name, contexts.keys());
@@ -41,7 +41,7 @@ fn make_current(name: &str) -> Outcome {
 }
 
 /// Creates or updates a context, and makes it the current one. An existing one keeps its token.
-fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome {
+fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> CommandOutcome {
     let mut context = context::load_file()?
         .contexts
         .remove(name)
@@ -59,7 +59,7 @@ fn set(name: &str, endpoints: Vec<String>, ca_file: Option<PathBuf>) -> Outcome 
     Ok(())
 }
 
-fn list(printer: &Printer) -> Outcome {
+fn list(printer: &Printer) -> CommandOutcome {
     let file = context::load_file()?;
     let current = file.current.unwrap_or_default();
     let rows: Vec<_> = file
@@ -74,7 +74,7 @@ fn list(printer: &Printer) -> Outcome {
             })
         })
         .collect();
-    let row = |(name, context): (&String, &Context)| {
+    let row = |(name, context): (&String, &ClusterContext)| {
         let mark = if *name == current { "✔" } else { "" };
         let login = if context.token.is_some() { "yes" } else { "no" };
         vec![

@@ -9,7 +9,7 @@ mod session;
 
 use std::net::Ipv4Addr;
 
-use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_client::{CommandContext, CommandOutcome, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use serde_json::json;
@@ -17,14 +17,14 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::DashboardArgs;
-use members::Members;
-use session::Session;
+use members::DashboardMembers;
+use session::DashboardSession;
 
-pub(crate) async fn run(ctx: &CommandContext, args: DashboardArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: DashboardArgs) -> CommandOutcome {
     let listener = listen(args.port.unwrap_or(0)).await?;
     let address = listener.local_addr()?;
-    let members = Members::find(ctx.client.clone()).await?;
-    let session = Session::new(address.port());
+    let members = DashboardMembers::find(ctx.client.clone()).await?;
+    let session = DashboardSession::new(address.port());
     let link = format!("http://{address}{}", session.link());
 
     let mut interrupt = signal(SignalKind::interrupt())?;

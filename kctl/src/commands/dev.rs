@@ -1,6 +1,6 @@
 //! `kctl dev`: runs members, agents and Kongs on this machine, for trying kctl out.
 //!
-//! A supervisor from `kctl-stand-in` starts the processes of a [`Plan`]. In the foreground, it runs
+//! A supervisor from `kctl-stand-in` starts the processes of a [`DevPlan`]. In the foreground, it runs
 //! in this process, followed by a [`demo`]. With `--detach`, it runs as `kctl dev supervise` until
 //! `kctl dev down` stops it.
 
@@ -12,13 +12,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use kctl_client::output::{self, terminal};
-use kctl_client::{CliError, Outcome, plain_note};
+use kctl_client::{CliError, CommandOutcome, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::runtime::Poller;
-use kctl_stand_in::dev::postgres::Database;
-use kctl_stand_in::dev::{Plan, Request, health, ports, supervise};
+use kctl_stand_in::dev::postgres::DevDatabase;
+use kctl_stand_in::dev::{DevOptions, DevPlan, health, ports, supervise};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(90);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) async fn run(args: DevArgs) -> Outcome {
+pub(crate) async fn run(args: DevArgs) -> CommandOutcome {
     match &args.command {
         Some(DevCommand::Down { dir }) => down(dir).await,
         Some(DevCommand::Supervise { dir }) => run_supervisor(dir).await,
@@ -40,17 +40,18 @@ pub(crate) async fn run(args: DevArgs) -> Outcome {
     }
 }
 
-async fn make_plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
+async fn make_plan(args: &DevArgs, dir: PathBuf) -> CommandOutcome<DevPlan> {
     // Without `--kong` and `--pg`, the nodes run kctl's imitation of Kong.
     let kong = match (&args.kong, &args.pg) {
-        (Some(bin), Some(server)) => {
-            Some((std::fs::canonicalize(bin)?, Database::create(server).await?))
-        }
+        (Some(bin), Some(server)) => Some((
+            std::fs::canonicalize(bin)?,
+            DevDatabase::create(server).await?,
+        )),
         _ => None,
     };
     std::fs::create_dir_all(&dir)?;
     let dir = std::fs::canonicalize(dir)?;
-    let request = Request {
+    let request = DevOptions {
         dir,
         members: args.members,
         nodes: args.nodes,
@@ -59,12 +60,12 @@ async fn make_plan(args: &DevArgs, dir: PathBuf) -> Outcome<Plan> {
         kong_version: args.kong_version.clone(),
         kong,
     };
-    Ok(Plan::make(&request, &current_exe()?)?)
+    Ok(DevPlan::make(&request, &current_exe()?)?)
 }
 
 /// Runs the supervisor until it receives SIGTERM. The file `dev.pid` in `dir` has its process id.
-async fn run_supervisor(dir: &Path) -> Outcome {
-    let plan = Plan::load(dir)?;
+async fn run_supervisor(dir: &Path) -> CommandOutcome {
+    let plan = DevPlan::load(dir)?;
     std::fs::write(dir.join("dev.pid"), std::process::id().to_string())?;
     // `kctl dev --detach` has reserved the ports, but ends once the cluster is up. This process
     // reserves them from then on.
@@ -82,7 +83,7 @@ async fn run_supervisor(dir: &Path) -> Outcome {
     Ok(supervisor_result?)
 }
 
-async fn run_detached(args: &DevArgs) -> Outcome {
+async fn run_detached(args: &DevArgs) -> CommandOutcome {
     let dir = match &args.dir {
         Some(dir) => dir.clone(),
         None => tempfile::Builder::new()
@@ -124,8 +125,8 @@ async fn run_detached(args: &DevArgs) -> Outcome {
     output::write(format!("{}\n", plan.dir.display()).as_bytes())
 }
 
-async fn down(dir: &Path) -> Outcome {
-    let plan = Plan::load(dir)?;
+async fn down(dir: &Path) -> CommandOutcome {
+    let plan = DevPlan::load(dir)?;
     stop_supervisor(dir).await?;
     plan.clean_up()?;
     plain_note!("✔ down");
@@ -157,7 +158,7 @@ fn read_pid(file: &Path) -> Option<Pid> {
     Pid::from_raw(text.trim().parse().ok()?)
 }
 
-async fn run_in_foreground(args: &DevArgs) -> Outcome {
+async fn run_in_foreground(args: &DevArgs) -> CommandOutcome {
     let (dir, temporary) = match &args.dir {
         Some(dir) => (dir.clone(), None),
         None => {
@@ -216,14 +217,14 @@ async fn run_in_foreground(args: &DevArgs) -> Outcome {
 }
 
 /// Whether the outcome is an error that tells the user to read the logs in the directory.
-fn refers_to_logs(outcome: &Outcome) -> bool {
+fn refers_to_logs(outcome: &CommandOutcome) -> bool {
     let Err(CliError::Fault(fault)) = outcome else {
         return false;
     };
     fault.code == Code::DEV_UNHEALTHY || fault.code == Code::NOT_PROVEN
 }
 
-fn print_hints(plan: &Plan) {
+fn print_hints(plan: &DevPlan) {
     let kctl = format!("KCTL_CONFIG={}/kctl.toml kctl", plan.dir.display());
     plain_note!("  dashboard:  {kctl} dashboard");
     for node in &plan.nodes {
@@ -239,7 +240,7 @@ fn print_hints(plan: &Plan) {
     plain_note!("  remove:     {kctl} plugin remove my-plugin --all-nodes");
 }
 
-fn print_size(plan: &Plan) {
+fn print_size(plan: &DevPlan) {
     let members = plan.members.len();
     let nodes = plan.nodes.len();
     plain_note!(

@@ -4,12 +4,12 @@ pub mod cluster;
 pub mod local;
 mod show;
 
-use kctl_client::{CliError, Outcome, confirmation};
-use kctl_doctor::{Finding, Severity};
+use kctl_client::{CliError, CommandOutcome, confirmation};
+use kctl_doctor::{DoctorFinding, Severity};
 use kctl_protocol::codes::Code;
 
 /// Fails with the worst severity that was found. `Severity` sorts errors first.
-fn fail_on_findings(findings: &[Finding]) -> Outcome {
+fn fail_on_findings(findings: &[DoctorFinding]) -> CommandOutcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
         Some(worst) => Err(CliError::ProblemsFound {
@@ -22,7 +22,7 @@ fn read_kernel_release() -> String {
     std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default()
 }
 
-fn overall_status(findings: &[Finding]) -> &'static str {
+fn overall_status(findings: &[DoctorFinding]) -> &'static str {
     match findings.iter().map(|f| f.severity).min() {
         None => "ok",
         Some(Severity::Error) => "errors",
@@ -32,8 +32,8 @@ fn overall_status(findings: &[Finding]) -> &'static str {
 
 /// Asks before each repair that removes something or may not be what the user meant. Returns the
 /// repairs to make.
-fn confirm_repairs(findings: Vec<Finding>, yes: bool) -> Outcome<Vec<Finding>> {
-    let need_confirmation: Vec<&Finding> = findings.iter().filter(|f| f.asks).collect();
+fn confirm_repairs(findings: Vec<DoctorFinding>, yes: bool) -> CommandOutcome<Vec<DoctorFinding>> {
+    let need_confirmation: Vec<&DoctorFinding> = findings.iter().filter(|f| f.asks).collect();
     if yes || need_confirmation.is_empty() {
         return Ok(findings);
     }

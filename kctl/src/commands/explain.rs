@@ -1,16 +1,16 @@
 //! `kctl explain [CODE]`: says what a code means and what to do, or lists all codes.
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::{Printer, Table, build_wide_table};
-use kctl_protocol::codes::{self, Code, Entry};
+use kctl_protocol::codes::{self, Code, CodeEntry};
 use kctl_protocol::fault::Fault;
 
 /// How much of an unknown code the error repeats.
 const MAX_ECHOED_CHARS: usize = 80;
 
-pub fn run(printer: &Printer, code: Option<&str>) -> Outcome {
+pub fn run(printer: &Printer, code: Option<&str>) -> CommandOutcome {
     let Some(code) = code else {
-        let entries: Vec<&Entry> = codes::all().collect();
+        let entries: Vec<&CodeEntry> = codes::all().collect();
         return printer.print_list(
             &entries,
             |entry| entry.code.to_string(),
@@ -37,8 +37,8 @@ fn unknown_code_error(code: &str) -> Fault {
     Fault::new(Code::CODE_UNKNOWN, format!("there is no code {shown:?}")).hint(hint)
 }
 
-fn table(entries: &[&Entry], wide: bool) -> Table {
-    let row = |entry: &&Entry| {
+fn table(entries: &[&CodeEntry], wide: bool) -> Table {
+    let row = |entry: &&CodeEntry| {
         vec![
             entry.code.to_string(),
             entry.means.to_owned(),

@@ -6,14 +6,14 @@ use std::time::Duration;
 use kctl_client::client::GroupApi;
 use kctl_client::options::value_name;
 use kctl_client::output::{Table, build_table, format_time};
-use kctl_client::{CommandContext, Outcome};
-use kctl_protocol::level::Level;
+use kctl_client::{CommandContext, CommandOutcome};
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::node_state::HoldChange;
 use kctl_protocol::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
 use crate::cli::{ConfigDenials, GroupArgs, GroupCommand};
 
-pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> CommandOutcome {
     let hold = |args: GroupArgs, hold: HoldChange| SetGroupRequest {
         group: args.group,
         hold: hold.into(),
@@ -28,7 +28,9 @@ pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> Outcome 
         GroupCommand::Unhold(args) => set(ctx, hold(args, HoldChange::Unhold)).await,
         GroupCommand::Set(args) => {
             if args.max_watch_ms.is_some() || args.default_max_watch {
-                ctx.client.require_level(Level::SIX, "--max-watch").await?;
+                ctx.client
+                    .require_level(FeatureLevel::SIX, "--max-watch")
+                    .await?;
             }
             let request = SetGroupRequest {
                 group: args.group,
@@ -58,7 +60,7 @@ fn read_flag_pair(on: bool, off: bool) -> Option<bool> {
     if on || off { Some(on) } else { None }
 }
 
-async fn list(ctx: &CommandContext) -> Outcome {
+async fn list(ctx: &CommandContext) -> CommandOutcome {
     let response = ctx
         .client
         .unary(GroupApi::list, ListGroupsRequest::default())
@@ -70,7 +72,7 @@ async fn list(ctx: &CommandContext) -> Outcome {
     )
 }
 
-async fn set(ctx: &CommandContext, request: SetGroupRequest) -> Outcome {
+async fn set(ctx: &CommandContext, request: SetGroupRequest) -> CommandOutcome {
     let view = ctx.client.unary(GroupApi::set, request.clone()).await?;
     ctx.printer
         .print_data(&view, &format!("group/{}", view.name), || {

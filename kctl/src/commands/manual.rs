@@ -8,12 +8,12 @@ mod options;
 use std::path::Path;
 
 use clap::CommandFactory as _;
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_protocol::text::normalize_spaces;
 
 use crate::cli::Cli;
 
-pub fn write_man_pages(dir: &Path) -> Outcome {
+pub fn write_man_pages(dir: &Path) -> CommandOutcome {
     std::fs::create_dir_all(dir)?;
     for command in [
         Cli::command(),
@@ -26,7 +26,7 @@ pub fn write_man_pages(dir: &Path) -> Outcome {
 }
 
 /// Writes the generated pages of docs/ into `dir`.
-pub fn write_markdown(dir: &Path) -> Outcome {
+pub fn write_markdown(dir: &Path) -> CommandOutcome {
     std::fs::create_dir_all(dir)?;
     for (name, text) in render_pages() {
         std::fs::write(dir.join(name), text)?;

@@ -12,7 +12,7 @@ mod reconcile;
 use std::time::Duration;
 
 use kctl_client::output::Printer;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::certificate::JoinRole;
 use kctl_protocol::proto::v1::NodesResponse;
 
@@ -24,9 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
 pub(crate) async fn run(
     printer: &Printer,
-    ctx: impl Fn() -> Outcome<CommandContext>,
+    ctx: impl Fn() -> CommandOutcome<CommandContext>,
     command: NodeCommand,
-) -> Outcome {
+) -> CommandOutcome {
     match command {
         NodeCommand::Init(args) => init::run(printer, ctx, args).await,
         NodeCommand::Token(JoinTokenCommand::Create(args)) => {
@@ -50,7 +50,7 @@ fn print_result(
     response: &NodesResponse,
     dry_run: bool,
     result: &str,
-) -> Outcome {
+) -> CommandOutcome {
     let prefix = if dry_run { "would be: " } else { "" };
     ctx.printer.print_value(response, "nodes", || {
         response

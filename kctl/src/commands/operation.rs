@@ -12,17 +12,17 @@ use kctl_client::output::{Table, build_wide_table, format_time, remember_changes
 use kctl_client::progress::outcome::print_remainder;
 use kctl_client::progress::{self, description, verdict};
 use kctl_client::query::{fetch_change, fetch_operations};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use kctl_protocol::suggestion::find_commands;
 
 use crate::cli::{OperationCommand, OperationName};
-use intervention::Action;
+use intervention::FollowedIntervention;
 use lookup::Purpose;
 
 const MENTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> CommandOutcome {
     if let Some((name, purpose)) = id_argument(&mut command) {
         name.id = lookup::resolve(ctx, name, purpose).await?;
     }
@@ -61,16 +61,22 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
         }
         OperationCommand::Logs { name, node } => logs::run(ctx, &name.id, node.as_deref()).await,
         OperationCommand::Pause(args) => intervention::pause(ctx, args).await,
-        OperationCommand::Resume(args) => intervention::follow(ctx, args, Action::Resume).await,
-        OperationCommand::Promote(args) => intervention::follow(ctx, args, Action::Promote).await,
+        OperationCommand::Resume(args) => {
+            intervention::follow(ctx, args, FollowedIntervention::Resume).await
+        }
+        OperationCommand::Promote(args) => {
+            intervention::follow(ctx, args, FollowedIntervention::Promote).await
+        }
         OperationCommand::Retry {
             follow,
             failed_only,
-        } => intervention::follow(ctx, follow, Action::Retry { failed_only }).await,
+        } => intervention::follow(ctx, follow, FollowedIntervention::Retry { failed_only }).await,
         OperationCommand::Excuse { intervention, node } => {
             intervention::excuse(ctx, intervention, node).await
         }
-        OperationCommand::Abort(args) => intervention::follow(ctx, args, Action::Abort).await,
+        OperationCommand::Abort(args) => {
+            intervention::follow(ctx, args, FollowedIntervention::Abort).await
+        }
     }
 }
 
@@ -121,7 +127,7 @@ fn id_argument(command: &mut OperationCommand) -> Option<(&mut OperationName, Pu
     }
 }
 
-async fn list(ctx: &CommandContext, limit: u32, running: bool) -> Outcome {
+async fn list(ctx: &CommandContext, limit: u32, running: bool) -> CommandOutcome {
     let request = ListOperationsRequest {
         limit,
         running,

@@ -26,7 +26,7 @@ mod versions;
 
 use kctl_apply::apply;
 use kctl_client::output::Printer;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::source;
 
 use crate::cli::{PluginCommand, RemoveStep};
@@ -34,9 +34,9 @@ use crate::cli::{PluginCommand, RemoveStep};
 /// `ctx` fails without a configured control plane, so only the commands that need one call it.
 pub(crate) async fn run(
     printer: &Printer,
-    ctx: impl Fn() -> Outcome<CommandContext>,
+    ctx: impl Fn() -> CommandOutcome<CommandContext>,
     command: PluginCommand,
-) -> Outcome {
+) -> CommandOutcome {
     // Reject the name of a plugin that comes with Kong, with a hint at `kctl config`.
     bundled::refer_to_config(&command)?;
     match command {

@@ -4,12 +4,12 @@ mod text;
 
 use kctl_client::client::ClusterApi;
 use kctl_client::output::{adapt_suggestions, remember_changes};
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_protocol::attention;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{StatusRequest, StatusView};
 
-pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> CommandOutcome {
     if !watch {
         return print(ctx, &ctx.client.status().await?);
     }
@@ -33,7 +33,7 @@ pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> Outcome {
     }
 }
 
-fn print(ctx: &CommandContext, view: &StatusView) -> Outcome {
+fn print(ctx: &CommandContext, view: &StatusView) -> CommandOutcome {
     // Older control planes leave the list out.
     let mut view = StatusView {
         attention: attention::list(view),

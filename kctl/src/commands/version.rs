@@ -6,7 +6,7 @@ use kctl_client::client::ClusterApi;
 use kctl_client::context_choice::choose_context;
 use kctl_client::global_flags::Global;
 use kctl_client::output::Printer;
-use kctl_client::{Client, Outcome};
+use kctl_client::{Client, CommandOutcome};
 use kctl_protocol::proto::v1::VersionRequest;
 use serde::Serialize;
 
@@ -20,7 +20,7 @@ struct Versions {
     server: Option<String>,
 }
 
-pub(crate) async fn run(global: &Global, printer: &Printer) -> Outcome {
+pub(crate) async fn run(global: &Global, printer: &Printer) -> CommandOutcome {
     let server = match choose_context(global) {
         Ok(context) => {
             let client = Client::new(context)?;

@@ -5,14 +5,14 @@
 //! one and changes nothing. Misspelt words are left to clap.
 //!
 //! A *candidate* is the line with a real command, such as `plugin list`, in place of its leading
-//! words: `get plugins -o json` gives `plugin list -o json`. [`Fit`] says how well that command
+//! words: `get plugins -o json` gives `plugin list -o json`. [`ArgumentFit`] says how well that command
 //! takes the arguments, perhaps after a [`repair`], and sorts the best first.
 
 use clap::Command;
 use clap::error::ErrorKind;
 
-use super::line::Line;
-use super::repair::{Fit, find_rejected, repair};
+use super::line::TypedLine;
+use super::repair::{ArgumentFit, find_rejected, repair};
 use super::vocabulary::{PHRASES, READ_ONLY_VERBS, find_alternative, measure_distance};
 use super::{list_commands, path_of};
 
@@ -24,12 +24,12 @@ const CHANGE_VERBS: [&str; 2] = ["history", "undo"];
 
 #[derive(Debug)]
 pub enum Guess {
-    Run(Line),
+    Run(TypedLine),
     /// A message that names the mistake and the right commands.
     Advise(String),
 }
 
-pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> {
+pub fn guess(root: &Command, line: &TypedLine, error: &clap::Error) -> Option<Guess> {
     let command_path = path_of(line.find_command(root));
     match error.kind() {
         // The word after the valid part of the path is the unknown one.
@@ -51,7 +51,7 @@ pub fn guess(root: &Command, line: &Line, error: &clap::Error) -> Option<Guess> 
 }
 
 /// Whether a name stands in place of the id of a change, as in `undo my-plugin`.
-fn has_name_for_change(line: &Line) -> bool {
+fn has_name_for_change(line: &TypedLine) -> bool {
     match line.words.as_slice() {
         [verb, operand, ..] => {
             CHANGE_VERBS.contains(&verb.as_str()) && operand.contains(char::is_alphabetic)
@@ -61,7 +61,7 @@ fn has_name_for_change(line: &Line) -> bool {
 }
 
 /// For a line whose first `count` words name no command.
-fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
+fn guess_command(root: &Command, line: &TypedLine, count: usize) -> Option<Guess> {
     let typed = line.words.get(..count)?.join(" ");
     let mistake = format!("kctl has no command `{}`", typed.escape_debug());
     if let Some(advice) = advise_on_missing_feature(root, line) {
@@ -71,9 +71,9 @@ fn guess_command(root: &Command, line: &Line, count: usize) -> Option<Guess> {
     choose_candidate(root, &mistake, &list_candidates(root, line, count))
 }
 
-fn choose_candidate(root: &Command, mistake: &str, candidates: &[Line]) -> Option<Guess> {
+fn choose_candidate(root: &Command, mistake: &str, candidates: &[TypedLine]) -> Option<Guess> {
     let accepted = select_accepted(root, candidates);
-    if let [(Fit::Exact, only)] = accepted.as_slice()
+    if let [(ArgumentFit::Exact, only)] = accepted.as_slice()
         && READ_ONLY_VERBS.contains(&only.find_command(root).get_name())
     {
         return Some(Guess::Run(only.clone()));
@@ -87,15 +87,15 @@ fn choose_candidate(root: &Command, mistake: &str, candidates: &[Line]) -> Optio
     // The user may have typed only a noun, which was read as `NOUN list`. Suggest the noun's help
     // then, because it shows all verbs.
     words.pop_if(|verb| verb == "list");
-    let help = Line {
+    let help = TypedLine {
         words,
         rest: vec!["-h".to_owned()],
     };
-    advise(root, mistake, &[(Fit::Repaired, help)])
+    advise(root, mistake, &[(ArgumentFit::Repaired, help)])
 }
 
 /// Says what to use instead, if the line asks for something that kctl lacks, such as `repo add`.
-fn advise_on_missing_feature(root: &Command, line: &Line) -> Option<&'static str> {
+fn advise_on_missing_feature(root: &Command, line: &TypedLine) -> Option<&'static str> {
     const NOUN_AND_VERB: usize = 2;
     let options = line.rest.iter().filter(|arg| arg.starts_with('-'));
     let mut clues = line.words.iter().take(NOUN_AND_VERB).chain(options);
@@ -109,7 +109,7 @@ fn advise_on_missing_feature(root: &Command, line: &Line) -> Option<&'static str
 /// For a line whose command, `command_path`, does not take the argument `rejected`.
 fn guess_arguments(
     root: &Command,
-    line: &Line,
+    line: &TypedLine,
     command_path: &[&str],
     rejected: &str,
 ) -> Option<Guess> {
@@ -133,7 +133,7 @@ fn guess_arguments(
 
 /// The candidates for the longest run of leading words that matches any command. The run has at
 /// least `min_words` words.
-fn list_candidates(root: &Command, line: &Line, min_words: usize) -> Vec<Line> {
+fn list_candidates(root: &Command, line: &TypedLine, min_words: usize) -> Vec<TypedLine> {
     let shortest = min_words.max(1);
     let longest = line.words.len().min(MAX_WORDS);
     for count in (shortest..=longest).rev() {
@@ -217,7 +217,7 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
 }
 
 /// The candidates that take the line's arguments: the best of each noun.
-fn select_accepted(root: &Command, candidates: &[Line]) -> Vec<(Fit, Line)> {
+fn select_accepted(root: &Command, candidates: &[TypedLine]) -> Vec<(ArgumentFit, TypedLine)> {
     let mut accepted = Vec::new();
     for same_noun in candidates.chunk_by(|a, b| a.words.first() == b.words.first()) {
         let repaired = same_noun
@@ -228,7 +228,7 @@ fn select_accepted(root: &Command, candidates: &[Line]) -> Vec<(Fit, Line)> {
     accepted
 }
 
-fn advise(root: &Command, mistake: &str, accepted: &[(Fit, Line)]) -> Option<Guess> {
+fn advise(root: &Command, mistake: &str, accepted: &[(ArgumentFit, TypedLine)]) -> Option<Guess> {
     if accepted.is_empty() {
         return None;
     }
@@ -239,7 +239,11 @@ fn advise(root: &Command, mistake: &str, accepted: &[(Fit, Line)]) -> Option<Gue
             .get_about()
             .map(ToString::to_string)
             .unwrap_or_default();
-        let missing = if *fit == Fit::Incomplete { " …" } else { "" };
+        let missing = if *fit == ArgumentFit::Incomplete {
+            " …"
+        } else {
+            ""
+        };
         text += &format!("\n  {line}{missing}\n      {about}");
     }
     Some(Guess::Advise(text))

@@ -3,7 +3,7 @@
 //! In `examples.txt`, each paragraph has a command's name in brackets and then its examples.
 
 use clap::{Arg, ArgAction, Command};
-use kctl_client::command_effect::Effect;
+use kctl_client::command_effect::CommandEffect;
 
 use super::line::strip_option;
 use super::path_of;
@@ -132,7 +132,7 @@ fn supports_local(command: &Command) -> bool {
     let path = path_of(command);
     let noun = path.first().copied().unwrap_or_default();
     let verb = path.get(1).copied().unwrap_or_default();
-    let effect_on_local_kong = Effect::of(noun, verb);
+    let effect_on_local_kong = CommandEffect::of(noun, verb);
     effect_on_local_kong.is_some()
 }
 

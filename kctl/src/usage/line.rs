@@ -6,13 +6,13 @@ use std::fmt;
 use clap::{Arg, Command};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct TypedLine {
     /// The words that may name a command. Global options may have stood between them.
     pub words: Vec<String>,
     pub rest: Vec<String>,
 }
 
-impl Line {
+impl TypedLine {
     /// `args` begins with the program.
     pub fn split(root: &Command, args: &[OsString]) -> Self {
         let mut line = Self::default();
@@ -103,7 +103,7 @@ pub fn strip_option<'a>(option: &Arg, text: &'a str) -> Option<&'a str> {
 
 /// The line may end up in the log of a pipeline, so `…` stands for values that can be secret:
 /// tokens, assigned values, URLs and free text.
-impl fmt::Display for Line {
+impl fmt::Display for TypedLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "kctl {}", self.words.join(" "))?;
         let mut previous = "";

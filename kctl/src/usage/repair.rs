@@ -1,12 +1,12 @@
 //! Rewrites the options and operands of other tools, until clap accepts a line.
 //!
-//! For example, `--json` becomes `-o json`. A [`Line`] is a command line: the words that name the
+//! For example, `--json` becomes `-o json`. A [`TypedLine`] is a command line: the words that name the
 //! command, and the arguments after them (`rest`).
 
 use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
 
-use super::line::{Line, strip_option};
+use super::line::{TypedLine, strip_option};
 use super::vocabulary::{OPERAND_OPTIONS, translate_option};
 
 /// A line with more mistakes probably means something else.
@@ -14,7 +14,7 @@ const MAX_EDITS: usize = 4;
 
 /// How well a line's arguments suit its command, the best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fit {
+pub enum ArgumentFit {
     Exact,
     Repaired,
     /// A required argument is missing.
@@ -22,16 +22,16 @@ pub enum Fit {
 }
 
 /// `None` if the arguments are not for this command.
-pub fn repair(root: &Command, line: Line) -> Option<(Fit, Line)> {
+pub fn repair(root: &Command, line: TypedLine) -> Option<(ArgumentFit, TypedLine)> {
     search(&mut root.clone(), line, 0)
 }
 
 /// Tries each cure for the first mistake that clap finds, depth first. `edits` counts those so far.
-fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
+fn search(root: &mut Command, line: TypedLine, edits: usize) -> Option<(ArgumentFit, TypedLine)> {
     let fit = if edits == 0 {
-        Fit::Exact
+        ArgumentFit::Exact
     } else {
-        Fit::Repaired
+        ArgumentFit::Repaired
     };
     let Err(error) = root.try_get_matches_from_mut(line.to_args()) else {
         return Some((fit, line));
@@ -39,7 +39,7 @@ fn search(root: &mut Command, line: Line, edits: usize) -> Option<(Fit, Line)> {
     let command = line.find_command(root);
     let variants = match error.kind() {
         ErrorKind::DisplayHelp => return Some((fit, line)),
-        ErrorKind::MissingRequiredArgument => return Some((Fit::Incomplete, line)),
+        ErrorKind::MissingRequiredArgument => return Some((ArgumentFit::Incomplete, line)),
         _ if edits == MAX_EDITS => return None,
         // clap's answers to `--version 1.2` and to `--version=1.2`.
         ErrorKind::DisplayVersion | ErrorKind::TooManyValues => vec![move_version(command, &line)?],
@@ -70,7 +70,7 @@ fn find_invalid_operand(error: &clap::Error) -> Option<String> {
 }
 
 /// Helm's `NAME --version 1.2` is `NAME@1.2`. As typed, it would print kctl's version and succeed.
-fn move_version(command: &Command, line: &Line) -> Option<Line> {
+fn move_version(command: &Command, line: &TypedLine) -> Option<TypedLine> {
     let takes_plugin = command
         .get_positionals()
         .any(|arg| arg.get_id() == "reference");
@@ -105,7 +105,7 @@ fn take_version(args: &mut Vec<String>) -> Option<String> {
 }
 
 /// The lines in which an option of `command` stands for the `rejected` argument.
-fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Vec<Line>> {
+fn replace_argument(command: &Command, line: &TypedLine, rejected: &str) -> Option<Vec<TypedLine>> {
     let at = line
         .rest
         .iter()
@@ -135,11 +135,11 @@ fn replace_argument(command: &Command, line: &Line, rejected: &str) -> Option<Ve
 /// and `value` take the place of the argument `line.rest[at]`.
 fn list_variants(
     command: &Command,
-    line: &Line,
+    line: &TypedLine,
     at: usize,
     replacements: &[&str],
     value: Option<&str>,
-) -> Vec<Line> {
+) -> Vec<TypedLine> {
     let mut variants = Vec::new();
     for replacement in replacements {
         let words: Vec<_> = replacement.split_whitespace().collect();

@@ -71,7 +71,7 @@ fn guess_for(typed: &str) -> Option<Guess> {
     let args = split(&format!("kctl {typed}"));
     let root = build_tree();
     let error = parse_exactly(&args).expect_err(typed);
-    guess::guess(&root, &Line::split(&root, &args), &error)
+    guess::guess(&root, &TypedLine::split(&root, &args), &error)
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Arg, Args};
 use kctl_client::options::{AcceptArg, ProbeArgs};
 use kctl_install::source::args::SourceArgs;
-use kctl_lint::{Policy, parse_policy};
+use kctl_lint::{RuleOverride, parse_policy};
 
 #[derive(Clone, Debug, Args)]
 #[command(mut_args = reword_shared_argument)]
@@ -58,7 +58,7 @@ pub struct TryArgs {
     /// Change the level of a rule to error, warning, note or off; repeatable.
     #[arg(long, value_name = "RULE=LEVEL", value_parser = parse_policy, value_delimiter = ',')]
     #[arg(help_heading = "Linter")]
-    pub policy: Vec<Policy>,
+    pub policy: Vec<RuleOverride>,
     /// Skip the linter.
     #[arg(long, help_heading = "Linter")]
     pub no_lint: bool,

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_rehearsal::explore;
-use kctl_rehearsal::outputs::{Channel, Output};
-use kctl_rehearsal::plan::{Plan, Request};
-use kctl_rehearsal::run::{Answer, Exchange, Message};
+use kctl_rehearsal::outputs::{Channel, PluginOutput};
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
+use kctl_rehearsal::run::{ClientResponse, Exchange, Message};
 use serde::Serialize;
 
 use crate::log::{self, LogLine};
@@ -46,7 +46,7 @@ pub struct OutputReport {
 pub struct ResponseReport {
     pub status: u16,
     #[serde(flatten)]
-    pub content: Content,
+    pub content: MessageContent,
 }
 
 #[derive(Serialize)]
@@ -56,26 +56,26 @@ pub struct UpstreamReport {
     pub method: String,
     pub path: String,
     #[serde(flatten)]
-    pub content: Content,
+    pub content: MessageContent,
 }
 
 #[derive(Serialize)]
-pub struct Content {
+pub struct MessageContent {
     pub headers: BTreeMap<String, Vec<String>>,
     pub body: String,
 }
 
 impl RequestReport {
     pub fn new(
-        plan: &Plan,
-        request: &Request,
+        plan: &RehearsalPlan,
+        request: &PlannedRequest,
         exchange: &Exchange,
         release: &Staged<'_>,
         intended: IntendedEffects,
     ) -> Self {
         let mut problems = match exchange.answer {
             // Kong throws when it loses a plugin server, which would hide the crash.
-            Answer::Crashed => Vec::new(),
+            ClientResponse::Crashed => Vec::new(),
             _ => verdict::find_errors(&exchange.calls, release),
         };
         // After an uncaught error, a bad answer is only its consequence.
@@ -83,17 +83,17 @@ impl RequestReport {
             problems.extend(verdict::check_answer(request, exchange, intended));
         }
         let response = match &exchange.answer {
-            Answer::Response { status, message } => Some(ResponseReport {
+            ClientResponse::Response { status, message } => Some(ResponseReport {
                 status: *status,
                 content: message.into(),
             }),
-            Answer::Broken | Answer::TimedOut | Answer::Crashed => None,
+            ClientResponse::Broken | ClientResponse::TimedOut | ClientResponse::Crashed => None,
         };
         let upstream = exchange.upstream.as_ref().map(|upstream| UpstreamReport {
             address: upstream.address.clone(),
             method: upstream.method.clone(),
             path: upstream.path.clone(),
-            content: Content::from(&upstream.message),
+            content: MessageContent::from(&upstream.message),
         });
         let route = exchange
             .route_id
@@ -115,7 +115,7 @@ impl RequestReport {
 }
 
 /// The report shows the log and the upstream's query by themselves.
-fn list_outputs(outputs: &[Output], release: &Staged<'_>) -> Vec<OutputReport> {
+fn list_outputs(outputs: &[PluginOutput], release: &Staged<'_>) -> Vec<OutputReport> {
     outputs
         .iter()
         .filter(|output| !matches!(output.channel, Channel::Log | Channel::Reordering))
@@ -128,7 +128,7 @@ fn list_outputs(outputs: &[Output], release: &Staged<'_>) -> Vec<OutputReport> {
         .collect()
 }
 
-impl From<&Message> for Content {
+impl From<&Message> for MessageContent {
     fn from(message: &Message) -> Self {
         let mut headers: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (name, value) in &message.headers {

@@ -2,7 +2,7 @@
 
 use kctl_apply::problem::explain_quoting;
 use kctl_kong_config::patch::remove_field;
-use kctl_lint::Schema;
+use kctl_lint::InspectedSchema;
 use kctl_protocol::spelling::did_you_mean;
 use serde_json::{Map, Value};
 
@@ -47,7 +47,7 @@ pub fn merge(config: &mut Value, values: &Value) {
 }
 
 /// A schema demands a field with `required = true`, or with `ne = null` ("not equal").
-pub fn is_required(schema: &Schema, path: &str) -> bool {
+pub fn is_required(schema: &InspectedSchema, path: &str) -> bool {
     schema.fields.get(path).is_some_and(|attributes| {
         attributes.get("required") == Some(&Value::Bool(true))
             || attributes.get("ne") == Some(&Value::Null)
@@ -55,7 +55,7 @@ pub fn is_required(schema: &Schema, path: &str) -> bool {
 }
 
 /// The fields at the top of `config`.
-pub fn list_names(schema: &Schema) -> impl Iterator<Item = &str> {
+pub fn list_names(schema: &InspectedSchema) -> impl Iterator<Item = &str> {
     schema
         .fields
         .keys()
@@ -64,7 +64,7 @@ pub fn list_names(schema: &Schema) -> impl Iterator<Item = &str> {
 }
 
 /// Says how to correct the first misspelt field or unquoted value in `values`, the record at `path`.
-pub fn suggest_correction(schema: &Schema, path: &str, values: &Value) -> Option<String> {
+pub fn suggest_correction(schema: &InspectedSchema, path: &str, values: &Value) -> Option<String> {
     let prefix = format!("{path}.");
     values.as_object()?.iter().find_map(|(name, value)| {
         let path = format!("{prefix}{name}");
@@ -88,7 +88,7 @@ pub fn suggest_correction(schema: &Schema, path: &str, values: &Value) -> Option
 }
 
 /// Whether a required field has no default. Kong fills in a required record itself.
-pub fn needs_values(schema: &Schema) -> bool {
+pub fn needs_values(schema: &InspectedSchema) -> bool {
     list_names(schema).any(|field| {
         let path = format!("config.{field}");
         let attributes = &schema.fields[&path];
@@ -99,7 +99,7 @@ pub fn needs_values(schema: &Schema) -> bool {
 
 /// Reads `config.minute=5`, the notation of Kong's Admin API, as `minute=5`, unless the plugin may
 /// have a field named `config`.
-fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
+fn unwrap_config(config: &Value, schema: Option<&InspectedSchema>) -> Value {
     // A schema lists the plugin's field `x` under the path `config.x`.
     let has_no_field_named_config =
         schema.is_some_and(|schema| !schema.fields.contains_key("config.config"));
@@ -115,7 +115,11 @@ fn unwrap_config(config: &Value, schema: Option<&Schema>) -> Value {
 /// Fits `config` to the release with the schema `own`, when `--against` compares it with another
 /// release. Removes the fields that only the `other` schema has, and returns their paths. A field
 /// that both lack stays, so that Kong reports a misspelt name.
-pub fn remove_foreign_fields(config: &mut Value, own: &Schema, other: &Schema) -> Vec<String> {
+pub fn remove_foreign_fields(
+    config: &mut Value,
+    own: &InspectedSchema,
+    other: &InspectedSchema,
+) -> Vec<String> {
     let foreign_paths = other
         .fields
         .keys()
@@ -142,7 +146,7 @@ pub fn lacks_config(plugin: &StagedPlugin<'_>) -> bool {
 
 /// The schema comes from the linter, which only simulates some of Kong's modules. The parts that
 /// depend on those may have any field.
-fn may_have_field(schema: &Schema, path: &str) -> bool {
+fn may_have_field(schema: &InspectedSchema, path: &str) -> bool {
     let mut unknown_parts = schema
         .simulated
         .iter()

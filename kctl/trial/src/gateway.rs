@@ -1,7 +1,7 @@
 //! Writes the gateway of `kctl plugin try` as a declarative configuration: the user's decK files,
 //! if any, and the route and configurations that they lack. Pure.
 
-use kctl_kong_config::declarative::Entities;
+use kctl_kong_config::declarative::DeclaredEntities;
 use serde_json::{Value, json};
 
 use crate::fields;
@@ -32,7 +32,7 @@ pub fn build(files: Option<&Value>, plugins: &[StagedPlugin<'_>], config: &Value
     let mut gateway = files
         .cloned()
         .unwrap_or_else(|| json!({"_format_version": "3.0"}));
-    let has_routes = Entities::new(&gateway)
+    let has_routes = DeclaredEntities::new(&gateway)
         .iter()
         .any(|entity| entity.kind == "routes");
     if !has_routes {
@@ -107,7 +107,7 @@ pub fn fill_in_protocols(gateway: &mut Value) {
 /// planner takes such an entity for one without HTTP, so Kong never gets to reject it.
 pub fn list_unknown_protocols(gateway: &Value) -> Vec<String> {
     let mut mistakes = Vec::new();
-    for entity in Entities::new(gateway).iter() {
+    for entity in DeclaredEntities::new(gateway).iter() {
         let fields: &[&str] = match entity.kind {
             "services" => &["url", "protocol"],
             "routes" | "plugins" => &["protocols"],

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 
 use kctl_apply::problem::reject_path;
 use kctl_client::options::AcceptArg;
-use kctl_client::{CliError, Outcome, plain_note};
+use kctl_client::{CliError, CommandOutcome, plain_note};
 use kctl_export::{TreeRelease, check_no_conflicts};
 use kctl_install::resolve::resolve;
-use kctl_install::source::{Destination, NewLock};
+use kctl_install::source::{InstallDestination, NewLock};
 use kctl_kong::scratch::rehearsal::Confinement;
 use kctl_kong_config::patch::{assign, parse_value};
 use kctl_lint::KongTarget;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::rehearsal::{IntendedEffects, RehearsalTask};
-use kctl_source::{Options, Reference, Request};
+use kctl_source::{FetchRequest, SourceOptions, SourceReference};
 use serde_json::Value;
 
 use crate::args::TryArgs;
@@ -25,7 +25,7 @@ use crate::probes::{self, ProbeWithBody};
 /// The index of the plugin that `--against` replaces, in each list of references or releases.
 const FIRST_PLUGIN: usize = 0;
 
-pub struct Input {
+pub struct TrialInput {
     /// The values of `FIELD=VALUE`.
     pub config: Value,
     pub probes: Vec<ProbeWithBody>,
@@ -37,10 +37,10 @@ pub struct Input {
     files: Vec<PathBuf>,
     /// The plugins and their dependencies. They are parsed once, because a path that is missing
     /// while the user edits it would look like the name of a rock.
-    references: Vec<Reference>,
+    references: Vec<SourceReference>,
     /// Another release of the plugin, to compare with.
-    against: Option<Reference>,
-    options: Options,
+    against: Option<SourceReference>,
+    options: SourceOptions,
     /// An option that the user gave and that fits only one plugin, for the error if there are
     /// several.
     single_plugin_option: Option<&'static str>,
@@ -74,8 +74,8 @@ impl Packed {
     }
 }
 
-impl Input {
-    pub fn of(args: &TryArgs) -> Outcome<Self> {
+impl TrialInput {
+    pub fn of(args: &TryArgs) -> CommandOutcome<Self> {
         let mut sources = vec![args.source.reference.as_path()];
         let mut assignments = Vec::new();
         // clap puts all further operands into `dependencies`, including those like `FIELD=VALUE`.
@@ -87,8 +87,8 @@ impl Input {
         }
 
         let current_dir = Path::new("");
-        let parse_reference = |word: &Path| Reference::parse(word, current_dir);
-        let references = Reference::parse_all(sources, parse_reference)?;
+        let parse_reference = |word: &Path| SourceReference::parse(word, current_dir);
+        let references = SourceReference::parse_all(sources, parse_reference)?;
         warn_of_stray_word(&references);
         let probes = probes::read(args).map_err(CliError::Usage)?;
         let mut config = serde_json::Map::new();
@@ -126,16 +126,16 @@ impl Input {
         let references = self.references.iter().chain(&self.against);
         references
             .filter_map(|reference| match reference {
-                Reference::Path(path) => Some(path.clone()),
-                Reference::Url(_) | Reference::Rock(_) => None,
+                SourceReference::Path(path) => Some(path.clone()),
+                SourceReference::Url(_) | SourceReference::Rock(_) => None,
             })
             .chain(self.files.iter().cloned())
             .collect()
     }
 
-    pub async fn pack(&self, kong: KongTarget) -> Outcome<Packed> {
+    pub async fn pack(&self, kong: KongTarget) -> CommandOutcome<Packed> {
         let files = DeckFiles::read(&self.files)?;
-        let request = Request::new(self.options.clone(), self.references.clone());
+        let request = FetchRequest::new(self.options.clone(), self.references.clone());
         let (new, lock) = self.pack_request(request, kong).await?;
         let mut former = None;
         if let Some(against) = &self.against {
@@ -153,22 +153,22 @@ impl Input {
 
     /// What to pack for `--against`: that source in place of the plugin's, with the same
     /// dependencies. The options that identify the new release do not apply to it.
-    fn request_for(&self, against: &Reference) -> Request {
+    fn request_for(&self, against: &SourceReference) -> FetchRequest {
         let mut options = self.options.clone();
         options.sha256 = None;
         options.lock = None;
         options.choice.as_version = None;
         let mut references = self.references.clone();
         references[FIRST_PLUGIN] = against.clone();
-        Request::new(options, references)
+        FetchRequest::new(options, references)
     }
 
     async fn pack_request(
         &self,
-        request: Request,
+        request: FetchRequest,
         kong: KongTarget,
-    ) -> Outcome<(Plugins, Option<NewLock>)> {
-        let destination = Destination {
+    ) -> CommandOutcome<(Plugins, Option<NewLock>)> {
+        let destination = InstallDestination {
             cluster: None,
             kong: Some(kong),
             may_ask: false,
@@ -199,20 +199,20 @@ pub fn parse_assignment(word: &Path) -> Option<(String, String)> {
 }
 
 /// In `./x header X-Foo`, the user has probably forgotten a `=`.
-fn warn_of_stray_word(references: &[Reference]) {
+fn warn_of_stray_word(references: &[SourceReference]) {
     let first_rock = references
         .iter()
         .skip(1)
         .find_map(|reference| match reference {
-            Reference::Rock(rock) => Some(rock.full_name()),
-            Reference::Path(_) | Reference::Url(_) => None,
+            SourceReference::Rock(rock) => Some(rock.full_name()),
+            SourceReference::Path(_) | SourceReference::Url(_) => None,
         });
     if let Some(name) = first_rock {
         plain_note!("▲ taking {name} for the name of a rock; to set a field, write FIELD=VALUE");
     }
 }
 
-fn ensure_same_plugin(former: &TreeRelease, new: &TreeRelease) -> Outcome {
+fn ensure_same_plugin(former: &TreeRelease, new: &TreeRelease) -> CommandOutcome {
     let former = &former.loaded.package.plugin;
     let new = &new.loaded.package.plugin;
     if former == new {

@@ -1,10 +1,10 @@
 //! Finds the Kong for `kctl plugin try`: this machine's, or else the stand-in.
 
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_conf_editor::dialect::Dialect;
 use kctl_export::machine_kong::TemporaryKong;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::installation::locate;
 use kctl_kong::process::utf8_variables;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
@@ -21,7 +21,7 @@ const STAND_IN_WARNING: &str =
 pub struct TrialKong {
     pub is_stand_in: bool,
     pub dialect: Dialect,
-    cli: Cli,
+    cli: KongCli,
     /// As `KONG_*` variables.
     settings: Environment,
     kong: TemporaryKong,
@@ -29,7 +29,7 @@ pub struct TrialKong {
 
 impl TrialKong {
     /// Fails for a Kong that is broken or too old. Using the stand-in then would hide the problem.
-    pub async fn find(has_files: bool) -> Outcome<Self> {
+    pub async fn find(has_files: bool) -> CommandOutcome<Self> {
         let installed = locate::bin().ok();
         let is_stand_in = installed.is_none();
         let kong = match installed {

@@ -45,25 +45,25 @@ mod watch;
 
 use kctl_apply::environment::EnvValues;
 use kctl_client::output::{Printer, report_error};
-use kctl_client::{CliError, Outcome, file, plain_note};
+use kctl_client::{CliError, CommandOutcome, file, plain_note};
 use kctl_export::machine_kong::{create_work_dir, unless_interrupted};
 use kctl_install::source::NewLock;
-use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
+use kctl_kong::scratch::rehearsal::{Rehearser, ScratchSide, StartError};
 use kctl_protocol::digest::Digest;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::Run;
 
 use args::TryArgs;
 use files::DeckFiles;
-use input::{Input, Packed};
+use input::{Packed, TrialInput};
 use kong::TrialKong;
 use prepared::Prepared;
-use report::{Comparison, Report};
-use saved::{SavedFile, Session};
+use report::{TrialReference, TrialReport};
+use saved::{SavedFile, TrialSession};
 use staged::Staged;
 use watch::Watcher;
 
-pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
+pub async fn run(printer: &Printer, args: &TryArgs) -> CommandOutcome {
     let saved_file = match &args.against {
         Some(against) => SavedFile::find(against)?,
         None => None,
@@ -72,7 +72,7 @@ pub async fn run(printer: &Printer, args: &TryArgs) -> Outcome {
         Some(saved_file) => saved_file.complete(args)?,
         None => args.clone(),
     };
-    let input = Input::of(&args)?;
+    let input = TrialInput::of(&args)?;
     if let Some(path) = &args.save {
         saved::check_target(path)?;
     }
@@ -106,18 +106,18 @@ enum Contents {
 struct Trial<'a> {
     printer: &'a Printer,
     args: &'a TryArgs,
-    input: Input,
+    input: TrialInput,
     /// The file of `--against`.
     saved_file: Option<SavedFile>,
     kong: TrialKong,
 }
 
 impl Trial<'_> {
-    async fn pack(&self) -> Outcome<Packed> {
+    async fn pack(&self) -> CommandOutcome<Packed> {
         self.input.pack(self.kong.target()).await
     }
 
-    async fn repeat_after_edits(&self) -> Outcome {
+    async fn repeat_after_edits(&self) -> CommandOutcome {
         let mut watcher = Watcher::new(self.input.local_paths())?;
         let mut last_contents = None;
         loop {
@@ -139,7 +139,7 @@ impl Trial<'_> {
 
     /// Prints an error instead of returning it, because the next edit may fix it. Fails only if
     /// standard output is closed.
-    async fn run_and_print_error(&self, packed: Outcome<Packed>) -> Outcome {
+    async fn run_and_print_error(&self, packed: CommandOutcome<Packed>) -> CommandOutcome {
         let outcome = match packed {
             Ok(packed) => self.run(&packed).await,
             Err(error) => Err(error),
@@ -155,7 +155,7 @@ impl Trial<'_> {
     }
 
     /// Runs one trial and prints its report. The error is its first problem.
-    async fn run(&self, packed: &Packed) -> Outcome {
+    async fn run(&self, packed: &Packed) -> CommandOutcome {
         let secrets = match &packed.files {
             _ if self.args.show_env_values => EnvValues::default(),
             Some(files) => EnvValues::new(files.env_values.clone()),
@@ -182,7 +182,7 @@ impl Trial<'_> {
     }
 
     /// Lints the plugins, and sends the requests.
-    async fn examine(&self, packed: &Packed) -> Outcome<Report> {
+    async fn examine(&self, packed: &Packed) -> CommandOutcome<TrialReport> {
         let work_dir = create_work_dir()?;
         let files = packed.files.as_ref();
         let stage = || Staged::write(&packed.new, work_dir.path().join("new"));
@@ -198,16 +198,16 @@ impl Trial<'_> {
                 self.compare(former, new).await?
             }
         };
-        Ok(Report {
+        Ok(TrialReport {
             lint_warnings,
             ..report
         })
     }
 
     /// Explores the plugins, or repeats the requests of a saved file.
-    async fn run_alone(&self, prepared: &Prepared<'_>) -> Outcome<Report> {
+    async fn run_alone(&self, prepared: &Prepared<'_>) -> CommandOutcome<TrialReport> {
         let explain = |error: StartError| start_error::explain(error, prepared);
-        let session = Session {
+        let session = TrialSession {
             args: self.args,
             kong: &self.kong,
             rehearser: self.rehearser(),
@@ -220,7 +220,7 @@ impl Trial<'_> {
             let replay = saved_file
                 .compare(&session, &prepared.plan, intended)
                 .await?;
-            let comparison = Comparison::Saved(Box::new(replay.comparison));
+            let comparison = TrialReference::Saved(Box::new(replay.comparison));
             return Ok(self.report(prepared, &replay.plan, &replay.run, comparison));
         }
 
@@ -229,11 +229,15 @@ impl Trial<'_> {
         if let Some(path) = &self.args.save {
             saved::save(path, &session, &plan, &run).await?;
         }
-        Ok(self.report(prepared, &plan, &run, Comparison::Nothing))
+        Ok(self.report(prepared, &plan, &run, TrialReference::Nothing))
     }
 
     /// Runs the release of `--against` and the new one.
-    async fn compare(&self, mut former: Prepared<'_>, mut new: Prepared<'_>) -> Outcome<Report> {
+    async fn compare(
+        &self,
+        mut former: Prepared<'_>,
+        mut new: Prepared<'_>,
+    ) -> CommandOutcome<TrialReport> {
         let mut fields = former.remove_foreign_fields(&new.staged);
         fields.extend(new.remove_foreign_fields(&former.staged));
         for field in fields {
@@ -247,8 +251,8 @@ impl Trial<'_> {
             .compare(&former.setup, &new.setup, &new.plan, &tasks)
             .await
             .map_err(|(side, error)| match side {
-                Side::New => start_error::explain(error, &new),
-                Side::Former => {
+                ScratchSide::New => start_error::explain(error, &new),
+                ScratchSide::Former => {
                     let mut fault = start_error::explain(error, &former);
                     fault.message.insert_str(0, "--against: ");
                     fault
@@ -257,19 +261,19 @@ impl Trial<'_> {
         let comparison = result
             .reports
             .remove(plugin)
-            .map_or(Comparison::Nothing, Comparison::Release);
+            .map_or(TrialReference::Nothing, TrialReference::Release);
         Ok(self.report(&new, &new.plan, &result.new_run, comparison))
     }
 
     fn report(
         &self,
         prepared: &Prepared<'_>,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         run: &Run,
-        comparison: Comparison,
-    ) -> Report {
+        comparison: TrialReference,
+    ) -> TrialReport {
         let intended = self.input.task.intended;
-        Report::new(&self.kong, prepared, plan, run, comparison, intended)
+        TrialReport::new(&self.kong, prepared, plan, run, comparison, intended)
     }
 
     fn rehearser(&self) -> Rehearser<'_> {

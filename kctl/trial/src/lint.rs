@@ -3,7 +3,7 @@
 use std::{panic, thread};
 
 use kctl_client::options::LintPolicyArgs;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_export::TreeRelease;
 use kctl_install::source::lint_silently;
 use kctl_lint::{KongTarget, Severity, format_location};
@@ -17,8 +17,8 @@ pub fn run_beside<T>(
     releases: &[TreeRelease],
     args: &TryArgs,
     kong: KongTarget,
-    work: impl FnOnce() -> Outcome<T>,
-) -> Outcome<(T, Vec<String>)> {
+    work: impl FnOnce() -> CommandOutcome<T>,
+) -> CommandOutcome<(T, Vec<String>)> {
     let policy = LintPolicyArgs {
         kong: Some(kong),
         policy: args.policy.clone(),
@@ -38,7 +38,7 @@ fn list_warnings(
     releases: &[TreeRelease],
     policy: &LintPolicyArgs,
     kong: KongTarget,
-) -> Outcome<Vec<String>> {
+) -> CommandOutcome<Vec<String>> {
     let mut warnings = Vec::new();
     for release in releases {
         let plugin = &release.loaded.package.plugin;

@@ -8,7 +8,9 @@
 //! 2026/01/02 10:00:00 [warn] 7#0: *1 [kong] handler.lua:12 [gate] slow, client: 127.0.0.1, …
 //! ```
 
-use kctl_kong::logs::entry::{Entry, Level, LuaMessage, first_line as first_line_without_context};
+use kctl_kong::logs::entry::{
+    ErrorLogEntry, LogLevel, LuaMessage, first_line as first_line_without_context,
+};
 use kctl_package::Package;
 use kctl_rehearsal::run::Call;
 use serde::Serialize;
@@ -54,18 +56,18 @@ pub fn select(log: &str, calls: &[Call], staged: &Staged<'_>) -> Vec<LogLine> {
     lines
 }
 
-fn quotes_uncaught_error(entry: &Entry<'_>, calls: &[Call]) -> bool {
+fn quotes_uncaught_error(entry: &ErrorLogEntry<'_>, calls: &[Call]) -> bool {
     let mut errors = calls.iter().filter_map(|call| call.error.as_ref());
     errors.any(|error| entry.message.contains(error.expose()))
 }
 
 /// Splits the log at every header. The agent's own reader distrusts some headers, because clients
 /// can forge them. Here that would only lose entries.
-fn split_entries(log: &str) -> Vec<Entry<'_>> {
+fn split_entries(log: &str) -> Vec<ErrorLogEntry<'_>> {
     let mut starts = Vec::new();
     let mut position = 0;
     for line in log.split_inclusive('\n') {
-        if Entry::parse(line).is_some() {
+        if ErrorLogEntry::parse(line).is_some() {
             starts.push(position);
         }
         position += line.len();
@@ -73,7 +75,7 @@ fn split_entries(log: &str) -> Vec<Entry<'_>> {
     starts.push(log.len());
     starts
         .windows(2)
-        .filter_map(|range| Entry::parse(&log[range[0]..range[1]]))
+        .filter_map(|range| ErrorLogEntry::parse(&log[range[0]..range[1]]))
         .collect()
 }
 
@@ -95,27 +97,27 @@ fn find_server_output(log: &str, staged: &Staged<'_>) -> Option<LogLine> {
 /// Whether the line begins an entry, or ends one with nginx's context, such as `, client: …`.
 fn belongs_to_entry(line: &str) -> bool {
     let has_context = first_line_without_context(line) != line;
-    Entry::parse(line).is_some() || has_context
+    ErrorLogEntry::parse(line).is_some() || has_context
 }
 
 /// An entry of Kong that names a file of the plugin, such as an error in one of its callbacks.
-fn parse_error_about(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
+fn parse_error_about(entry: &ErrorLogEntry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
     let original = first_line_without_context(entry.message);
     // This replaces the temporary paths of the plugin's files with those in the author's sources.
     let names_file_of_plugin = staged.with_source_paths(original) != original;
-    (entry.level == Level::Error && names_file_of_plugin).then(|| LogLine {
+    (entry.level == LogLevel::Error && names_file_of_plugin).then(|| LogLine {
         level: level_name(entry),
         place: String::new(),
         message: staged.quote(&original.into()),
     })
 }
 
-fn level_name(entry: &Entry<'_>) -> String {
+fn level_name(entry: &ErrorLogEntry<'_>) -> String {
     format!("{:?}", entry.level).to_lowercase()
 }
 
 /// An entry that the plugin has written.
-fn parse_own_entry(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
+fn parse_own_entry(entry: &ErrorLogEntry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
     let message = entry
         .parse_kong_log()
         .or_else(|| entry.parse_ngx_log())
@@ -146,7 +148,7 @@ fn parse_own_entry(entry: &Entry<'_>, staged: &Staged<'_>) -> Option<LogLine> {
 }
 
 /// Parses a message of `kong.log.inspect`: `[kong] handler.lua:access:12 text`.
-fn parse_inspection<'a>(entry: &Entry<'a>) -> Option<LuaMessage<'a>> {
+fn parse_inspection<'a>(entry: &ErrorLogEntry<'a>) -> Option<LuaMessage<'a>> {
     let (source, text) = entry.message.strip_prefix("[kong] ")?.split_once(' ')?;
     let (file, rest) = source.split_once(':')?;
     let (function, line) = rest.split_once(':')?;

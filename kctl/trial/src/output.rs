@@ -3,13 +3,13 @@
 
 use kctl_apply::environment::EnvValues;
 use kctl_client::output::Printer;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use serde_json::{Value, json};
 
-use crate::report::Report;
+use crate::report::TrialReport;
 use crate::text;
 
-pub fn print(printer: &Printer, report: &Report, secrets: &EnvValues) -> Outcome {
+pub fn print(printer: &Printer, report: &TrialReport, secrets: &EnvValues) -> CommandOutcome {
     let mut data = json!(report);
     mask_texts(&mut data, secrets);
     printer.print_data(&data, &report.plugin, || {

@@ -8,8 +8,10 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
-use kctl_rehearsal::plan::{Coverage, Origin, Plan, Request, Route, Sample};
+use kctl_rehearsal::entities::{EntityKind, EntitySource as _, EntityStore, Query};
+use kctl_rehearsal::plan::{
+    Coverage, PlannedRequest, PlannedRoute, RehearsalPlan, RequestOrigin, Sample,
+};
 use kctl_rehearsal::planner::{self, Tasks};
 use kctl_rehearsal::stubs::StubAnswers;
 use serde_json::{Value, json};
@@ -20,22 +22,26 @@ use crate::probes::ProbeWithBody;
 const POST_BODY: &str = r#"{"hello":"world"}"#;
 
 /// Plans the probes, or else one GET and one POST, for a gateway that has only kctl's own route.
-pub fn for_own_route(document: Value, plugins: &[PluginName], probes: &[ProbeWithBody]) -> Plan {
+pub fn for_own_route(
+    document: Value,
+    plugins: &[PluginName],
+    probes: &[ProbeWithBody],
+) -> RehearsalPlan {
     let requests = if probes.is_empty() {
         plugins.iter().flat_map(build_default_requests).collect()
     } else {
         build_probe_requests(plugins, probes)
     };
-    let route = Route {
+    let route = PlannedRoute {
         label: NAME.into(),
         plugins: plugins.iter().map(PluginName::to_string).collect(),
-        ..Route::default()
+        ..PlannedRoute::default()
     };
     let coverage = Coverage {
         configurations: 1,
         ..Coverage::default()
     };
-    Plan {
+    RehearsalPlan {
         document,
         routes: [(ROUTE_ID.into(), route)].into(),
         requests,
@@ -43,7 +49,7 @@ pub fn for_own_route(document: Value, plugins: &[PluginName], probes: &[ProbeWit
             .iter()
             .map(|plugin| (plugin.clone(), coverage.clone()))
             .collect(),
-        ..Plan::default()
+        ..RehearsalPlan::default()
     }
 }
 
@@ -52,7 +58,7 @@ pub async fn for_files(
     gateway: &Value,
     plugins: &[PluginName],
     probes: &[ProbeWithBody],
-) -> Result<Plan, Failure> {
+) -> Result<RehearsalPlan, Failure> {
     let task = RehearsalTask {
         probes: probes.iter().map(|probe| probe.head.clone()).collect(),
         ..RehearsalTask::default()
@@ -61,7 +67,7 @@ pub async fn for_files(
         .iter()
         .map(|plugin| (plugin.clone(), task.clone()))
         .collect();
-    let store = Store::from_declarative(gateway);
+    let store = EntityStore::from_declarative(gateway);
     let mut plan = planner::plan(std::slice::from_ref(&store), &tasks).await?;
 
     // The planner drops a probe without a route, but a test must check its status. Probes come
@@ -83,15 +89,19 @@ pub async fn for_files(
     // If all configurations are disabled, the planner writes no document.
     plan.document["_format_version"] = json!("3.0");
     // The planner takes only the consumers that Kong's own plugins need. A plugin may look up any.
-    for kind in Kind::ALL {
-        if kind.is_credential() || matches!(kind, Kind::Consumers | Kind::Acls) {
+    for kind in EntityKind::ALL {
+        if kind.is_credential() || matches!(kind, EntityKind::Consumers | EntityKind::Acls) {
             add_missing_rows(&store, kind, &mut plan.document).await?;
         }
     }
     Ok(plan)
 }
 
-async fn add_missing_rows(store: &Store, kind: Kind, document: &mut Value) -> Result<(), Failure> {
+async fn add_missing_rows(
+    store: &EntityStore,
+    kind: EntityKind,
+    document: &mut Value,
+) -> Result<(), Failure> {
     let read_id = |row: &Value| row["id"].to_string();
     let known_ids = BTreeSet::from_iter(gateway::list(document, kind.table()).iter().map(read_id));
     let mut add = |row: Value| {
@@ -105,7 +115,7 @@ async fn add_missing_rows(store: &Store, kind: Kind, document: &mut Value) -> Re
 
 /// Removes the configurations of the plugins that this Kong cannot load, and marks them as left out
 /// on their routes.
-pub fn leave_out_missing_plugins(plan: &mut Plan, is_available: impl Fn(&str) -> bool) {
+pub fn leave_out_missing_plugins(plan: &mut RehearsalPlan, is_available: impl Fn(&str) -> bool) {
     if let Some(Value::Array(entities)) = plan.document.get_mut("plugins") {
         entities.retain(|entity| entity["name"].as_str().is_some_and(&is_available));
     }
@@ -121,25 +131,25 @@ pub fn leave_out_missing_plugins(plan: &mut Plan, is_available: impl Fn(&str) ->
 }
 
 /// Whether the planner found a route for none of the enabled configurations of some plugin.
-pub fn has_plugin_without_route(plan: &Plan) -> bool {
+pub fn has_plugin_without_route(plan: &RehearsalPlan) -> bool {
     plan.coverage.iter().any(|(plugin, coverage)| {
         let mut generated = plan.requests.iter().filter(|request| !request.is_probe());
         !coverage.gaps.is_empty() && !generated.any(|request| request.plugin == *plugin)
     })
 }
 
-fn build_probe_requests(plugins: &[PluginName], probes: &[ProbeWithBody]) -> Vec<Request> {
+fn build_probe_requests(plugins: &[PluginName], probes: &[ProbeWithBody]) -> Vec<PlannedRequest> {
     let mut requests = Vec::new();
     for plugin in plugins {
-        requests.extend(probes.iter().map(|probe| Request {
+        requests.extend(probes.iter().map(|probe| PlannedRequest {
             body: probe.body.clone(),
-            ..build_request(plugin, Origin::Probe, probe.head.clone())
+            ..build_request(plugin, RequestOrigin::Probe, probe.head.clone())
         }));
     }
     requests
 }
 
-fn build_default_requests(plugin: &PluginName) -> Vec<Request> {
+fn build_default_requests(plugin: &PluginName) -> Vec<PlannedRequest> {
     let sample = Sample {
         route_id: ROUTE_ID.into(),
         consumer_id: None,
@@ -152,7 +162,7 @@ fn build_default_requests(plugin: &PluginName) -> Vec<Request> {
         headers: Vec::new(),
         status: None,
     };
-    let get = build_request(plugin, Origin::Generated(sample), head);
+    let get = build_request(plugin, RequestOrigin::Generated(sample), head);
 
     let mut post = get.clone();
     post.head.method = "POST".into();
@@ -161,8 +171,8 @@ fn build_default_requests(plugin: &PluginName) -> Vec<Request> {
     vec![get, post]
 }
 
-fn build_request(plugin: &PluginName, origin: Origin, head: Probe) -> Request {
-    Request {
+fn build_request(plugin: &PluginName, origin: RequestOrigin, head: Probe) -> PlannedRequest {
+    PlannedRequest {
         plugin: plugin.clone(),
         origin,
         head,

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_kong::scratch::rehearsal::Setup;
-use kctl_kong_config::declarative::Entities;
+use kctl_kong_config::declarative::DeclaredEntities;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_rehearsal::entities::Kind;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::entities::EntityKind;
+use kctl_rehearsal::plan::RehearsalPlan;
 
 use crate::files::DeckFiles;
-use crate::input::Input;
+use crate::input::TrialInput;
 use crate::kong::TrialKong;
 use crate::staged::Staged;
 use crate::text::escape;
@@ -24,7 +24,7 @@ pub struct Prepared<'a> {
     pub staged: Staged<'a>,
     pub setup: Setup,
     /// Without variants. Its document is that of `setup`.
-    pub plan: Plan,
+    pub plan: RehearsalPlan,
     /// How the temporary Kong differs from the user's files.
     pub warnings: BTreeSet<String>,
 }
@@ -32,10 +32,10 @@ pub struct Prepared<'a> {
 impl<'a> Prepared<'a> {
     pub async fn new(
         mut staged: Staged<'a>,
-        input: &Input,
+        input: &TrialInput,
         files: Option<&DeckFiles>,
         kong: &TrialKong,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         let document = gateway::build(
             files.map(|files| &files.gateway),
             &staged.plugins,
@@ -46,7 +46,7 @@ impl<'a> Prepared<'a> {
 
         let mut plan = match files {
             None => plan::for_own_route(document, &plugins, &input.probes),
-            Some(files) => Plan {
+            Some(files) => RehearsalPlan {
                 secrets: files.env_values.iter().cloned().collect(),
                 ..plan::for_files(&document, &plugins, &input.probes)
                     .await
@@ -123,8 +123,8 @@ impl<'a> Prepared<'a> {
     }
 
     fn warn_of_left_out_entities(&mut self, files: &DeckFiles) {
-        let loaded_kinds = Kind::ALL.map(Kind::table);
-        let entities = Entities::new(&files.gateway);
+        let loaded_kinds = EntityKind::ALL.map(EntityKind::table);
+        let entities = DeclaredEntities::new(&files.gateway);
         for kind in entities.iter().map(|entity| entity.kind) {
             if !loaded_kinds.contains(&kind) && !STUBBED_KINDS.contains(&kind) {
                 self.warnings

@@ -3,46 +3,46 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
-use kctl_rehearsal::plan::Plan;
-use kctl_rehearsal::run::{Exchange, Phase, Run};
+use kctl_rehearsal::plan::RehearsalPlan;
+use kctl_rehearsal::run::{Exchange, PluginPhase, Run};
 
 const NO_HTTP_PHASE: &str =
     "Kong calls none of its phases for HTTP, and kctl opens no TCP, TLS or UDP connection";
 
-pub enum Reach {
+pub enum ConfigReach {
     Reached,
     /// No request reached it, which may be intended. The text is a warning.
     Excused(String),
     Missed(Fault),
 }
 
-pub fn check(plugin: &PluginName, plan: &Plan, run: &Run) -> Reach {
+pub fn check(plugin: &PluginName, plan: &RehearsalPlan, run: &Run) -> ConfigReach {
     let name = plugin.as_str();
     let exchanges = Vec::from_iter(run.exchanges.values().flatten());
     if exchanges
         .iter()
         .any(|exchange| has_had_turn(name, exchange))
     {
-        return Reach::Reached;
+        return ConfigReach::Reached;
     }
     let mut bypasses = exchanges
         .iter()
         .filter_map(|exchange| exchange.bypass.as_deref());
     if let Some(bypass) = bypasses.find(|bypass| has_had_turn(name, &bypass.exchange)) {
         let skipped = Vec::from_iter(bypass.skipped.iter().cloned()).join(", ");
-        return Reach::Excused(format!(
+        return ConfigReach::Excused(format!(
             "{name} ran only after kctl had turned off {skipped}; add a --probe that gets through"
         ));
     }
     let Some(coverage) = plan.coverage.get(plugin) else {
-        return Reach::Excused(format!(
+        return ConfigReach::Excused(format!(
             "{name} did not run, because it has required fields; add {name}.FIELD=VALUE"
         ));
     };
 
     let miss = |reason: &str, hint: &str| {
         let message = format!("{name} did not run, because {reason}");
-        Reach::Missed(Fault::new(Code::PLUGIN_NOT_RUN, message).hint(hint))
+        ConfigReach::Missed(Fault::new(Code::PLUGIN_NOT_RUN, message).hint(hint))
     };
     if coverage.configurations == 0 {
         return miss(
@@ -70,9 +70,9 @@ pub fn check(plugin: &PluginName, plan: &Plan, run: &Run) -> Reach {
     if run
         .background
         .iter()
-        .any(|call| call.plugin == name && call.phase != Phase::Load)
+        .any(|call| call.plugin == name && call.phase != PluginPhase::Load)
     {
-        return Reach::Excused(format!(
+        return ConfigReach::Excused(format!(
             "{name} did not run for any request, because {NO_HTTP_PHASE}"
         ));
     }
@@ -88,7 +88,7 @@ fn has_had_turn(plugin: &str, exchange: &Exchange) -> bool {
     let mut calls = exchange.calls.iter().filter(|call| call.plugin == plugin);
     calls.any(|call| {
         exchange.upstream.is_some()
-            || call.phase == Phase::Access
+            || call.phase == PluginPhase::Access
             || call.has_answered
             || call.error.is_some()
     })
@@ -97,7 +97,7 @@ fn has_had_turn(plugin: &str, exchange: &Exchange) -> bool {
 #[cfg(test)]
 mod tests {
     use kctl_rehearsal::outputs::Outputs;
-    use kctl_rehearsal::run::{Answer, Call, Lines, Message};
+    use kctl_rehearsal::run::{Call, ClientResponse, Lines, Message};
     use serde_json::Value;
 
     use super::super::plan::for_own_route;
@@ -107,7 +107,7 @@ mod tests {
     fn a_filter_on_kongs_own_rejection_does_not_count() {
         let plugins = [PluginName::parse("x").unwrap()];
         let exchange = Exchange {
-            answer: Answer::Response {
+            answer: ClientResponse::Response {
                 status: 426,
                 message: Message::default(),
             },
@@ -115,7 +115,7 @@ mod tests {
             route_id: None,
             calls: vec![Call {
                 plugin: "x".into(),
-                phase: Phase::HeaderFilter,
+                phase: PluginPhase::HeaderFilter,
                 ..Call::default()
             }],
             inputs: Vec::new(),
@@ -129,7 +129,7 @@ mod tests {
             ..Run::default()
         };
         let plan = for_own_route(Value::Null, &plugins, &[]);
-        let Reach::Missed(fault) = check(&plugins[0], &plan, &run) else {
+        let ConfigReach::Missed(fault) = check(&plugins[0], &plan, &run) else {
             panic!("the trial passes");
         };
         assert_eq!(

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::rehearsal::{Difference, IntendedEffects, RehearsalReport, Severity};
-use kctl_rehearsal::plan::{Plan, Request};
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
 use kctl_rehearsal::run::{Call, EarlyEnd, Run};
 use serde::Serialize;
 
@@ -17,7 +17,7 @@ use crate::kong::TrialKong;
 use crate::lines::{self, FileLines};
 use crate::log::{self, LogLine};
 use crate::prepared::Prepared;
-use crate::reach::{self, Reach};
+use crate::reach::{self, ConfigReach};
 use crate::saved::SavedComparison;
 use crate::staged::Staged;
 use crate::{requests, verdict};
@@ -26,14 +26,14 @@ const NEEDS_REAL_KONG: &str =
     "the stand-in cannot call a plugin that uses go-pdk; put a real `kong` into PATH";
 
 /// What the trial compares the plugins with.
-pub enum Comparison {
+pub enum TrialReference {
     Nothing,
     Release(RehearsalReport),
     Saved(Box<SavedComparison>),
 }
 
 #[derive(Default, Serialize)]
-pub struct Report {
+pub struct TrialReport {
     /// The first of `plugins`.
     pub plugin: String,
     pub version: String,
@@ -69,14 +69,14 @@ pub struct PluginReport {
     pub reached: bool,
 }
 
-impl Report {
+impl TrialReport {
     /// `plan` is that of `run`, with its variants.
     pub fn new(
         kong: &TrialKong,
         prepared: &Prepared<'_>,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         run: &Run,
-        comparison: Comparison,
+        comparison: TrialReference,
         intended: IntendedEffects,
     ) -> Self {
         let staged = &prepared.staged;
@@ -131,16 +131,16 @@ impl Report {
             .extend(self.problems.drain(..).map(|problem| problem.message));
     }
 
-    fn add_comparison(&mut self, comparison: Comparison) {
+    fn add_comparison(&mut self, comparison: TrialReference) {
         match comparison {
-            Comparison::Nothing => {}
-            Comparison::Release(report) => {
+            TrialReference::Nothing => {}
+            TrialReference::Release(report) => {
                 if let Some(problem) = verdict::check_comparison(&report) {
                     self.problems.insert(0, problem);
                 }
                 self.comparison = Some(report);
             }
-            Comparison::Saved(comparison) => {
+            TrialReference::Saved(comparison) => {
                 // The file decides: an error that it has too is no failure.
                 self.accept_problems();
                 self.problems.extend(comparison.find_problem());
@@ -149,7 +149,7 @@ impl Report {
         }
     }
 
-    fn add_plugins(&mut self, plan: &Plan, run: &Run, staged: &Staged<'_>) {
+    fn add_plugins(&mut self, plan: &RehearsalPlan, run: &Run, staged: &Staged<'_>) {
         // A crash or a hang loses the record of the calls.
         let is_miss_explained = run.early_end.is_some();
         for package in staged.packages() {
@@ -157,14 +157,14 @@ impl Report {
             self.plugins.push(PluginReport {
                 name: package.plugin.to_string(),
                 version: package.version.clone(),
-                reached: matches!(reach, Reach::Reached),
+                reached: matches!(reach, ConfigReach::Reached),
             });
             match reach {
-                Reach::Excused(warning) => {
+                ConfigReach::Excused(warning) => {
                     self.warnings.insert(warning);
                 }
-                Reach::Missed(problem) if !is_miss_explained => self.problems.push(problem),
-                Reach::Missed(_) | Reach::Reached => {}
+                ConfigReach::Missed(problem) if !is_miss_explained => self.problems.push(problem),
+                ConfigReach::Missed(_) | ConfigReach::Reached => {}
             }
         }
     }
@@ -172,7 +172,7 @@ impl Report {
     fn add_shown(
         &mut self,
         position: usize,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         run: &Run,
         staged: &Staged<'_>,
         intended: IntendedEffects,
@@ -218,7 +218,7 @@ impl Report {
 
     /// Reports a request that was not sent, after a hang or at the time limit. That is only a
     /// warning if an earlier problem explains it, or if the user accepts a slow plugin.
-    fn add_unsent(&mut self, request: &Request, intended: IntendedEffects) {
+    fn add_unsent(&mut self, request: &PlannedRequest, intended: IntendedEffects) {
         let message = format!("{} was not sent, because the run ended early", request.head);
         if self.problems.is_empty() && !intended.slower {
             let fault = Fault::new(Code::NO_ANSWER, message).hint("try it as the only --probe");

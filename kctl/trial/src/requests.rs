@@ -6,12 +6,12 @@
 use kctl_protocol::rehearsal::Difference;
 use kctl_rehearsal::compare::find_errors;
 use kctl_rehearsal::explore::Variant;
-use kctl_rehearsal::plan::{Plan, Request};
-use kctl_rehearsal::run::{Exchange, Need, Run};
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
+use kctl_rehearsal::run::{Exchange, MissingPart, Run};
 
 /// The positions of the shown requests in the plan.
-pub fn list_shown(plan: &Plan, run: &Run) -> Vec<usize> {
-    let has_probes = plan.requests.iter().any(Request::is_probe);
+pub fn list_shown(plan: &RehearsalPlan, run: &Run) -> Vec<usize> {
+    let has_probes = plan.requests.iter().any(PlannedRequest::is_probe);
     let mut positions = Vec::new();
     for (position, request) in plan.requests.iter().enumerate() {
         let is_spare = request.sample().is_some_and(|sample| sample.is_spare);
@@ -29,7 +29,7 @@ pub fn list_shown(plan: &Plan, run: &Run) -> Vec<usize> {
 }
 
 /// Whether the plan has the same request for two plugins.
-fn is_copy_of(request: &Request, other: &Request) -> bool {
+fn is_copy_of(request: &PlannedRequest, other: &PlannedRequest) -> bool {
     request.plugin != other.plugin
         && request.head == other.head
         && request.body == other.body
@@ -37,15 +37,15 @@ fn is_copy_of(request: &Request, other: &Request) -> bool {
 }
 
 /// kctl's consumer may lack a tag or an id that all real consumers have.
-fn throws_for_invented_consumer(request: &Request, exchanges: &[Exchange]) -> bool {
+fn throws_for_invented_consumer(request: &PlannedRequest, exchanges: &[Exchange]) -> bool {
     let mut calls = exchanges.iter().flat_map(|exchange| &exchange.calls);
     !request.credentials.is_empty()
-        && calls.any(|call| call.error.is_some() && call.needs.contains(&Need::Consumer))
+        && calls.any(|call| call.error.is_some() && call.needs.contains(&MissingPart::Consumer))
 }
 
 /// The errors, crashes and hangs that none of the `shown` requests shows, one for each cause.
-pub fn find_invented_errors(plan: &Plan, run: &Run, shown: &[usize]) -> Vec<Difference> {
-    let has_generated = !plan.requests.iter().all(Request::is_probe);
+pub fn find_invented_errors(plan: &RehearsalPlan, run: &Run, shown: &[usize]) -> Vec<Difference> {
+    let has_generated = !plan.requests.iter().all(PlannedRequest::is_probe);
     let mut plan = plan.clone();
     let mut run = run.clone();
     for (position, request) in plan.requests.iter_mut().enumerate() {

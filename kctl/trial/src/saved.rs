@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::plural;
-use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
+use kctl_rehearsal::behaviour::format::{Behaviour, SavedKong};
 use kctl_rehearsal::behaviour::{self, Recording};
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::Run;
 
 pub use self::comparison::SavedComparison;
@@ -33,7 +33,7 @@ const CLOCK_TICK: Duration = Duration::from_secs(1);
 const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 /// The gateway of one trial, and the means to run it.
-pub struct Session<'a> {
+pub struct TrialSession<'a> {
     /// After [`SavedFile::complete`].
     pub args: &'a TryArgs,
     pub kong: &'a TrialKong,
@@ -43,9 +43,9 @@ pub struct Session<'a> {
     pub explain_start_error: &'a dyn Fn(StartError) -> Fault,
 }
 
-impl Session<'_> {
-    fn describe_kong(&self) -> Kong {
-        Kong {
+impl TrialSession<'_> {
+    fn describe_kong(&self) -> SavedKong {
+        SavedKong {
             version: self.kong.dialect.version.to_string(),
             stand_in: self.kong.is_stand_in,
         }
@@ -56,13 +56,13 @@ impl Session<'_> {
         packages.map(|package| package.plugin.clone()).collect()
     }
 
-    async fn replay(&self, setup: &Setup, plan: &Plan) -> Result<Run, Fault> {
+    async fn replay(&self, setup: &Setup, plan: &RehearsalPlan) -> Result<Run, Fault> {
         let run = Box::pin(self.rehearser.replay(setup, plan)).await;
         run.map_err(self.explain_start_error)
     }
 
     /// Sends the requests through the gateway without the tried plugins.
-    async fn run_control(&self, plan: &Plan) -> Result<Run, Fault> {
+    async fn run_control(&self, plan: &RehearsalPlan) -> Result<Run, Fault> {
         let setup = Setup {
             document: behaviour::remove_plugins(&self.setup.document, &self.list_plugins()),
             ..self.setup.clone()
@@ -75,10 +75,10 @@ impl Session<'_> {
 /// the chosen requests, so that caches and counters are as in a later comparison.
 pub async fn save(
     path: &Path,
-    session: &Session<'_>,
-    explored: &Plan,
+    session: &TrialSession<'_>,
+    explored: &RehearsalPlan,
     exploration: &Run,
-) -> Outcome {
+) -> CommandOutcome {
     let secrets = session.staged.collect_secrets(explored);
     let plan = behaviour::select_requests(explored, exploration, &secrets);
     let run = session.replay(session.setup, &plan).await?;
@@ -107,7 +107,7 @@ pub async fn save(
     )
 }
 
-fn write_and_report(path: &Path, behaviour: &Behaviour) -> Outcome {
+fn write_and_report(path: &Path, behaviour: &Behaviour) -> CommandOutcome {
     let results = Vec::from_iter(
         behaviour
             .requests()

@@ -4,21 +4,21 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_export::image::BaseImage;
 use kctl_export::machine_kong::render_conf;
-use kctl_export::tree::Tree;
+use kctl_export::tree::ExportTree;
 use kctl_kong::process::utf8_variables;
 use kctl_kong::scratch::rehearsal::{GoPlugin, Setup, name_lua_modules};
 use kctl_kong_config::secret::KongText;
-use kctl_lint::Schema;
+use kctl_lint::InspectedSchema;
 use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Architecture, DUMP_FILE};
-use kctl_rehearsal::behaviour::Secrets;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::behaviour::BehaviourSecrets;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::list_needed_plugins;
 use serde_json::Value;
 
@@ -29,15 +29,15 @@ pub struct Staged<'a> {
     /// At least one, in the order of the command line.
     pub plugins: Vec<StagedPlugin<'a>>,
     /// What [`Self::quote`] masks.
-    pub secrets: Secrets,
-    tree: Tree<'a>,
+    pub secrets: BehaviourSecrets,
+    tree: ExportTree<'a>,
     dir: PathBuf,
 }
 
 pub struct StagedPlugin<'a> {
     pub loaded: &'a LoadedPackage,
     /// `None` if the linter cannot load it. Kong may still be able to.
-    pub schema: Option<Schema>,
+    pub schema: Option<InspectedSchema>,
     /// The directory or file that it was packed from.
     source: &'a Path,
 }
@@ -80,9 +80,9 @@ impl StagedPlugin<'_> {
 }
 
 impl<'a> Staged<'a> {
-    pub fn write(packed: &'a Plugins, dir: PathBuf) -> Outcome<Self> {
+    pub fn write(packed: &'a Plugins, dir: PathBuf) -> CommandOutcome<Self> {
         let socket_dir = None;
-        let tree = Tree::of(&packed.releases, socket_dir)?;
+        let tree = ExportTree::of(&packed.releases, socket_dir)?;
         tree.write_files(&dir)?;
         let mut plugins = Vec::new();
         for (release, source) in packed.releases.iter().zip(&packed.sources) {
@@ -94,7 +94,7 @@ impl<'a> Staged<'a> {
         }
         Ok(Self {
             plugins,
-            secrets: Secrets::default(),
+            secrets: BehaviourSecrets::default(),
             tree,
             dir,
         })
@@ -119,7 +119,11 @@ impl<'a> Staged<'a> {
     }
 
     /// What Kong loads to run the plugins with `document`. `variables` are for plugins in Go.
-    pub fn setup(&self, document: &Value, variables: &BTreeMap<String, String>) -> Outcome<Setup> {
+    pub fn setup(
+        &self,
+        document: &Value,
+        variables: &BTreeMap<String, String>,
+    ) -> CommandOutcome<Setup> {
         let mut settings = self.tree.settings(&self.dir, &BaseImage::default())?;
         // The code that runs this setup starts the servers of `go_plugins` itself.
         settings.retain(|key, _| !key.starts_with("pluginserver_"));
@@ -177,13 +181,13 @@ impl<'a> Staged<'a> {
             .unwrap_or(installed)
     }
 
-    pub fn collect_secrets(&self, plan: &Plan) -> Secrets {
+    pub fn collect_secrets(&self, plan: &RehearsalPlan) -> BehaviourSecrets {
         let mut schemas = BTreeMap::new();
         for plugin in &self.plugins {
             let fields = plugin.schema.as_ref().map(|schema| &schema.fields);
             schemas.insert(plugin.name().as_str(), fields);
         }
-        Secrets::collect(
+        BehaviourSecrets::collect(
             plan,
             &schemas,
             &utf8_variables(std::env::vars_os()).collect(),

@@ -4,10 +4,10 @@ use kctl_protocol::plural;
 use kctl_protocol::proto::v1::RehearsalView;
 use kctl_protocol::rehearsal_text::{describe_outcome, describe_warnings};
 
-use crate::report::Report;
+use crate::report::TrialReport;
 
 /// Such as `✔ gate 1.0.0 on Kong 3.9.1: 2 requests, no errors`.
-pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> String {
+pub fn describe_success(report: &TrialReport, comparison: Option<&RehearsalView>) -> String {
     let is_untested = comparison
         .is_some_and(|result| result.differences.is_empty() && !result.untested.is_empty());
     let symbol = if report.plugins.iter().all(|plugin| plugin.reached) && !is_untested {
@@ -40,14 +40,14 @@ pub fn describe_success(report: &Report, comparison: Option<&RehearsalView>) -> 
     )
 }
 
-fn count_requests(report: &Report) -> usize {
+fn count_requests(report: &TrialReport) -> usize {
     match &report.saved_comparison {
         Some(saved) => saved.result.requests,
         None => report.requests.len(),
     }
 }
 
-fn describe_passed_problems(report: &Report) -> &'static str {
+fn describe_passed_problems(report: &TrialReport) -> &'static str {
     match &report.saved_comparison {
         Some(saved) if saved.result.differences.is_empty() && !saved.intended.findings => {
             "with the same problems as the saved file"
@@ -57,7 +57,7 @@ fn describe_passed_problems(report: &Report) -> &'static str {
 }
 
 /// The reasons why "no errors" would promise too much.
-fn list_caveats(report: &Report, comparison: Option<&RehearsalView>) -> Vec<String> {
+fn list_caveats(report: &TrialReport, comparison: Option<&RehearsalView>) -> Vec<String> {
     let mut caveats = Vec::from_iter(describe_warnings(comparison));
     for plugin in report.plugins.iter().filter(|plugin| !plugin.reached) {
         caveats.push(format!("no request reached {}", plugin.name));

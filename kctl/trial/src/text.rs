@@ -1,17 +1,17 @@
 //! Formats the report of a trial for a terminal. Pure.
 
 use kctl_apply::environment::EnvValues;
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::RehearsalView;
 use kctl_protocol::rehearsal_text::{PROMPT, describe_outcome, list_findings};
-use kctl_protocol::report::{Detail, Line};
+use kctl_protocol::report::{ReportDetail, ReportLine};
 use kctl_rehearsal::outputs::Channel;
 
-use crate::exchange::{Content, OutputReport, RequestReport};
+use crate::exchange::{MessageContent, OutputReport, RequestReport};
 use crate::lines::FileLines;
 use crate::log::LogLine;
-use crate::report::Report;
+use crate::report::TrialReport;
 use crate::{gateway, summary};
 
 /// Kong adds these to every message, so only `-o wide` shows them.
@@ -24,10 +24,10 @@ const ROUTINE_HEADERS: &str = "\
 const MAX_LINES: usize = 30;
 const MAX_LINE_CHARS: usize = 300;
 
-pub fn render(report: &Report, format: Format, secrets: &EnvValues) -> String {
+pub fn render(report: &TrialReport, format: OutputFormat, secrets: &EnvValues) -> String {
     let mut page = Page {
         text: String::new(),
-        is_wide: format == Format::Wide,
+        is_wide: format == OutputFormat::Wide,
         secrets,
     };
     if !report.start_log.is_empty() {
@@ -93,7 +93,7 @@ fn format_output(output: &OutputReport) -> String {
 }
 
 /// Such as `Added 40 invented requests; ran 12 of 13 lines.`
-fn describe_exploration(report: &Report) -> String {
+fn describe_exploration(report: &TrialReport) -> String {
     let requests = plural::count(report.invented_requests, "invented request");
     let sent = match (report.invented_requests, &report.saved_comparison) {
         (0, _) => "No invented requests".to_owned(),
@@ -153,7 +153,7 @@ impl Page<'_> {
         self.add_log(&request.log);
     }
 
-    fn format_content(&self, content: &Content) -> String {
+    fn format_content(&self, content: &MessageContent) -> String {
         let mut text = String::new();
         for (name, values) in &content.headers {
             let is_routine = ROUTINE_HEADERS.split(' ').any(|routine| routine == name);
@@ -172,7 +172,7 @@ impl Page<'_> {
         self.add_block("log", &String::from_iter(log.iter().map(format_line)));
     }
 
-    fn add_exploration(&mut self, report: &Report) {
+    fn add_exploration(&mut self, report: &TrialReport) {
         self.add_line(&describe_exploration(report));
         for error in &report.invented_errors {
             self.add_line(&format!("  ▲ {error}"));
@@ -188,15 +188,15 @@ impl Page<'_> {
     fn add_comparison(&mut self, comparison: &RehearsalView) {
         let outcome = describe_outcome(comparison);
         self.add_line(&format!("Compared with the other release: {outcome}."));
-        for row in list_findings(comparison, Detail::Full)
+        for row in list_findings(comparison, ReportDetail::Full)
             .iter()
-            .flat_map(Line::to_rows)
+            .flat_map(ReportLine::to_rows)
         {
             self.add_line(&format!("  {row}"));
         }
     }
 
-    fn add_summary(&mut self, report: &Report, comparison: Option<&RehearsalView>) {
+    fn add_summary(&mut self, report: &TrialReport, comparison: Option<&RehearsalView>) {
         for warning in report.lint_warnings.iter().chain(&report.warnings) {
             self.add_line(&format!("▲ {warning}"));
         }

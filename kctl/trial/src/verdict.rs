@@ -1,14 +1,14 @@
 //! Decides what makes `kctl plugin try` fail, and what the author can do next. Pure.
 //!
-//! A [`Need`] is something that the plugin asked for and that the temporary Kong lacks, such as the
+//! A [`MissingPart`] is something that the plugin asked for and that the temporary Kong lacks, such as the
 //! network. `intended` has the effects that the author allows with `--accept`.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::rehearsal::{Difference, DifferenceKind, IntendedEffects, RehearsalReport};
 use kctl_protocol::rehearsal_text::accepting_word;
-use kctl_rehearsal::plan::{Origin, Request};
-use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Phase};
+use kctl_rehearsal::plan::{PlannedRequest, RequestOrigin};
+use kctl_rehearsal::run::{Call, ClientResponse, Exchange, MissingPart, PluginPhase};
 
 use crate::settings::suggest_for_error;
 use crate::staged::Staged;
@@ -34,7 +34,7 @@ fn describe_error(call: &Call, error: &str) -> Fault {
     let headline = error.lines().next().unwrap_or_default();
     let error = escape(headline.trim_end_matches(':'));
     let code = match (call.phase, call.is_timer) {
-        (Phase::InitWorker, false) => Code::INIT_WORKER_FAILED,
+        (PluginPhase::InitWorker, false) => Code::INIT_WORKER_FAILED,
         _ => Code::PLUGIN_THROWS,
     };
     let timer = if call.is_timer { "a timer of " } else { "" };
@@ -44,23 +44,23 @@ fn describe_error(call: &Call, error: &str) -> Fault {
     Fault::new(code, message).hint(hint.unwrap_or_else(|| FIX_HINT.to_owned()))
 }
 
-fn phase_name(phase: Phase) -> &'static str {
+fn phase_name(phase: PluginPhase) -> &'static str {
     match phase {
-        Phase::Load => "its main chunk",
-        Phase::InitWorker => "init_worker",
-        Phase::Configure => "configure",
-        Phase::Rewrite => "rewrite",
-        Phase::Access => "access",
-        Phase::Response => "response",
-        Phase::HeaderFilter => "header_filter",
-        Phase::BodyFilter => "body_filter",
-        Phase::Log => "log",
+        PluginPhase::Load => "its main chunk",
+        PluginPhase::InitWorker => "init_worker",
+        PluginPhase::Configure => "configure",
+        PluginPhase::Rewrite => "rewrite",
+        PluginPhase::Access => "access",
+        PluginPhase::Response => "response",
+        PluginPhase::HeaderFilter => "header_filter",
+        PluginPhase::BodyFilter => "body_filter",
+        PluginPhase::Log => "log",
     }
 }
 
 /// What is wrong with the answer to a request.
 pub fn check_answer(
-    request: &Request,
+    request: &PlannedRequest,
     exchange: &Exchange,
     intended: IntendedEffects,
 ) -> Option<Fault> {
@@ -68,12 +68,12 @@ pub fn check_answer(
         Some(Fault::new(code, format!("{} {what}", request.head)).hint(FIX_HINT))
     };
     let problem = match exchange.answer {
-        Answer::Response { status, .. } => check_status(request, status, intended),
+        ClientResponse::Response { status, .. } => check_status(request, status, intended),
         // The author has accepted a slow plugin, which includes a timeout.
-        Answer::TimedOut if intended.slower => None,
-        Answer::TimedOut => fault(Code::NO_ANSWER, "got no answer in time"),
-        Answer::Broken => fault(Code::NO_ANSWER, "got no complete answer"),
-        Answer::Crashed => fault(
+        ClientResponse::TimedOut if intended.slower => None,
+        ClientResponse::TimedOut => fault(Code::NO_ANSWER, "got no answer in time"),
+        ClientResponse::Broken => fault(Code::NO_ANSWER, "got no complete answer"),
+        ClientResponse::Crashed => fault(
             Code::WORKERS_CRASH,
             "crashed Kong's worker or the plugin's server",
         ),
@@ -86,22 +86,22 @@ pub fn check_answer(
 }
 
 /// Whether `--accept 4xx` covers this status. It does not override a probe's expected status.
-fn is_accepted_rejection(request: &Request, status: u16, intended: IntendedEffects) -> bool {
+fn is_accepted_rejection(request: &PlannedRequest, status: u16, intended: IntendedEffects) -> bool {
     let has_expected_status = request.head.status.is_some();
     !has_expected_status && intended.rejections && (400..500).contains(&status)
 }
 
-fn check_status(request: &Request, status: u16, intended: IntendedEffects) -> Option<Fault> {
+fn check_status(request: &PlannedRequest, status: u16, intended: IntendedEffects) -> Option<Fault> {
     let head = &request.head;
     let message = match request.origin {
-        Origin::Probe if is_accepted_rejection(request, status, intended) => return None,
-        Origin::Probe => match head.check(status) {
+        RequestOrigin::Probe if is_accepted_rejection(request, status, intended) => return None,
+        RequestOrigin::Probe => match head.check(status) {
             Ok(_) => return None,
             Err(message) => message,
         },
         // Generated requests lack the plugin's own credentials, so it may well deny them.
-        Origin::Generated(_) if status < 500 => return None,
-        Origin::Generated(_) => format!("{head} got status {status}"),
+        RequestOrigin::Generated(_) if status < 500 => return None,
+        RequestOrigin::Generated(_) => format!("{head} got status {status}"),
     };
     Some(Fault::new(Code::STATUS_UNEXPECTED, message).hint(format!(
         "if that is right, expect it with --probe '{head} {status}'"
@@ -135,11 +135,11 @@ fn describe_first_need(call: &Call) -> Option<String> {
 }
 
 /// Returns `None` for the parts that a trial plainly invents, such as the upstream's answer.
-pub fn describe_need(need: Need) -> Option<String> {
+pub fn describe_need(need: MissingPart) -> Option<String> {
     let lacking = match need {
-        Need::Network | Need::Service => format!("the network; {NETWORK_HINT}"),
-        Need::Files => format!("this machine's files or sockets; {NETWORK_HINT}"),
-        Need::Database => {
+        MissingPart::Network | MissingPart::Service => format!("the network; {NETWORK_HINT}"),
+        MissingPart::Files => format!("this machine's files or sockets; {NETWORK_HINT}"),
+        MissingPart::Database => {
             "Kong's database, which is read-only here, and has only entities from -f".to_owned()
         }
         _ => return None,

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_kong::installation::stamp;
 use kctl_protocol::codes::Code;
 
@@ -22,7 +22,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    pub fn new(sources: Vec<PathBuf>) -> Outcome<Self> {
+    pub fn new(sources: Vec<PathBuf>) -> CommandOutcome<Self> {
         if !sources.iter().any(|source| source.exists()) {
             return Err(CliError::usage(
                 Code::SOURCE_UNREADABLE,

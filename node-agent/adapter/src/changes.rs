@@ -1,4 +1,4 @@
-//! Implements [`Changes`], through which the agent's main loop changes Kong's plugins.
+//! Implements [`PluginListChanges`], through which the agent's main loop changes Kong's plugins.
 //!
 //! A change passes through these modules:
 //!
@@ -25,8 +25,8 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::{
-    ChangeRehearsal, Changes, ConfigChecks, EnactError, Intent, Preflight, Progress, Rehearsal,
-    RehearsalReports,
+    ChangeRehearsal, ConfigChecks, EnactError, Intent, PluginListChanges, Preflight,
+    ProgressCallback, RehearsalReports, RehearsedUpgrades,
 };
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 
@@ -34,7 +34,7 @@ use crate::Kong;
 use crate::rehearse::sides::read_proven_plugins;
 
 #[async_trait]
-impl Changes for Kong {
+impl PluginListChanges for Kong {
     async fn preflight(
         &self,
         wanted: &WantedPlugins,
@@ -51,7 +51,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         mode: Preflight,
         plugins: &ConfigChecks,
-        rehearsal: Rehearsal<'_>,
+        rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
         let preflight = self
             .tester
@@ -102,7 +102,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         intent: &Intent,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), EnactError> {
         let mut changer = self.changer.lock().await;
         changer
@@ -121,7 +121,7 @@ impl Changes for Kong {
     async fn roll_back(
         &self,
         before: &WantedPlugins,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), Failure> {
         let changer = self.changer.lock().await;
         self.node.detect_version().await?;

@@ -28,7 +28,7 @@ mod ways_back;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::DeclarativeEdit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::ordering::Dependent;
 use kctl_kong_config::schema::Schema;
@@ -142,13 +142,13 @@ impl Configurations for Kong {
         file_records::write_progress(&self.node, progress)
     }
 
-    async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure> {
+    async fn check_can_declare(&self, edit: &DeclarativeEdit) -> Result<(), Failure> {
         self.file_writer.check(&self.node, edit).await
     }
 
     async fn declare(
         &self,
-        edit: &Edit,
+        edit: &DeclarativeEdit,
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         let _change_guard = self.changer.lock().await;

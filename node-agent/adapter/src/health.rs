@@ -8,7 +8,7 @@ pub(crate) mod database;
 
 use std::time::Duration;
 
-use kctl_kong::admin_api::Readiness;
+use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_protocol::spec::ConfigHome;
 use tokio::time::Instant;
@@ -47,18 +47,18 @@ impl Health {
 }
 
 /// Asks the Status API whether Kong is ready; `None` if it is missing or does not answer.
-pub(crate) async fn readiness(node: &KongNode, prepared: &KongEnv) -> Option<Readiness> {
+pub(crate) async fn readiness(node: &KongNode, prepared: &KongEnv) -> Option<KongReadiness> {
     let readiness = node.status_api(prepared)?.readiness().await.ok();
-    node.health.lock().ready_at = (readiness == Some(Readiness::Ready)).then(Instant::now);
+    node.health.lock().ready_at = (readiness == Some(KongReadiness::Ready)).then(Instant::now);
     readiness
 }
 
 /// As [`readiness`], but does not ask a Kong with a database that was ready a moment ago.
 /// Each answer costs such a Kong a connection to its database.
-pub(crate) async fn recent_readiness(node: &KongNode, prepared: &KongEnv) -> Option<Readiness> {
+pub(crate) async fn recent_readiness(node: &KongNode, prepared: &KongEnv) -> Option<KongReadiness> {
     let was_ready = is_within(node.health.lock().ready_at, READINESS_TTL);
     if was_ready && prepared.home() == ConfigHome::Database {
-        Some(Readiness::Ready)
+        Some(KongReadiness::Ready)
     } else {
         readiness(node, prepared).await
     }

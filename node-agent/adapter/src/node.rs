@@ -17,8 +17,8 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::conf::targets::KnownTargets;
 use kctl_kong::config::{Apply, KongConfig};
 use kctl_kong::entities::config_cache::ConfigCache;
-use kctl_kong::identity::{Identity, IdentityCache};
-use kctl_kong::installation::cli::{Cli, Template};
+use kctl_kong::identity::{IdentityCache, KongIdentity};
+use kctl_kong::installation::cli::{KongCli, Template};
 use kctl_kong::installation::{self, locate};
 use kctl_kong::process::working_directory::WorkingDirCache;
 use kctl_kong::process::{self, ProcessTree, start_command, supervised};
@@ -136,14 +136,14 @@ impl KongNode {
     }
 
     /// The user and the variables of Kong's master.
-    pub fn identity(&self) -> Arc<Identity> {
+    pub fn identity(&self) -> Arc<KongIdentity> {
         self.identity
             .of(&self.config, ProcessTree::of(self.prefix()).as_ref())
     }
 
     /// Kong's command line, for commands that need neither the node's prefix nor its template.
-    pub fn plain_cli(&self) -> Cli {
-        Cli::new(&self.config.bin, self.identity())
+    pub fn plain_cli(&self) -> KongCli {
+        KongCli::new(&self.config.bin, self.identity())
     }
 
     /// Reads the configuration that the next reload loads. If a killed `kong prepare` has left a
@@ -195,9 +195,9 @@ impl KongNode {
     }
 
     /// Kong's command line, with the user and the limits that this prefix needs.
-    pub fn cli(&self, tree: Option<&ProcessTree>) -> Result<Cli, Failure> {
+    pub fn cli(&self, tree: Option<&ProcessTree>) -> Result<KongCli, Failure> {
         let agent_user = rustix::process::geteuid().as_raw();
-        let cli = Cli::new(&self.config.bin, self.identity.of(&self.config, tree));
+        let cli = KongCli::new(&self.config.bin, self.identity.of(&self.config, tree));
         let user = cli.identity.rights.user;
         let is_agent_root = agent_user == 0;
         if !is_agent_root && agent_user != user {
@@ -212,7 +212,7 @@ impl KongNode {
 
         let open_files = tree.and_then(|tree| process::open_files_limit(tree.master.pid));
         let template = self.find_template(tree);
-        Ok(Cli {
+        Ok(KongCli {
             open_files,
             template,
             node_prefix: Some(self.prefix().to_owned()),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
-use kctl_kong::identity::Identity;
+use kctl_kong::identity::KongIdentity;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
@@ -16,7 +16,7 @@ use crate::{Kong, render, servers};
 
 impl Kong {
     /// The user and the variables of Kong's master.
-    pub fn identity(&self) -> Arc<Identity> {
+    pub fn identity(&self) -> Arc<KongIdentity> {
         self.node.identity()
     }
 
@@ -73,7 +73,7 @@ impl Kong {
     /// Loads the current kong.conf: prepare, reload, prove. Does not roll back.
     ///
     /// # Errors
-    /// As [`kctl_reconcile::gateway::Changes::enact`]. After an error, the prefix stays
+    /// As [`kctl_reconcile::gateway::PluginListChanges::enact`]. After an error, the prefix stays
     /// prepared from the file, regardless of the running configuration.
     pub async fn reload_current_conf(&self, environment: &Environment) -> Result<(), Failure> {
         let changer = self.changer.lock().await;
@@ -102,7 +102,7 @@ impl Kong {
     /// Sets up the plugin servers of `wanted`, so that Kong's next start can run them.
     ///
     /// # Errors
-    /// Those of [`kctl_kong::servers::Server::set_up`].
+    /// Those of [`kctl_kong::servers::ReleaseServer::set_up`].
     pub async fn set_up_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         servers::set_up_servers(&self.node, wanted).await
     }
@@ -111,7 +111,7 @@ impl Kong {
     /// down.
     ///
     /// # Errors
-    /// As [`Self::set_up_servers`], and those of [`kctl_kong::servers::Server::start`].
+    /// As [`Self::set_up_servers`], and those of [`kctl_kong::servers::ReleaseServer::start`].
     pub async fn restart_servers(&self, wanted: &WantedPlugins) -> Result<(), Failure> {
         servers::restart_servers(&self.node, wanted).await
     }

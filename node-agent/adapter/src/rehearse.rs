@@ -4,7 +4,7 @@
 //! The rehearsal runs beside the preflight, the test that the new release loads. If it cannot run,
 //! the preflight alone decides, and the report says why.
 //!
-//! A [`Plan`] has the requests, and a declarative configuration (`document`) with their routes.
+//! A [`RehearsalPlan`] has the requests, and a declarative configuration (`document`) with their routes.
 
 mod change;
 mod document;
@@ -14,14 +14,14 @@ mod setup;
 pub(crate) mod sides;
 
 use kctl_kong::process::ProcessTree;
-use kctl_kong::scratch::rehearsal::{Setup, Side};
+use kctl_kong::scratch::rehearsal::{ScratchSide, Setup};
 use kctl_kong::scratch::share;
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::{Failure, PreflightCheck};
-use kctl_reconcile::gateway::{ConfigChecks, Preflight, Rehearsal, RehearsalReports};
+use kctl_reconcile::gateway::{ConfigChecks, Preflight, RehearsalReports, RehearsedUpgrades};
 use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::compare::compare;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::{Tasks, rewrite_configs};
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -43,7 +43,7 @@ impl ScratchTester {
         wanted: &WantedPlugins,
         mode: Preflight,
         checks: &ConfigChecks,
-        rehearsal: Rehearsal<'_>,
+        rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
         self.node.detect_version().await?;
         // A failed preflight cancels the rehearsal, because the change fails anyway.
@@ -65,12 +65,14 @@ impl ScratchTester {
     async fn rehearse(
         &self,
         wanted: &WantedPlugins,
-        rehearsal: Rehearsal<'_>,
+        rehearsal: RehearsedUpgrades<'_>,
         preflight_ended: &Notify,
     ) -> RehearsalReports {
         let plan = match plan_for_node(&self.node, wanted, rehearsal).await {
             Ok(plan) => plan,
-            Err(failure) => return report_obstacle(&failure.into(), &Plan::default(), rehearsal),
+            Err(failure) => {
+                return report_obstacle(&failure.into(), &RehearsalPlan::default(), rehearsal);
+            }
         };
         if plan.requests.is_empty() {
             // No Kong has to start. A comparison of no runs still reports what the plan left out.
@@ -86,7 +88,7 @@ impl ScratchTester {
         // The schema of a new release is unknown until some Kong has loaded it. Without the schema,
         // `document` may have values that keep the release from starting. It may also get defaults
         // that a node which reloads from its cache would lack.
-        let has_failed_to_start = matches!(result, Err(Obstacle::Start(Side::New, ..)));
+        let has_failed_to_start = matches!(result, Err(Obstacle::Start(ScratchSide::New, ..)));
         if has_failed_to_start || read_prepared_if_cached(&self.node).is_some() {
             // The preflight usually learns the schema. Only otherwise does another Kong boot.
             preflight_ended.notified().await;
@@ -104,10 +106,10 @@ impl ScratchTester {
 
     async fn compare_releases(
         &self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         new_document: &Value,
         wanted: &WantedPlugins,
-        Rehearsal { before, tasks, .. }: Rehearsal<'_>,
+        RehearsedUpgrades { before, tasks, .. }: RehearsedUpgrades<'_>,
     ) -> Result<RehearsalReports, Obstacle> {
         let node = &self.node;
         check_can_rehearse(node)?;
@@ -141,8 +143,8 @@ impl ScratchTester {
 async fn plan_for_node(
     node: &KongNode,
     wanted: &WantedPlugins,
-    rehearsal: Rehearsal<'_>,
-) -> Result<Plan, Failure> {
+    rehearsal: RehearsedUpgrades<'_>,
+) -> Result<RehearsalPlan, Failure> {
     let prepared = node.read_prepared()?;
     let mut plan = plan_rehearsal(node, &prepared, rehearsal.tasks).await?;
     let coming = Box::pin(merge_coming_configs(node, &prepared, wanted)).await?;
@@ -152,7 +154,7 @@ async fn plan_for_node(
 
 fn set_up_releases(
     node: &KongNode,
-    plan: &Plan,
+    plan: &RehearsalPlan,
     document: Value,
     plugins: &WantedPlugins,
     tasks: &Tasks,
@@ -169,7 +171,11 @@ fn set_up_releases(
 }
 
 /// Reports each plugin as not rehearsed, unless it is known to have no configuration.
-fn report_obstacle(obstacle: &Obstacle, plan: &Plan, rehearsal: Rehearsal<'_>) -> RehearsalReports {
+fn report_obstacle(
+    obstacle: &Obstacle,
+    plan: &RehearsalPlan,
+    rehearsal: RehearsedUpgrades<'_>,
+) -> RehearsalReports {
     let mut reports = RehearsalReports::new();
     for plugin in rehearsal.tasks.keys() {
         let coverage = plan.coverage.get(plugin);

@@ -25,7 +25,7 @@ use kctl_kong::conf::effective::{EnvironmentCache, Renderer};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::conf::rendered::NginxFiles;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::process::{ProcessTree, supervised};
 use kctl_kong::scratch::Scratch;
 use kctl_protocol::spec::Failure;
@@ -40,7 +40,7 @@ use crate::runtime::upgrade_watch::UpgradeWatch;
 
 /// Kong's command line, and the `KONG_*` variables to run it with.
 pub(crate) struct KongCommand {
-    pub cli: Cli,
+    pub cli: KongCli,
     pub environment: Environment,
 }
 
@@ -72,7 +72,7 @@ impl ConfRenderer {
     /// `NGINX_CONF_DIFFERS`.
     pub(crate) fn check_keeps_nginx_conf(
         &self,
-        cli: &Cli,
+        cli: &KongCli,
         tree: &ProcessTree,
     ) -> Result<(), Failure> {
         // Skip the check when resuming an interrupted edit. It passed before that edit began, and
@@ -119,7 +119,7 @@ impl ConfRenderer {
     /// `text` changes only the settings that kctl manages.
     pub(crate) async fn infer_environment(
         &self,
-        cli: &Cli,
+        cli: &KongCli,
         text: &[u8],
         prepared: &KongEnv,
         wanted: &WantedPlugins,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use kctl_kong::conf::effective::Renderer;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::scratch::launcher::Launcher;
 use kctl_kong::scratch::preflight::PreflightRunner;
 use kctl_kong::scratch::rehearsal::{Confinement, Rehearser};
@@ -39,7 +39,7 @@ impl<'a> ScratchKong<'a> {
     /// `start_variables`, and the settings that only the output of `kong prepare` has.
     pub async fn like_next_start(
         node: &'a KongNode,
-        cli: Cli,
+        cli: KongCli,
         conf: &ConfFile,
         wanted: &WantedPlugins,
         start_variables: &Environment,

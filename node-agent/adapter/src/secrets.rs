@@ -16,7 +16,7 @@ use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::UncaughtError;
 use kctl_reconcile::traffic::tally::pattern;
-use kctl_rehearsal::entities::Kind;
+use kctl_rehearsal::entities::EntityKind;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
@@ -100,7 +100,7 @@ impl SecretReader {
             let workspaces = api.open_workspaces().await?;
             return Reading::take(&workspaces, Some(&api), &marked, &variables).await;
         }
-        let stores = read_stored_entities(&self.node, &prepared, Kind::ALL.into()).await?;
+        let stores = read_stored_entities(&self.node, &prepared, EntityKind::ALL.into()).await?;
         Reading::take(&stores, None, &marked, &variables).await
     }
 

@@ -25,7 +25,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::blocking::run_blocking;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{ProcessTree, plugin_servers};
-use kctl_kong::servers::{Clients, Server};
+use kctl_kong::servers::{Clients, ReleaseServer};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::spec::{Failure, KongRole};
@@ -97,7 +97,7 @@ impl PluginServers {
 /// Chooses a server for each release in Go. It prefers the serving workers' server, then a
 /// configured server, then any existing server. [`PluginServers::renew`] replaces the chosen
 /// server before a reload.
-pub(crate) fn choose_servers(node: &KongNode, wanted: &WantedPlugins) -> Vec<Server> {
+pub(crate) fn choose_servers(node: &KongNode, wanted: &WantedPlugins) -> Vec<ReleaseServer> {
     if wanted.go_releases().next().is_none() {
         return Vec::new();
     }
@@ -109,13 +109,13 @@ fn choose_servers_for(
     node: &KongNode,
     wanted: &WantedPlugins,
     tree: Option<&ProcessTree>,
-) -> Vec<Server> {
+) -> Vec<ReleaseServer> {
     let mut homes = configured_homes(node);
-    homes.extend(Server::homes(&node.config.lua_dir));
+    homes.extend(ReleaseServer::homes(&node.config.lua_dir));
     wanted
         .go_releases()
         .map(|(plugin, release)| {
-            let fallback = Server::new(&node.config.lua_dir, plugin, release.digest);
+            let fallback = ReleaseServer::new(&node.config.lua_dir, plugin, release.digest);
             choose_server(fallback, &homes, tree)
         })
         .collect()
@@ -133,7 +133,7 @@ fn configured_homes(node: &KongNode) -> Vec<PathBuf> {
 /// The settings of these servers in kong.conf, by the name of their plugin.
 pub(crate) fn settings_of(
     version: KongVersion,
-    servers: &[Server],
+    servers: &[ReleaseServer],
 ) -> BTreeMap<String, ServerSettings> {
     servers
         .iter()
@@ -182,7 +182,7 @@ pub(crate) async fn start_servers(node: &KongNode, wanted: &WantedPlugins) -> Re
 }
 
 /// Creates or updates the server's home, with its user, variables and clients.
-async fn set_up_server(node: &KongNode, server: &Server) -> Result<(), Failure> {
+async fn set_up_server(node: &KongNode, server: &ReleaseServer) -> Result<(), Failure> {
     let tree = ProcessTree::of(node.prefix());
     // A Kong with the role `control_plane` only queries a server and never runs it, so it needs
     // no user.
@@ -203,7 +203,7 @@ async fn set_up_server(node: &KongNode, server: &Server) -> Result<(), Failure> 
 }
 
 /// The workers that may use a server that is being set up.
-fn choose_clients(node: &KongNode, server: &Server, tree: Option<&ProcessTree>) -> Clients {
+fn choose_clients(node: &KongNode, server: &ReleaseServer, tree: Option<&ProcessTree>) -> Clients {
     let Some(tree) = tree else {
         // Kong is down, so every worker of its next start may use the server.
         return Clients::Any;
@@ -224,7 +224,7 @@ pub(crate) fn old_servers(node: &KongNode) -> Vec<PathBuf> {
         .read_conf()
         .map(|file| homes_in(&file.conf))
         .unwrap_or_default();
-    let mut homes = Server::homes(&node.config.lua_dir);
+    let mut homes = ReleaseServer::homes(&node.config.lua_dir);
     homes.retain(|home| !conf_homes.contains(home));
     homes
 }
@@ -237,7 +237,7 @@ pub(crate) fn releases_with_servers_in(node: &KongNode, conf: &NodeConf) -> BTre
         return releases;
     };
     for settings in conf.own_servers().into_values() {
-        let Some(server) = Server::of_query(&settings.query) else {
+        let Some(server) = ReleaseServer::of_query(&settings.query) else {
             continue;
         };
         let exists_here = server.is_set_up() && server.home().starts_with(&node.config.lua_dir);
@@ -251,7 +251,11 @@ pub(crate) fn releases_with_servers_in(node: &KongNode, conf: &NodeConf) -> BTre
 /// Chooses among the servers in `homes` that have the same release as `fallback`: the one whose
 /// clients take connections, or else the first. Returns `fallback` if the release has no server
 /// yet.
-fn choose_server(fallback: Server, homes: &[PathBuf], tree: Option<&ProcessTree>) -> Server {
+fn choose_server(
+    fallback: ReleaseServer,
+    homes: &[PathBuf],
+    tree: Option<&ProcessTree>,
+) -> ReleaseServer {
     let candidates = Vec::from_iter(homes.iter().filter_map(|home| fallback.sibling_at(home)));
     let in_use = candidates.iter().find(|server| {
         tree.is_some_and(|tree| server.is_set_up() && server.clients().is_any_serving(tree))
@@ -261,7 +265,7 @@ fn choose_server(fallback: Server, homes: &[PathBuf], tree: Option<&ProcessTree>
 
 /// Starts the server. If another executable than the release's listens on its socket, it stops the
 /// server first. Blocks.
-fn start_from_release(server: &Server) -> Result<(), Failure> {
+fn start_from_release(server: &ReleaseServer) -> Result<(), Failure> {
     let listener_check = server.prove();
     let runs_other_executable =
         listener_check.is_err_and(|failure| failure.code == Code::FILES_CHANGED);
@@ -278,15 +282,15 @@ fn homes_in(conf: &NodeConf) -> Vec<PathBuf> {
     };
     conf.own_servers()
         .into_values()
-        .filter_map(|settings| Server::home_in_query(&settings.query))
+        .filter_map(|settings| ReleaseServer::home_in_query(&settings.query))
         .collect()
 }
 
 /// kctl's servers that the last `kong prepare` has configured. The workers of the next reload use
 /// them.
-fn prepared_servers(prepared: &KongEnv) -> Vec<Server> {
+fn prepared_servers(prepared: &KongEnv) -> Vec<ReleaseServer> {
     homes_in(&prepared.conf)
         .iter()
-        .filter_map(|home| Server::load(home))
+        .filter_map(|home| ReleaseServer::load(home))
         .collect()
 }

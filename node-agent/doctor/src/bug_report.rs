@@ -16,7 +16,7 @@ use kctl_protocol::version::kong_numbers;
 use serde::Serialize;
 
 pub use self::local::Abilities;
-use crate::Finding;
+use crate::DoctorFinding;
 
 const UNKNOWN: &str = "unknown";
 
@@ -27,7 +27,7 @@ pub struct BugReport {
     linux: Version,
     members: Vec<Version>,
     /// The findings that belong to no node.
-    findings: Vec<Cause>,
+    findings: Vec<DoctorCause>,
     nodes: Vec<NodeReport>,
 }
 
@@ -40,24 +40,24 @@ struct NodeReport {
     /// Where Kong keeps its configuration. Only the node knows it.
     mode: Option<&'static str>,
     checks: Vec<Check>,
-    findings: Vec<Cause>,
+    findings: Vec<DoctorCause>,
 }
 
 #[derive(Debug, Serialize)]
 struct Check {
     name: &'static str,
     works: bool,
-    cause: Option<Cause>,
+    cause: Option<DoctorCause>,
 }
 
 /// Why something does not work, in kctl's own words.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Cause {
+pub struct DoctorCause {
     code: Option<&'static str>,
     reason: &'static str,
 }
 
-pub type Verdict = Result<(), Cause>;
+pub type DoctorVerdict = Result<(), DoctorCause>;
 
 /// The numbers of a version, without the words around them.
 #[derive(Clone, Debug, Serialize)]
@@ -78,7 +78,7 @@ impl BugReport {
 }
 
 impl NodeReport {
-    fn new(kong_version: &str, checks: Vec<Check>, findings: Vec<Cause>) -> Self {
+    fn new(kong_version: &str, checks: Vec<Check>, findings: Vec<DoctorCause>) -> Self {
         let version = KongVersion::parse(kong_version).ok();
         Self {
             kong: Version::parse(
@@ -100,7 +100,7 @@ impl NodeReport {
 }
 
 impl Check {
-    fn new(name: &'static str, verdict: Verdict) -> Self {
+    fn new(name: &'static str, verdict: DoctorVerdict) -> Self {
         Self {
             name,
             works: verdict.is_ok(),
@@ -109,7 +109,7 @@ impl Check {
     }
 }
 
-impl Cause {
+impl DoctorCause {
     pub(crate) const fn new(reason: &'static str) -> Self {
         Self { code: None, reason }
     }
@@ -125,32 +125,32 @@ impl Cause {
     }
 }
 
-impl From<&Failure> for Cause {
+impl From<&Failure> for DoctorCause {
     fn from(failure: &Failure) -> Self {
         Self::of_code(&failure.code)
     }
 }
 
-impl From<Failure> for Cause {
+impl From<Failure> for DoctorCause {
     fn from(failure: Failure) -> Self {
         Self::from(&failure)
     }
 }
 
-pub(crate) fn require(holds: bool, otherwise: &'static str) -> Verdict {
+pub(crate) fn require(holds: bool, otherwise: &'static str) -> DoctorVerdict {
     if holds {
         Ok(())
     } else {
-        Err(Cause::new(otherwise))
+        Err(DoctorCause::new(otherwise))
     }
 }
 
-fn list_findings(findings: &[Finding], node: Option<&str>) -> Vec<Cause> {
+fn list_findings(findings: &[DoctorFinding], node: Option<&str>) -> Vec<DoctorCause> {
     let selected = findings
         .iter()
         .filter(|finding| finding.node.as_deref() == node);
     selected
-        .map(|finding| Cause::of_code(&finding.code))
+        .map(|finding| DoctorCause::of_code(&finding.code))
         .collect()
 }
 
@@ -181,7 +181,7 @@ impl fmt::Display for Version {
     }
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for DoctorCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.reason)?;
         self.code.map_or(Ok(()), |code| write!(f, " ({code})"))

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
 
-use super::{Finding, Severity};
+use super::{DoctorFinding, Severity};
 use groups::{CONF_FILE, EXECUTABLE, PREFIX};
 pub use groups::{CONF_LINES, DATABASE};
 use links::explains;
@@ -99,7 +99,7 @@ fn position(code: &Code) -> usize {
 
 /// Drops duplicates, and does the three steps above. The result has errors before warnings. Within
 /// each, root causes come before consequences, and then [`ORDER`] decides.
-pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
+pub fn link_and_sort(mut findings: Vec<DoctorFinding>) -> Vec<DoctorFinding> {
     findings.sort_by_key(|finding| (position(&finding.code), finding.subject.clone()));
 
     // Several checks may have found the same problem. Keep the first finding.
@@ -122,7 +122,7 @@ pub fn link_and_sort(mut findings: Vec<Finding>) -> Vec<Finding> {
 
 /// Links each finding to the first earlier one that explains it. The cause of an error becomes an
 /// error too.
-fn link_to_causes(findings: &mut [Finding]) {
+fn link_to_causes(findings: &mut [DoctorFinding]) {
     // Go backwards, so that the severity travels along a whole chain of causes.
     for effect in (0..findings.len()).rev() {
         // Only an earlier finding can be a cause, so there are no cycles.
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::Repair;
 
-    fn codes(findings: Vec<Finding>) -> Vec<Code> {
+    fn codes(findings: Vec<DoctorFinding>) -> Vec<Code> {
         link_and_sort(findings)
             .into_iter()
             .map(|finding| finding.code)
@@ -162,11 +162,11 @@ mod tests {
 
     #[test]
     fn misspelt_key_causes_the_errors_of_its_plugins() {
-        let typo = Finding::warning(Code::CONF_KEY_UNKNOWN, "ignored")
+        let typo = DoctorFinding::warning(Code::CONF_KEY_UNKNOWN, "ignored")
             .about("plugin")
             .detail("`plugin = bundled,foo`");
-        let used = Finding::error(Code::IN_USE_NOT_ENABLED, "foo is in use").about("foo");
-        let fails = Finding::error(Code::RESTART_WOULD_FAIL, "would not");
+        let used = DoctorFinding::error(Code::IN_USE_NOT_ENABLED, "foo is in use").about("foo");
+        let fails = DoctorFinding::error(Code::RESTART_WOULD_FAIL, "would not");
         let findings = link_and_sort(vec![fails, used, typo]);
         let seen: Vec<_> = findings
             .iter()
@@ -198,8 +198,9 @@ mod tests {
 
     #[test]
     fn misspelt_key_without_consequences_comes_last() {
-        let typo = Finding::warning(Code::CONF_KEY_UNKNOWN, "ignored").about("log_levl");
-        let syntax = Finding::error(Code::PLUGIN_SYNTAX_ERROR, "does not compile").about("foo");
+        let typo = DoctorFinding::warning(Code::CONF_KEY_UNKNOWN, "ignored").about("log_levl");
+        let syntax =
+            DoctorFinding::error(Code::PLUGIN_SYNTAX_ERROR, "does not compile").about("foo");
         assert_eq!(
             codes(vec![typo, syntax]),
             [Code::PLUGIN_SYNTAX_ERROR, Code::CONF_KEY_UNKNOWN]
@@ -208,14 +209,14 @@ mod tests {
 
     #[test]
     fn unreadable_files_are_repaired_without_delisting_the_plugin() {
-        let unreadable = Finding::error(Code::FILES_UNREADABLE, "")
+        let unreadable = DoctorFinding::error(Code::FILES_UNREADABLE, "")
             .about("foo")
             .repair(Repair::Readable(Vec::new()));
         let drop = Repair::List {
             add: Vec::new(),
             remove: vec!["foo".into()],
         };
-        let missing = Finding::error(Code::NO_HANDLER, "")
+        let missing = DoctorFinding::error(Code::NO_HANDLER, "")
             .about("foo")
             .repair(drop);
         let findings = link_and_sort(vec![missing, unreadable]);
@@ -227,8 +228,8 @@ mod tests {
     #[test]
     fn pending_migrations_block_loading() {
         let pending =
-            Finding::error(Code::MIGRATIONS_PENDING, "").repair_with_consent(Repair::Migrate);
-        let edited = Finding::warning(Code::CONF_NOT_PREPARED, "").repair(Repair::Load);
+            DoctorFinding::error(Code::MIGRATIONS_PENDING, "").repair_with_consent(Repair::Migrate);
+        let edited = DoctorFinding::warning(Code::CONF_NOT_PREPARED, "").repair(Repair::Load);
         let findings = link_and_sort(vec![edited, pending]);
         assert_eq!(
             findings
@@ -241,8 +242,8 @@ mod tests {
 
     #[test]
     fn no_repair_is_offered_while_a_plugin_cannot_load() {
-        let broken = Finding::error(Code::PLUGIN_SYNTAX_ERROR, "").about("foo");
-        let reload = Finding::error(Code::RELOAD_NOT_TAKEN, "").repair(Repair::Load);
+        let broken = DoctorFinding::error(Code::PLUGIN_SYNTAX_ERROR, "").about("foo");
+        let reload = DoctorFinding::error(Code::RELOAD_NOT_TAKEN, "").repair(Repair::Load);
         assert!(
             link_and_sort(vec![broken, reload])
                 .iter()

@@ -1,4 +1,4 @@
-//! The doctor's checks: pure functions from [`Facts`] to findings, one file for each family. They
+//! The doctor's checks: pure functions from [`DoctorFacts`] to findings, one file for each family. They
 //! only report problems; [`super::causes`] links them to each other.
 #![deny(clippy::disallowed_methods)]
 
@@ -16,9 +16,9 @@ mod surroundings;
 mod values;
 mod wrong_list_key;
 
-use super::{Facts, Finding};
+use super::{DoctorFacts, DoctorFinding};
 
-pub fn all(facts: &Facts) -> Vec<Finding> {
+pub fn all(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     // Without a supported version of Kong, no other fact was gathered.
     if facts.has_unsupported_version() {
         return surroundings::check(facts);

@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
-use kctl_kong::admin_api::Credentials;
+use kctl_kong::admin_api::AdminCredentials;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::locate;
-use kctl_kong::process::unit::Unit;
+use kctl_kong::process::unit::SystemdUnit;
 use kctl_kong::process::{self, ProcessTree, working_directory};
 use kctl_node_agent::config::KongSection;
 use kctl_protocol::codes::Code;
@@ -25,14 +25,14 @@ use kctl_protocol::fault::Fault;
 use serde::Serialize;
 
 use crate::gather::{KongLocation, gather, normalize_switch};
-use crate::origin::{Origin, origin};
+use crate::origin::{ConfOrigin, origin};
 
 /// Time limit for one of Kong's commands.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The Kong that was found.
 #[derive(Clone, Debug, Serialize)]
-pub struct Installation {
+pub struct DiscoveredKong {
     pub bin: PathBuf,
     pub conf: PathBuf,
     pub prefix: PathBuf,
@@ -83,7 +83,7 @@ impl StartCommand {
     }
 
     /// The first of the unit's commands that starts Kong. `KONG_PREFIX` may supply its prefix.
-    fn of(unit: &Unit) -> Option<Self> {
+    fn of(unit: &SystemdUnit) -> Option<Self> {
         let start = unit
             .commands()
             .iter()
@@ -119,7 +119,7 @@ fn not_located(why: impl Into<String>, option: &str) -> Fault {
 ///
 /// # Errors
 /// `KONG_NOT_FOUND`, `KONG_NOT_LOCATED`, `CONF_MISSING`.
-pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
+pub async fn find_kong(options: &KongSection) -> Result<DiscoveredKong, Fault> {
     let known_prefix = find_prefix(options)?;
     let tree = known_prefix.as_deref().and_then(ProcessTree::of);
     let unit = find_unit(known_prefix.as_deref(), tree.as_ref());
@@ -142,7 +142,7 @@ pub async fn find_kong(options: &KongSection) -> Result<Installation, Fault> {
     }
     ensure_files_exist(&location)?;
 
-    Ok(Installation {
+    Ok(DiscoveredKong {
         prefix: location.prefix(Dialect::default().grammar),
         unit: unit.and_then(|unit| unit.name()),
         is_running: tree.is_some(),
@@ -169,17 +169,19 @@ fn choose_paths(
         bin,
         nginx_conf: options.nginx_conf.clone(),
         // No token, certificate or key for the Admin API is configured yet.
-        credentials: Credentials::new(None, None, None),
+        credentials: AdminCredentials::new(None, None, None),
         limit: COMMAND_TIMEOUT,
         surroundings: Default::default(),
     }
 }
 
 /// The directory that Kong runs in, or would be started in.
-fn find_working_dir(prefix: Option<&Path>, unit: Option<&Unit>) -> PathBuf {
+fn find_working_dir(prefix: Option<&Path>, unit: Option<&SystemdUnit>) -> PathBuf {
     match prefix {
         Some(prefix) => working_directory::of(prefix),
-        None => unit.and_then(Unit::directory).unwrap_or_else(|| "/".into()),
+        None => unit
+            .and_then(SystemdUnit::directory)
+            .unwrap_or_else(|| "/".into()),
     }
 }
 
@@ -282,19 +284,19 @@ fn prefix_of(conf: &Path) -> Option<PathBuf> {
 }
 
 /// The unit of the running Kong, else the one of Kong's package.
-fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<Unit> {
+fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<SystemdUnit> {
     // A Kong that was started from a shell is in that shell's unit, such as ssh.service. Ignore
     // such a unit, because the setup would treat it as Kong's and add a command to it.
     let running = tree.and_then(|tree| {
         let master = tree.master.pid;
-        Unit::of_process(master)
+        SystemdUnit::of_process(master)
             .filter(|unit| unit.main_pid() == Some(master) || StartCommand::of(unit).is_some())
     });
-    running.or_else(|| Unit::packaged().find(|unit| may_start_prefix(unit, prefix)))
+    running.or_else(|| SystemdUnit::packaged().find(|unit| may_start_prefix(unit, prefix)))
 }
 
 /// False only if the unit is known to start a Kong with another prefix.
-fn may_start_prefix(unit: &Unit, prefix: Option<&Path>) -> bool {
+fn may_start_prefix(unit: &SystemdUnit, prefix: Option<&Path>) -> bool {
     match (
         StartCommand::of(unit).and_then(|start| start.prefix),
         prefix,
@@ -342,12 +344,14 @@ async fn guess_conf(location: &KongLocation, is_running: bool) -> Result<PathBuf
     // The settings differ from the file. Run the doctor's full examination, without progress
     // output, to find out where they came from.
     match origin(&gather(location, &|_| {}).await) {
-        Origin::OtherConf(Some(other)) => Ok(other),
-        Origin::OtherConf(None) => Err(not_located(
+        ConfOrigin::OtherConf(Some(other)) => Ok(other),
+        ConfOrigin::OtherConf(None) => Err(not_located(
             format!("the running Kong was started with another file than {usual}"),
             "--conf",
         )),
-        Origin::Conf | Origin::EditedConf | Origin::Environment => Ok(location.conf.clone()),
+        ConfOrigin::Conf | ConfOrigin::EditedConf | ConfOrigin::Environment => {
+            Ok(location.conf.clone())
+        }
     }
 }
 

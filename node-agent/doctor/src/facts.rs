@@ -1,7 +1,7 @@
 //! What the doctor has observed on a node: the input of [`super::diagnose`].
 //!
-//! Kong's settings appear in three forms. [`Conf`] is kong.conf as written. [`PreparedConf`] is
-//! what the last `kong prepare` has rendered into the prefix, which the next reload loads. [`Api`]
+//! Kong's settings appear in three forms. [`ConfFacts`] is kong.conf as written. [`PreparedConf`] is
+//! what the last `kong prepare` has rendered into the prefix, which the next reload loads. [`ApiFacts`]
 //! has what the running Kong reports.
 
 mod advice;
@@ -12,14 +12,14 @@ use std::path::PathBuf;
 use kctl_conf_editor::dialect::Dialect;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_kong::admin_api::{Readiness, Root};
+use kctl_kong::admin_api::{AdminRoot, KongReadiness};
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
 use kctl_kong::process::plugin_servers::Outage;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::{Crash, UncaughtError};
 
-use super::lines::Line;
+use super::lines::SettingLine;
 
 /// Where a person sets the node's plugins and its Lua path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum ConfSource {
 
 /// A field of type `Option<Result<…>>` is `None` if an earlier failure prevented its check.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct DoctorFacts {
     pub conf_path: PathBuf,
     pub conf_source: ConfSource,
     pub prefix: PathBuf,
@@ -46,7 +46,7 @@ pub struct Facts {
     pub dialect: Dialect,
     /// The answer of `kong version`.
     pub version: Option<Result<String, Failure>>,
-    pub conf: Option<Result<Conf, Failure>>,
+    pub conf: Option<Result<ConfFacts, Failure>>,
     /// What `kong prepare` makes of the file in an empty environment.
     pub rendered: Option<Result<RenderedKeys, Failure>>,
     /// `.kong_env`: what the next reload loads.
@@ -54,7 +54,7 @@ pub struct Facts {
     /// `KONG_…` variables of the processes and the unit that may have started Kong.
     pub environment: BTreeMap<String, String>,
     pub processes: Processes,
-    pub api: Api,
+    pub api: ApiFacts,
     pub log: LogMessages,
     /// `None` unless Kong runs and has `nginx_*` settings.
     pub access_log: Option<AccessLog>,
@@ -78,7 +78,7 @@ pub struct Facts {
     pub load_failures: Option<Vec<LoadFailure>>,
     /// Why that test did not run, or ran only in part.
     pub untested_reason: Option<Failure>,
-    pub database: Database,
+    pub database: DatabaseFacts,
     /// Kong's error about the file with the declarative configuration.
     pub declarative_error: Option<Failure>,
     /// Set if the disk of the prefix has little or no room.
@@ -100,9 +100,9 @@ pub struct AccessLog {
 
 /// kong.conf as written.
 #[derive(Clone, Debug, Default)]
-pub struct Conf {
+pub struct ConfFacts {
     /// The lines as a person reads them.
-    pub lines: Vec<Line>,
+    pub lines: Vec<SettingLine>,
     /// Names in `plugins` as Kong reads them.
     pub names: Vec<String>,
     /// Why the names cannot be read from the text.
@@ -146,7 +146,7 @@ pub struct PreparedConf {
 
 /// The state of Kong's master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum State {
+pub enum MasterState {
     #[default]
     Down,
     Suspended,
@@ -155,7 +155,7 @@ pub enum State {
 
 #[derive(Clone, Debug, Default)]
 pub struct Processes {
-    pub state: State,
+    pub state: MasterState,
     pub master: i32,
     pub user: u32,
     /// The number of workers that take connections.
@@ -182,10 +182,10 @@ pub struct StalePidFile {
 
 /// The answers of the Admin API and the Status API.
 #[derive(Clone, Debug, Default)]
-pub struct Api {
+pub struct ApiFacts {
     /// The answer to `GET /`. `None` if there is no Admin API, or Kong does not run.
-    pub root: Option<Result<Root, Failure>>,
-    pub readiness: Option<Readiness>,
+    pub root: Option<Result<AdminRoot, Failure>>,
+    pub readiness: Option<KongReadiness>,
     /// Why kctl and the Status API do not accept each other's certificates.
     pub status_failure: Option<Failure>,
     /// For each plugin, what its configurations are attached to.
@@ -277,7 +277,7 @@ pub struct LoadFailure {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Database {
+pub struct DatabaseFacts {
     /// Whether Kong uses a database.
     pub is_used: bool,
     /// The result of `kong migrations list`, if it failed or migrations are left to run.
@@ -286,9 +286,9 @@ pub struct Database {
     pub in_use: Option<BTreeSet<String>>,
 }
 
-impl Conf {
+impl ConfFacts {
     /// Takes the facts that follow from the text alone.
-    pub fn with_text(self, conf: &NodeConf, lines: Vec<Line>) -> Self {
+    pub fn with_text(self, conf: &NodeConf, lines: Vec<SettingLine>) -> Self {
         let names = conf.plugins();
         let plugin_list_error = names.as_ref().err().cloned();
         let values = conf.to_map();
@@ -304,7 +304,7 @@ impl Conf {
     }
 
     /// The line that counts for `key`.
-    pub fn line(&self, key: &str) -> Option<&Line> {
+    pub fn line(&self, key: &str) -> Option<&SettingLine> {
         self.lines
             .iter()
             .rfind(|line| line.section.is_none() && line.key == key)
@@ -328,8 +328,8 @@ impl PluginFiles {
     }
 }
 
-impl Facts {
-    pub fn conf(&self) -> Option<&Conf> {
+impl DoctorFacts {
+    pub fn conf(&self) -> Option<&ConfFacts> {
         self.conf.as_ref()?.as_ref().ok()
     }
 
@@ -341,12 +341,12 @@ impl Facts {
         self.rendered.as_ref()?.as_ref().ok()
     }
 
-    pub fn root(&self) -> Option<&Root> {
+    pub fn root(&self) -> Option<&AdminRoot> {
         self.api.root.as_ref()?.as_ref().ok()
     }
 
     pub fn is_running(&self) -> bool {
-        self.processes.state == State::Running
+        self.processes.state == MasterState::Running
     }
 
     /// Whether the test in a scratch Kong has a result, and found no plugin that fails to load.

@@ -1,4 +1,4 @@
-//! What the doctor reports: a [`Finding`], with advice for the user and perhaps a [`Repair`] that
+//! What the doctor reports: a [`DoctorFinding`], with advice for the user and perhaps a [`Repair`] that
 //! `kctl doctor --fix` can carry out.
 
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub enum Severity {
 
 /// One thing that is wrong.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Finding {
+pub struct DoctorFinding {
     /// Stable; `kctl explain CODE` has the long form.
     pub code: Code,
     pub severity: Severity,
@@ -122,7 +122,7 @@ impl Repair {
     }
 }
 
-impl Finding {
+impl DoctorFinding {
     pub fn error(code: Code, message: impl Into<String>) -> Self {
         Self {
             code,

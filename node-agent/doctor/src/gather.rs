@@ -35,10 +35,12 @@ use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_kong::secrets::Reading;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{ConfigHome, Failure};
-use kctl_rehearsal::entities::Kind;
+use kctl_rehearsal::entities::EntityKind;
 use tokio::time::timeout;
 
-use super::facts::{Api, Conf, Facts, PreparedConf, Processes, StalePidFile, State};
+use super::facts::{
+    ApiFacts, ConfFacts, DoctorFacts, MasterState, PreparedConf, Processes, StalePidFile,
+};
 use super::{lines, log};
 pub use abilities::try_abilities;
 use location::Settings;
@@ -52,7 +54,7 @@ const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const AGE_MARGIN_TICKS: u64 = 200;
 
 /// Collects all facts; `progress` is called with the name of each step.
-pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> Facts {
+pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -> DoctorFacts {
     progress("kong version");
     let mut facts = identify_kong(location).await;
     if facts.has_unsupported_version() {
@@ -116,31 +118,31 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
 }
 
 /// Collects the first facts: Kong's version and its prefix.
-async fn identify_kong(location: &KongLocation) -> Facts {
+async fn identify_kong(location: &KongLocation) -> DoctorFacts {
     // The dialect describes the files and formats of this version of Kong.
     let (version, dialect) = match version::read_version(location).await {
         Ok((version, dialect)) => (Ok(version), dialect),
         // Go on as if it were the newest Kong, because the files can still be checked.
         Err(failure) => (Err(failure), Default::default()),
     };
-    Facts {
+    DoctorFacts {
         conf_path: location.conf.clone(),
         prefix: location.prefix(dialect.grammar),
         dialect,
         version: Some(version),
         seal_failure: find_seal_failure(),
-        ..Facts::default()
+        ..DoctorFacts::default()
     }
 }
 
-fn record_processes(facts: &mut Facts, tree: Option<&ProcessTree>, env: Option<&KongEnv>) {
+fn record_processes(facts: &mut DoctorFacts, tree: Option<&ProcessTree>, env: Option<&KongEnv>) {
     facts.processes = describe_processes(&facts.prefix, tree, env);
     facts.working_dir = working_directory::of(&facts.prefix);
     facts.environment = start_environment::of(tree);
 }
 
 fn record_conf(
-    facts: &mut Facts,
+    facts: &mut DoctorFacts,
     location: &KongLocation,
     settings: Result<&Settings, &Failure>,
     env: Option<&KongEnv>,
@@ -156,7 +158,7 @@ fn record_conf(
 }
 
 /// Must run after [`record_processes`], because it checks the rights of the master's user.
-fn record_prefix(facts: &mut Facts, env: Result<&KongEnv, &Failure>) {
+fn record_prefix(facts: &mut DoctorFacts, env: Result<&KongEnv, &Failure>) {
     facts.prepared = Some(match env {
         Ok(env) => Ok(describe_prepared(env, facts)),
         Err(failure) => Err(failure.clone()),
@@ -174,11 +176,15 @@ fn uses_database(file: Option<&ConfFile>, env: Option<&KongEnv>) -> bool {
 }
 
 /// Teaches the masker the values that the logs may quote.
-async fn read_secrets(facts: &Facts, location: &KongLocation, env: &KongEnv) -> Option<Reading> {
+async fn read_secrets(
+    facts: &DoctorFacts,
+    location: &KongLocation,
+    env: &KongEnv,
+) -> Option<Reading> {
     let variables = location.identity(&facts.prefix).likely_variables();
     let unmarked = Default::default();
     let Some(admin) = facts.root().and_then(|_| location.admin_api(env)) else {
-        let stores = stored::read(&facts.prefix, env, &Kind::ALL)?;
+        let stores = stored::read(&facts.prefix, env, &EntityKind::ALL)?;
         return Reading::take(&stores, None, &unmarked, &variables)
             .await
             .ok();
@@ -190,7 +196,7 @@ async fn read_secrets(facts: &Facts, location: &KongLocation, env: &KongEnv) -> 
 }
 
 fn read_logs(
-    facts: &mut Facts,
+    facts: &mut DoctorFacts,
     location: &KongLocation,
     env: Option<&KongEnv>,
     tree: Option<&ProcessTree>,
@@ -215,7 +221,7 @@ fn read_logs(
 /// The configuration that the next reload loads.
 pub(super) fn prepared_env(
     file: Result<&ConfFile, &Failure>,
-    facts: &Facts,
+    facts: &DoctorFacts,
 ) -> Result<KongEnv, Failure> {
     match (facts.dialect.prepared_file, file) {
         (Some(_), _) => KongEnv::read(&facts.prefix, &facts.dialect),
@@ -230,7 +236,7 @@ fn describe_conf(
     env: Option<&KongEnv>,
     location: &KongLocation,
     grammar: Grammar,
-) -> Conf {
+) -> ConfFacts {
     let file = &settings.file;
     // Kong may have been prepared from another file. Look for those that fit `.kong_env` better.
     let better_matches = env
@@ -257,11 +263,11 @@ fn describe_conf(
             env.map(|env| env.lua_path().to_owned()).unwrap_or_default(),
         ),
     };
-    Conf {
+    ConfFacts {
         lua_path,
         is_newer_than_prepared,
         better_matches,
-        ..Conf::default()
+        ..ConfFacts::default()
     }
     .with_text(&file.conf, lines)
 }
@@ -275,7 +281,7 @@ pub(crate) fn normalize_switch(value: &str) -> &str {
     }
 }
 
-fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
+fn describe_prepared(env: &KongEnv, facts: &DoctorFacts) -> PreparedConf {
     // These entries have leaked in from the `LUA_PATH` of the shell that ran `kong prepare`.
     let leaked = kong_env::extra_lua_path_entries(&facts.prefix, env.lua_path());
     PreparedConf {
@@ -289,8 +295,8 @@ fn describe_prepared(env: &KongEnv, facts: &Facts) -> PreparedConf {
 }
 
 /// Whether Kong's master can read `.kong_env`. True if there is no master or no such file.
-fn can_master_read(env: &KongEnv, facts: &Facts) -> bool {
-    if facts.processes.state == State::Down || facts.dialect.prepared_file.is_none() {
+fn can_master_read(env: &KongEnv, facts: &DoctorFacts) -> bool {
+    if facts.processes.state == MasterState::Down || facts.dialect.prepared_file.is_none() {
         return true;
     }
     let user = facts.processes.user;
@@ -323,9 +329,9 @@ fn describe_processes(
     let age = |started: u64| now.saturating_sub(started) / process::ticks_per_second();
     Processes {
         state: if tree.stopped {
-            State::Suspended
+            MasterState::Suspended
         } else {
-            State::Running
+            MasterState::Running
         },
         master: tree.master.pid,
         user: tree.rights.user,
@@ -358,8 +364,8 @@ fn has_worker_older_than(tree: &ProcessTree, env: &KongEnv) -> bool {
 /// user.
 fn find_write_obstacle(prefix: &Path, processes: &Processes) -> Option<String> {
     let user = match processes.state {
-        State::Running | State::Suspended => processes.user,
-        State::Down => rustix::process::geteuid().as_raw(),
+        MasterState::Running | MasterState::Suspended => processes.user,
+        MasterState::Down => rustix::process::geteuid().as_raw(),
     };
     let shown = prefix.display();
     let read_only = rustix::fs::statvfs(prefix)
@@ -377,8 +383,8 @@ fn find_write_obstacle(prefix: &Path, processes: &Processes) -> Option<String> {
     }
 }
 
-async fn query_apis(location: &KongLocation, env: &KongEnv) -> Api {
-    let mut api = Api::default();
+async fn query_apis(location: &KongLocation, env: &KongEnv) -> ApiFacts {
+    let mut api = ApiFacts::default();
     if let Some(admin) = location.admin_api(env) {
         api.root = Some(admin.root().await);
     }
@@ -394,7 +400,7 @@ async fn query_apis(location: &KongLocation, env: &KongEnv) -> Api {
 async fn find_uses(
     location: &KongLocation,
     env: &KongEnv,
-    facts: &Facts,
+    facts: &DoctorFacts,
 ) -> BTreeMap<String, Vec<String>> {
     let mut uses = BTreeMap::new();
     let Some(admin) = location.admin_api(env) else {

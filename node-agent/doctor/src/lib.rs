@@ -30,13 +30,13 @@ mod spelling;
 use kctl_conf_editor::dialect::ReloadMethod;
 
 use facts::ConfSource;
-pub use facts::Facts;
-pub use finding::{Finding, LineEdit, Repair, Severity};
-pub use notes::{Note, list_notes};
+pub use facts::DoctorFacts;
+pub use finding::{DoctorFinding, LineEdit, Repair, Severity};
+pub use notes::{DoctorNote, list_notes};
 pub use passed::list_passed_checks;
 
 /// Finds everything that is wrong: root causes first, their consequences later.
-pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+pub fn diagnose(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let mut findings = causes::link_and_sort(checks::all(facts));
     if facts.conf_source != ConfSource::File {
         // Some settings come from variables, which editing kong.conf cannot change.

@@ -6,7 +6,7 @@ use kctl_conf_editor::kong_conf::intended_names;
 
 /// A `key = value` or `[section]` line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub struct SettingLine {
     /// From 1.
     pub number: usize,
     /// The section that contains the line. Kong ignores such lines.
@@ -22,7 +22,7 @@ pub struct Line {
     pub escaped_value: Option<String>,
 }
 
-impl Line {
+impl SettingLine {
     pub fn is_section_header(&self) -> bool {
         self.section.is_some() && self.key.is_empty()
     }
@@ -48,7 +48,7 @@ impl Line {
 
 /// Lists the settings and section headers. Of a setting that continues after a `\`, only the first
 /// line is read.
-pub fn scan(text: &[u8]) -> Vec<Line> {
+pub fn scan(text: &[u8]) -> Vec<SettingLine> {
     let text = String::from_utf8_lossy(text);
     let mut lines = Vec::new();
     let mut section = None;
@@ -65,10 +65,10 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
         let number = index + 1;
         if let Some(name) = line.strip_prefix('[') {
             section = Some(name.split(']').next().unwrap_or(name).to_owned());
-            lines.push(Line {
+            lines.push(SettingLine {
                 number,
                 section: section.clone(),
-                ..Line::default()
+                ..SettingLine::default()
             });
         } else if let Some((key, value)) = line.split_once('=') {
             // As in Kong, `lua-package-path` is the same key as `lua_package_path`.
@@ -80,7 +80,7 @@ pub fn scan(text: &[u8]) -> Vec<Line> {
             let escaped_value = escape_hashes(&key, value.trim());
             let has_comment = unescaped_hashes(value).next().is_some();
             let value = without_comment(value).trim().to_owned();
-            lines.push(Line {
+            lines.push(SettingLine {
                 number,
                 section: section.clone(),
                 key,

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kctl_kong::logs::entry::{self, Entry, Level};
+use kctl_kong::logs::entry::{self, ErrorLogEntry, LogLevel};
 use kctl_kong::logs::error_log::{self, LoggedError};
 use kctl_kong::phrases;
 use kctl_kong::secrets::mask;
@@ -53,7 +53,7 @@ impl Writers {
 fn parse(text: &str) -> LogMessages {
     let entries = entry::entries(text);
     let mut writers = Writers {
-        has_notices: entries.iter().any(|entry| entry.level == Level::Notice),
+        has_notices: entries.iter().any(|entry| entry.level == LogLevel::Notice),
         reloading_pid: None,
         newest_workers: newest_workers(&entries),
     };
@@ -75,7 +75,7 @@ fn parse(text: &str) -> LogMessages {
 }
 
 /// Stores the error in `entry`, if it has one that is about the current configuration.
-fn record_entry(messages: &mut LogMessages, entry: &Entry<'_>, writers: &Writers) {
+fn record_entry(messages: &mut LogMessages, entry: &ErrorLogEntry<'_>, writers: &Writers) {
     let may_be_current_worker = writers.may_be_current_worker(entry.pid);
     if may_be_current_worker && let Some(why) = error_log::parse_iterator_failure(entry) {
         // Kong could not rebuild its plugins iterator, and so ignores changed configurations.
@@ -117,7 +117,7 @@ fn record_error(messages: &mut LogMessages, error: LoggedError) {
 }
 
 /// The processes of the last configuration that was loaded. Only the log level `notice` names them.
-fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
+fn newest_workers(entries: &[ErrorLogEntry<'_>]) -> Vec<i32> {
     // If the log shows no load, the range below is empty.
     let last_load = entries
         .iter()
@@ -130,7 +130,7 @@ fn newest_workers(entries: &[Entry<'_>]) -> Vec<i32> {
 }
 
 /// Parses `start worker process 7`, and the same about the privileged agent.
-fn started_pid(entry: &Entry<'_>) -> Option<i32> {
+fn started_pid(entry: &ErrorLogEntry<'_>) -> Option<i32> {
     let (_, pid) = entry
         .process_message()?
         .strip_prefix("start ")?

@@ -2,7 +2,7 @@
 //! hosts, and which settings would add it.
 //!
 //! Kong works without these settings, and its default log lacks hosts and times. So this is a
-//! [`Note`]: unlike a finding, it changes no exit code, and `--fix` leaves it alone. A machine that
+//! [`DoctorNote`]: unlike a finding, it changes no exit code, and `--fix` leaves it alone. A machine that
 //! cannot seal a rehearsal gets a note too.
 #![deny(clippy::disallowed_methods)]
 
@@ -15,16 +15,16 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::traffic::BlindSpots;
 use serde::Serialize;
 
-use crate::facts::{AccessLog, ConfSource, Facts};
-use crate::origin::{self, Origin};
+use crate::facts::{AccessLog, ConfSource, DoctorFacts};
+use crate::origin::{self, ConfOrigin};
 use log_settings::LogSettings;
 
 const NO_REQUEST_LINE: &str =
     "kctl does not see the methods of failed requests (the access log has no $request)";
 
-/// Advice about a Kong that works. The fields are like those of a [`crate::Finding`].
+/// Advice about a Kong that works. The fields are like those of a [`crate::DoctorFinding`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Note {
+pub struct DoctorNote {
     pub code: Code,
     /// Empty for the local node.
     pub nodes: Vec<String>,
@@ -35,7 +35,7 @@ pub struct Note {
     pub settings: Vec<String>,
 }
 
-impl Note {
+impl DoctorNote {
     /// A note with the advice of `kctl explain`.
     pub fn of(code: Code, message: &str) -> Self {
         Self {
@@ -49,16 +49,16 @@ impl Note {
     }
 }
 
-pub fn list_notes(facts: &Facts) -> Vec<Note> {
+pub fn list_notes(facts: &DoctorFacts) -> Vec<DoctorNote> {
     let mut notes = Vec::from_iter(check_access_log(facts));
     if let Some(failure) = &facts.seal_failure {
-        notes.push(Note::of(failure.code.clone(), &failure.message));
+        notes.push(DoctorNote::of(failure.code.clone(), &failure.message));
     }
     notes
 }
 
 /// `None` if there is nothing to advise.
-fn check_access_log(facts: &Facts) -> Option<Note> {
+fn check_access_log(facts: &DoctorFacts) -> Option<DoctorNote> {
     let log = facts.access_log.as_ref()?;
     if has_unloaded_edit(facts) {
         return None;
@@ -90,7 +90,7 @@ fn check_access_log(facts: &Facts) -> Option<Note> {
         .settings
         .iter()
         .map(|(key, value)| format_setting(facts, key, value));
-    Some(Note {
+    Some(DoctorNote {
         code: gravest.code(),
         nodes: Vec::new(),
         message,
@@ -102,9 +102,9 @@ fn check_access_log(facts: &Facts) -> Option<Note> {
 
 /// Whether kong.conf has an edit of the logs that Kong has not loaded yet. The advice builds on the
 /// running settings, so it would undo that edit.
-fn has_unloaded_edit(facts: &Facts) -> bool {
+fn has_unloaded_edit(facts: &DoctorFacts) -> bool {
     let differing_keys = origin::difference(facts).keys_in_file;
-    let is_caused_by_edit = origin::origin(facts) == Origin::EditedConf;
+    let is_caused_by_edit = origin::origin(facts) == ConfOrigin::EditedConf;
     is_caused_by_edit
         && log_settings::KEYS
             .iter()
@@ -149,17 +149,17 @@ fn choose_settings(log: &AccessLog) -> LogSettings<'_> {
 /// Whether the user must set `key` as a `KONG_…` variable, and not in kong.conf. It must if a
 /// variable sets the key now. It also must if a variable defines the log's format: a kong.conf that
 /// named this format would be invalid for every command that lacks the variable.
-fn needs_variable(facts: &Facts, key: &str) -> bool {
+fn needs_variable(facts: &DoctorFacts, key: &str) -> bool {
     is_from_environment(facts, key) || is_from_environment(facts, log_settings::FORMAT_KEY)
 }
 
-fn is_from_environment(facts: &Facts, key: &str) -> bool {
+fn is_from_environment(facts: &DoctorFacts, key: &str) -> bool {
     facts.conf_source == ConfSource::Environment
         || facts.environment.contains_key(&variable(key))
         || origin::keys_from_environment(facts).contains(key)
 }
 
-fn format_setting(facts: &Facts, key: &str, value: &str) -> String {
+fn format_setting(facts: &DoctorFacts, key: &str, value: &str) -> String {
     if needs_variable(facts, key) {
         format!("{}='{}'", variable(key), value.replace('\'', r"'\''"))
     } else {
@@ -168,7 +168,7 @@ fn format_setting(facts: &Facts, key: &str, value: &str) -> String {
     }
 }
 
-fn advise(facts: &Facts, keys: &[&str]) -> String {
+fn advise(facts: &DoctorFacts, keys: &[&str]) -> String {
     let conf = facts.conf_path.display();
     let set_in = |place: &str| format!("set these in {place}, in place of any present values");
     if !keys.iter().any(|key| needs_variable(facts, key)) {

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use kctl_kong::environment::variable;
 
-use super::facts::{Conf, Facts};
+use super::facts::{ConfFacts, DoctorFacts};
 
 /// If at least so many of the file's settings run with other values, that points to another file.
 const OTHER_FILE_THRESHOLD: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ConfOrigin {
     /// kong.conf explains everything.
     Conf,
     /// kong.conf was edited after Kong read it.
@@ -29,7 +29,7 @@ pub enum Origin {
 
 /// What differs between the file and what was last prepared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Difference {
+pub struct ConfDifference {
     pub plugins: bool,
     pub lua_path: bool,
     /// Keys that the file sets, but that run with another value.
@@ -38,7 +38,7 @@ pub struct Difference {
     pub other_keys: BTreeSet<String>,
 }
 
-impl Difference {
+impl ConfDifference {
     pub fn keys(&self) -> Vec<String> {
         let mut keys = Vec::new();
         if self.plugins {
@@ -54,9 +54,9 @@ impl Difference {
 }
 
 /// Compares kong.conf with the prepared configuration. Empty if one of them cannot be read.
-pub fn difference(facts: &Facts) -> Difference {
+pub fn difference(facts: &DoctorFacts) -> ConfDifference {
     let (Some(conf), Some(prepared)) = (facts.conf(), facts.prepared()) else {
-        return Difference::default();
+        return ConfDifference::default();
     };
     // The doctor has run `kong prepare` in a temporary prefix, and compared the result with the
     // prepared settings. That covers all keys but the two below.
@@ -72,7 +72,7 @@ pub fn difference(facts: &Facts) -> Difference {
     let can_read_plugins = conf.plugin_list_error.is_none();
     // The doctor does not read vaults.
     let can_read_lua_path = !conf.lua_path.contains("{vault://");
-    Difference {
+    ConfDifference {
         plugins: can_read_plugins && expanded(&conf.names) != expanded(&prepared.names),
         lua_path: can_read_lua_path && conf.lua_path != prepared.lua_path,
         keys_in_file,
@@ -81,61 +81,61 @@ pub fn difference(facts: &Facts) -> Difference {
 }
 
 /// Chooses the most likely explanation for the [`difference`].
-pub fn origin(facts: &Facts) -> Origin {
+pub fn origin(facts: &DoctorFacts) -> ConfOrigin {
     let difference = difference(facts);
     let Some(conf) = facts.conf() else {
-        return Origin::Conf;
+        return ConfOrigin::Conf;
     };
     if facts.prepared().is_some() && names_other_prefix(conf, &facts.prefix) {
         // The file belongs to another Kong.
-        return Origin::OtherConf(conf.better_matches.first().cloned());
+        return ConfOrigin::OtherConf(conf.better_matches.first().cloned());
     }
 
     let keys = difference.keys();
     if keys.is_empty() {
-        return Origin::Conf;
+        return ConfOrigin::Conf;
     }
     let are_all_overridden = keys
         .iter()
         .all(|key| facts.environment.contains_key(&variable(key)));
     if are_all_overridden {
-        return Origin::Environment;
+        return ConfOrigin::Environment;
     }
 
     guess_origin(conf, &difference)
 }
 
 /// Whether the file sets another prefix. A relative prefix matches if the real one ends with it.
-fn names_other_prefix(conf: &Conf, real_prefix: &Path) -> bool {
+fn names_other_prefix(conf: &ConfFacts, real_prefix: &Path) -> bool {
     conf.values
         .get("prefix")
         .is_some_and(|written| !real_prefix.ends_with(written))
 }
 
 /// Guesses the cause of a difference that the visible variables do not explain.
-fn guess_origin(conf: &Conf, difference: &Difference) -> Origin {
+fn guess_origin(conf: &ConfFacts, difference: &ConfDifference) -> ConfOrigin {
     let has_many_differences = difference.keys_in_file.len() >= OTHER_FILE_THRESHOLD;
     // Another file on this machine that agrees with the prepared settings.
     let better_match = conf.better_matches.first().cloned();
     // A later edit explains the difference, unless the evidence for another file is strong.
     if conf.is_newer_than_prepared {
         return if has_many_differences && better_match.is_some() {
-            Origin::OtherConf(better_match)
+            ConfOrigin::OtherConf(better_match)
         } else {
-            Origin::EditedConf
+            ConfOrigin::EditedConf
         };
     }
     // The file was not edited after `kong prepare`. Many differences point to another file, and a
     // few to variables that the doctor cannot see.
     if better_match.is_some() || has_many_differences {
-        Origin::OtherConf(better_match)
+        ConfOrigin::OtherConf(better_match)
     } else {
-        Origin::Environment
+        ConfOrigin::Environment
     }
 }
 
 /// The Lua path of the next start.
-pub fn lua_path(facts: &Facts) -> &str {
+pub fn lua_path(facts: &DoctorFacts) -> &str {
     let conf = facts.conf().map(|conf| &conf.lua_path);
     let prepared = facts.prepared().map(|prepared| &prepared.lua_path);
     let path = if is_lua_path_from_environment(facts) {
@@ -147,19 +147,19 @@ pub fn lua_path(facts: &Facts) -> &str {
 }
 
 /// Whether the Lua path comes from the environment that starts Kong.
-pub fn is_lua_path_from_environment(facts: &Facts) -> bool {
-    difference(facts).lua_path && origin(facts) == Origin::Environment
+pub fn is_lua_path_from_environment(facts: &DoctorFacts) -> bool {
+    difference(facts).lua_path && origin(facts) == ConfOrigin::Environment
 }
 
 /// Keys whose values come from the environment that starts Kong and must be passed to Kong's
 /// commands. Settings that Kong rejects are left out.
-pub fn keys_from_environment(facts: &Facts) -> BTreeSet<String> {
+pub fn keys_from_environment(facts: &DoctorFacts) -> BTreeSet<String> {
     let difference = difference(facts);
     let mut keys: BTreeSet<String> = match origin(facts) {
-        Origin::Conf | Origin::OtherConf(_) => BTreeSet::new(),
+        ConfOrigin::Conf | ConfOrigin::OtherConf(_) => BTreeSet::new(),
         // The edit explains the keys that the file sets. The other keys came from variables.
-        Origin::EditedConf => difference.other_keys,
-        Origin::Environment => difference.keys().into_iter().collect(),
+        ConfOrigin::EditedConf => difference.other_keys,
+        ConfOrigin::Environment => difference.keys().into_iter().collect(),
     };
     let has_invalid_nginx_setting = facts
         .prepared()

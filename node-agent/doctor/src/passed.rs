@@ -6,14 +6,14 @@
 //! to `GET /`. A scratch Kong is a temporary second Kong that tests whether the plugins load.
 #![deny(clippy::disallowed_methods)]
 
-use kctl_kong::admin_api::Readiness;
+use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::phrases;
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural;
 
 use super::causes::{CONF_LINES, DATABASE};
-use super::facts::{Conf, ConfSource};
-use super::{Facts, Finding};
+use super::facts::{ConfFacts, ConfSource};
+use super::{DoctorFacts, DoctorFinding};
 
 /// Kong reads a value of kong.conf differently than it was meant, or the doctor cannot tell.
 const CONF_VALUES: &[Code] = &[
@@ -51,18 +51,18 @@ const WORKERS: &[Code] = &[
 ];
 
 /// One sentence for each check that passed.
-pub fn list_passed_checks(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+pub fn list_passed_checks(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<String> {
     let mut sentences = describe_configuration(facts, findings);
     sentences.extend(describe_plugins(facts, findings));
     sentences.extend(describe_runtime(facts, findings));
     sentences
 }
 
-fn has_none(findings: &[Finding], codes: &[Code]) -> bool {
+fn has_none(findings: &[DoctorFinding], codes: &[Code]) -> bool {
     !findings.iter().any(|finding| codes.contains(&finding.code))
 }
 
-fn describe_configuration(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+fn describe_configuration(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<String> {
     let mut sentences = Vec::new();
     if let Some(Ok(version)) = &facts.version {
         sentences.push(format!("Kong's executable works (version {version})"));
@@ -81,7 +81,7 @@ fn describe_configuration(facts: &Facts, findings: &[Finding]) -> Vec<String> {
     sentences
 }
 
-fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+fn describe_plugins(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<String> {
     let mut sentences = Vec::new();
     if let Some(conf) = facts.conf()
         && has_list_loaded(facts, conf)
@@ -124,7 +124,7 @@ fn describe_plugins(facts: &Facts, findings: &[Finding]) -> Vec<String> {
 }
 
 /// Whether a scratch Kong has really loaded the list of plugins, with all checks.
-fn has_list_loaded(facts: &Facts, conf: &Conf) -> bool {
+fn has_list_loaded(facts: &DoctorFacts, conf: &ConfFacts) -> bool {
     // No scratch Kong runs with a list that cannot be read.
     if conf.plugin_list_error.is_some() {
         return false;
@@ -132,7 +132,7 @@ fn has_list_loaded(facts: &Facts, conf: &Conf) -> bool {
     facts.has_passed_load_test() && facts.untested_reason.is_none()
 }
 
-fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
+fn describe_runtime(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<String> {
     let mut sentences = Vec::new();
     // The database is checked right before the test that loads the plugins. So a result of that
     // test shows that the doctor got as far as the database.
@@ -160,8 +160,8 @@ fn describe_runtime(facts: &Facts, findings: &[Finding]) -> Vec<String> {
         sentences.push("the Admin API answers".into());
     }
     match &facts.api.readiness {
-        Some(Readiness::Ready) => sentences.push("Kong reports that it is ready".into()),
-        Some(Readiness::NotReady(why)) if why.contains(phrases::NO_CONFIGURATION) => {
+        Some(KongReadiness::Ready) => sentences.push("Kong reports that it is ready".into()),
+        Some(KongReadiness::NotReady(why)) if why.contains(phrases::NO_CONFIGURATION) => {
             sentences.push("Kong waits for its first configuration".into());
         }
         _ => {}

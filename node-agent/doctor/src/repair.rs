@@ -25,7 +25,7 @@ use kctl_host::guarded;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::config::{Apply, KongConfig};
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::installation::migrations::{Migrations, custom_plugins};
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::process::ProcessTree;
@@ -33,12 +33,12 @@ use kctl_kong_adapter::{Kong, Limits};
 use kctl_protocol::codes::Code;
 use kctl_protocol::runtime::Poller;
 use kctl_protocol::spec::Failure;
-use kctl_reconcile::gateway::{Changes as _, Preflight};
+use kctl_reconcile::gateway::{PluginListChanges as _, Preflight};
 use kctl_reconcile::wanted::WantedPlugins;
 
 use super::gather::{KongLocation, boot_scratch_kong, prepared_env, remove_plugin};
 use super::origin::keys_from_environment;
-use super::{Facts, Finding, Repair};
+use super::{DoctorFacts, DoctorFinding, Repair};
 
 /// How long to wait for old workers after the reload.
 const OLD_WORKER_TIMEOUT: Duration = Duration::from_secs(6);
@@ -56,8 +56,8 @@ const MAX_LEFT_OUT: usize = 5;
 /// The first repair that failed; those before it are done.
 pub async fn repair(
     location: &KongLocation,
-    facts: &Facts,
-    findings: &[Finding],
+    facts: &DoctorFacts,
+    findings: &[DoctorFinding],
     migrate: bool,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Result<Vec<Failure>, Failure> {
@@ -97,9 +97,9 @@ pub async fn repair(
 /// Carries out the repairs that need kong.conf and Kong's commands.
 struct Repairer<'a> {
     location: &'a KongLocation,
-    facts: &'a Facts,
+    facts: &'a DoctorFacts,
     file: ConfFile,
-    cli: Cli,
+    cli: KongCli,
     environment: Environment,
     /// The directory in which kctl keeps releases.
     lua_dir: PathBuf,
@@ -110,7 +110,7 @@ struct Repairer<'a> {
 }
 
 impl<'a> Repairer<'a> {
-    fn new(location: &'a KongLocation, facts: &'a Facts) -> Result<Self, Failure> {
+    fn new(location: &'a KongLocation, facts: &'a DoctorFacts) -> Result<Self, Failure> {
         let file = ConfFile::read(&location.conf, facts.dialect.grammar)?;
         let cli = location.cli(&facts.prefix);
         cli.check_can_read(&location.conf)?;

@@ -6,7 +6,7 @@
 //! every user who can read a directory can lock it, and could keep the agent from starting. So the
 //! agent ignores the older lock unless its holder may also write to the directory.
 //!
-//! A [`Place`] is a name in an open directory, which links of other users cannot redirect.
+//! A [`GuardedPath`] is a name in an open directory, which links of other users cannot redirect.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -18,7 +18,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::BlockingPoller;
 
-use crate::guarded::{Place, is_same_file};
+use crate::guarded::{GuardedPath, is_same_file};
 use crate::rights::Rights;
 
 /// How long to wait for a lock. A child that a killed agent has just forked keeps the lock until it
@@ -32,7 +32,7 @@ pub const LOCK_FILE: &str = ".kctl-lock";
 #[derive(Debug)]
 #[must_use]
 pub struct DirectoryLock {
-    _held: Vec<LockFile>,
+    _held: Vec<DirectoryLockFile>,
 }
 
 impl DirectoryLock {
@@ -45,7 +45,7 @@ impl DirectoryLock {
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let mut held = Vec::new();
         for directory in directories {
-            match LockFile::take(directory, || Instant::now() < deadline) {
+            match DirectoryLockFile::take(directory, || Instant::now() < deadline) {
                 Ok(lock) => held.push(lock),
                 Err(TryLockError::Error(error)) => {
                     tracing::debug!(%error, "cannot lock {}", directory.display())
@@ -69,14 +69,14 @@ impl DirectoryLock {
 /// The lock of one directory. Only root and the directory's owner can open its file. Dropping it
 /// deletes the file.
 #[derive(Debug)]
-pub struct LockFile {
+pub struct DirectoryLockFile {
     /// `None` if this process cannot create the file, as on a full disk.
-    file: Option<(Place, File)>,
+    file: Option<(GuardedPath, File)>,
     /// The open directory, which carries the lock that kctl before 0.4 respects.
     directory: File,
 }
 
-impl LockFile {
+impl DirectoryLockFile {
     /// Takes the lock. If it is held, retries as long as `keep_waiting` returns true.
     ///
     /// # Errors
@@ -97,7 +97,7 @@ impl LockFile {
     /// # Errors
     /// As [`Self::take`].
     pub fn try_take(directory: &Path) -> Result<Self, TryLockError> {
-        let place = Place::inside(directory)
+        let place = GuardedPath::inside(directory)
             .map_err(TryLockError::Error)?
             .sibling(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
@@ -132,7 +132,7 @@ impl LockFile {
     }
 }
 
-impl Drop for LockFile {
+impl Drop for DirectoryLockFile {
     fn drop(&mut self) {
         if let Some((place, file)) = &self.file
             && is_at(file, place)
@@ -150,14 +150,14 @@ fn try_lock(file: &File) -> bool {
 }
 
 /// Whether the open `file` is still the one at `place`.
-fn is_at(file: &File, place: &Place) -> bool {
+fn is_at(file: &File, place: &GuardedPath) -> bool {
     match (file.metadata(), place.metadata()) {
         (Ok(opened), Ok(current)) => is_same_file(&opened, &current),
         _ => false,
     }
 }
 
-fn open_or_create(place: &Place, directory: &File) -> io::Result<File> {
+fn open_or_create(place: &GuardedPath, directory: &File) -> io::Result<File> {
     place.check_writable()?;
     // The holder may delete the file between the two calls, so repeat until one succeeds.
     loop {

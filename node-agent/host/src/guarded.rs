@@ -9,7 +9,7 @@
 //! |---|---|
 //! | comes from Kong's settings | Read it with Kong's [`Rights`] |
 //! | is kctl's choice | [`read`] follows another user's link only to a file that this user may read |
-//! | is to be changed | A [`Place`] holds its directory open, and follows such a link only to where this user may write |
+//! | is to be changed | A [`GuardedPath`] holds its directory open, and follows such a link only to where this user may write |
 //!
 //! All of them open regular files only: a pipe would block, and a device may act when it is opened.
 //! Modules that touch such files deny `clippy::disallowed_methods`, which lists the plain calls.
@@ -29,12 +29,12 @@ use rustix::io::Errno;
 
 use crate::regular_file::{read_all, reopen_regular};
 use crate::rights::Rights;
-pub use place::{Exposure, Place};
+pub use place::{Exposure, GuardedPath};
 
 /// Opens a regular file for reading.
 ///
 /// # Errors
-/// As [`Place::resolve`], [`Place::open`] and [`Place::check_readable`].
+/// As [`GuardedPath::resolve`], [`GuardedPath::open`] and [`GuardedPath::check_readable`].
 pub fn open(path: &Path) -> io::Result<File> {
     // Most paths have no link, and so nothing to check. The kernel confirms that in one call.
     let flags = OFlags::PATH | OFlags::CLOEXEC;
@@ -47,7 +47,7 @@ pub fn open(path: &Path) -> io::Result<File> {
 }
 
 fn open_through_links(path: &Path) -> io::Result<File> {
-    let place = Place::resolve(path)?;
+    let place = GuardedPath::resolve(path)?;
     let file = place.open()?;
     // A user who owns a link on the way chose its target, and so must be allowed to read it.
     for owner in place.link_owners() {
@@ -75,9 +75,9 @@ pub fn read_to_string(path: impl AsRef<Path>) -> io::Result<String> {
 /// Deletes a file, a socket or a link.
 ///
 /// # Errors
-/// As [`Place::to_change`], and those of `unlink`.
+/// As [`GuardedPath::to_change`], and those of `unlink`.
 pub fn remove_file(path: &Path) -> io::Result<()> {
-    Place::to_change(path)?.remove()
+    GuardedPath::to_change(path)?.remove()
 }
 
 /// Finds the first directory on the way to `path`, or `path` itself, that other users can change.
@@ -85,8 +85,8 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 pub fn find_exposure(path: &Path) -> Option<Exposure> {
     let deepest_existing = path
         .ancestors()
-        .find_map(|directory| Place::inside(directory).ok())?;
-    // Opening a `Place` has examined every directory on the way to it.
+        .find_map(|directory| GuardedPath::inside(directory).ok())?;
+    // Opening a `GuardedPath` has examined every directory on the way to it.
     deepest_existing.exposure().cloned()
 }
 
@@ -94,7 +94,7 @@ pub fn find_exposure(path: &Path) -> Option<Exposure> {
 pub fn find_other_owner(path: &Path) -> Option<Rights> {
     let deepest_reachable = path
         .ancestors()
-        .find_map(|ancestor| Place::resolve(ancestor).ok())?;
+        .find_map(|ancestor| GuardedPath::resolve(ancestor).ok())?;
     deepest_reachable.other_owner().map(Rights::of_owner)
 }
 

@@ -35,7 +35,7 @@ use serde_json::Value;
 use self::secret::Secret;
 use crate::conf::kong_env::KongEnv;
 use crate::phrases;
-pub use credentials::Credentials;
+pub use credentials::AdminCredentials;
 pub use database::LastOutage;
 use database::{Database, OutageKind};
 pub use hybrid::DataPlane;
@@ -46,7 +46,7 @@ use request::{
     bad_response, error_excerpt, error_message, parse_response, read_body, status_failure,
     to_printable_line,
 };
-pub use root::Root;
+pub use root::AdminRoot;
 pub use scrape::ResponseCounters;
 use workspace::Workspace;
 
@@ -76,7 +76,7 @@ pub struct AdminApi {
     endpoint: Endpoint,
     /// Time limit for one request.
     timeout: Duration,
-    credentials: Credentials,
+    credentials: AdminCredentials,
     token_header: String,
     /// The header value that a scratch Kong demands.
     secret: Option<Secret>,
@@ -96,7 +96,7 @@ enum IfMissing {
 
 /// The answer of `/status/ready`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Readiness {
+pub enum KongReadiness {
     Ready,
     /// With Kong's reason.
     NotReady(String),
@@ -104,7 +104,7 @@ pub enum Readiness {
     Unknown,
 }
 
-impl Readiness {
+impl KongReadiness {
     /// Whether a Kong without a database has no configuration, or an empty one.
     pub fn lacks_configuration(&self) -> bool {
         matches!(self, Self::NotReady(reason) if reason.contains(phrases::NO_CONFIGURATION))
@@ -116,7 +116,7 @@ impl AdminApi {
         Self {
             endpoint,
             timeout,
-            credentials: Credentials::default(),
+            credentials: AdminCredentials::default(),
             token_header: TOKEN_HEADER.into(),
             secret: None,
             root_workaround: None,
@@ -140,7 +140,11 @@ impl AdminApi {
     }
 
     /// The Admin API of a Kong, if it has one that the agent can use.
-    pub fn admin(prepared: &KongEnv, credentials: &Credentials, timeout: Duration) -> Option<Self> {
+    pub fn admin(
+        prepared: &KongEnv,
+        credentials: &AdminCredentials,
+        timeout: Duration,
+    ) -> Option<Self> {
         Some(Self {
             credentials: credentials.clone(),
             token_header: prepared
@@ -156,10 +160,10 @@ impl AdminApi {
     /// The Status API, which needs no token.
     pub fn status(
         prepared: &KongEnv,
-        credentials: &Credentials,
+        credentials: &AdminCredentials,
         timeout: Duration,
     ) -> Option<Self> {
-        let credentials = Credentials {
+        let credentials = AdminCredentials {
             token_file: None,
             ..credentials.clone()
         };
@@ -196,7 +200,7 @@ impl AdminApi {
     ///
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_BAD_ANSWER`, `DATABASE_UNREACHABLE`.
-    pub async fn readiness(&self) -> Result<Readiness, Failure> {
+    pub async fn readiness(&self) -> Result<KongReadiness, Failure> {
         let (status, body) = self.request(Method::GET, "/status/ready").await?;
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         // An unreachable database is reported as an outage, and not as a Kong that is not ready.
@@ -206,10 +210,10 @@ impl AdminApi {
             return Err(database.record(OutageKind::Refuses));
         }
         Ok(match (status, answer["message"].as_str()) {
-            (StatusCode::OK, _) => Readiness::Ready,
-            (StatusCode::NOT_FOUND, _) => Readiness::Unknown,
-            (_, None | Some("")) => Readiness::NotReady(status.to_string()),
-            (_, Some(_)) => Readiness::NotReady(error_excerpt(&body)),
+            (StatusCode::OK, _) => KongReadiness::Ready,
+            (StatusCode::NOT_FOUND, _) => KongReadiness::Unknown,
+            (_, None | Some("")) => KongReadiness::NotReady(status.to_string()),
+            (_, Some(_)) => KongReadiness::NotReady(error_excerpt(&body)),
         })
     }
 

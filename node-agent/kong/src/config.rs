@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use kctl_protocol::name::PluginName;
 use kctl_reconcile::gateway::Preflight;
 
-use crate::admin_api::Credentials;
+use crate::admin_api::AdminCredentials;
 use crate::environment::Variables;
 use crate::identity::KongPaths;
 
@@ -27,7 +27,7 @@ pub struct KongConfig {
     pub starts_kong: bool,
     pub preflight: Preflight,
     pub apply: Apply,
-    pub credentials: Credentials,
+    pub credentials: AdminCredentials,
     /// Variables for the servers of plugins in Go.
     pub server_env: BTreeMap<PluginName, Variables>,
 }

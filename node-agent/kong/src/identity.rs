@@ -2,7 +2,7 @@
 //!
 //! Every command of Kong runs with that identity (invariant I26 in ARCHITECTURE.md). While Kong
 //! runs, it is read from the master. While Kong is down, it comes from the best available
-//! [`Source`].
+//! [`IdentitySource`].
 
 mod cache;
 
@@ -17,23 +17,23 @@ use serde::{Deserialize, Serialize};
 
 pub use self::cache::IdentityCache;
 use crate::environment::Variables;
-use crate::process::unit::Unit;
+use crate::process::unit::SystemdUnit;
 use crate::process::{self, ProcessTree, supervised};
 
 /// The file in the agent's state directory that describes the last master.
 const LAST_MASTER: &str = "master.json";
 
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct KongIdentity {
     pub rights: Rights,
-    pub source: Source,
+    pub source: IdentitySource,
     /// Kong's environment variables, as far as `source` reveals them.
     pub variables: Variables,
 }
 
 /// Where an identity comes from, in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum IdentitySource {
     /// The running master.
     Master,
     /// The running master, whose memory kctl may not read. The variables are those of its unit.
@@ -68,12 +68,12 @@ pub struct KongPaths<'a> {
     pub state_dir: &'a Path,
 }
 
-impl Identity {
+impl KongIdentity {
     /// The identity of this process.
     pub fn own() -> Self {
         Self {
             rights: Rights::own(),
-            source: Source::Own,
+            source: IdentitySource::Own,
             variables: Variables::new(),
         }
     }
@@ -87,9 +87,9 @@ impl Identity {
     fn of_master(tree: &ProcessTree) -> Self {
         let pid = tree.master.pid;
         let (source, variables) = match process::start_variables(pid) {
-            Some(variables) => (Source::Master, variables),
+            Some(variables) => (IdentitySource::Master, variables),
             None => (
-                Source::UnreadableMaster,
+                IdentitySource::UnreadableMaster,
                 unit_of(tree)
                     .map(|unit| unit.variables())
                     .unwrap_or_default(),
@@ -111,7 +111,7 @@ impl Identity {
         {
             return Self {
                 rights,
-                source: Source::Unit,
+                source: IdentitySource::Unit,
                 variables: unit.variables().into_iter().collect(),
             };
         }
@@ -122,7 +122,7 @@ impl Identity {
         {
             return Self {
                 rights,
-                source: Source::LastMaster,
+                source: IdentitySource::LastMaster,
                 variables,
             };
         }
@@ -130,7 +130,7 @@ impl Identity {
         match paths.find_other_owner() {
             Some(owner) => Self {
                 rights: Rights::of_owner(owner),
-                source: Source::Guess,
+                source: IdentitySource::Guess,
                 ..Self::own()
             },
             None => Self::own(),
@@ -146,7 +146,7 @@ impl Identity {
         }
 
         let own_variables = process::utf8_variables(std::env::vars_os());
-        if self.source == Source::LastMaster {
+        if self.source == IdentitySource::LastMaster {
             // The recorded values may be out of date. This process's values override them, because
             // it may have inherited them from the script that is about to start Kong.
             kong_variables.into_iter().chain(own_variables).collect()
@@ -159,7 +159,7 @@ impl Identity {
     /// Whether this process's variables stand in for those of Kong that are unknown.
     pub(crate) fn borrows_own_variables(&self) -> bool {
         // Kong's user must not see root's variables.
-        self.source != Source::Master && !self.rights.drops_root()
+        self.source != IdentitySource::Master && !self.rights.drops_root()
     }
 
     /// Filters this process's `variables` for a command that runs as Kong's user, who can then read
@@ -191,7 +191,7 @@ impl Identity {
 
     /// A note for error messages, if Kong's user is only a guess.
     pub fn guess_note(&self) -> Option<String> {
-        (self.source == Source::Guess).then(|| {
+        (self.source == IdentitySource::Guess).then(|| {
             format!(
                 "kctl guessed from the owner of Kong's files that Kong runs as user {}",
                 self.rights.user
@@ -202,14 +202,14 @@ impl Identity {
 
 /// The systemd unit that will start Kong: the unit of the last master, or else the one from Kong's
 /// package.
-fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> Option<Unit> {
+fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> Option<SystemdUnit> {
     let recorded_name = last_master.and_then(|last| last.unit.as_deref());
-    if let Some(unit) = recorded_name.and_then(Unit::named) {
+    if let Some(unit) = recorded_name.and_then(SystemdUnit::named) {
         return Some(unit);
     }
 
     let no_running_master = None;
-    let packaged = Unit::of(prefix, no_running_master)?;
+    let packaged = SystemdUnit::of(prefix, no_running_master)?;
     if last_master.is_some() && !packaged.is_in_use() {
         // Kong's package installs its unit even if something else starts Kong, perhaps as another
         // user. The record of the last master is better evidence than a disabled unit.
@@ -220,8 +220,8 @@ fn find_unit_of_next_start(prefix: &Path, last_master: Option<&LastMaster>) -> O
 
 /// The systemd unit that contains the master, if both have the same user. A unit that runs
 /// `su kong -c "kong start"` as root, for example, does not describe Kong's identity.
-fn unit_of(tree: &ProcessTree) -> Option<Unit> {
-    Unit::of_process(tree.master.pid).filter(|unit| {
+fn unit_of(tree: &ProcessTree) -> Option<SystemdUnit> {
+    SystemdUnit::of_process(tree.master.pid).filter(|unit| {
         unit.rights()
             .is_some_and(|rights| rights.user == tree.rights.user)
     })
@@ -257,7 +257,7 @@ impl KongPaths<'_> {
     }
 
     /// Saves the identity of the running master, unless the record already has it.
-    fn record_master(&self, identity: &Identity, tree: &ProcessTree) {
+    fn record_master(&self, identity: &KongIdentity, tree: &ProcessTree) {
         // The unit has started Kong only if the master is its main process.
         let starting_unit = unit_of(tree).filter(|unit| unit.main_pid() == Some(tree.master.pid));
         let last = LastMaster {

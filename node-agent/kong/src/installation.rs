@@ -27,7 +27,7 @@ use kctl_protocol::spec::{KongLibraries, KongRocks};
 use rustix::fs::Access;
 
 use crate::conf::kong_env::changed_at;
-use rocks::Manifest;
+use rocks::TreeManifest;
 
 const MANIFEST: &str = "lib/luarocks/rocks-5.1/manifest";
 /// The module with Kong's version.
@@ -111,7 +111,7 @@ impl Installation {
     }
 
     /// Reads the manifests of Kong's trees, followed by those of other trees on its search path.
-    fn read_manifests(&self, module_roots: &BTreeSet<&Path>) -> Vec<Manifest> {
+    fn read_manifests(&self, module_roots: &BTreeSet<&Path>) -> Vec<TreeManifest> {
         let mut files: Vec<PathBuf> = self.manifests().collect();
         // Modules are three levels below their tree, in `share/lua/5.1` or `lib/lua/5.1`.
         let other_files: BTreeSet<PathBuf> = module_roots
@@ -123,7 +123,7 @@ impl Installation {
         files.extend(other_files);
         files
             .iter()
-            .filter_map(|file| Manifest::parse(&guarded::read(file).ok()?))
+            .filter_map(|file| TreeManifest::parse(&guarded::read(file).ok()?))
             .collect()
     }
 
@@ -144,7 +144,7 @@ impl Installation {
 /// Tells for each module in `manifests` whether the rock that installed it is in `shipped_rocks`.
 /// If several manifests have a module, the first one decides.
 fn classify_rock_modules<'a>(
-    manifests: &'a [Manifest],
+    manifests: &'a [TreeManifest],
     shipped_rocks: &KongRocks,
 ) -> BTreeMap<&'a str, bool> {
     let mut is_shipped_by_module = BTreeMap::new();

@@ -38,7 +38,7 @@ use self::directory::PrivateDirectory;
 use self::reaper::Reaper;
 use crate::conf::rendered;
 use crate::environment::{self, Environment};
-use crate::installation::cli::{Cli, CommandOutput};
+use crate::installation::cli::{CommandOutput, KongCli};
 use crate::process::{self, ProcessTree, signal};
 
 /// A killed process ends only after its current system call.
@@ -71,7 +71,7 @@ impl Scratch {
     ///
     /// # Errors
     /// `SCRATCH_FAILED`.
-    pub fn new(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
+    pub fn new(prefix: &Path, cli: &KongCli) -> Result<Self, Failure> {
         Self::create(prefix, cli.identity.rights.clone()).map_err(scratch_failure)
     }
 
@@ -92,7 +92,7 @@ impl Scratch {
     ///
     /// # Errors
     /// `SCRATCH_FAILED`.
-    pub fn for_nginx(prefix: &Path, cli: &Cli) -> Result<Self, Failure> {
+    pub fn for_nginx(prefix: &Path, cli: &KongCli) -> Result<Self, Failure> {
         let scratch = Self::new(prefix, cli)?;
         let Some(template) = &cli.template else {
             return Ok(scratch);
@@ -108,7 +108,7 @@ impl Scratch {
 
     /// Lets nginx's workers enter the directory. They run as another user only if the master is
     /// root. `directive` is the value of nginx's `user`.
-    fn admit_workers(&self, cli: &Cli, directive: Option<&str>) -> Result<(), Failure> {
+    fn admit_workers(&self, cli: &KongCli, directive: Option<&str>) -> Result<(), Failure> {
         let is_master_root = self.rights.user == 0;
         if !is_master_root {
             return Ok(());
@@ -169,10 +169,10 @@ impl Scratch {
     /// compared with the real ones.
     ///
     /// # Errors
-    /// `SCRATCH_FAILED`, and those of [`Cli::run`].
+    /// `SCRATCH_FAILED`, and those of [`KongCli::run`].
     pub async fn run(
         &self,
-        cli: &Cli,
+        cli: &KongCli,
         command: &[&str],
         conf: &[u8],
         environment: &Environment,
@@ -234,7 +234,11 @@ impl Drop for Scratch {
 }
 
 /// The node's LMDB path, if it is absolute. A relative one stays inside the scratch prefix.
-fn find_absolute_lmdb_path(cli: &Cli, conf: &[u8], environment: &Environment) -> Option<String> {
+fn find_absolute_lmdb_path(
+    cli: &KongCli,
+    conf: &[u8],
+    environment: &Environment,
+) -> Option<String> {
     let variable = environment::variable(LMDB_PATH_KEY);
     let path = match environment.get(&variable).or(cli.variables.get(&variable)) {
         Some(path) => path.clone(),

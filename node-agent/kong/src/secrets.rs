@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use kctl_kong_config::secret::{KongText, MIN_DISTINCTIVE_BYTES, Masker, Secrets, signs};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, Source, for_each_row, stop_if};
+use kctl_router::entities::{EntityKind, EntitySource, Query, for_each_row, stop_if};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ pub struct Reading {
 impl Reading {
     /// Learns the values of all configurations, vaults and credentials. `api` tells the schemas.
     pub async fn take(
-        workspaces: &[impl Source],
+        workspaces: &[impl EntitySource],
         api: Option<&AdminApi>,
         marked: &SecretFields,
         variables: &Variables,
@@ -69,7 +69,7 @@ impl Reading {
                 let config = json!({ "name": plugin, "config": row["config"] }).to_string();
                 configs.entry(plugin).or_default().insert(config);
             };
-            for_each_row(workspace, Query::All(Kind::Plugins), collect).await?;
+            for_each_row(workspace, Query::All(EntityKind::Plugins), collect).await?;
             reading.learn_credentials(workspace).await;
         }
         for (plugin, configs) in configs {
@@ -96,9 +96,9 @@ impl Reading {
         Ok(reading)
     }
 
-    async fn learn_credentials(&mut self, workspace: &impl Source) {
-        let kinds = Kind::ALL.into_iter();
-        for kind in kinds.filter(|kind| kind.is_credential() || *kind == Kind::Vaults) {
+    async fn learn_credentials(&mut self, workspace: &impl EntitySource) {
+        let kinds = EntityKind::ALL.into_iter();
+        for kind in kinds.filter(|kind| kind.is_credential() || *kind == EntityKind::Vaults) {
             let last_row = self.rows + MAX_CREDENTIALS;
             let mut add = |row: Value| {
                 KNOWN.lock().add_entity(&row, &Secrets::NONE);

@@ -111,7 +111,7 @@ struct Record {
 
 /// One server of a release, whether it exists or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct ReleaseServer {
     pub plugin: PluginName,
     pub digest: Digest,
     lua_dir: PathBuf,
@@ -119,7 +119,7 @@ pub struct Server {
     id: String,
 }
 
-impl Server {
+impl ReleaseServer {
     /// The first server of a release.
     pub fn new(lua_dir: &Path, plugin: &PluginName, digest: Digest) -> Self {
         Self {
@@ -317,7 +317,7 @@ pub fn needs_start_command(kong: KongVersion) -> bool {
 /// # Errors
 /// `PLACING_FAILED`.
 pub fn remove(home: &Path) -> Result<(), Failure> {
-    if let Some(server) = Server::load(home) {
+    if let Some(server) = ReleaseServer::load(home) {
         server.stop();
     }
     fs::remove_dir_all(home).map_err(|error| disk::io_failure("cannot delete", home, &error))?;

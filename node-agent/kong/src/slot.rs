@@ -8,7 +8,7 @@
 //! | `luarocks/<plugin>/<sha256>.<hash of options>` | The sources for a shared tree, laid out as for `store` |
 //! | `path/<plugin>/<sha256>.<hash of options>` | Only the note |
 //!
-//! The file `release.json`, a [`Note`], has what the slot's name does not tell. It is left out if
+//! The file `release.json`, a [`SlotNote`], has what the slot's name does not tell. It is left out if
 //! there is nothing.
 //!
 //! A slot is made in the staging directory and then renamed, together with its note. So an existing
@@ -39,7 +39,7 @@ pub const TREE_RECORDS_DIR: &str = "lib/luarocks";
 
 /// The note in a slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Note {
+pub struct SlotNote {
     pub method: Method,
     /// With method `path`: the plugin's own directory, where it was found.
     #[serde(default)]
@@ -49,7 +49,7 @@ pub struct Note {
     pub extras: Vec<String>,
 }
 
-impl Note {
+impl SlotNote {
     pub fn read(slot: &Path) -> Option<Self> {
         read_json(&slot.join(NOTE_FILE))
     }
@@ -66,7 +66,9 @@ impl Note {
 /// Lists the modules that the release in `slot` has beside the plugin's own directory. They are
 /// part of its digest.
 pub fn read_extras(slot: &Path) -> Vec<String> {
-    Note::read(slot).map(|note| note.extras).unwrap_or_default()
+    SlotNote::read(slot)
+        .map(|note| note.extras)
+        .unwrap_or_default()
 }
 
 /// Whether the path of the slot alone identifies the method.
@@ -147,7 +149,7 @@ fn read_placement(method_name: &str, plugin_dir: &Path, slot_name: &str) -> Opti
             tree: None,
             make: false,
         },
-        _ => Note::read(&plugin_dir.join(slot_name))?.method,
+        _ => SlotNote::read(&plugin_dir.join(slot_name))?.method,
     };
     Some(Placement {
         digest: digest.parse().ok()?,
@@ -197,7 +199,7 @@ mod tests {
         for placement in &placements {
             let dir = root.path().join(slot_path(&plugin, placement));
             fs::create_dir_all(&dir).unwrap();
-            let note = Note {
+            let note = SlotNote {
                 method: placement.method.clone(),
                 found: None,
                 extras: Vec::new(),

@@ -25,7 +25,7 @@ const ERROR_PAGE: &[u8] = b"/kong_error_handler";
 
 /// What the lines of a format tell about a request, besides its status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fields {
+pub struct LoggedFields {
     pub path: bool,
     pub method: bool,
     /// Method and path come from `$request`, which neither plugins nor error pages change.
@@ -74,8 +74,8 @@ impl Response<'_> {
 
 /// A parsed `log_format`.
 #[derive(Clone, Debug)]
-pub struct Format {
-    pub fields: Fields,
+pub struct LogFormat {
+    pub fields: LoggedFields,
     pub has_status: bool,
     /// A format with line breaks writes several lines for each request.
     pub lines_per_request: usize,
@@ -98,7 +98,7 @@ enum TargetSource {
     DecodedPath,
 }
 
-impl Format {
+impl LogFormat {
     /// The format that nginx defines itself.
     pub fn combined() -> Option<Self> {
         let mut format = Self::parse(COMBINED_BEGINNING, Escape::Default)?;
@@ -125,7 +125,7 @@ impl Format {
             _ => TargetSource::DecodedPath,
         };
         Some(Self {
-            fields: Fields {
+            fields: LoggedFields {
                 path: has(Slot::Target),
                 method: has(Slot::Method) || target_source == TargetSource::RequestLine,
                 request_line: target_source == TargetSource::RequestLine,

@@ -22,5 +22,5 @@ mod separator;
 mod values;
 mod variables;
 
-pub use format::{Fields, Format, Response};
+pub use format::{LogFormat, LoggedFields, Response};
 pub use values::{Escape, TimeParser, split_request_line};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_kong_config::writes::{Duty, Repairs};
+use kctl_kong_config::writes::{DriftRepairs, Duty};
 use kctl_protocol::configs::ConfigTask;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::Failure;
@@ -55,11 +55,11 @@ pub fn choose_duty(
     is_passive: bool,
 ) -> Duty {
     let repairs = match (task.heal, task.keeps_edits) {
-        _ if is_passive => Repairs::None,
-        _ if file.is_some_and(|file| file.is_behind(task, set)) => Repairs::CatchUp,
-        (false, _) => Repairs::None,
-        (true, true) => Repairs::OwnConfigs,
-        (true, false) => Repairs::All,
+        _ if is_passive => DriftRepairs::None,
+        _ if file.is_some_and(|file| file.is_behind(task, set)) => DriftRepairs::CatchUp,
+        (false, _) => DriftRepairs::None,
+        (true, true) => DriftRepairs::OwnConfigs,
+        (true, false) => DriftRepairs::All,
     };
     Duty {
         writes_revision: task.write,

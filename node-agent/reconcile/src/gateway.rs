@@ -8,8 +8,8 @@ mod runtime;
 mod traffic;
 
 pub use changes::{
-    ChangeRehearsal, Changes, ConfigCheck, ConfigChecks, EnactError, Intent, Preflight, Progress,
-    Rehearsal, RehearsalReports,
+    ChangeRehearsal, ConfigCheck, ConfigChecks, EnactError, Intent, PluginListChanges, Preflight,
+    ProgressCallback, RehearsalReports, RehearsedUpgrades,
 };
 pub use entities::{Configurations, Entities, POSTED_CONFIG_NAME};
 pub use runtime::{KongObservation, Runtime};
@@ -20,6 +20,6 @@ pub use traffic::{
 
 /// All jobs of a gateway. No method has a default, so a simulated Kong has to say what it does for
 /// each.
-pub trait Gateway: Runtime + Changes + Configurations + Traffic {}
+pub trait Gateway: Runtime + PluginListChanges + Configurations + Traffic {}
 
-impl<T: Runtime + Changes + Configurations + Traffic> Gateway for T {}
+impl<T: Runtime + PluginListChanges + Configurations + Traffic> Gateway for T {}

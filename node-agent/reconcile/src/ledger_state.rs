@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::spec::{Failure, NodeSpec, ReleaseRef};
@@ -237,7 +237,7 @@ fn is_older(spec: &NodeSpec, current: &NodeSpec) -> bool {
 /// that spec without the fields of newer feature levels, so the reduced forms count as equal too.
 fn has_same_content(spec: &NodeSpec, stored: &NodeSpec) -> bool {
     spec.hash() == stored.hash()
-        || [Level::ONE, Level::FIVE, Level::SIX]
+        || [FeatureLevel::ONE, FeatureLevel::FIVE, FeatureLevel::SIX]
             .into_iter()
             .any(|level| spec.clone().at_level(level).hash() == stored.hash())
 }

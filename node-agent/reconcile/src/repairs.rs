@@ -5,8 +5,8 @@
 //! so after three of them the agent stops and leaves the cause to a person. The count is reset
 //! after five minutes without a fault, and by a new *grant*: the leader's permission for a change.
 //!
-//! The agent's loop calls [`Repairs::update`] after each observation of the node, and
-//! [`Repairs::record_action`] before each action.
+//! The agent's loop calls [`RepairBudget::update`] after each observation of the node, and
+//! [`RepairBudget::record_action`] before each action.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Grant, KongState, NodeSpec};
@@ -21,7 +21,7 @@ const MAX_RELOADS: u64 = 3;
 const CURED_AFTER_MS: u64 = 5 * 60_000;
 
 #[derive(Debug, Default)]
-pub struct Repairs {
+pub struct RepairBudget {
     /// Reloads by repairs since the node was last cured, or got a new grant.
     used_reloads: u64,
     /// Kong's total of reloads when the last repair began, until the next observation.
@@ -34,7 +34,7 @@ pub struct Repairs {
     grant: Option<Grant>,
 }
 
-impl Repairs {
+impl RepairBudget {
     /// If `action` is a repair, remembers how many reloads Kong has had before it.
     pub fn record_action(&mut self, action: &Action, observed: &NodeObservation) {
         let is_repair = match action {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     struct Node {
-        repairs: Repairs,
+        repairs: RepairBudget,
         spec: NodeSpec,
         observed: NodeObservation,
         attempts: Attempts,
@@ -183,7 +183,7 @@ mod tests {
                 .insert(plugin.clone(), release.clone());
             let spec = crate::test_spec::enabling(&plugin, &release);
             Self {
-                repairs: Repairs::default(),
+                repairs: RepairBudget::default(),
                 spec,
                 observed,
                 attempts,

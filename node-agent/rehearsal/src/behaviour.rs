@@ -34,23 +34,23 @@ use kctl_kong_config::secret::signs::compile;
 use kctl_protocol::name::PluginName;
 use serde_json::Value;
 
-pub use self::comparison::{Comparison, compare};
+pub use self::comparison::{BehaviourComparison, compare};
 pub use self::file::{FileError, is_behaviour_file};
 pub use self::record::record;
 pub use self::requests::{Missing, Restored, restore_plan};
 pub use self::saved_run::{ChangedValue, ChangedValues};
-pub use self::secrets::{SchemaFields, Secrets};
+pub use self::secrets::{BehaviourSecrets, SchemaFields};
 pub use self::selection::{add_repeats, select_requests};
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 use crate::run::Run;
 
 /// What one Kong did with the requests of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Recording<'a> {
-    pub kong: &'a format::Kong,
+    pub kong: &'a format::SavedKong,
     pub plugins: &'a BTreeSet<PluginName>,
-    pub plan: &'a Plan,
-    pub secrets: &'a Secrets,
+    pub plan: &'a RehearsalPlan,
+    pub secrets: &'a BehaviourSecrets,
     pub run: &'a Run,
     pub control: &'a Run,
 }

@@ -16,7 +16,7 @@
 //! "releases" are then the gateway before and after it. `single_run` lists the errors of one run.
 //!
 //! One run of each release cannot tell a difference from chance. So the caller adds runs if there
-//! are [`Verdict::suspects`], and compares again.
+//! are [`RehearsalVerdict::suspects`], and compares again.
 
 mod assumptions;
 mod background;
@@ -55,7 +55,7 @@ use self::noise::Noise;
 pub use self::secrets::add_documents;
 pub use self::single_run::find_errors;
 use self::upgrade::Upgrade;
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 use crate::run::{EarlyEnd, Exchange, Run};
 
 /// A *round* sends every request of the planner once. This many rounds are compared: the first
@@ -65,7 +65,7 @@ use crate::run::{EarlyEnd, Exchange, Run};
 pub const ROUNDS: usize = 2;
 
 #[derive(Clone, Debug, Default)]
-pub struct Verdict {
+pub struct RehearsalVerdict {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
     /// The requests whose differences another run must check, by their position in the plan.
     pub suspects: BTreeSet<usize>,
@@ -75,13 +75,13 @@ pub struct Verdict {
 
 /// Judges the upgrade of each plugin in `tasks`. A failure counts if every run in `new` shows it.
 pub fn compare(
-    plan: &Plan,
+    plan: &RehearsalPlan,
     tasks: &BTreeMap<PluginName, RehearsalTask>,
     former: &[Run],
     new: &[Run],
-) -> Verdict {
+) -> RehearsalVerdict {
     let noise = Noise::find(plan, former);
-    let mut verdict = Verdict::default();
+    let mut verdict = RehearsalVerdict::default();
     for (plugin, task) in tasks {
         let findings = examine_runs(plugin, task.intended, plan, &noise, former, new);
         verdict.suspects.extend(findings.list_suspects(plan));
@@ -99,7 +99,12 @@ pub fn compare(
 
 /// Whether requests for the plugins were sent, and both sides denied or failed them all. Many plugins
 /// let a browser's preflight pass before they do their work.
-fn has_none_passed(plan: &Plan, plugins: &[&PluginName], former: &[Run], new: &[Run]) -> bool {
+fn has_none_passed(
+    plan: &RehearsalPlan,
+    plugins: &[&PluginName],
+    former: &[Run],
+    new: &[Run],
+) -> bool {
     let runs = former.iter().chain(new);
     let by_request = runs.flat_map(|run| &run.exchanges).filter(|(position, _)| {
         let request = &plan.requests[**position];
@@ -129,7 +134,7 @@ fn is_cut_short(former: &[Run], new: &[Run]) -> bool {
 fn examine_runs(
     plugin: &PluginName,
     intended: IntendedEffects,
-    plan: &Plan,
+    plan: &RehearsalPlan,
     noise: &Noise,
     former_runs: &[Run],
     new_runs: &[Run],

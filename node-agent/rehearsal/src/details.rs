@@ -13,7 +13,7 @@ use serde_json::Value;
 pub(crate) use self::outputs::{find_message, split_outputs};
 pub(crate) use self::variations::{Variations, list_all, switches_often};
 use crate::outputs::Channel;
-use crate::run::{Answer, Exchange, Message, UpstreamRequest};
+use crate::run::{ClientResponse, Exchange, Message, UpstreamRequest};
 
 /// These follow from the body, the clock or chance, so they tell nothing more about a plugin.
 const IGNORED_HEADERS: [&str; 7] = [
@@ -33,12 +33,12 @@ const COUNTERS: [&str; 3] = [
 ];
 
 /// The value of each detail. The values of a repeated header or argument are joined with commas.
-pub type Details = BTreeMap<Detail, String>;
+pub type Details = BTreeMap<MessageDetail, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Detail {
+pub struct MessageDetail {
     pub receiver: Receiver,
-    pub part: Part,
+    pub part: MessagePart,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +50,7 @@ pub enum Receiver {
 
 /// A part of an HTTP message, or of an output.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum MessagePart {
     Address,
     Method,
     Path,
@@ -66,11 +66,11 @@ pub enum Part {
     Number(String),
 }
 
-impl Detail {
+impl MessageDetail {
     pub(crate) fn count_of(channel: Channel) -> Self {
         Self {
             receiver: Receiver::Output(channel),
-            part: Part::Count,
+            part: MessagePart::Count,
         }
     }
 }
@@ -78,7 +78,7 @@ impl Detail {
 /// Leaves out the outputs.
 pub(crate) fn split(exchange: &Exchange) -> Details {
     let mut details = Details::new();
-    if let Answer::Response { message, .. } = &exchange.answer {
+    if let ClientResponse::Response { message, .. } = &exchange.answer {
         Splitter::new(Receiver::Client, &mut details).add_message(message);
     }
     if let Some(request) = &exchange.upstream {
@@ -89,7 +89,7 @@ pub(crate) fn split(exchange: &Exchange) -> Details {
 
 /// The numbers in the headers that tell the client what is left of its limit.
 pub(crate) fn list_remaining(exchange: &Exchange) -> BTreeMap<&str, i64> {
-    let Answer::Response { message, .. } = &exchange.answer else {
+    let ClientResponse::Response { message, .. } = &exchange.answer else {
         return BTreeMap::new();
     };
     let headers = message.headers.iter();
@@ -106,7 +106,7 @@ pub(crate) fn are_identical(one: &Exchange, other: &Exchange) -> bool {
 
 fn list_raw_parts(exchange: &Exchange) -> Vec<&[u8]> {
     let mut parts = Vec::new();
-    if let Answer::Response { message, .. } = &exchange.answer {
+    if let ClientResponse::Response { message, .. } = &exchange.answer {
         add_raw_message(&mut parts, message);
     }
     if let Some(request) = &exchange.upstream {
@@ -138,15 +138,15 @@ impl<'a> Splitter<'a> {
 
     fn add_request(&mut self, request: &UpstreamRequest) {
         let (path, query) = split_target(&request.path);
-        self.add(Part::Address, &request.address);
-        self.add(Part::Method, &request.method);
-        self.add(Part::Path, path);
+        self.add(MessagePart::Address, &request.address);
+        self.add(MessagePart::Method, &request.method);
+        self.add(MessagePart::Path, path);
         for argument in query.split_terminator('&') {
             // Reports show names. A word without `=` may be a credential, so it counts as a value.
             let (name, value) = argument
                 .split_once('=')
                 .unwrap_or(("without a name", argument));
-            self.add(Part::QueryArgument(name.into()), value);
+            self.add(MessagePart::QueryArgument(name.into()), value);
         }
         self.add_message(&request.message);
     }
@@ -154,16 +154,16 @@ impl<'a> Splitter<'a> {
     fn add_message(&mut self, message: &Message) {
         for (name, value) in &message.headers {
             if COUNTERS.iter().any(|prefix| name.starts_with(prefix)) {
-                self.add(Part::Header(name.clone()), "counted");
+                self.add(MessagePart::Header(name.clone()), "counted");
             } else if !IGNORED_HEADERS.contains(&name.as_str()) {
-                self.add(Part::Header(name.clone()), value);
+                self.add(MessagePart::Header(name.clone()), value);
             }
         }
         if let Ok(json) = serde_json::from_slice(&message.body) {
             self.add_json("$", &json);
         } else if !message.body.is_empty() {
             let text = String::from_utf8_lossy(&message.body);
-            self.add(Part::Body(String::new()), &text);
+            self.add(MessagePart::Body(String::new()), &text);
         }
     }
 
@@ -179,14 +179,14 @@ impl<'a> Splitter<'a> {
                     self.add_json(&format!("{path}[]"), item);
                 }
             }
-            _ => self.add(Part::Body(path.to_owned()), &value.to_string()),
+            _ => self.add(MessagePart::Body(path.to_owned()), &value.to_string()),
         }
     }
 
-    fn add(&mut self, part: Part, value: &str) {
+    fn add(&mut self, part: MessagePart, value: &str) {
         let receiver = self.receiver;
         self.details
-            .entry(Detail { receiver, part })
+            .entry(MessageDetail { receiver, part })
             .and_modify(|earlier| *earlier = format!("{earlier},{value}"))
             .or_insert_with(|| value.to_owned());
     }

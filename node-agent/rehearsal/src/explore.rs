@@ -43,13 +43,13 @@ use std::fmt;
 
 pub use self::command::write_command;
 pub(crate) use self::configured::{list_derived_values, list_secrets};
-use self::edit::{Edit, Edits};
+use self::edit::{RequestEdit, RequestEdits};
 pub use self::naming::{describe, measure};
 use self::queue::{Cost, MAX_COST, SHRINKING};
 use self::search::Search;
-pub use self::series::Series;
-use crate::plan::{Plan, Request};
-use crate::run::{Input, Run};
+pub use self::series::RequestSeries;
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::{PluginInput, Run};
 use crate::stubs::Stage;
 
 /// The most variants of one rehearsal. At 2 ms each, they take less than a second.
@@ -70,14 +70,14 @@ const SHRINKING_PERCENT: usize = 4;
 pub struct Variant {
     /// The position of the planner's request.
     pub base: usize,
-    edits: Edits,
+    edits: RequestEdits,
     /// Makes its invented values unique, so that no cache has an answer for them.
     serial: Option<usize>,
     /// The method and path of the base. The variant's own path may have a configured value.
     base_name: Option<String>,
     /// A variant from a behaviour file has this in place of edits.
     saved_name: Option<String>,
-    pub(crate) series: Option<Series>,
+    pub(crate) series: Option<RequestSeries>,
 }
 
 impl Variant {
@@ -85,7 +85,7 @@ impl Variant {
     pub fn of(base: usize) -> Self {
         Self {
             base,
-            edits: Edits::new(),
+            edits: RequestEdits::new(),
             serial: None,
             base_name: None,
             saved_name: None,
@@ -93,7 +93,7 @@ impl Variant {
         }
     }
 
-    pub(crate) fn restore(base: usize, name: String, series: Option<Series>) -> Self {
+    pub(crate) fn restore(base: usize, name: String, series: Option<RequestSeries>) -> Self {
         Self {
             saved_name: Some(name),
             series,
@@ -104,7 +104,7 @@ impl Variant {
     /// Whether the client sends something repeated, large, empty, malformed or of another type.
     pub(crate) fn has_unusual_form(&self) -> bool {
         self.edits.iter().any(|(input, edit)| {
-            inputs::is_of_client(input) && *input != Input::Method && edit.is_unusual()
+            inputs::is_of_client(input) && *input != PluginInput::Method && edit.is_unusual()
         })
     }
 
@@ -123,7 +123,7 @@ impl Variant {
     pub(crate) fn list_secrets(&self) -> impl Iterator<Item = String> {
         self.edits
             .values()
-            .filter_map(Edit::text)
+            .filter_map(RequestEdit::text)
             .flat_map(|text| text.list_secrets(self.serial))
     }
 }
@@ -138,7 +138,7 @@ pub struct Explorer {
     /// How many more requests the series may send.
     series_budget: usize,
     /// The rest of the present series.
-    series: VecDeque<Request>,
+    series: VecDeque<PlannedRequest>,
     /// The search that waits for the result of the plan's last request.
     waiting: Option<usize>,
 }
@@ -155,7 +155,7 @@ impl fmt::Debug for Explorer {
 
 impl Explorer {
     /// Starts from what both releases did with the planner's requests.
-    pub fn new(plan: &Plan, former: &Run, new: &Run) -> Self {
+    pub fn new(plan: &RehearsalPlan, former: &Run, new: &Run) -> Self {
         let plugins = BTreeSet::from_iter(plan.requests.iter().map(|request| &request.plugin));
         let searches = plugins
             .into_iter()
@@ -178,7 +178,7 @@ impl Explorer {
 
     /// Learns from the last variant, appends the next one to `plan`, and returns its position.
     /// `None` ends the exploration. It is enough if one of the runs has the variants.
-    pub fn extend(&mut self, plan: &mut Plan, former: &Run, new: &Run) -> Option<usize> {
+    pub fn extend(&mut self, plan: &mut RehearsalPlan, former: &Run, new: &Run) -> Option<usize> {
         let repeat = self.learn(plan, [former, new]);
         let request = repeat
             .or_else(|| self.continue_series(plan))
@@ -193,7 +193,7 @@ impl Explorer {
 
     /// Takes the last variant out of `plan`, because even the former release hangs or crashes on
     /// it. Similar variants are not sent.
-    pub fn withdraw(&mut self, plan: &mut Plan) {
+    pub fn withdraw(&mut self, plan: &mut RehearsalPlan) {
         self.waiting = None;
         if let Some(request) = plan.requests.pop()
             && let Some(variant) = &request.variant
@@ -204,7 +204,7 @@ impl Explorer {
     }
 
     /// Notes that `request` was slow, perhaps because the plugin takes a number in it for a delay.
-    pub fn note_delay(&mut self, request: &Request) {
+    pub fn note_delay(&mut self, request: &PlannedRequest) {
         if let Some(variant) = &request.variant
             && let Some(search) = self.find_search(request)
         {
@@ -212,20 +212,20 @@ impl Explorer {
         }
     }
 
-    fn find_search(&mut self, request: &Request) -> Option<&mut Search> {
+    fn find_search(&mut self, request: &PlannedRequest) -> Option<&mut Search> {
         let mut searches = self.searches.iter_mut();
         searches.find(|search| search.plugin == request.plugin)
     }
 
     /// Returns the last request again if it has become a parent. It then meets filled caches.
-    fn learn(&mut self, plan: &Plan, runs: [&Run; 2]) -> Option<Request> {
+    fn learn(&mut self, plan: &RehearsalPlan, runs: [&Run; 2]) -> Option<PlannedRequest> {
         let search = &mut self.searches[self.waiting.take()?];
         let is_kept = search.learn_from_last(plan, runs);
         let request = plan.requests.last()?;
         (is_kept && self.spent < self.budget).then(|| request.clone())
     }
 
-    fn continue_series(&mut self, plan: &Plan) -> Option<Request> {
+    fn continue_series(&mut self, plan: &RehearsalPlan) -> Option<PlannedRequest> {
         for search in &mut self.searches {
             if self.series.is_empty() {
                 self.series = search.take_series(plan, self.series_budget).into();
@@ -234,7 +234,7 @@ impl Explorer {
         self.series.pop_front()
     }
 
-    fn choose(&mut self, plan: &Plan) -> Option<Request> {
+    fn choose(&mut self, plan: &RehearsalPlan) -> Option<PlannedRequest> {
         loop {
             if let Some(request) = self.choose_in_stage(plan) {
                 return Some(request);
@@ -244,7 +244,7 @@ impl Explorer {
     }
 
     /// The plugin with the fewest variants so far goes first.
-    fn choose_in_stage(&mut self, plan: &Plan) -> Option<Request> {
+    fn choose_in_stage(&mut self, plan: &RehearsalPlan) -> Option<PlannedRequest> {
         let max_cost = self.find_affordable_cost()?;
         let mut turns = Vec::from_iter(0..self.searches.len());
         turns.sort_by_key(|index| self.searches[*index].spent);

@@ -14,13 +14,13 @@ const MIN_ORDERED_ARGUMENTS: usize = 3;
 
 #[derive(Clone, Debug)]
 pub enum Outputs {
-    Recorded(Vec<Output>),
+    Recorded(Vec<PluginOutput>),
     /// A behaviour file has only their details.
     Restored(Details),
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-pub struct Output {
+pub struct PluginOutput {
     pub channel: Channel,
     /// Such as `logs.example:514`; empty if the channel has no addresses.
     #[serde(default)]
@@ -77,7 +77,7 @@ impl Default for Outputs {
 }
 
 impl Outputs {
-    pub fn list_recorded(&self) -> &[Output] {
+    pub fn list_recorded(&self) -> &[PluginOutput] {
         match self {
             Self::Recorded(outputs) => outputs,
             Self::Restored(_) => &[],
@@ -90,7 +90,7 @@ impl Outputs {
     }
 }
 
-impl Output {
+impl PluginOutput {
     pub(crate) fn new(channel: Channel, text: &str) -> Self {
         Self {
             channel,

@@ -9,23 +9,23 @@ use std::net::SocketAddr;
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
-use kctl_protocol::rehearsal::Gap;
+use kctl_protocol::rehearsal::RehearsalGap;
 use serde_json::Value;
 
-use crate::explore::Series;
-use crate::run::{Input, Run};
+use crate::explore::RequestSeries;
+use crate::run::{PluginInput, Run};
 use crate::stubs::StubAnswers;
 
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
-    pub subject: Subject,
+pub struct RehearsalPlan {
+    pub subject: RehearsalSubject,
     /// A flat declarative configuration: each kind of entity is a list at the top. It is the
     /// former side's, if the sides [differ](Self::new_document).
     pub document: Value,
     /// The document's routes, by id.
-    pub routes: BTreeMap<String, Route>,
+    pub routes: BTreeMap<String, PlannedRoute>,
     /// In the order of sending: generated requests, probes, and then variants.
-    pub requests: Vec<Request>,
+    pub requests: Vec<PlannedRequest>,
     /// An entry for each plugin that is upgraded, or has changed configurations.
     pub coverage: BTreeMap<PluginName, Coverage>,
     /// Further values that a report must not quote, such as those of Kong's variables.
@@ -35,19 +35,19 @@ pub struct Plan {
     /// The node's `client_body_buffer_size`; `None` stands for Kong's default.
     pub body_buffer_bytes: Option<usize>,
     /// What the plugins have read. A command turns off curl's own headers if they are among these.
-    pub read_inputs: BTreeSet<Input>,
+    pub read_inputs: BTreeSet<PluginInput>,
     /// The consumers that configurations name, and that the gateway lacks.
     pub absent_consumers: BTreeSet<String>,
     /// The Kongs record no outputs and skip no waits, as when kctl 0.5.0 saved a behaviour.
     pub omits_outputs: bool,
 }
 
-impl Plan {
+impl RehearsalPlan {
     /// The declarative configuration of the new side.
     pub fn new_document(&self) -> &Value {
         match &self.subject {
-            Subject::Releases => &self.document,
-            Subject::ReleasesAndValues(new) | Subject::Configurations(new) => new,
+            RehearsalSubject::Releases => &self.document,
+            RehearsalSubject::ReleasesAndValues(new) | RehearsalSubject::Configurations(new) => new,
         }
     }
 
@@ -69,7 +69,7 @@ impl Plan {
     }
 
     pub(crate) fn changes_configs(&self) -> bool {
-        matches!(self.subject, Subject::Configurations(_))
+        matches!(self.subject, RehearsalSubject::Configurations(_))
     }
 
     /// Whether the plugin is upgraded, or has changed configurations.
@@ -80,7 +80,7 @@ impl Plan {
     /// The former document, and the new one if the sides differ.
     pub(crate) fn list_documents(&self) -> Vec<&Value> {
         match &self.subject {
-            Subject::Releases => vec![&self.document],
+            RehearsalSubject::Releases => vec![&self.document],
             _ => vec![&self.document, self.new_document()],
         }
     }
@@ -95,9 +95,9 @@ impl Plan {
 }
 
 /// What differs between the two sides of a rehearsal. A value is the new side's document, which has
-/// the routes, consumers and credentials of [`Plan::document`].
+/// the routes, consumers and credentials of [`RehearsalPlan::document`].
 #[derive(Clone, Debug, Default)]
-pub enum Subject {
+pub enum RehearsalSubject {
     /// Only the code of plugins.
     #[default]
     Releases,
@@ -115,7 +115,7 @@ pub struct ProxyPorts {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Route {
+pub struct PlannedRoute {
     /// Its name, or else its id.
     pub label: String,
     /// All plugins that apply to it on the real gateway, before or after the change, even if the
@@ -133,17 +133,17 @@ pub struct Route {
 /// How many configurations one plugin has, and which of them the plan leaves out.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// The number of its enabled configurations; for [`Subject::Configurations`], of the changed ones.
+    /// The number of its enabled configurations; for [`RehearsalSubject::Configurations`], of the changed ones.
     pub configurations: u32,
     /// Why some configurations or probes have no request.
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<RehearsalGap>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct PlannedRequest {
     /// The plugin that it tests.
     pub plugin: PluginName,
-    pub origin: Origin,
+    pub origin: RequestOrigin,
     /// Method, path and headers; generated requests use this type too. The host defaults to
     /// `localhost`.
     pub head: Probe,
@@ -163,13 +163,13 @@ pub struct InventedCredential {
     /// Such as `key-auth`.
     pub plugin: String,
     /// The headers or arguments that carry it.
-    pub inputs: Vec<Input>,
-    pub holder: Holder,
+    pub inputs: Vec<PluginInput>,
+    pub holder: ClientKind,
 }
 
 /// The kind of client that a credential stands for. A change may treat each kind differently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Holder {
+pub enum ClientKind {
     #[default]
     Usual,
     /// It sends the credential as the new configuration wants it, unlike today's clients.
@@ -184,7 +184,7 @@ pub enum Holder {
     Signing(&'static str),
 }
 
-impl Request {
+impl PlannedRequest {
     /// Its headers, path and body, and the bodies of its stubs' answers.
     pub(crate) fn list_texts(&self) -> Vec<String> {
         let service = self.stubs.service.reply();
@@ -200,8 +200,8 @@ impl Request {
     /// The configuration that a generated request tests; `None` for a probe.
     pub fn sample(&self) -> Option<&Sample> {
         match &self.origin {
-            Origin::Generated(sample) => Some(sample),
-            Origin::Probe => None,
+            RequestOrigin::Generated(sample) => Some(sample),
+            RequestOrigin::Probe => None,
         }
     }
 
@@ -215,7 +215,7 @@ impl Request {
             && own.consumer_id == others.consumer_id
     }
 
-    pub fn series(&self) -> Option<&Series> {
+    pub fn series(&self) -> Option<&RequestSeries> {
         self.variant.as_ref()?.series.as_ref()
     }
 
@@ -231,7 +231,7 @@ impl Request {
     }
 
     pub fn is_probe(&self) -> bool {
-        self.origin == Origin::Probe
+        self.origin == RequestOrigin::Probe
     }
 
     /// The consumer as whom the rehearsal authenticates the request, without any credential.
@@ -244,7 +244,7 @@ impl Request {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum RequestOrigin {
     /// kctl made it up.
     Generated(Sample),
     /// The user gave it. Kong's router finds its route.

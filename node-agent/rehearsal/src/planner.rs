@@ -35,15 +35,17 @@ use std::collections::BTreeMap;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::Source;
+use kctl_router::entities::EntitySource;
 use kctl_router::matching::draft::Scheme;
 
-use crate::plan::{Coverage, Origin, Plan, Request, Sample, Subject};
+use crate::plan::{
+    Coverage, PlannedRequest, RehearsalPlan, RehearsalSubject, RequestOrigin, Sample,
+};
 use crate::stubs::StubAnswers;
-use catalog::Catalog;
+use catalog::ConfigCatalog;
 use document::Contents;
 pub use document::id_of_copy;
-use gaps::{Gaps, Reason};
+use gaps::{GapReason, Gaps};
 use login::{Attempt, Logins};
 use lookup::Lookup;
 use samples::ChosenSample;
@@ -65,7 +67,10 @@ pub type Tasks = BTreeMap<PluginName, RehearsalTask>;
 ///
 /// # Errors
 /// Those of the source, and if the configurations are too large to keep in memory.
-pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Failure> {
+pub async fn plan(
+    workspaces: &[impl EntitySource],
+    tasks: &Tasks,
+) -> Result<RehearsalPlan, Failure> {
     let mut coverage: BTreeMap<_, _> = tasks
         .keys()
         .map(|plugin| (plugin.clone(), Coverage::default()))
@@ -73,7 +78,7 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
     let mut busiest_workspace = None;
     let mut highest_count = 0;
     for source in workspaces {
-        let catalog = Catalog::read(source, tasks).await?;
+        let catalog = ConfigCatalog::read(source, tasks).await?;
         for (plugin, coverage) in &mut coverage {
             coverage.configurations += catalog.count(plugin);
         }
@@ -88,9 +93,9 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
             plan_workspace(&Lookup::new(source, &catalog), tasks, coverage).await
         }
         // No workspace configures these plugins, so there is nothing to send.
-        None => Ok(Plan {
+        None => Ok(RehearsalPlan {
             coverage,
-            ..Plan::default()
+            ..RehearsalPlan::default()
         }),
     }
 }
@@ -100,8 +105,11 @@ pub async fn plan(workspaces: &[impl Source], tasks: &Tasks) -> Result<Plan, Fai
 ///
 /// # Errors
 /// Those of [`plan`], and `NAME_INVALID` for the name of a changed plugin.
-pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result<Plan, Failure> {
-    let catalog = Catalog::read_change(source, change).await?;
+pub async fn plan_change(
+    source: &impl EntitySource,
+    change: &GatewayChange,
+) -> Result<RehearsalPlan, Failure> {
+    let catalog = ConfigCatalog::read_change(source, change).await?;
     let lookup = Lookup::new(source, &catalog);
     let mut gaps = BTreeMap::new();
     for name in catalog.list_changed_plugins() {
@@ -115,14 +123,14 @@ pub async fn plan_change(source: &impl Source, change: &GatewayChange) -> Result
     let mut contents = Contents::default();
     let requests = plan_samples(Logins::new(&lookup), &samples, &[], &mut contents).await;
     let [document, new_document] = contents.write_documents(&lookup).await?;
-    Ok(Plan {
-        subject: Subject::Configurations(new_document),
+    Ok(RehearsalPlan {
+        subject: RehearsalSubject::Configurations(new_document),
         document,
         routes: contents.describe_routes(&catalog),
         requests,
         coverage,
         absent_consumers: contents.absent_consumers,
-        ..Plan::default()
+        ..RehearsalPlan::default()
     })
 }
 
@@ -150,7 +158,7 @@ async fn plan_workspace(
     lookup: &Lookup<'_>,
     tasks: &Tasks,
     mut coverage: BTreeMap<PluginName, Coverage>,
-) -> Result<Plan, Failure> {
+) -> Result<RehearsalPlan, Failure> {
     let mut contents = Contents::default();
     let mut samples = Vec::new();
     let mut probe_requests = Vec::new();
@@ -158,7 +166,7 @@ async fn plan_workspace(
         let mut gaps = Gaps::default();
         let configurations_here = lookup.catalog.count(plugin);
         if configurations_here < coverage.configurations {
-            gaps.add(Reason::OtherWorkspace, "other workspaces".into());
+            gaps.add(GapReason::OtherWorkspace, "other workspaces".into());
         }
         if configurations_here > 0 {
             let configs = samples::list_usable(lookup.catalog, plugin, &mut gaps);
@@ -181,14 +189,14 @@ async fn plan_workspace(
     let mut requests = plan_samples(logins, &samples, &probe_requests, &mut contents).await;
     requests.extend(probe_requests);
     let [document, _] = contents.write_documents(lookup).await?;
-    Ok(Plan {
+    Ok(RehearsalPlan {
         document,
         routes: contents.describe_routes(lookup.catalog),
         requests,
         coverage,
         absent_consumers: contents.absent_consumers,
         // The caller adds the rest, because only it knows Kong's variables and ports.
-        ..Plan::default()
+        ..RehearsalPlan::default()
     })
 }
 
@@ -196,9 +204,9 @@ async fn plan_workspace(
 async fn plan_samples(
     mut logins: Logins<'_>,
     samples: &[ChosenSample],
-    probes: &[Request],
+    probes: &[PlannedRequest],
     contents: &mut Contents,
-) -> Vec<Request> {
+) -> Vec<PlannedRequest> {
     let by_route = routing::plan_requests(samples, probes, &contents.routes);
     let mut requests = Vec::new();
     for sample in samples {
@@ -223,16 +231,20 @@ async fn plan_samples(
     requests
 }
 
-fn list_requests(choice: &ChosenSample, route_id: &str, attempts: Vec<Attempt>) -> Vec<Request> {
+fn list_requests(
+    choice: &ChosenSample,
+    route_id: &str,
+    attempts: Vec<Attempt>,
+) -> Vec<PlannedRequest> {
     let sample = Sample {
         route_id: route_id.to_owned(),
         consumer_id: choice.consumer_id.clone(),
         is_spare: choice.is_spare,
         configurations: choice.configurations,
     };
-    let to_request = |attempt: Attempt| Request {
+    let to_request = |attempt: Attempt| PlannedRequest {
         plugin: choice.plugin.clone(),
-        origin: Origin::Generated(sample.clone()),
+        origin: RequestOrigin::Generated(sample.clone()),
         head: attempt.draft.to_head(),
         body: attempt.body,
         is_https: attempt.draft.scheme == Scheme::Https,

@@ -16,7 +16,7 @@ use crate::outputs::Outputs;
 #[derive(Clone, Debug, Default)]
 pub struct Run {
     /// In the order in which Kong calls them.
-    pub plugins: Vec<LoadedPlugin>,
+    pub plugins: Vec<ObservedPlugin>,
     /// Plugins that this Kong lacked, because it had neither their files nor their servers.
     pub unserved_plugins: BTreeSet<String>,
     /// Calls outside of requests: `init_worker`, `configure` and their timers.
@@ -67,7 +67,7 @@ pub struct Constant {
 /// lower case. The name of a nested field has dots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(tag = "kind", content = "name", rename_all = "snake_case")]
-pub enum Input {
+pub enum PluginInput {
     Method,
     Path,
     Header(String),
@@ -94,7 +94,7 @@ pub enum Input {
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct LoadedPlugin {
+pub struct ObservedPlugin {
     pub name: String,
     /// The handler's `VERSION`.
     pub version: String,
@@ -107,7 +107,7 @@ pub struct LoadedPlugin {
 /// One request on its way through Kong.
 #[derive(Clone, Debug)]
 pub struct Exchange {
-    pub answer: Answer,
+    pub answer: ClientResponse,
     /// `None` if the request did not reach the upstream.
     pub upstream: Option<UpstreamRequest>,
     /// Those of the tested plugins and their timers.
@@ -116,7 +116,7 @@ pub struct Exchange {
     pub route_id: Option<String>,
     pub calls: Vec<Call>,
     /// What the tested plugins read, in the order of the first reading.
-    pub inputs: Vec<Input>,
+    pub inputs: Vec<PluginInput>,
     /// The lines of the tested plugins that ran.
     pub lines: Lines,
     /// Kong's error log meanwhile, and the output of plugin servers.
@@ -135,7 +135,7 @@ pub struct Bypass {
 
 /// What the client got.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ClientResponse {
     Response {
         status: u16,
         message: Message,
@@ -169,7 +169,7 @@ pub struct UpstreamRequest {
 #[serde(default)]
 pub struct Call {
     pub plugin: String,
-    pub phase: Phase,
+    pub phase: PluginPhase,
     pub is_timer: bool,
     /// The plugin answered the request in place of the upstream.
     pub has_answered: bool,
@@ -181,7 +181,7 @@ pub struct Call {
     /// The plugin has looked for this consumer of its configuration, which the node lacks.
     pub absent_consumer: Option<String>,
     /// What the call used before it returned, answered or threw.
-    pub needs: BTreeSet<Need>,
+    pub needs: BTreeSet<MissingPart>,
 }
 
 impl Call {
@@ -194,7 +194,7 @@ impl Call {
 /// In the order in which Kong runs them. Behaviour files store these names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Phase {
+pub enum PluginPhase {
     /// Kong loads the plugin's modules, or its server starts.
     Load,
     InitWorker,
@@ -211,7 +211,7 @@ pub enum Phase {
 /// Something that a plugin used, and that a rehearsal lacks or invents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Need {
+pub enum MissingPart {
     /// The seal refused a socket.
     Network,
     /// A TCP connection, which the stub for services took or refused.
@@ -238,7 +238,7 @@ pub enum Need {
     Setting,
 }
 
-impl Need {
+impl MissingPart {
     /// Continues "the plugin needs".
     pub fn describe(self) -> &'static str {
         match self {
@@ -270,7 +270,7 @@ impl Run {
         })
     }
 
-    pub(crate) fn find_plugin(&self, name: &str) -> Option<&LoadedPlugin> {
+    pub(crate) fn find_plugin(&self, name: &str) -> Option<&ObservedPlugin> {
         self.plugins.iter().find(|loaded| loaded.name == name)
     }
 }
@@ -293,8 +293,8 @@ impl Exchange {
 
     pub fn status(&self) -> Option<u16> {
         match self.answer {
-            Answer::Response { status, .. } => Some(status),
-            Answer::Broken | Answer::TimedOut | Answer::Crashed => None,
+            ClientResponse::Response { status, .. } => Some(status),
+            ClientResponse::Broken | ClientResponse::TimedOut | ClientResponse::Crashed => None,
         }
     }
 

@@ -4,13 +4,13 @@
 /// The answers during one request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StubAnswers {
-    pub upstream: Reply,
+    pub upstream: StubReply,
     pub service: ServiceAnswer,
 }
 
 /// An HTTP response of a stub.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reply {
+pub struct StubReply {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: String,
@@ -18,7 +18,7 @@ pub struct Reply {
     pub label: String,
 }
 
-impl Reply {
+impl StubReply {
     /// `content` continues the status in the label, as in `with HTML`.
     pub(crate) fn new(status: u16, content_type: &str, body: &str, content: &str) -> Self {
         Self {
@@ -39,7 +39,7 @@ impl Reply {
     }
 }
 
-impl Default for Reply {
+impl Default for StubReply {
     fn default() -> Self {
         let body = r#"{"message":"Hello from the upstream"}"#;
         Self::new(200, "application/json", body, "with invented JSON")
@@ -52,11 +52,11 @@ pub enum ServiceAnswer {
     #[default]
     Refuses,
     /// A 5xx.
-    Fails(Reply),
+    Fails(StubReply),
     /// A 401 or 403, or a 200 whose fields deny.
-    Denies(Reply),
+    Denies(StubReply),
     /// Any other 200.
-    Agrees(Reply),
+    Agrees(StubReply),
 }
 
 /// A rehearsal sends its requests in this order of the service's answers. Plugins cache answers,
@@ -87,7 +87,7 @@ impl ServiceAnswer {
         }
     }
 
-    pub fn reply(&self) -> Option<&Reply> {
+    pub fn reply(&self) -> Option<&StubReply> {
         match self {
             Self::Refuses => None,
             Self::Fails(reply) | Self::Denies(reply) | Self::Agrees(reply) => Some(reply),

@@ -7,5 +7,5 @@ mod source;
 pub(crate) mod store;
 
 pub use partials::Partials;
-pub use source::{Kind, Query, Source, Visitor, for_each_row, read_all, stop_if};
-pub use store::Store;
+pub use source::{EntityKind, EntitySource, Query, Visitor, for_each_row, read_all, stop_if};
+pub use store::EntityStore;

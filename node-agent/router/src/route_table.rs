@@ -34,18 +34,18 @@ mod selection;
 
 use kctl_protocol::routes::RouteKey;
 
-use candidate::Candidate;
+use candidate::CohortMatch;
 use combinations::Combinations;
-use group::Group;
+use group::RouteBucket;
 use grouping::Cohorts;
 use index::PathIndex;
 use inventory::Entry;
 use protocols::StreamKeys;
-use request::{Request, extract_host, extract_path};
+use request::{RouterRequest, extract_host, extract_path};
 use rule::Methods;
 
 pub use effects::PluginScopes;
-pub use inventory::Inventory;
+pub use inventory::RouteInventory;
 pub use request::{LoggedRequest, MethodSource};
 pub use router::{Calculation, Router};
 pub use selection::Selection;
@@ -61,7 +61,7 @@ pub struct RouteTable {
     routes: Vec<Entry>,
     /// Positions in `routes`, sorted by name or id.
     by_label: Vec<usize>,
-    groups: Vec<Group>,
+    groups: Vec<RouteBucket>,
     cohorts: Cohorts,
     stream_keys: StreamKeys,
     has_grpc_routes: bool,
@@ -75,7 +75,7 @@ pub struct RouteTable {
     crowded: Vec<bool>,
 
     // Kept between requests to save allocations.
-    candidates: Vec<Candidate>,
+    candidates: Vec<CohortMatch>,
     winners: Vec<RouteKey>,
 }
 
@@ -96,7 +96,7 @@ pub enum Miss {
 }
 
 impl RouteTable {
-    pub fn new(inventory: Inventory) -> Self {
+    pub fn new(inventory: RouteInventory) -> Self {
         let has_grpc_routes = inventory.has_grpc_routes();
         let router = inventory.router;
         let routes = inventory.into_routes();
@@ -109,7 +109,7 @@ impl RouteTable {
         by_label.sort_by_key(|position| routes[*position].identity.label());
         Self {
             index,
-            matches_by_host: groups.iter().any(Group::matches_by_host),
+            matches_by_host: groups.iter().any(RouteBucket::matches_by_host),
             router,
             routes,
             by_label,
@@ -147,7 +147,7 @@ impl RouteTable {
         };
         let host = authority.and_then(extract_host);
         let method = logged.find_method();
-        let request = Request {
+        let request = RouterRequest {
             methods: Methods::of_request(method),
             may_have_new_method: method.is_some() && logged.method_source == MethodSource::Variable,
             host: host.as_deref(),
@@ -162,7 +162,7 @@ impl RouteTable {
         if is_guess {
             self.collect_candidates(&request.keep_only_original_values());
         } else if doubts_host {
-            self.collect_candidates(&Request {
+            self.collect_candidates(&RouterRequest {
                 host: None,
                 ..request
             });
@@ -181,7 +181,7 @@ impl RouteTable {
         };
         Ok(Attribution {
             key,
-            is_tentative: !self.candidates.iter().any(Candidate::surely_matches),
+            is_tentative: !self.candidates.iter().any(CohortMatch::surely_matches),
             is_guess,
         })
     }
@@ -191,7 +191,7 @@ impl RouteTable {
     }
 
     /// Fills `candidates`, and stops once they exceed the limit.
-    fn collect_candidates(&mut self, request: &Request) {
+    fn collect_candidates(&mut self, request: &RouterRequest) {
         self.candidates.clear();
         self.index.visit_groups(request.path, |position| {
             if self.candidates.len() <= MAX_CANDIDATES {

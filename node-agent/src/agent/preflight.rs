@@ -18,7 +18,7 @@ use kctl_protocol::spec::{Failure, KongState, NodeSpec, Placement, PreflightChec
 use kctl_reconcile::action::{Grants, join_names};
 use kctl_reconcile::attempts::Attempts;
 use kctl_reconcile::gateway::{ConfigCheck, ConfigChecks, Preflight};
-use kctl_reconcile::reconcile::rehearsals::{self, Rehearsals};
+use kctl_reconcile::reconcile::rehearsals::{self, PreflightRehearsals};
 use kctl_reconcile::reconcile::{NodeObservation, purpose};
 use kctl_reconcile::wanted::WantedPlugins;
 
@@ -104,7 +104,7 @@ impl Agent {
         plugins: &Grants,
         wanted: &mut WantedPlugins,
         how: Preflight,
-        rehearsals: &mut Rehearsals,
+        rehearsals: &mut PreflightRehearsals,
         spec: &NodeSpec,
         observed: &NodeObservation,
     ) -> Result<PreflightEnd, Failure> {

@@ -2,9 +2,9 @@
 
 use kctl_protocol::rehearsal_text::describe_failure;
 use kctl_protocol::spec::{Failure, NodeSpec};
-use kctl_reconcile::gateway::{ConfigChecks, Preflight, Rehearsal};
+use kctl_reconcile::gateway::{ConfigChecks, Preflight, RehearsedUpgrades};
 use kctl_reconcile::reconcile::NodeObservation;
-use kctl_reconcile::reconcile::rehearsals::{Rehearsals, must_cancel};
+use kctl_reconcile::reconcile::rehearsals::{PreflightRehearsals, must_cancel};
 use kctl_reconcile::wanted::WantedPlugins;
 use tokio_util::sync::CancellationToken;
 
@@ -21,16 +21,16 @@ impl Agent {
         wanted: &WantedPlugins,
         how: Preflight,
         checks: &ConfigChecks,
-        rehearsals: &mut Rehearsals,
+        rehearsals: &mut PreflightRehearsals,
         spec: &NodeSpec,
         observed: &NodeObservation,
     ) -> Result<PreflightEnd, Failure> {
-        let Rehearsals { tasks, reports } = rehearsals;
+        let PreflightRehearsals { tasks, reports } = rehearsals;
         let cancel = CancellationToken::new();
         // An agent that stops drops this future.
         let _cancel_on_drop = cancel.clone().drop_guard();
         let gateway = self.gateway.clone();
-        let rehearsal = Rehearsal {
+        let rehearsal = RehearsedUpgrades {
             before: &observed.proven,
             tasks,
             cancel: &cancel,

@@ -15,13 +15,13 @@ use kctl_protocol::fault::Fault;
 use kctl_reconcile::boot_plan;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use super::{DECOMMISSIONED_MESSAGE, Obstacle, is_decommissioned, to_fault};
-use crate::config::Config;
+use super::{BootObstacle, DECOMMISSIONED_MESSAGE, is_decommissioned, to_fault};
+use crate::config::NodeAgentConfig;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 
 /// Checks that everything is in place for Kong. Returns a sentence for the user.
-pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
+pub(super) fn check_beside_agent(config: &NodeAgentConfig) -> Result<String, BootObstacle> {
     let ledger = Ledger::peek(&config.state_dir)?;
     if is_decommissioned(&ledger) {
         return Ok(DECOMMISSIONED_MESSAGE.into());
@@ -57,7 +57,11 @@ pub(super) fn check_beside_agent(config: &Config) -> Result<String, Obstacle> {
 }
 
 /// Whether `link_dir` links exactly the wanted releases. It is `None` if kong.conf names none.
-fn has_right_links(config: &Config, link_dir: Option<&Path>, wanted: &WantedPlugins) -> bool {
+fn has_right_links(
+    config: &NodeAgentConfig,
+    link_dir: Option<&Path>,
+    wanted: &WantedPlugins,
+) -> bool {
     if wanted.listed.is_empty() {
         return true;
     }
@@ -69,11 +73,11 @@ fn has_right_links(config: &Config, link_dir: Option<&Path>, wanted: &WantedPlug
 }
 
 /// The obstacle for a node that the gate cannot prepare because an agent runs.
-fn not_ready(why: &str) -> Obstacle {
+fn not_ready(why: &str) -> BootObstacle {
     let message = format!(
         "Kong is not ready to start: {why}. A running agent manages this node, so nothing was \
          changed"
     );
     let hint = "stop the agent, run this, then start Kong and the agent";
-    Obstacle::Plugin(Fault::new(Code::AGENT_RUNNING, message).hint(hint))
+    BootObstacle::Plugin(Fault::new(Code::AGENT_RUNNING, message).hint(hint))
 }

@@ -10,8 +10,8 @@ use kctl_net::daemon::Daemon;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use super::{BootGateOptions, BootOutcome, NextStep, Obstacle, prepare_node};
-use crate::config::{Config, parse_duration};
+use super::{BootGateOptions, BootObstacle, BootOutcome, NextStep, prepare_node};
+use crate::config::{NodeAgentConfig, parse_duration};
 
 /// The boot gate's command line.
 pub fn command(daemon: Daemon) -> Command {
@@ -47,12 +47,12 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
     daemon.run_main(command(daemon), args, |args, config, shutdown| {
         let options = read_options(args);
         async move {
-            let prepare = async { prepare_node(&Config::load(&config)?, &options).await };
+            let prepare = async { prepare_node(&NodeAgentConfig::load(&config)?, &options).await };
             let outcome = tokio::select! {
                 () = shutdown.cancelled() => {
                     let message = "interrupted before the node was ready";
                     let fault = Fault::new(Code::INTERRUPTED, message);
-                    Err(Obstacle::Plugin(fault.hint("run it again")))
+                    Err(BootObstacle::Plugin(fault.hint("run it again")))
                 }
                 outcome = prepare => outcome,
             };
@@ -76,7 +76,7 @@ fn read_options(args: &ArgMatches) -> BootGateOptions {
 
 /// Prints the outcome if Kong may start. Otherwise returns the fault that keeps Kong down.
 fn print_outcome(
-    outcome: Result<BootOutcome, Obstacle>,
+    outcome: Result<BootOutcome, BootObstacle>,
     options: &BootGateOptions,
 ) -> Result<(), Fault> {
     match outcome {
@@ -88,18 +88,18 @@ fn print_outcome(
             }
         },
         // This failure does not show that a plugin is missing or broken, so Kong may start.
-        Err(Obstacle::Other(fault)) => {
+        Err(BootObstacle::Other(fault)) => {
             eprintln!(
                 "⚠ {fault}\n  {}\n  Kong starts with the present files and kong.conf",
                 fault.hint
             );
         }
-        Err(Obstacle::Plugin(fault)) if options.best_effort => {
+        Err(BootObstacle::Plugin(fault)) if options.best_effort => {
             eprintln!(
                 "⚠ {fault}\n  Kong starts with the present files and kong.conf (--best-effort)"
             );
         }
-        Err(Obstacle::Plugin(fault)) => return Err(fault),
+        Err(BootObstacle::Plugin(fault)) => return Err(fault),
     }
     Ok(())
 }

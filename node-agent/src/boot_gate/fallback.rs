@@ -15,7 +15,7 @@ use kctl_package::limits::MAX_TOTAL_BYTES;
 use kctl_package::{Package, hash_tree};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::export::{ExportedRelease, MANIFEST, Manifest};
+use kctl_protocol::export::{ExportManifest, ExportedRelease, MANIFEST};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Failure, ReleaseRef, Runtime, SignaturePolicy};
@@ -71,7 +71,7 @@ impl Fallback {
     }
 }
 
-fn read_manifest(dir: &Path) -> Result<Manifest, String> {
+fn read_manifest(dir: &Path) -> Result<ExportManifest, String> {
     let text = kctl_net::file::read(dir.join(MANIFEST), MAX_TOTAL_BYTES)
         .map_err(|error| error.to_string())?;
     serde_json::from_slice(&text).map_err(|error| error.to_string())

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::BootGateOptions;
 use crate::artifact_source::ArtifactSource;
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::packages::Packages;
 
 /// Longest time for all artifacts together with `run --best-effort`. Otherwise a download goes on
@@ -26,7 +26,7 @@ const NO_ANSWER: &str = "no member answers";
 
 /// What the boot gate needs to fetch releases.
 pub(super) struct Files<'a> {
-    pub config: &'a Config,
+    pub config: &'a NodeAgentConfig,
     pub options: &'a BootGateOptions,
     /// Asked in this order.
     pub sources: &'a [Box<dyn ArtifactSource>],

@@ -5,7 +5,7 @@
 //! a container may start from its *fallback*, a directory of exported plugins. In the ledger,
 //! `proven` is the list of plugins that the agent expects Kong to run.
 //!
-//! After an [`Obstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
+//! After an [`BootObstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
 //! start.
 
 use kctl_kong_adapter::Kong;
@@ -21,25 +21,25 @@ use kctl_reconcile::wanted::WantedPlugins;
 use super::files::Files;
 use super::load_test::link_and_test;
 use super::spec_lookup::{NoSpecReason, SpecLookup};
-use super::{BootGateOptions, BootOutcome, NextStep, Obstacle, format_releases, to_fault};
-use crate::config::Config;
+use super::{BootGateOptions, BootObstacle, BootOutcome, NextStep, format_releases, to_fault};
+use crate::config::NodeAgentConfig;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
 
 /// Chooses the releases, places and tests their files, and writes kong.conf.
 pub(super) async fn install_plugins(
-    config: &Config,
+    config: &NodeAgentConfig,
     options: &BootGateOptions,
     kong: &Kong,
     observed: KongObservation,
     ledger: &mut Ledger,
     lookup: SpecLookup,
-) -> Result<BootOutcome, Obstacle> {
+) -> Result<BootOutcome, BootObstacle> {
     let no_spec_reason = lookup.no_spec_reason;
     let mut sources = lookup.sources;
     let record = ledger.record();
-    let spec =
-        choose_spec(config, options, record, no_spec_reason.as_ref()).map_err(Obstacle::Plugin)?;
+    let spec = choose_spec(config, options, record, no_spec_reason.as_ref())
+        .map_err(BootObstacle::Plugin)?;
 
     // The spec, or else the fallback, chooses the plugins and has their signatures.
     let (used_fallback, signed) = match (&spec, &options.fallback) {
@@ -68,7 +68,7 @@ pub(super) async fn install_plugins(
     let missing_releases = files
         .provide(&mut wanted, &record.proven)
         .await
-        .map_err(Obstacle::from_file_fault)?;
+        .map_err(BootObstacle::from_file_fault)?;
 
     let untested = link_and_test(
         kong,
@@ -120,7 +120,7 @@ pub(super) async fn install_plugins(
 /// The current or the last known spec; `None` if Kong may start without one. `no_spec_reason` is
 /// set if the control plane has not sent a current one.
 fn choose_spec(
-    config: &Config,
+    config: &NodeAgentConfig,
     options: &BootGateOptions,
     record: &LedgerState,
     no_spec_reason: Option<&NoSpecReason>,
@@ -164,7 +164,7 @@ fn choose_plugins(
     spec: Option<&NodeSpec>,
     record: &LedgerState,
     observed: &KongObservation,
-) -> Result<WantedPlugins, Obstacle> {
+) -> Result<WantedPlugins, BootObstacle> {
     let conf_plugins = match (&observed.conf_plugins, &observed.trouble) {
         (Some(names), _) => names.clone(),
         (None, Some(read_failure)) => return Err(read_failure.clone().into()),

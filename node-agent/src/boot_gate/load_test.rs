@@ -12,7 +12,7 @@ use kctl_kong_adapter::{Kong, LoadVerdict};
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use super::{NextStep, Obstacle, to_fault};
+use super::{BootObstacle, NextStep, to_fault};
 use crate::ledger::Ledger;
 use crate::packages::{LinkTargets, Packages};
 
@@ -26,13 +26,13 @@ pub(super) async fn link_and_test(
     wanted: &mut WantedPlugins,
     conf_link_dir: Option<PathBuf>,
     next_step: NextStep,
-) -> Result<Option<Failure>, Obstacle> {
+) -> Result<Option<Failure>, BootObstacle> {
     let environment = start_environment::own();
     if next_step == NextStep::Exits {
         // A variable such as `KONG_PLUGINS` would override what kctl writes into kong.conf.
         start_environment::check_no_override(&environment, wanted)
             .map_err(to_fault)
-            .map_err(Obstacle::Plugin)?;
+            .map_err(BootObstacle::Plugin)?;
     }
 
     let reusable_link_dir = conf_link_dir.filter(|dir| packages.links_exactly(dir, wanted));
@@ -46,7 +46,7 @@ pub(super) async fn link_and_test(
                 LinkTargets::Placed,
             )
             .map_err(to_fault)
-            .map_err(Obstacle::from_file_fault)?,
+            .map_err(BootObstacle::from_file_fault)?,
     };
 
     let outcome = match next_step {
@@ -60,7 +60,7 @@ pub(super) async fn link_and_test(
         if is_link_dir_new && let Some(link_dir) = &wanted.link_dir {
             let _best_effort = std::fs::remove_dir_all(link_dir);
         }
-        Obstacle::from_test_failure(failure, &kong.identity())
+        BootObstacle::from_test_failure(failure, &kong.identity())
     })
 }
 

@@ -1,24 +1,24 @@
 //! Decides whether Kong may start after a failure of the boot gate, the command that prepares the
 //! node's plugins before Kong's start.
 
-use kctl_kong::identity::Identity;
+use kctl_kong::identity::KongIdentity;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::spec::Failure;
 
 /// Why the boot gate did not finish.
 #[derive(Clone, Debug)]
-pub enum Obstacle {
+pub enum BootObstacle {
     /// Kong would fail because of a plugin, or would lack one. It stays down.
     Plugin(Fault),
     /// The gate could not do its work, or is unsure of its result. Kong may try to start.
     Other(Fault),
 }
 
-impl Obstacle {
+impl BootObstacle {
     /// Classifies a failed test of the plugins. If the gate had to guess Kong's user, the test may
     /// fail where Kong would not, so Kong may try.
-    pub(super) fn from_test_failure(failure: Failure, identity: &Identity) -> Self {
+    pub(super) fn from_test_failure(failure: Failure, identity: &KongIdentity) -> Self {
         match identity.guess_note() {
             Some(doubt) => Failure {
                 message: format!("{doubt}, and as that user: {}", failure.message),
@@ -49,13 +49,13 @@ impl Obstacle {
     }
 }
 
-impl From<Fault> for Obstacle {
+impl From<Fault> for BootObstacle {
     fn from(fault: Fault) -> Self {
         Self::Other(fault)
     }
 }
 
-impl From<Failure> for Obstacle {
+impl From<Failure> for BootObstacle {
     fn from(failure: Failure) -> Self {
         Self::Other(super::to_fault(failure))
     }

@@ -24,11 +24,11 @@ use tokio_util::sync::CancellationToken;
 use super::unregistered::{self, BootSource};
 use crate::artifact_source::ArtifactSource;
 use crate::certificates::Certificates;
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::leader::CurrentMember;
 use crate::ledger::Ledger;
 use crate::packages::Packages;
-use crate::session::{Downloads, Identity, Session};
+use crate::session::{AgentSession, Downloads, SessionIdentity};
 
 /// How long an ephemeral node tries to get a certificate, and then a session, before it starts
 /// without. It also limits each attempt of [`enroll`].
@@ -96,7 +96,7 @@ impl NoSpecReason {
 /// Records the node's spec in the ledger, if a member gives one within `wait`.
 /// `registers` is false for a container that only needs the plugins, such as a migration job.
 pub(super) async fn look_up_spec(
-    config: &Config,
+    config: &NodeAgentConfig,
     wait: Duration,
     registers: bool,
     ledger: &mut Ledger,
@@ -107,7 +107,7 @@ pub(super) async fn look_up_spec(
     }
 
     // First ask without registering.
-    let identity = Identity::new(config, ledger.record());
+    let identity = SessionIdentity::new(config, ledger.record());
     let mut unregistered_sources = match unregistered::list_sources(config, &identity) {
         Ok(sources) => sources,
         Err(fault) => return SpecLookup::failed(NoSpecReason::CannotAsk(fault)),
@@ -167,7 +167,7 @@ async fn ask_unregistered(
 ///
 /// # Errors
 /// `AGENT_RUNNING`, `STATE_DIR`, and why the control plane rejects the token or the node.
-pub async fn enroll(config: &Config) -> Result<(), Fault> {
+pub async fn enroll(config: &NodeAgentConfig) -> Result<(), Fault> {
     let kong_config = config.kong()?;
     let _prefix_lock = DirectoryLock::acquire(&[&kong_config.prefix])?;
     let mut ledger = Ledger::lock(config)?;
@@ -214,7 +214,7 @@ pub async fn enroll(config: &Config) -> Result<(), Fault> {
 
 /// Gets the node's certificate, and then its spec over a session.
 async fn register(
-    config: &Config,
+    config: &NodeAgentConfig,
     wait: Duration,
     ledger: &mut Ledger,
     status: NodeStatus,
@@ -245,7 +245,7 @@ async fn register(
 
 /// Loads the node's certificate. A new node first gets one from the control plane.
 async fn join_cluster(
-    config: &Config,
+    config: &NodeAgentConfig,
     nonce: &str,
     wait: Duration,
 ) -> Result<Certificates, NoSpecReason> {
@@ -259,7 +259,7 @@ async fn join_cluster(
 /// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because
 /// it may be accepted or join again meanwhile. Adds the members to `sources`.
 async fn receive_spec(
-    config: &Config,
+    config: &NodeAgentConfig,
     certificates: Certificates,
     wait: Duration,
     ledger: &mut Ledger,
@@ -288,8 +288,8 @@ async fn receive_spec(
     let (_status, status_receiver) = watch::channel(status);
     let (lease, _lease) = watch::channel(None);
     let (_accepted, accepted) = watch::channel(ledger.record().spec.clone());
-    let identity = Identity::new(config, ledger.record());
-    let session = Session {
+    let identity = SessionIdentity::new(config, ledger.record());
+    let session = AgentSession {
         identity,
         members,
         certificates,

@@ -24,11 +24,11 @@ use tokio::time::Instant;
 
 use crate::artifact_source::ArtifactSource;
 use crate::certificates::{self, Certificates};
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use crate::leader::{self, connect, with_stall_timeout};
 use crate::ledger::Ledger;
 use crate::packages::Packages;
-use crate::session::Identity;
+use crate::session::SessionIdentity;
 
 /// Time limit for one member's spec.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,7 +50,10 @@ struct SpecAnswer {
 }
 
 /// Prepares a request, with the node's credentials, for each member that the node knows.
-pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<BootSource>, Fault> {
+pub(super) fn list_sources(
+    config: &NodeAgentConfig,
+    identity: &SessionIdentity,
+) -> Result<Vec<BootSource>, Fault> {
     let mut certificates = Certificates::load(config)?;
     let mut token = String::new();
     if let Some(join_token) = certificates::read_join_token(config)? {
@@ -84,7 +87,7 @@ pub(super) fn list_sources(config: &Config, identity: &Identity) -> Result<Vec<B
 }
 
 /// Whether there is a certificate that belongs to this installation of the agent, and is unexpired.
-fn is_usable(stored: &Certificates, identity: &Identity) -> bool {
+fn is_usable(stored: &Certificates, identity: &SessionIdentity) -> bool {
     let keys = stored.keys();
     let Some(holder) = keys.holder() else {
         return false;
@@ -94,7 +97,7 @@ fn is_usable(stored: &Certificates, identity: &Identity) -> bool {
 
 /// Sets up TLS without a certificate of the node. It verifies the members by the fingerprint that
 /// the token contains.
-fn trust_members_by_token(config: &Config, token: &Token) -> Result<Certificates, Fault> {
+fn trust_members_by_token(config: &NodeAgentConfig, token: &Token) -> Result<Certificates, Fault> {
     let material = Material {
         pins: token.pin().into_iter().collect(),
         members: token.members.clone(),
@@ -134,10 +137,10 @@ pub(super) async fn request_spec(
 /// # Errors
 /// Why no leader has taken the report.
 pub(crate) async fn report_failed_start(
-    config: &Config,
+    config: &NodeAgentConfig,
     report: &pb::FailedStartRequest,
 ) -> Result<(), Fault> {
-    let identity = Identity::new(config, &Ledger::peek(&config.state_dir)?);
+    let identity = SessionIdentity::new(config, &Ledger::peek(&config.state_dir)?);
     let sources = list_sources(config, &identity)?;
     let mut answers: FuturesUnordered<_> = sources
         .into_iter()

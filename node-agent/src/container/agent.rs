@@ -14,9 +14,9 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::Poller;
 use rustix::process::{Pid, Signal, WaitOptions};
 
-use super::directory::Directory;
+use super::directory::ContainerDirectory;
 use crate::DAEMON;
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The pause doubles up to this. After a much longer pause, the leader would consider the node
@@ -54,8 +54,8 @@ impl AgentProcess {
     /// # Errors
     /// `INTERNAL` if `/proc` is missing.
     pub fn new(
-        directory: &Directory,
-        config: &Config,
+        directory: &ContainerDirectory,
+        config: &NodeAgentConfig,
         moved: &BTreeSet<String>,
         log_json: bool,
     ) -> Result<Self, Fault> {

@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, value_parser};
 use kctl_net::daemon::Daemon;
 
 use super::run;
-use super::settings::Options;
+use super::settings::ContainerOptions;
 use crate::config::parse_duration;
 
 const AFTER_HELP: &str = "\
@@ -67,7 +67,7 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
             .flatten()
             .cloned()
             .collect();
-        let options = Options {
+        let options = ContainerOptions {
             // The path is empty without `--config`.
             file: Some(file).filter(|file| !file.as_os_str().is_empty()),
             join_token: args.get_one::<String>("join-token").cloned(),

@@ -25,9 +25,9 @@ use super::install;
 const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";
 
 #[derive(Debug)]
-pub struct Directory(PathBuf);
+pub struct ContainerDirectory(PathBuf);
 
-impl Directory {
+impl ContainerDirectory {
     /// Takes the first of these: `KCTL_DIR`; the directory into which `kctl node-agent copy-to` has
     /// put this executable, if it is writable; `kctl` in the temporary directory.
     ///

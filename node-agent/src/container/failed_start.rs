@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
-use kctl_kong::identity::Identity;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::identity::KongIdentity;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::logs::entry;
 use kctl_kong::logs::kong_messages::{self, quote};
 use kctl_kong::logs::subject::find_plugin_name;
@@ -20,7 +20,7 @@ use kctl_protocol::proto::agent as pb;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::boot_gate::{BootOutcome, unregistered};
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 
 /// Kong's words for a missing plugin that its database uses, and for one in a declarative file.
 const MISSING_PLUGIN_PHRASES: [&str; 2] = [
@@ -99,7 +99,7 @@ fn first_quoted(text: &str) -> Option<&str> {
 
 /// Reports the failure if a plugin caused it. `boot_outcome` says which plugins kctl set up before
 /// the start. If some of the group's may be missing, the container's last log line says so.
-pub(crate) async fn explain(config: &Config, boot_outcome: &BootOutcome, stderr: &Stderr) {
+pub(crate) async fn explain(config: &NodeAgentConfig, boot_outcome: &BootOutcome, stderr: &Stderr) {
     report_faulty_plugin(config, &boot_outcome.plugins, stderr).await;
     if boot_outcome.is_incomplete {
         log_missing(stderr);
@@ -107,7 +107,7 @@ pub(crate) async fn explain(config: &Config, boot_outcome: &BootOutcome, stderr:
 }
 
 /// Reports the plugin that Kong's last error is about, if there is one.
-async fn report_faulty_plugin(config: &Config, plugins: &WantedPlugins, stderr: &Stderr) {
+async fn report_faulty_plugin(config: &NodeAgentConfig, plugins: &WantedPlugins, stderr: &Stderr) {
     let message = kong_messages::extract_message(&stderr.0);
     let text = message.expose();
     let Some(plugin) = find_plugin_name(text).or_else(|| find_directive_owner(text, plugins))
@@ -173,8 +173,8 @@ fn log_missing(stderr: &Stderr) {
     }
 }
 
-async fn read_kong_version(config: &Config) -> Option<String> {
-    let cli = Cli::new(&config.kong().ok()?.bin, Identity::own().into());
+async fn read_kong_version(config: &NodeAgentConfig) -> Option<String> {
+    let cli = KongCli::new(&config.kong().ok()?.bin, KongIdentity::own().into());
     let output = cli
         .run(&["version"], &Environment::new(), VERSION_TIMEOUT)
         .await

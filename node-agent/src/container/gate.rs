@@ -6,8 +6,8 @@ use rustix::process::Signal;
 
 use super::signals::Signals;
 use crate::boot_gate::{self, BootGateOptions, BootOutcome};
-use crate::config::Config;
-use crate::goodbye::{self, Ending};
+use crate::config::NodeAgentConfig;
+use crate::goodbye::{self, KongEnding};
 
 /// How the boot gate has ended, unless it failed.
 pub(super) enum GateEnd {
@@ -18,20 +18,20 @@ pub(super) enum GateEnd {
 
 /// Runs the boot gate until it ends or the container is stopped.
 pub(super) async fn pass_boot_gate(
-    config: &Config,
+    config: &NodeAgentConfig,
     gate: &BootGateOptions,
     signals: &mut Signals,
 ) -> Result<GateEnd, Fault> {
     let end = tokio::select! {
         signal = signals.next_stop() => Ok(GateEnd::Interrupted(signal)),
         outcome = boot_gate::prepare_node(config, gate) => {
-            let outcome = outcome.map_err(boot_gate::Obstacle::into_fault);
+            let outcome = outcome.map_err(boot_gate::BootObstacle::into_fault);
             accept_and_log_outcome(outcome, gate).map(GateEnd::Passed)
         }
     };
     if gate.registers && !matches!(end, Ok(GateEnd::Passed(_))) {
         // Take back the registration that the boot gate may have made.
-        goodbye::say(config, Ending::Stopped).await;
+        goodbye::say(config, KongEnding::Stopped).await;
     }
     end
 }

@@ -16,12 +16,12 @@ use kctl_protocol::fault::Fault;
 use kctl_reconcile::wanted::WantedPlugins;
 use rustix::process::{Pid, Signal, WaitOptions};
 
-use super::directory::Directory;
+use super::directory::ContainerDirectory;
 use super::failed_start::Stderr;
 use super::kong_settings::KongSettings;
 use super::signals::Signals;
 use super::{output, supervisor};
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A message about a plugin that comes this long after the first one is from another attempt.
@@ -34,7 +34,7 @@ const ATTEMPT_DURATION: Duration = Duration::from_secs(2);
 /// As [`supervisor::spawn`].
 pub(crate) async fn run(
     command: Command,
-    directory: &Directory,
+    directory: &ContainerDirectory,
     mut signals: Signals,
 ) -> Result<i32, Fault> {
     let (job, output_threads) = supervisor::spawn(command, directory, &[Stream::Error])?;
@@ -100,7 +100,7 @@ impl PluginErrors {
 /// Whether Kong fails to load these plugins, with an error that names a plugin. If the container
 /// has all its plugins, only such a failure makes it necessary to watch the job.
 pub(crate) async fn fails_to_load(
-    config: &Config,
+    config: &NodeAgentConfig,
     settings: &KongSettings,
     plugins: &WantedPlugins,
 ) -> bool {

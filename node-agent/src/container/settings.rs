@@ -1,7 +1,7 @@
 //! Builds the agent's configuration in a container.
 //!
 //! Options of the command line override `KCTL_…` variables, and these override an optional TOML
-//! file. `kctl node-agent run`, the container's command, adds the paths of its own [`Directory`],
+//! file. `kctl node-agent run`, the container's command, adds the paths of its own [`ContainerDirectory`],
 //! and writes the result for the agent to read.
 //!
 //! Before Kong starts, the boot gate asks a member of the control plane for the node's plugins. A
@@ -19,10 +19,10 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
 use toml::{Table, Value};
 
-use super::directory::Directory;
+use super::directory::ContainerDirectory;
 use super::invocation::Invocation;
 use crate::boot_gate::fallback::Fallback;
-use crate::config::{self, Config};
+use crate::config::{self, NodeAgentConfig};
 
 pub const JOIN_TOKEN_FILE: &str = "KCTL_JOIN_TOKEN_FILE";
 /// How long the boot gate waits for a member.
@@ -35,7 +35,7 @@ const FALLBACK_WAIT: Duration = Duration::from_secs(3);
 
 /// Options of the command line.
 #[derive(Debug)]
-pub struct Options {
+pub struct ContainerOptions {
     /// A configuration of the agent, which the variables override.
     pub file: Option<PathBuf>,
     pub join_token: Option<String>,
@@ -45,7 +45,7 @@ pub struct Options {
 }
 
 #[derive(Debug)]
-pub struct Settings {
+pub struct ContainerSettings {
     /// The keys of the agent's configuration, except the join token, which is never written to the
     /// disk.
     keys: Table,
@@ -58,12 +58,12 @@ pub struct Settings {
     pub wait: Duration,
 }
 
-impl Settings {
+impl ContainerSettings {
     /// Merges the options, the variables and the file.
     ///
     /// # Errors
     /// `CONFIG_INVALID`, `TOKEN_MISTYPED`, `ADDRESS_INVALID`, `INSECURE_ADDRESS`.
-    pub fn read(options: &Options, variables: &Variables) -> Result<Self, Fault> {
+    pub fn read(options: &ContainerOptions, variables: &Variables) -> Result<Self, Fault> {
         let mut keys = match &options.file {
             Some(file) => read_table(file)?,
             None => Table::new(),
@@ -104,20 +104,20 @@ impl Settings {
     /// one has the join token.
     ///
     /// # Errors
-    /// Those of [`Config::parse`]; `KONG_NOT_LOCATED`.
+    /// Those of [`NodeAgentConfig::parse`]; `KONG_NOT_LOCATED`.
     pub fn agent_config(
         self,
-        directory: &Directory,
+        directory: &ContainerDirectory,
         invocation: &Invocation,
         prefix: &Path,
-    ) -> Result<(String, Config), Fault> {
+    ) -> Result<(String, NodeAgentConfig), Fault> {
         let mut keys = self.keys;
         keys.entry("state_dir")
             .or_insert(path_value(&directory.state())?);
         keys.entry("lua_dir")
             .or_insert(path_value(&directory.lua())?);
 
-        // `Config::parse` rejects a `kong` that is not a table.
+        // `NodeAgentConfig::parse` rejects a `kong` that is not a table.
         if let Value::Table(kong) = keys.entry("kong").or_insert(Table::new().into()) {
             add_kong_paths(kong, directory, invocation, prefix)?;
         }
@@ -127,10 +127,10 @@ impl Settings {
             .origin
             .as_deref()
             .unwrap_or(Path::new("the KCTL_ variables"));
-        let config = Config {
+        let config = NodeAgentConfig {
             join_token: self.join_token,
             is_supervised: true,
-            ..Config::parse(&text, origin)?
+            ..NodeAgentConfig::parse(&text, origin)?
         };
         Ok((text, config))
     }
@@ -140,7 +140,7 @@ impl Settings {
 /// names the copy of kong.conf that the agent edits.
 fn add_kong_paths(
     kong: &mut Table,
-    directory: &Directory,
+    directory: &ContainerDirectory,
     invocation: &Invocation,
     prefix: &Path,
 ) -> Result<(), Fault> {
@@ -162,7 +162,7 @@ fn add_kong_paths(
 
 /// How long to wait for a member: as the option says, else the variable, else a default.
 fn choose_wait(
-    options: &Options,
+    options: &ContainerOptions,
     variables: &Variables,
     fallback: Option<&Fallback>,
     best_effort: bool,
@@ -243,7 +243,7 @@ fn read_fallback(variables: &Variables) -> Option<Fallback> {
 /// Finds and validates the join token. Removes it from `keys`, which are written to the disk.
 fn take_join_token(
     keys: &mut Table,
-    options: &Options,
+    options: &ContainerOptions,
     variables: &Variables,
 ) -> Result<Option<String>, Fault> {
     let from_toml = keys

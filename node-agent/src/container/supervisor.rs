@@ -18,11 +18,11 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus};
 use tokio::task::JoinHandle;
 
 use super::agent::AgentProcess;
-use super::directory::Directory;
+use super::directory::ContainerDirectory;
 use super::output;
 use super::signals::{self, Signals};
-use crate::config::Config;
-use crate::goodbye::{self, Ending};
+use crate::config::NodeAgentConfig;
+use crate::goodbye::{self, KongEnding};
 
 /// Time between two looks at Kong's processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,7 +34,7 @@ const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub struct Supervisor {
-    config: Config,
+    config: NodeAgentConfig,
     prefix: PathBuf,
     /// The user's command. With `kong start`, nginx's master is a process below it.
     command_pid: Pid,
@@ -77,9 +77,9 @@ impl Supervisor {
     pub fn start(
         command: Command,
         agent: AgentProcess,
-        config: &Config,
+        config: &NodeAgentConfig,
         prefix: PathBuf,
-        directory: &Directory,
+        directory: &ContainerDirectory,
     ) -> Result<Self, Fault> {
         // Delete a stale pid file. A restarted container reuses pids, and `kong start` would take
         // another process for a running Kong.
@@ -118,9 +118,9 @@ impl Supervisor {
             self.poll_master();
         };
         self.leave_cluster(if code == 0 {
-            Ending::Stopped
+            KongEnding::Stopped
         } else {
-            Ending::Crashed
+            KongEnding::Crashed
         });
 
         self.clean_up().await;
@@ -154,7 +154,7 @@ impl Supervisor {
         }
         let is_stop = signals::is_stop(signal);
         if is_stop {
-            self.leave_cluster(Ending::Stopped);
+            self.leave_cluster(KongEnding::Stopped);
         }
 
         match self.find_kong() {
@@ -203,7 +203,7 @@ impl Supervisor {
         };
 
         if tree.is_quitting() {
-            self.leave_cluster(Ending::Stopped);
+            self.leave_cluster(KongEnding::Stopped);
         }
         if let Some(agent) = &mut self.agent {
             agent.keep_running();
@@ -221,7 +221,7 @@ impl Supervisor {
                 self.phase = Phase::Starting { warn_at: None };
             }
             Phase::Started { last_seen } if last_seen.elapsed() > EXIT_GRACE_PERIOD => {
-                self.leave_cluster(Ending::Crashed)
+                self.leave_cluster(KongEnding::Crashed)
             }
             Phase::Starting { .. } | Phase::Cancelled(_) | Phase::Started { .. } => {}
         }
@@ -242,7 +242,7 @@ impl Supervisor {
     }
 
     /// Kills the agent, and tells the cluster that the node leaves. Only the first call counts.
-    fn leave_cluster(&mut self, ending: Ending) {
+    fn leave_cluster(&mut self, ending: KongEnding) {
         let Some(agent) = self.agent.take() else {
             return;
         };
@@ -262,7 +262,7 @@ impl Supervisor {
 /// `KONG_NOT_FOUND`, `KONG_NOT_RUNNABLE`, `STATE_DIR`.
 pub fn spawn(
     mut command: Command,
-    directory: &Directory,
+    directory: &ContainerDirectory,
     streams: &[Stream],
 ) -> Result<(Pid, Vec<std::thread::JoinHandle<()>>), Fault> {
     // Adopt the command's orphans. Process 1 gets them even if this fails.

@@ -203,7 +203,7 @@ impl Applier {
         // Delete nothing that the ingress controller would re-create. Still report the scan, so
         // that the leader learns of these entities even if the removal is at a later step.
         if deletes(task)
-            && let Some(advice) = ingress::Objects::of(&entities).advice()
+            && let Some(advice) = ingress::KubernetesObjects::of(&entities).advice()
         {
             let nothing_saved = None;
             record_scan(&mut job.report, entities, nothing_saved);

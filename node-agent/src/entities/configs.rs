@@ -25,9 +25,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::entities::lease::Lease;
-use exchange::Exchange;
+use exchange::LeaderExchange;
 pub use question::Questions;
-pub use rehearsal::Rehearsals;
+pub use rehearsal::ConfigRehearser;
 use round::{ConfigWorker, RoundOutcome};
 
 /// Pause while Kong matches the revision. It is long, because a comparison reads all plugin
@@ -45,7 +45,7 @@ const FILE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// no drift.
 pub async fn run(
     gateway: Arc<dyn Configurations>,
-    exchange: Arc<dyn Exchange>,
+    exchange: Arc<dyn LeaderExchange>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
     lease: Lease,
     report: watch::Sender<Option<ConfigReport>>,

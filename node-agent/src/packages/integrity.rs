@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use kctl_host::durable::sorted_entries;
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Placement;
 
@@ -75,7 +75,7 @@ impl Packages {
         if !self.is_in_go(plugin, placement) {
             return true;
         }
-        let server = Server::new(&self.root, plugin, placement.digest);
+        let server = ReleaseServer::new(&self.root, plugin, placement.digest);
         let metadata = fs::metadata(server.executable()).ok();
         // Only the mode is checked here. The digest reveals a file that was deleted.
         metadata.is_none_or(|metadata| metadata.mode() & EXECUTABLE_BITS == EXECUTABLE_BITS)

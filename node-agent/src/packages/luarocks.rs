@@ -25,7 +25,7 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
 
 use super::work_dir::WorkDir;
-use crate::config::Config;
+use crate::config::NodeAgentConfig;
 use process::run_bin;
 
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ pub(super) struct Luarocks {
     /// The configured executable; `None` searches for it.
     pub bin: Option<PathBuf>,
     /// The agent's configuration, for Kong's location and the agent's former Lua directory.
-    pub agent_config: Option<Arc<Config>>,
+    pub agent_config: Option<Arc<NodeAgentConfig>>,
 }
 
 /// In a tree, every rock of kctl has revision 1: the release `1.0-2` is the rock `1.0.2-1`. Nodes

@@ -16,7 +16,7 @@
 //! | `Luarocks` with a shared tree | The unpacked files, to deploy later |
 //! | `Path` | Only the location of files that the user has put on the node |
 //!
-//! A [`Note`] has the slot's metadata. *Extra modules* are a release's modules outside the plugin's
+//! A [`SlotNote`] has the slot's metadata. *Extra modules* are a release's modules outside the plugin's
 //! own directory. A *placement* is a release's digest and method, which together identify its slot.
 
 use std::fs::{File, Permissions};
@@ -27,8 +27,8 @@ use std::path::{Path, PathBuf};
 use kctl_host::blocking::run_blocking;
 use kctl_host::disk::{io_failure, sync_all, sync_dirs, write_all_new};
 use kctl_host::durable;
-use kctl_host::guarded::{self, Place};
-use kctl_kong::slot::Note;
+use kctl_host::guarded::{self, GuardedPath};
+use kctl_kong::slot::SlotNote;
 use kctl_net::blob::Blob;
 use kctl_package::{Package, native};
 use kctl_protocol::codes::Code;
@@ -140,10 +140,10 @@ impl Packages {
         release: &ReleaseRef,
         draft: &Path,
         lua_path: Option<&str>,
-    ) -> Result<Note, Failure> {
+    ) -> Result<SlotNote, Failure> {
         let plugin = &package.plugin;
         // Files that kctl unpacks itself are written later, by `finish_slot`.
-        let mut note = Note {
+        let mut note = SlotNote {
             method: release.method.clone(),
             found: None,
             extras: extra_paths(package),
@@ -195,7 +195,7 @@ impl Packages {
         self.luarocks
             .install(&work_dir, &built_tree, package, make)
             .await?;
-        Place::to_change(&built_tree)
+        GuardedPath::to_change(&built_tree)
             .and_then(|built_tree| guarded::tree::copy(&built_tree, tree))
             .map_err(|e| io_failure("cannot place", tree, &e))
     }
@@ -321,7 +321,7 @@ fn write_executable(path: &Path, content: &mut dyn Read) -> io::Result<()> {
 }
 
 /// Writes the remaining files of the slot in `draft`, syncs it, and renames it to `target`.
-fn finish_slot(package: &Package, note: &Note, draft: &Path, target: &Path) -> io::Result<()> {
+fn finish_slot(package: &Package, note: &SlotNote, draft: &Path, target: &Path) -> io::Result<()> {
     // With the other methods, LuaRocks has written the files, or they stay where they were found.
     let unpacks_files = matches!(
         note.method,

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use kctl_host::disk::{io_failure, prune};
 use kctl_host::durable;
-use kctl_host::guarded::{Place, find_other_owner};
+use kctl_host::guarded::{GuardedPath, find_other_owner};
 use kctl_host::rights::Rights;
-use kctl_kong::identity::Identity;
+use kctl_kong::identity::KongIdentity;
 use kctl_kong::process::ProcessTree;
 use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use kctl_protocol::spec::Failure;
@@ -67,7 +67,7 @@ impl Packages {
         if work_dir.rights.drops_root() {
             let path = work_dir.path();
             fs::set_permissions(path, Permissions::from_mode(0o755))
-                .and_then(|()| Place::to_change(path)?.give_to(&work_dir.rights))
+                .and_then(|()| GuardedPath::to_change(path)?.give_to(&work_dir.rights))
                 .map_err(|error| io_failure("cannot work in", path, &error))?;
         }
         Ok(work_dir)
@@ -85,7 +85,7 @@ impl Packages {
         let Ok(kong) = config.kong() else {
             return false;
         };
-        let identity = Identity::find(kong.paths(), ProcessTree::of(&kong.prefix).as_ref());
+        let identity = KongIdentity::find(kong.paths(), ProcessTree::of(&kong.prefix).as_ref());
         identity.rights.user == 0
     }
 }

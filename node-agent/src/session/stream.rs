@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::{Session, SessionEnd};
+use super::{AgentSession, SessionEnd};
 use crate::certificates::AfterRenewal;
 
 /// How many missing acknowledgements make the agent try another member.
@@ -32,7 +32,7 @@ const RESULT_DEBOUNCE: Duration = Duration::from_millis(5);
 
 /// The state of one stream. A method that returns `Err` ends the stream.
 pub(super) struct OpenStream<'a> {
-    session: &'a Session,
+    session: &'a AgentSession,
     outgoing: &'a mpsc::Sender<pb::AgentMessage>,
     status: watch::Receiver<NodeStatus>,
     status_sent_at: Instant,
@@ -52,7 +52,7 @@ pub(super) struct OpenStream<'a> {
 
 impl<'a> OpenStream<'a> {
     pub(super) fn new(
-        session: &'a Session,
+        session: &'a AgentSession,
         welcome: &pb::Welcome,
         outgoing: &'a mpsc::Sender<pb::AgentMessage>,
         status: watch::Receiver<NodeStatus>,

@@ -16,11 +16,11 @@ use kctl_protocol::spec::FoundPlugin;
 use tokio_stream::StreamExt as _;
 use tonic::transport::Channel;
 
-use super::Session;
+use super::AgentSession;
 use crate::leader::{self, TIMEOUTS};
 use crate::packages::Packages;
 
-impl Session {
+impl AgentSession {
     /// Starts the upload in a task of its own, so that the stream continues.
     pub(super) fn spawn_upload(&self, request: pb::Collect) {
         let found = self.find_requested_plugin(&request);

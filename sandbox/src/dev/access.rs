@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kctl_net::network::{Dialer, Tcp, dialer};
 use kctl_net::tls::{Authority, Bearer, Keys, Material, Token, fingerprint, new_key};
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::fault::Fault;
 
 use super::plan::write_secret;
@@ -19,13 +19,13 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
 
 /// The certificate authority and the administrator's token of one cluster.
 #[derive(Debug)]
-pub struct Access {
+pub struct DevCredentials {
     authority: Authority,
     token: Token,
     dir: PathBuf,
 }
 
-impl Access {
+impl DevCredentials {
     /// Makes the authority and the token, and writes them to the files that members read.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl Access {
     /// # Errors
     /// `CERTIFICATE_INVALID`.
     pub fn certify(&self, node: &str) -> Result<Material, Fault> {
-        let subject: Subject = format!("node/{node}").parse()?;
+        let subject: CertificateSubject = format!("node/{node}").parse()?;
         let (key, request) = new_key()?;
         let chain = self
             .authority

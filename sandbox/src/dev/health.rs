@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Response;
 
 use super::access::load_admin_credentials;
-use super::plan::Plan;
+use super::plan::DevPlan;
 use super::start_failure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,7 +57,7 @@ fn is_node_ready(view: &StatusView, id: &str) -> bool {
 ///
 /// # Errors
 /// `DEV_UNHEALTHY` as soon as a process does not start, or with what is missing after `timeout`.
-pub async fn wait_until_ready(plan: &Plan, timeout: Duration) -> Result<StatusView, Fault> {
+pub async fn wait_until_ready(plan: &DevPlan, timeout: Duration) -> Result<StatusView, Fault> {
     let (dialer, token) = load_admin_credentials(&plan.dir)?;
     let deadline = Instant::now() + timeout;
     loop {

@@ -13,9 +13,9 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-use super::access::Access;
+use super::access::DevCredentials;
 use super::ports;
-use super::postgres::Database;
+use super::postgres::DevDatabase;
 use crate::kong;
 
 /// A member listens for gRPC, HTTP and Raft.
@@ -25,7 +25,7 @@ const PORTS_PER_NODE: usize = 3;
 
 /// The options of `kctl dev`.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct DevOptions {
     pub dir: PathBuf,
     pub members: usize,
     pub nodes: usize,
@@ -35,19 +35,19 @@ pub struct Request {
     /// Version that the stand-in simulates; the newest by default.
     pub kong_version: Option<String>,
     /// A real Kong's executable, and the database made for it.
-    pub kong: Option<(PathBuf, Database)>,
+    pub kong: Option<(PathBuf, DevDatabase)>,
 }
 
 /// The addresses and paths of all processes of a cluster. It is stored as `plan.json` in `dir`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Plan {
+pub struct DevPlan {
     pub dir: PathBuf,
     /// Whether the supervisor restarts processes that exit.
     pub restart: bool,
-    pub members: Vec<Member>,
-    pub nodes: Vec<Node>,
+    pub members: Vec<DevMember>,
+    pub nodes: Vec<DevNode>,
     /// The database to drop when the cluster ends.
-    pub database: Option<Database>,
+    pub database: Option<DevDatabase>,
     /// The entries that `dir` had before the cluster. Cleaning up leaves them there.
     #[serde(default)]
     pub kept: Vec<OsString>,
@@ -55,7 +55,7 @@ pub struct Plan {
 
 /// A member of the control plane: the URLs of its listeners, and its files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Member {
+pub struct DevMember {
     pub id: u64,
     pub grpc: String,
     pub http: String,
@@ -66,7 +66,7 @@ pub struct Member {
 
 /// A Kong with its agent: the URLs of Kong's listeners, and the files of both.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Node {
+pub struct DevNode {
     pub id: String,
     /// Kong's executable.
     pub kong: PathBuf,
@@ -80,9 +80,9 @@ pub struct Node {
     pub agent_config: PathBuf,
 }
 
-impl Member {
+impl DevMember {
     /// Chooses the member's addresses and creates its directory.
-    fn create(id: u64, request: &Request, ports: &mut ReservedPorts) -> Result<Self, Fault> {
+    fn create(id: u64, request: &DevOptions, ports: &mut ReservedPorts) -> Result<Self, Fault> {
         let home = request.dir.join(format!("members/{id}"));
         create_dir(&home)?;
 
@@ -111,7 +111,7 @@ impl Member {
     }
 }
 
-impl Node {
+impl DevNode {
     /// Chooses the node's addresses and creates its directories below `dir`.
     fn create(
         number: usize,
@@ -179,7 +179,7 @@ pub(super) fn write_secret(path: &Path, text: &str) -> Result<(), Fault> {
 }
 
 /// Checks the cluster's size, Kong's version, and that its directory has no other cluster.
-fn check_request(request: &Request) -> Result<(), Fault> {
+fn check_request(request: &DevOptions) -> Result<(), Fault> {
     let dir = &request.dir;
     if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
         return Err(Fault::new(
@@ -202,7 +202,7 @@ fn check_request(request: &Request) -> Result<(), Fault> {
 
 /// Creates the stand-in's executable. It is a link to `kctl`, which acts as the stand-in when it is
 /// started under Kong's name.
-fn link_stand_in(request: &Request, executable: &Path) -> Result<PathBuf, Fault> {
+fn link_stand_in(request: &DevOptions, executable: &Path) -> Result<PathBuf, Fault> {
     let name = stand_in_name(request.kong_version.as_deref())?;
     let stand_in = request.dir.join("bin").join(name);
     symlink(executable, &stand_in).map_err(|e| dir_fault(&stand_in, &e))?;
@@ -228,12 +228,12 @@ fn stand_in_name(version: Option<&str>) -> Result<String, Fault> {
     }
 }
 
-impl Plan {
+impl DevPlan {
     /// Makes the directories and writes every configuration file.
     ///
     /// # Errors
     /// `DEV_DIR`, `DEV_EXISTS`, `NO_PORT`, `DEV_SIZE`, `KONG_VERSION_UNKNOWN`.
-    pub fn make(request: &Request, executable: &Path) -> Result<Self, Fault> {
+    pub fn make(request: &DevOptions, executable: &Path) -> Result<Self, Fault> {
         let dir = &request.dir;
         check_request(request)?;
 
@@ -252,10 +252,10 @@ impl Plan {
         let port_count = request.members * PORTS_PER_MEMBER + request.nodes * PORTS_PER_NODE;
         let mut ports = ReservedPorts(ports::reserve(port_count)?.into_iter());
         let members = (1..=request.members as u64)
-            .map(|id| Member::create(id, request, &mut ports))
+            .map(|id| DevMember::create(id, request, &mut ports))
             .collect::<Result<_, _>>()?;
         let nodes = (1..=request.nodes)
-            .map(|number| Node::create(number, dir, kong, &mut ports))
+            .map(|number| DevNode::create(number, dir, kong, &mut ports))
             .collect::<Result<_, _>>()?;
         let plan = Self {
             dir: dir.clone(),
@@ -266,7 +266,7 @@ impl Plan {
             kept,
         };
 
-        let access = Access::new(&plan.dir)?;
+        let access = DevCredentials::new(&plan.dir)?;
         plan.write_member_configs(&access)?;
         plan.write_context(&access)?;
         plan.write_node_configs(&access)?;
@@ -334,8 +334,8 @@ impl Plan {
         self.members.iter().map(|member| &member.grpc).collect()
     }
 
-    fn write_member_configs(&self, access: &Access) -> Result<(), Fault> {
-        let members: String = self.members.iter().map(Member::toml_table).collect();
+    fn write_member_configs(&self, access: &DevCredentials) -> Result<(), Fault> {
+        let members: String = self.members.iter().map(DevMember::toml_table).collect();
         for member in &self.members {
             let listen = |url| format!("127.0.0.1:{}", port_of(url));
             let text = format!(
@@ -356,7 +356,7 @@ impl Plan {
     }
 
     /// Writes the context file with which `kctl` reaches the cluster.
-    fn write_context(&self, access: &Access) -> Result<(), Fault> {
+    fn write_context(&self, access: &DevCredentials) -> Result<(), Fault> {
         let endpoints = self.endpoints();
         let context = format!(
             "current = \"dev\"\n\n[contexts.dev]\nendpoints = {endpoints:?}\n{}",
@@ -366,7 +366,7 @@ impl Plan {
     }
 
     /// Writes each node's `kong.conf`, and the configuration and certificate of its agent.
-    fn write_node_configs(&self, access: &Access) -> Result<(), Fault> {
+    fn write_node_configs(&self, access: &DevCredentials) -> Result<(), Fault> {
         let endpoints = self.endpoints();
         let datastore = match &self.database {
             Some(database) => database.kong_conf(),
@@ -424,7 +424,7 @@ mod tests {
     #[test]
     fn an_unknown_kong_version_leaves_the_directory_empty() {
         let dir = tempfile::tempdir().unwrap();
-        let request = Request {
+        let request = DevOptions {
             dir: dir.path().to_owned(),
             members: 1,
             nodes: 1,
@@ -433,7 +433,7 @@ mod tests {
             kong_version: Some("0.14.1".into()),
             kong: None,
         };
-        let fault = Plan::make(&request, Path::new("kctl")).unwrap_err();
+        let fault = DevPlan::make(&request, Path::new("kctl")).unwrap_err();
         assert_eq!(fault.code, Code::KONG_VERSION_UNKNOWN);
         assert!(entry_names(dir.path()).unwrap().is_empty());
     }

@@ -9,7 +9,7 @@ const DEFAULT_PORT: u16 = 5432;
 
 /// A database and how Kong connects to it. The password comes from the command line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Database {
+pub struct DevDatabase {
     /// URL of the server, from the command line.
     pub server: String,
     pub host: String,
@@ -32,7 +32,7 @@ fn is_loopback(host: &str) -> bool {
             .is_ok_and(|ip| ip.is_loopback())
 }
 
-impl Database {
+impl DevDatabase {
     /// Makes a fresh database.
     ///
     /// # Errors

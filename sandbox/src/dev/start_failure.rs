@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::plan::Plan;
+use super::plan::DevPlan;
 
 const FILE: &str = "log/start-failure.txt";
 /// One failure may be chance, such as a port that was in use for a moment.
@@ -18,7 +18,7 @@ pub(super) struct Failures(usize);
 
 impl Failures {
     /// Records `reason` once further waiting is of no use.
-    pub(super) fn add(&mut self, plan: &Plan, reason: impl FnOnce() -> String) {
+    pub(super) fn add(&mut self, plan: &DevPlan, reason: impl FnOnce() -> String) {
         self.0 += 1;
         if self.0 == MAX_FAILURES || !plan.restart {
             record(plan, &reason());
@@ -26,13 +26,13 @@ impl Failures {
     }
 }
 
-pub(super) fn record(plan: &Plan, reason: &str) {
+pub(super) fn record(plan: &DevPlan, reason: &str) {
     if let Err(error) = fs::write(plan.dir.join(FILE), reason) {
         tracing::warn!(%error, reason, "cannot record a failed start");
     }
 }
 
-pub(super) fn read(plan: &Plan) -> Option<String> {
+pub(super) fn read(plan: &DevPlan) -> Option<String> {
     let reason = fs::read_to_string(plan.dir.join(FILE)).ok()?;
     // The file is empty for a moment while it is written.
     (!reason.is_empty()).then_some(reason)

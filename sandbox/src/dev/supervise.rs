@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{Member, Node, Plan};
+use super::plan::{DevMember, DevNode, DevPlan};
 use super::start_failure::{self, Failures, describe_exit};
 
 /// Minimum time between two starts of the same process. It keeps a crash loop from using a whole
@@ -39,7 +39,7 @@ const NOT_RUNNING: u32 = 0;
 /// The pids that `dev.json` shows.
 #[derive(Debug)]
 struct PidBoard {
-    plan: Plan,
+    plan: DevPlan,
     pids: Mutex<Pids>,
 }
 
@@ -97,7 +97,7 @@ fn write_json(path: &Path, value: &Value) -> io::Result<()> {
 /// # Errors
 /// `DEV_START` when something cannot be started at all.
 pub async fn run(
-    plan: Plan,
+    plan: DevPlan,
     executable: PathBuf,
     shutdown: CancellationToken,
 ) -> Result<(), Fault> {
@@ -149,7 +149,7 @@ pub async fn run(
 
 /// The executables of the processes that supervise the servers of plugins in Go. They outlive Kong
 /// and the agent, so they have to be stopped separately.
-fn keepers(plan: &Plan) -> Vec<PathBuf> {
+fn keepers(plan: &DevPlan) -> Vec<PathBuf> {
     let mut executables = Vec::new();
     for node in &plan.nodes {
         let Ok(server_dirs) = fs::read_dir(node.lua_dir.join("run")) else {
@@ -163,7 +163,7 @@ fn keepers(plan: &Plan) -> Vec<PathBuf> {
 }
 
 /// Creates the tables in the new database of a real Kong.
-async fn bootstrap(plan: &Plan) -> Result<(), Fault> {
+async fn bootstrap(plan: &DevPlan) -> Result<(), Fault> {
     if plan.database.is_none() {
         return Ok(());
     }
@@ -174,7 +174,7 @@ async fn bootstrap(plan: &Plan) -> Result<(), Fault> {
 }
 
 /// Runs a `kong` command for a node, with none of the supervisor's variables but `PATH`.
-async fn run_kong(node: &Node, verb: &[&str], dir: &Path) -> Result<(), Fault> {
+async fn run_kong(node: &DevNode, verb: &[&str], dir: &Path) -> Result<(), Fault> {
     let mut command = Command::new(&node.kong);
     command.args(verb);
     // `kong stop` takes only the prefix.
@@ -261,7 +261,7 @@ async fn supervise_member(
     executable: PathBuf,
     shutdown: CancellationToken,
 ) {
-    let Member { id, config, .. } = board.plan.members[index].clone();
+    let DevMember { id, config, .. } = board.plan.members[index].clone();
     let publish_pid = |pid| board.update(|pids| pids.members[index] = pid);
     keep_running(
         &board.plan,
@@ -281,7 +281,7 @@ async fn supervise_agent(
     executable: PathBuf,
     shutdown: CancellationToken,
 ) {
-    let Node {
+    let DevNode {
         id, agent_config, ..
     } = board.plan.nodes[index].clone();
     let publish_pid = |pid| board.update(|pids| pids.agents[index] = pid);
@@ -299,7 +299,7 @@ async fn supervise_agent(
 
 /// Runs `kctl VERB --config CONFIG` until `shutdown`, and restarts it if the plan says so.
 async fn keep_running(
-    plan: &Plan,
+    plan: &DevPlan,
     name: &str,
     verb: &str,
     executable: &Path,
@@ -417,7 +417,7 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
 }
 
 /// Runs `kong start`, unless another process has started Kong in the meantime.
-async fn start_kong(node: &Node, dir: &Path) -> Result<(), Fault> {
+async fn start_kong(node: &DevNode, dir: &Path) -> Result<(), Fault> {
     if master_pid(&node.prefix).is_some() {
         return Ok(());
     }
@@ -426,12 +426,12 @@ async fn start_kong(node: &Node, dir: &Path) -> Result<(), Fault> {
         .inspect_err(|fault| tracing::warn!(%fault, "Kong does not start"))
 }
 
-async fn stays_down(node: &Node) -> bool {
+async fn stays_down(node: &DevNode) -> bool {
     let poller = Poller::every(EXIT_POLL_INTERVAL).for_at_most(RESTART_INTERVAL);
     !poller.until(|| master_pid(&node.prefix).is_some()).await
 }
 
-fn describe_kong_failure(node: &Node, start_result: Result<(), Fault>) -> String {
+fn describe_kong_failure(node: &DevNode, start_result: Result<(), Fault>) -> String {
     match start_result {
         Ok(()) => describe_exit(&node.id, &node.prefix.join("logs/error.log")),
         Err(fault) => fault.message,
@@ -439,7 +439,7 @@ fn describe_kong_failure(node: &Node, start_result: Result<(), Fault>) -> String
 }
 
 /// Runs `kong stop`, and kills the master if that fails or takes too long.
-async fn stop_kong(node: &Node, dir: &Path) {
+async fn stop_kong(node: &DevNode, dir: &Path) {
     let Some(pid) = master_pid(&node.prefix) else {
         return;
     };

@@ -12,11 +12,11 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::directives::parse_duration;
 use declarations::Declarations;
-use format::Format;
-pub use format::{COMBINED, LoggedRequest};
+use format::AccessLogFormat;
+pub use format::{COMBINED, LogVariables};
 
 thread_local! {
     /// The master opens them, and each worker inherits them with buffers of its own.
@@ -25,7 +25,7 @@ thread_local! {
 
 struct AccessLog {
     file: File,
-    format: Format,
+    format: AccessLogFormat,
     buffer: Vec<u8>,
     /// 0 for an unbuffered log.
     buffer_size: usize,
@@ -40,8 +40,8 @@ impl AccessLog {
             .first()
             .filter(|name| !name.starts_with("syslog:"))?;
         let format = match arguments.get(1).map(String::as_str) {
-            None | Some("combined") => Format::parse(&[COMBINED.to_owned()]),
-            Some(format) => Format::parse(declared.formats.get(format)?),
+            None | Some("combined") => AccessLogFormat::parse(&[COMBINED.to_owned()]),
+            Some(format) => AccessLogFormat::parse(declared.formats.get(format)?),
         };
         let find_option = |key| arguments.iter().find_map(|word| word.strip_prefix(key));
         let file = OpenOptions::new()
@@ -59,7 +59,7 @@ impl AccessLog {
 
     /// Buffers or writes the request's line. If it is the first in the buffer, returns the delay
     /// after which the caller must flush.
-    fn append(&mut self, request: &LoggedRequest) -> Option<Duration> {
+    fn append(&mut self, request: &LogVariables) -> Option<Duration> {
         let line = self.format.render(request);
         if self.buffer.len() + line.len() > self.buffer_size {
             self.flush();
@@ -85,7 +85,7 @@ impl AccessLog {
 }
 
 /// Opens the logs of the proxy, in place of the former ones.
-pub fn open(prefix: &Path, conf: &Conf) {
+pub fn open(prefix: &Path, conf: &EffectiveConf) {
     let declared = Declarations::read(prefix);
     // A custom template may have no server block for the proxy. Then Kong's setting names the log.
     let setting = conf.text("proxy_access_log").split_whitespace();
@@ -103,7 +103,7 @@ pub fn open(prefix: &Path, conf: &Conf) {
 }
 
 /// Logs one request. Only a worker may call it.
-pub fn write(request: &LoggedRequest) {
+pub fn write(request: &LogVariables) {
     LOGS.with_borrow_mut(|logs| {
         for (index, log) in logs.iter_mut().enumerate() {
             if let Some(delay) = log.append(request) {
@@ -117,7 +117,7 @@ pub fn write(request: &LoggedRequest) {
 }
 
 /// Logs one request to the Admin API, without a buffer.
-pub fn write_for_admin_api(conf: &Conf, request: &LoggedRequest) {
+pub fn write_for_admin_api(conf: &EffectiveConf, request: &LogVariables) {
     let name = conf.text("admin_access_log").to_owned();
     if name != "off"
         && let Some(mut log) = AccessLog::open(&conf.prefix(), &[name], &Declarations::default())

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::kong::db::ApiError;
 use crate::kong::exchange::{Incoming, json_response};
-use crate::kong::node::{AdminApi, Node};
+use crate::kong::node::{AdminRoutes, WorkerState};
 use crate::kong::{directives, enterprise, hybrid, log, version};
 
 /// Status and JSON body; no body for 204.
@@ -36,7 +36,7 @@ const REPEATED_LOAD_ERROR: &str = "/usr/local/openresty/lualib/resty/core/base.l
     loop or previous error loading module 'kong.api'";
 
 /// Answers a request to the Admin API.
-pub(crate) async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response {
+pub(crate) async fn serve_admin(node: &Rc<WorkerState>, request: Incoming) -> Response {
     if !directives::is_request_allowed(&node.engine.host().conf, "admin", &request.parts.headers) {
         return respond(Ok((403, Value::Null)));
     }
@@ -45,7 +45,7 @@ pub(crate) async fn serve_admin(node: &Rc<Node>, request: Incoming) -> Response 
     node.load_declarative_if_due();
     warn_if_unsafe(node, &request);
     load_plugin_routes(node, &request);
-    if node.admin.get() == AdminApi::Broken {
+    if node.admin.get() == AdminRoutes::Broken {
         return broken_page();
     }
     if let Err(refusal) = enterprise::check_token(&node.engine.host().conf, &request.parts.headers)
@@ -81,17 +81,17 @@ fn broken_page() -> Response {
 
 /// Loads the plugins' `api.lua` at a worker's first request. If one throws, the worker's Admin API
 /// stays broken, and each later request logs that.
-fn load_plugin_routes(node: &Node, request: &Incoming) {
+fn load_plugin_routes(node: &WorkerState, request: &Incoming) {
     match node.admin.get() {
-        AdminApi::Loaded => {}
-        AdminApi::Unloaded => match node.engine.call::<()>("load_api", ()) {
-            Ok(()) => node.admin.set(AdminApi::Loaded),
+        AdminRoutes::Loaded => {}
+        AdminRoutes::Unloaded => match node.engine.call::<()>("load_api", ()) {
+            Ok(()) => node.admin.set(AdminRoutes::Loaded),
             Err(error) => {
-                node.admin.set(AdminApi::Broken);
+                node.admin.set(AdminRoutes::Broken);
                 log_load_error(&error.to_string(), request);
             }
         },
-        AdminApi::Broken => log_load_error(REPEATED_LOAD_ERROR, request),
+        AdminRoutes::Broken => log_load_error(REPEATED_LOAD_ERROR, request),
     }
 }
 
@@ -105,7 +105,7 @@ fn log_load_error(error: &str, request: &Incoming) {
 }
 
 /// Answers a request to the Status API.
-pub fn serve_status(node: &Rc<Node>, request: Incoming) -> Response {
+pub fn serve_status(node: &Rc<WorkerState>, request: Incoming) -> Response {
     node.load_declarative_if_due();
     if let Some(response) = try_metrics(node, &request) {
         return response;
@@ -131,7 +131,7 @@ pub fn serve_status(node: &Rc<Node>, request: Incoming) -> Response {
 }
 
 /// Answers a data plane's poll with a new configuration, or with 204 if there is none for it.
-pub fn serve_cluster(node: &Rc<Node>, request: &Incoming) -> Response {
+pub fn serve_cluster(node: &Rc<WorkerState>, request: &Incoming) -> Response {
     match hybrid::answer_poll(node, request) {
         Ok(Some(text)) => Response::new(Body::from(text)),
         Ok(None) => respond(Ok((204, Value::Null))),
@@ -141,7 +141,7 @@ pub fn serve_cluster(node: &Rc<Node>, request: &Incoming) -> Response {
 
 /// Answers `GET /metrics`, which both APIs serve. `None` for any other request, and while the
 /// plugin `prometheus` is not loaded.
-fn try_metrics(node: &Node, request: &Incoming) -> Option<Response> {
+fn try_metrics(node: &WorkerState, request: &Incoming) -> Option<Response> {
     let is_scrape = request.parts.method == Method::GET && request.parts.uri.path() == "/metrics";
     if is_scrape {
         metrics::answer(node)
@@ -151,7 +151,7 @@ fn try_metrics(node: &Node, request: &Incoming) -> Option<Response> {
 }
 
 /// The built-in routes; `None` means that a plugin may know the path.
-fn route(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
+fn route(node: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let method = &request.parts.method;
     // Calls the handler of a path that allows one method, and answers 405 to the others.
     let allow_only = |allowed: Method, answer: &dyn Fn() -> Answer| {
@@ -195,7 +195,7 @@ fn respond(answer: Answer) -> Response {
 }
 
 /// Logs Kong's alert about a request to a worker whose initialisation failed.
-fn warn_if_unsafe(node: &Node, request: &Incoming) {
+fn warn_if_unsafe(node: &WorkerState, request: &Incoming) {
     if let Some(error) = node.init_error.borrow().as_ref() {
         log::write(
             "alert",

@@ -65,13 +65,13 @@ fn usage() -> String {
 
 /// The lines that a command prints. As in Kong, they are buffered until the command ends.
 #[derive(Debug, Default)]
-pub struct Output {
+pub struct PrintedLines {
     lines: Vec<String>,
     /// Printed after everything else.
     trailer: Option<String>,
 }
 
-impl Output {
+impl PrintedLines {
     /// Adds a line for stdout.
     pub fn print(&mut self, line: impl Into<String>) {
         self.lines.push(line.into());
@@ -108,7 +108,7 @@ impl From<&str> for CommandError {
 }
 
 type Outcome = Result<(), CommandError>;
-type Command = fn(&Args, &mut Output) -> Outcome;
+type Command = fn(&Args, &mut PrintedLines) -> Outcome;
 
 /// Runs a command line without the program's name.
 pub fn main(words: Vec<String>) -> ExitCode {
@@ -125,7 +125,7 @@ pub fn main(words: Vec<String>) -> ExitCode {
         return ExitCode::FAILURE;
     };
 
-    let mut output = Output::default();
+    let mut output = PrintedLines::default();
     let args = match args::parse(words) {
         Ok(args) => args,
         Err(message) => {

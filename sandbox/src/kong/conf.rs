@@ -18,8 +18,8 @@ pub mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-pub use defaults::{Kind, bundled};
-use listen::Listener;
+pub use defaults::{SettingKind, bundled};
+use listen::ListenSetting;
 
 use super::version;
 
@@ -38,7 +38,7 @@ pub fn is_installed() -> bool {
 
 /// Where a configuration's text comes from.
 #[derive(Debug, Default)]
-pub struct Sources<'a> {
+pub struct ConfSources<'a> {
     /// Text of the configuration file.
     pub text: Option<&'a str>,
     /// Whether `KONG_*` variables of this process count; the running master ignores them.
@@ -52,10 +52,10 @@ type Settings = BTreeMap<String, String>;
 
 /// A complete configuration.
 #[derive(Debug, Clone)]
-pub struct Conf {
+pub struct EffectiveConf {
     values: Settings,
     /// Listeners by setting: `proxy_listen`, `admin_listen`, `status_listen`, …
-    listeners: BTreeMap<&'static str, Vec<Listener>>,
+    listeners: BTreeMap<&'static str, Vec<ListenSetting>>,
 }
 
 const LISTEN_SETTINGS: [&str; 6] = [
@@ -67,9 +67,9 @@ const LISTEN_SETTINGS: [&str; 6] = [
     "admin_gui_listen",
 ];
 
-impl Conf {
+impl EffectiveConf {
     /// Merges the sources. The error is the list of Kong's complaints, one line each.
-    pub fn load(sources: &Sources<'_>) -> Result<Self, Vec<String>> {
+    pub fn load(sources: &ConfSources<'_>) -> Result<Self, Vec<String>> {
         let mut values = default_settings();
         if let Some(text) = sources.text {
             for (key, value) in grammar::parse(text) {
@@ -97,7 +97,7 @@ impl Conf {
         Self::complete(values)
     }
 
-    /// Reads a file for [`Sources::text`]; the error is Kong's.
+    /// Reads a file for [`ConfSources::text`]; the error is Kong's.
     pub fn read_file(path: &Path) -> Result<String, String> {
         std::fs::read_to_string(path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => format!("no file at: {}", path.display()),
@@ -154,7 +154,7 @@ impl Conf {
     }
 
     /// The addresses of one of the `*_listen` settings.
-    pub fn listeners(&self, key: &str) -> &[Listener] {
+    pub fn listeners(&self, key: &str) -> &[ListenSetting] {
         self.listeners.get(key).map_or(&[], Vec::as_slice)
     }
 
@@ -226,7 +226,7 @@ fn derive_paths(values: &mut Settings) {
 fn parse_listeners(
     values: &mut Settings,
     errors: &mut Vec<String>,
-) -> BTreeMap<&'static str, Vec<Listener>> {
+) -> BTreeMap<&'static str, Vec<ListenSetting>> {
     let mut by_setting = BTreeMap::new();
     for key in LISTEN_SETTINGS {
         match listen::parse(key, values.get(key).map_or("off", String::as_str)) {
@@ -298,19 +298,19 @@ fn default_settings() -> Settings {
 }
 
 /// The type of a setting. `None` if the simulated version does not know it.
-fn kind(key: &str) -> Option<Kind> {
+fn kind(key: &str) -> Option<SettingKind> {
     match key {
         "plugins" if !version::since(0, 14, 0) => None,
         "custom_plugins" if version::since(1, 0, 0) => None,
-        "custom_plugins" => Some(Kind::List),
+        "custom_plugins" => Some(SettingKind::List),
         _ if defaults::ENTERPRISE_SETTINGS.contains(&key) => {
-            version::is_enterprise().then_some(Kind::Text)
+            version::is_enterprise().then_some(SettingKind::Text)
         }
         _ => kind_in_newest_version(key),
     }
 }
 
-fn kind_in_newest_version(key: &str) -> Option<Kind> {
+fn kind_in_newest_version(key: &str) -> Option<SettingKind> {
     if let Some((_, kind, _)) = defaults::DEFAULTS.iter().find(|(name, ..)| *name == key) {
         return Some(*kind);
     }

@@ -22,11 +22,11 @@ use std::rc::Rc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 
 pub use declarative::{EntityError, ParseError, parse as parse_declarative};
 pub use errors::ApiError;
-pub use operations::{PageQuery, Scope, name_field};
+pub use operations::{PageQuery, ParentFilter, name_field};
 
 /// The entity kinds a store can hold.
 pub const KINDS: [&str; 5] = [
@@ -116,7 +116,7 @@ struct FileStamp {
 }
 
 /// The file that stands for Postgres: `<pg_host>/<pg_database>[.<pg_schema>].kongdb`.
-fn database_file(conf: &Conf) -> Option<PathBuf> {
+fn database_file(conf: &EffectiveConf) -> Option<PathBuf> {
     let directory = PathBuf::from(conf.text("pg_host"));
     if !directory.is_absolute() {
         return None;
@@ -131,7 +131,7 @@ fn database_file(conf: &Conf) -> Option<PathBuf> {
 
 /// Access to one datastore.
 #[derive(Debug)]
-pub struct Store {
+pub struct DatastoreHandle {
     /// The JSON file. `None` if `pg_host` is no absolute path, which counts as an unreachable
     /// database.
     path: Option<PathBuf>,
@@ -140,9 +140,9 @@ pub struct Store {
     cache: RefCell<Option<(FileStamp, Rc<Data>)>>,
 }
 
-impl Store {
+impl DatastoreHandle {
     /// The datastore a configuration names.
-    pub fn new(conf: &Conf) -> Self {
+    pub fn new(conf: &EffectiveConf) -> Self {
         let is_database = conf.has_database();
         let path = if is_database {
             database_file(conf)

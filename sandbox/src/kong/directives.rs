@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::template;
 
 /// The blocks of nginx.conf that take injected directives.
@@ -147,7 +147,7 @@ const KNOWN_PREFIXES: &[&str] = &[
 /// Names of the shared dictionaries that `nginx_http_lua_shared_dict` and a custom template create.
 ///
 /// The setting can define several, as in `first 1m; lua_shared_dict second 1m`.
-pub fn shared_dicts(conf: &Conf) -> Vec<String> {
+pub fn shared_dicts(conf: &EffectiveConf) -> Vec<String> {
     let directives = format!(
         "lua_shared_dict {}",
         conf.text("nginx_http_lua_shared_dict")
@@ -163,7 +163,7 @@ pub fn shared_dicts(conf: &Conf) -> Vec<String> {
 
 /// Checks the injected directives. Fails with the message of `nginx -t` for an unknown directive or
 /// a missing include.
-pub fn check(conf: &Conf) -> Result<(), String> {
+pub fn check(conf: &EffectiveConf) -> Result<(), String> {
     for (key, value) in conf.settings() {
         let Some(rest) = key.strip_prefix("nginx_") else {
             continue;
@@ -201,7 +201,7 @@ fn is_missing_file(argument: &str) -> bool {
 
 /// Whether a request passes an injected `if ($http_NAME != VALUE) { return 403; }` of the server
 /// `block`.
-pub fn is_request_allowed(conf: &Conf, block: &str, headers: &http::HeaderMap) -> bool {
+pub fn is_request_allowed(conf: &EffectiveConf, block: &str, headers: &http::HeaderMap) -> bool {
     let family = format!("nginx_{block}_");
     conf.settings()
         .filter(|(key, _)| key.starts_with(&family))

@@ -4,13 +4,13 @@
 use http::HeaderMap;
 use serde_json::json;
 
-use super::conf::Conf;
+use super::conf::EffectiveConf;
 use super::db::ApiError;
 use super::version;
 
 /// From 3.10 on, a Kong starts only with a licence, unless a database or a control plane can bring
 /// one. Any text is a licence.
-pub fn check_licence(conf: &Conf) -> Result<(), String> {
+pub fn check_licence(conf: &EffectiveConf) -> Result<(), String> {
     let is_standalone = !conf.has_database() && conf.text("role") == "traditional";
     let has_licence = conf
         .get("license_data")
@@ -28,7 +28,7 @@ pub fn check_licence(conf: &Conf) -> Result<(), String> {
 
 /// With `enforce_rbac`, a request needs a token in the header that `rbac_auth_header` names. Any
 /// text is a token.
-pub fn check_token(conf: &Conf, headers: &HeaderMap) -> Result<(), ApiError> {
+pub fn check_token(conf: &EffectiveConf, headers: &HeaderMap) -> Result<(), ApiError> {
     let header = conf.get("rbac_auth_header").unwrap_or("Kong-Admin-Token");
     if matches!(conf.text("enforce_rbac"), "" | "off") || headers.contains_key(header) {
         return Ok(());

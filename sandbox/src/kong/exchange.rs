@@ -41,7 +41,7 @@ impl Incoming {
 
 /// A node's reply to a request.
 #[derive(Debug)]
-pub enum Reply {
+pub enum NodeReply {
     /// An answer.
     Response(Response),
     /// Close the connection without an answer.

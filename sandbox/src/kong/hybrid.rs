@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 
 pub use control::{answer_poll, data_planes};
 pub use data::follow_control_plane;
@@ -33,7 +33,7 @@ struct Hello {
 }
 
 /// Versions of the plugins that a node has loaded.
-fn plugin_versions(node: &Node) -> Option<BTreeMap<String, String>> {
+fn plugin_versions(node: &WorkerState) -> Option<BTreeMap<String, String>> {
     let plugins = node.engine.loaded_plugins().ok()?;
     Some(
         plugins

@@ -2,7 +2,7 @@
 //!
 //! An [`Engine`] is one VM. It loads the prelude (`lua/prelude/*.lua`), which imitates `ngx`, the
 //! PDK and Kong's plugin loader. The prelude calls back into Rust through the [`host`] functions,
-//! which share the state in [`Host`].
+//! which share the state in [`LuaHost`].
 //!
 //! Request phases run as coroutines, so that `ngx.sleep` yields to Rust and blocks no worker.
 
@@ -28,14 +28,14 @@ use crate::kong::raw;
 pub(crate) use coroutine::{CoroutineStop, drive};
 pub use dao::{Refusal, complete};
 pub use entities::EntityInput;
-pub use host_state::{Host, Phase};
+pub use host_state::{LuaHost, VmPhase};
 pub use sources::{KONG_LUA, find as source};
 
 /// A VM with Kong's prelude.
 #[derive(Debug)]
 pub struct Engine {
     lua: Lua,
-    host: Rc<Host>,
+    host: Rc<LuaHost>,
     /// Compiles a file of the prelude, given its name.
     load_source: Function,
 }
@@ -52,7 +52,7 @@ pub struct LoadedPlugin {
 impl Engine {
     /// Starts a VM. `search` are the module search paths as nginx or the command line would have
     /// them.
-    pub fn new(host: Rc<Host>, search: &paths::SearchPaths) -> mlua::Result<Self> {
+    pub fn new(host: Rc<LuaHost>, search: &paths::SearchPaths) -> mlua::Result<Self> {
         let lua = raw::lua();
         let functions = host::functions(&lua, &host)?;
         let load_source = lua.create_function(|lua, name: String| {
@@ -78,7 +78,7 @@ impl Engine {
     }
 
     /// The VM's host.
-    pub fn host(&self) -> &Rc<Host> {
+    pub fn host(&self) -> &Rc<LuaHost> {
         &self.host
     }
 

@@ -20,10 +20,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::{access_log, directives, log, prefix, raw, shm, version};
 use cycle::{Cycle, CycleError, Trigger};
-use worker::Worker;
+use worker::WorkerSetup;
 
 /// Hidden first argument that makes `kong` the nginx of a prefix.
 pub const VERB: &str = "standin-nginx";
@@ -98,7 +98,7 @@ pub fn main(prefix: Option<OsString>) -> ExitCode {
 
 /// The configured id of the node, or else a random one. Since Kong 3.1, a data plane keeps its id
 /// in a file of its prefix.
-fn node_id(prefix: &Path, conf: &Conf) -> Result<String, String> {
+fn node_id(prefix: &Path, conf: &EffectiveConf) -> Result<String, String> {
     if let Some(id) = conf.get("node_id") {
         return Ok(id.to_owned());
     }
@@ -160,7 +160,7 @@ fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
     Ok(())
 }
 
-fn open_logs(prefix: &Path, conf: &Conf) -> Result<(), String> {
+fn open_logs(prefix: &Path, conf: &EffectiveConf) -> Result<(), String> {
     let log_path = log::path(prefix, conf.text("proxy_error_log"));
     log::open(&log_path, conf.text("log_level")).map_err(|error| {
         format!(

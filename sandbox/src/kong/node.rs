@@ -4,10 +4,10 @@
 //! router, and the plugins iterator, which says which plugins run for a request. Timers rebuild
 //! both, so a change of entities takes effect with a delay:
 //!
-//! - With a database, [`Node::poll_cluster_events`] notices the writes of other nodes, and
-//!   [`Node::rebuild_if_due`] rebuilds.
-//! - Without one, [`Node::replace`] takes a whole new configuration, and the other workers follow
-//!   in [`Node::load_declarative_if_due`].
+//! - With a database, [`WorkerState::poll_cluster_events`] notices the writes of other nodes, and
+//!   [`WorkerState::rebuild_if_due`] rebuilds.
+//! - Without one, [`WorkerState::replace`] takes a whole new configuration, and the other workers follow
+//!   in [`WorkerState::load_declarative_if_due`].
 //!
 //! The workers count their builds in shared memory, and [`readiness`] depends on these counts.
 //! Log lines copy those of a real Kong, including its connection numbers (`*1`) and Lua positions.
@@ -20,10 +20,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio_util::task::TaskTracker;
 
-use crate::kong::db::{ApiError, Data, Store};
+use crate::kong::db::{ApiError, Data, DatastoreHandle};
 use crate::kong::log;
 use crate::kong::lua::Engine;
-use crate::kong::router::Router;
+use crate::kong::router::NodeRouter;
 use crate::kong::shm::SharedMemory;
 
 /// How far back Kong says that it polls after it has lost its position in the cluster events.
@@ -36,7 +36,7 @@ const INIT_WORKER_ERROR_LINE: u32 = 987;
 
 /// Whether the Admin API's plugin routes were loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AdminApi {
+pub enum AdminRoutes {
     /// No request has arrived yet.
     Unloaded,
     /// In service.
@@ -47,7 +47,7 @@ pub enum AdminApi {
 
 /// One worker's state.
 #[derive(Debug)]
-pub struct Node {
+pub struct WorkerState {
     /// The VM with the plugins.
     pub engine: Rc<Engine>,
     /// What the worker shares with the others.
@@ -61,8 +61,8 @@ pub struct Node {
     /// Upgraded connections; they hold a draining worker as requests do.
     pub tunnels: TaskTracker,
     /// State of the Admin API.
-    pub admin: Cell<AdminApi>,
-    router: RefCell<Rc<Router>>,
+    pub admin: Cell<AdminRoutes>,
+    router: RefCell<Rc<NodeRouter>>,
     /// The data that the router was built from.
     router_data: RefCell<Rc<Data>>,
     /// The data that the plugins iterator was built from. It lags while a rebuild is impossible.
@@ -76,7 +76,7 @@ pub struct Node {
     last_flush_count: Cell<u64>,
 }
 
-impl Node {
+impl WorkerState {
     /// A worker that has built nothing yet.
     pub fn new(engine: Rc<Engine>, shared: SharedMemory, workers: usize, master: i32) -> Self {
         let empty = Rc::new(Data::default());
@@ -87,8 +87,8 @@ impl Node {
             master,
             init_error: RefCell::new(None),
             tunnels: TaskTracker::new(),
-            admin: Cell::new(AdminApi::Unloaded),
-            router: RefCell::new(Rc::new(Router::default())),
+            admin: Cell::new(AdminRoutes::Unloaded),
+            router: RefCell::new(Rc::new(NodeRouter::default())),
             router_data: RefCell::new(Rc::clone(&empty)),
             iterator_data: RefCell::new(empty),
             polled_version: Cell::new(0),
@@ -98,12 +98,12 @@ impl Node {
     }
 
     /// The node's datastore.
-    pub fn store(&self) -> &Store {
+    pub fn store(&self) -> &DatastoreHandle {
         &self.engine.host().store
     }
 
     /// The router in service.
-    pub fn router(&self) -> Rc<Router> {
+    pub fn router(&self) -> Rc<NodeRouter> {
         Rc::clone(&self.router.borrow())
     }
 
@@ -172,7 +172,7 @@ impl Node {
     }
 
     fn build_router(&self, data: &Rc<Data>) {
-        *self.router.borrow_mut() = Rc::new(Router::build(data));
+        *self.router.borrow_mut() = Rc::new(NodeRouter::build(data));
         *self.router_data.borrow_mut() = Rc::clone(data);
         self.polled_version.set(data.version);
     }

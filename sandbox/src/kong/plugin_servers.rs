@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::{log, version};
 
 const RESPAWN_PAUSE: Duration = Duration::from_secs(1);
@@ -22,16 +22,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One entry of `pluginserver_names`.
 #[derive(Debug)]
-pub struct Server {
+pub struct ConfiguredServer {
     name: String,
     socket: PathBuf,
     start: Option<String>,
     query: Option<String>,
 }
 
-impl Server {
+impl ConfiguredServer {
     /// Reads the `pluginserver_NAME_*` settings, with Kong's defaults.
-    fn from_conf(conf: &Conf, name: &str) -> Self {
+    fn from_conf(conf: &EffectiveConf, name: &str) -> Self {
         let name = name.to_lowercase();
         let setting =
             |key: &str| conf.get(&format!("pluginserver_{}_{key}", name.replace('-', "_")));
@@ -42,7 +42,7 @@ impl Server {
         };
         let default_command =
             Some(format!("/usr/local/bin/{name}")).filter(|path| Path::new(path).exists());
-        Server {
+        ConfiguredServer {
             socket: setting("socket")
                 .map_or_else(|| default_dir.join(format!("{name}.socket")), PathBuf::from),
             start: setting("start_cmd").map(str::to_owned).or(default_command),
@@ -59,24 +59,24 @@ impl Server {
 }
 
 /// The servers that `pluginserver_names` lists.
-pub fn configured_servers(conf: &Conf) -> Vec<Server> {
+pub fn configured_servers(conf: &EffectiveConf) -> Vec<ConfiguredServer> {
     conf.text("pluginserver_names")
         .split(',')
         .map(str::trim)
         .filter(|name| !name.is_empty())
-        .map(|name| Server::from_conf(conf, name))
+        .map(|name| ConfiguredServer::from_conf(conf, name))
         .collect()
 }
 
 /// Whether the first worker runs a server.
-pub fn has_start_command(conf: &Conf) -> bool {
+pub fn has_start_command(conf: &EffectiveConf) -> bool {
     configured_servers(conf)
         .iter()
         .any(|server| server.start.is_some())
 }
 
 /// Runs the query commands until one describes `plugin`. Adds the `Socket` of its server.
-pub fn describe(servers: &[Server], plugin: &str) -> Result<Option<Value>, String> {
+pub fn describe(servers: &[ConfiguredServer], plugin: &str) -> Result<Option<Value>, String> {
     for server in servers {
         let Some(query) = &server.query else { continue };
         let dump = run_query(query)?;
@@ -125,8 +125,8 @@ pub fn call(socket: &str, request: &Value) -> io::Result<Option<u16>> {
 }
 
 /// Starts the servers that have a start command. They run until the worker ends.
-pub fn start(conf: &Conf) {
-    for Server { name, start, .. } in configured_servers(conf) {
+pub fn start(conf: &EffectiveConf) {
+    for ConfiguredServer { name, start, .. } in configured_servers(conf) {
         let Some(start) = start else { continue };
         tokio::task::spawn_local(keep_running(name, start));
     }

@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::kong::conf::{Conf, grammar, yaml};
+use crate::kong::conf::{EffectiveConf, grammar, yaml};
 use crate::kong::lua::paths;
 use crate::kong::{directives, template, version};
 
@@ -49,7 +49,7 @@ pub fn pid_file(prefix: &Path) -> PathBuf {
 
 /// Creates the directories and log files of a prefix without touching its configuration. True if
 /// the prefix was new.
-pub fn create(conf: &Conf) -> io::Result<bool> {
+pub fn create(conf: &EffectiveConf) -> io::Result<bool> {
     let prefix = conf.prefix();
     let is_new = !prefix.exists();
     let lmdb = prefix.join(conf.text("lmdb_environment_path"));
@@ -82,7 +82,7 @@ pub fn create(conf: &Conf) -> io::Result<bool> {
 }
 
 /// Writes `.kong_env` and the nginx configuration, then tests the latter as `nginx -t` would.
-pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
+pub fn prepare(conf: &EffectiveConf, template: Option<&Path>) -> Result<(), String> {
     let custom_conf = template
         .map(|path| template::render(path, conf))
         .transpose()?;
@@ -110,7 +110,7 @@ pub fn prepare(conf: &Conf, template: Option<&Path>) -> Result<(), String> {
 
 /// Checks that this user may read the keys and bind the ports, as `nginx -t` does. A port that is
 /// in use is no error.
-fn check_rights(conf: &Conf) -> Result<(), String> {
+fn check_rights(conf: &EffectiveConf) -> Result<(), String> {
     let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     for key in grammar::items(conf.text("ssl_cert_key")) {
         if fs::File::open(&key).is_err_and(is_denied) {
@@ -134,7 +134,7 @@ fn check_rights(conf: &Conf) -> Result<(), String> {
 
 /// Replaces `.kong_env` atomically, because commands may run at the same time. Its owner's group
 /// can read it.
-fn write_env(conf: &Conf, prefix: &Path) -> io::Result<()> {
+fn write_env(conf: &EffectiveConf, prefix: &Path) -> io::Result<()> {
     let mut text = HEADER.to_owned();
     for (key, value) in conf.settings() {
         text.push_str(&format!("{key} = {}\n", grammar::escape(value)));

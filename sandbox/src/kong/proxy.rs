@@ -17,27 +17,31 @@ use axum::response::Response;
 use http::header::{HeaderValue, VIA};
 use serde_json::{Value, json};
 
-use crate::kong::access_log::{self, LoggedRequest};
-use crate::kong::exchange::{Incoming, Reply, json_response};
+use crate::kong::access_log::{self, LogVariables};
+use crate::kong::exchange::{Incoming, NodeReply, json_response};
 use crate::kong::lua::{CoroutineStop, drive};
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::{log, version};
 
 pub use request::LuaRequest;
 
 /// Answers a request to the proxy.
-pub(crate) async fn handle(node: &Rc<Node>, incoming: Incoming) -> Reply {
-    let mut log_entry = LoggedRequest::begin(&incoming);
+pub(crate) async fn handle(node: &Rc<WorkerState>, incoming: Incoming) -> NodeReply {
+    let mut log_entry = LogVariables::begin(&incoming);
     let reply = answer(node, incoming, &mut log_entry).await;
     log_entry.status = match &reply {
-        Reply::Response(response) => response.status().as_u16(),
-        Reply::Abort => 500,
+        NodeReply::Response(response) => response.status().as_u16(),
+        NodeReply::Abort => 500,
     };
     access_log::write(&log_entry);
     reply
 }
 
-async fn answer(node: &Rc<Node>, incoming: Incoming, log_entry: &mut LoggedRequest) -> Reply {
+async fn answer(
+    node: &Rc<WorkerState>,
+    incoming: Incoming,
+    log_entry: &mut LogVariables,
+) -> NodeReply {
     // Another worker may have received a new declarative configuration.
     node.load_declarative_if_due();
     let route_match = node.router().find(&incoming);
@@ -83,7 +87,7 @@ async fn answer(node: &Rc<Node>, incoming: Incoming, log_entry: &mut LoggedReque
 fn report_upstream_failure(
     request: &LuaRequest,
     failure: &upstream::UpstreamError,
-    log_entry: &mut LoggedRequest,
+    log_entry: &mut LogVariables,
 ) -> Response {
     // The other failures, such as a missing route, happen before nginx connects.
     let was_upstream_tried = matches!(failure.status, 502 | 504);
@@ -105,7 +109,7 @@ fn answer_with_error(request: &LuaRequest, status: u16, message: &str) -> Respon
 }
 
 /// Runs the `rewrite` and `access` phases of every plugin that applies to the request.
-async fn run_request_phases(node: &Node, request: &LuaRequest) -> Result<(), String> {
+async fn run_request_phases(node: &WorkerState, request: &LuaRequest) -> Result<(), String> {
     // Despite its name, the Lua function `access` runs both phases.
     let thread = node
         .engine
@@ -118,7 +122,11 @@ async fn run_request_phases(node: &Node, request: &LuaRequest) -> Result<(), Str
 }
 
 /// Runs `header_filter`, `body_filter` and `log`.
-async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Response) -> Reply {
+async fn run_response_phases(
+    node: &Rc<WorkerState>,
+    request: &LuaRequest,
+    response: Response,
+) -> NodeReply {
     match node
         .engine
         .call::<Option<String>>("header_filter", request.table())
@@ -127,7 +135,7 @@ async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Re
         // A plugin threw. nginx then closes the connection without an answer.
         Ok(Some(error)) => {
             log_header_filter_error(request, &error);
-            return Reply::Abort;
+            return NodeReply::Abort;
         }
         Err(error) => return internal_error(&error.to_string()),
     }
@@ -141,7 +149,7 @@ async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Re
     let body = if needs_body {
         match axum::body::to_bytes(body, usize::MAX).await {
             Ok(bytes) => request.filter_body(node, &bytes),
-            Err(_) => return Reply::Abort,
+            Err(_) => return NodeReply::Abort,
         }
     } else {
         body
@@ -154,7 +162,7 @@ async fn run_response_phases(node: &Rc<Node>, request: &LuaRequest, response: Re
     }
 
     run_log_phase(node, request);
-    Reply::Response(response)
+    NodeReply::Response(response)
 }
 
 fn log_header_filter_error(request: &LuaRequest, error: &str) {
@@ -169,7 +177,7 @@ fn log_header_filter_error(request: &LuaRequest, error: &str) {
 }
 
 /// Runs `log`, and counts the response if the plugin `prometheus` has given it labels.
-fn run_log_phase(node: &Node, request: &LuaRequest) {
+fn run_log_phase(node: &WorkerState, request: &LuaRequest) {
     if let Err(error) = node.engine.call::<()>("log", request.table()) {
         log::write("error", &format!("[kong] init.lua:462 {error}"));
     }
@@ -179,12 +187,12 @@ fn run_log_phase(node: &Node, request: &LuaRequest) {
 }
 
 /// Logs an error and answers 500.
-fn internal_error(error: &str) -> Reply {
+fn internal_error(error: &str) -> NodeReply {
     log::write(
         "error",
         &format!("*5 [kong] init.lua:406 {error}, client: 127.0.0.1, server: kong"),
     );
-    Reply::Response(error_response(
+    NodeReply::Response(error_response(
         500,
         "An unexpected error occurred",
         &uuid::Uuid::new_v4().simple().to_string(),
@@ -211,7 +219,7 @@ fn error_response(status: u16, message: &str, request_id: &str) -> Response {
 }
 
 /// Logs Kong's alert about a request to a worker whose initialisation failed.
-fn warn_if_unsafe(node: &Node, request: &LuaRequest) {
+fn warn_if_unsafe(node: &WorkerState, request: &LuaRequest) {
     if let Some(error) = node.init_error.borrow().as_ref() {
         log::write(
             "alert",

@@ -10,7 +10,7 @@ use crate::kong::exchange::Incoming;
 
 /// All routes of a node, the oldest first.
 #[derive(Debug, Default)]
-pub struct Router {
+pub struct NodeRouter {
     routes: Vec<Route>,
 }
 
@@ -47,7 +47,7 @@ pub struct RouteMatch {
     pub path_prefix: String,
 }
 
-impl Router {
+impl NodeRouter {
     /// Builds a router over the entities of a datastore.
     pub fn build(data: &Data) -> Self {
         let mut routes: Vec<Route> = data

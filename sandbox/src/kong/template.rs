@@ -5,10 +5,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 
 /// Fills in each `${{SETTING}}`. Leaves out lines with Lua code, which start with `>` or have `$(`.
-pub fn render(template: &Path, conf: &Conf) -> Result<String, String> {
+pub fn render(template: &Path, conf: &EffectiveConf) -> Result<String, String> {
     let text = fs::read_to_string(template)
         .map_err(|_| format!("no such file: {}", template.display()))?;
     let mut rendered: String = text
@@ -23,19 +23,19 @@ pub fn render(template: &Path, conf: &Conf) -> Result<String, String> {
 }
 
 /// Names of the dictionaries in the rendered template.
-pub fn shared_dicts(conf: &Conf) -> Vec<String> {
+pub fn shared_dicts(conf: &EffectiveConf) -> Vec<String> {
     arguments(conf, "lua_shared_dict")
 }
 
 /// Whether nginx.conf sets up LMDB, which Kong 3 needs without a database. Including Kong's
 /// `nginx-inject.conf` does that too.
-pub fn has_lmdb(conf: &Conf) -> bool {
+pub fn has_lmdb(conf: &EffectiveConf) -> bool {
     let text = fs::read_to_string(conf.prefix().join("nginx.conf")).unwrap_or_default();
     text.contains("nginx-inject.conf") || !arguments(conf, "lmdb_environment_path").is_empty()
 }
 
 /// Addresses in the rendered template that no setting names.
-pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
+pub fn listeners(conf: &EffectiveConf) -> Vec<SocketAddr> {
     arguments(conf, "listen")
         .iter()
         .filter(|address| !conf.settings().any(|(_, value)| value.contains(*address)))
@@ -45,7 +45,7 @@ pub fn listeners(conf: &Conf) -> Vec<SocketAddr> {
 
 /// The first argument of each such directive in nginx.conf and in the user's files that it
 /// includes.
-fn arguments(conf: &Conf, directive: &str) -> Vec<String> {
+fn arguments(conf: &EffectiveConf, directive: &str) -> Vec<String> {
     let mut files = arguments_in_file(conf, "nginx.conf", "include");
     // Kong's own files are called `nginx-*`.
     files.retain(|name| !name.starts_with("nginx-"));
@@ -56,7 +56,7 @@ fn arguments(conf: &Conf, directive: &str) -> Vec<String> {
         .collect()
 }
 
-fn arguments_in_file(conf: &Conf, name: &str, directive: &str) -> Vec<String> {
+fn arguments_in_file(conf: &EffectiveConf, name: &str, directive: &str) -> Vec<String> {
     let text = fs::read_to_string(conf.prefix().join(name)).unwrap_or_default();
     let without_comments = text.lines().filter_map(|line| line.split('#').next());
     without_comments

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 /// A version of Kong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version {
+pub struct StandInVersion {
     pub major: u16,
     pub minor: u16,
     pub patch: u16,
@@ -16,11 +16,11 @@ pub struct Version {
 }
 
 /// The version of the real Kong whose recorded behaviour the stand-in follows.
-const NEWEST: Version = Version::new(3, 9, 1, None);
+const NEWEST: StandInVersion = StandInVersion::new(3, 9, 1, None);
 
-static SIMULATED: OnceLock<Version> = OnceLock::new();
+static SIMULATED: OnceLock<StandInVersion> = OnceLock::new();
 
-impl Version {
+impl StandInVersion {
     const fn new(major: u16, minor: u16, patch: u16, build: Option<u16>) -> Self {
         Self {
             major,
@@ -55,7 +55,7 @@ impl Version {
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for StandInVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.major, self.minor, self.patch)?;
         self.build.map_or(Ok(()), |build| write!(f, ".{build}"))
@@ -63,19 +63,19 @@ impl fmt::Display for Version {
 }
 
 /// Sets the version that this process simulates.
-pub fn set_simulated(version: Version) {
+pub fn set_simulated(version: StandInVersion) {
     // Once set, it stays.
     let _ = SIMULATED.set(version);
 }
 
 /// The version that this process simulates.
-pub fn simulated() -> Version {
+pub fn simulated() -> StandInVersion {
     SIMULATED.get().copied().unwrap_or(NEWEST)
 }
 
 /// Whether the simulated version is this one or a later one.
 pub fn since(major: u16, minor: u16, patch: u16) -> bool {
-    simulated() >= Version::new(major, minor, patch, None)
+    simulated() >= StandInVersion::new(major, minor, patch, None)
 }
 
 /// Whether the simulated version is one of Kong Enterprise.
@@ -96,15 +96,18 @@ mod tests {
     fn an_executables_name_says_which_kong_it_is() {
         for (name, version) in [
             ("kong", Some(NEWEST)),
-            ("kong-2.8.5", Some(Version::new(2, 8, 5, None))),
-            ("kong-0.14", Some(Version::new(0, 14, 0, None))),
+            ("kong-2.8.5", Some(StandInVersion::new(2, 8, 5, None))),
+            ("kong-0.14", Some(StandInVersion::new(0, 14, 0, None))),
             ("kong-x", None),
-            ("kong-3.4.3.29", Some(Version::new(3, 4, 3, Some(29)))),
+            (
+                "kong-3.4.3.29",
+                Some(StandInVersion::new(3, 4, 3, Some(29))),
+            ),
             ("kong-1.2.3.4.5", None),
             ("kongx", None),
             ("kctl", None),
         ] {
-            assert_eq!(Version::of_executable(name), version, "{name}");
+            assert_eq!(StandInVersion::of_executable(name), version, "{name}");
         }
     }
 }

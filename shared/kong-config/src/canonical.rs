@@ -21,7 +21,7 @@ use serde_json::{Map, Number, Value};
 pub use minimal::minimize;
 pub use writable::build_writable;
 
-use crate::schema::{Field, Kind, Record, Schema};
+use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 
 /// The canonical form: every field of the schema with its value, fields that the schema does not
 /// know dropped. Generated values that are missing stay null. Idempotent.
@@ -58,11 +58,11 @@ fn add_missing(given: &mut Map<String, Value>, complete: Map<String, Value>) {
 }
 
 /// The canonical form of a single field's value.
-pub(crate) fn canonical_field(field: &Field, given: &Value) -> Value {
+pub(crate) fn canonical_field(field: &SchemaField, given: &Value) -> Value {
     value_or_default(field, Some(given))
 }
 
-fn canonical_record(record: &Record, given: &Map<String, Value>) -> Map<String, Value> {
+fn canonical_record(record: &RecordSchema, given: &Map<String, Value>) -> Map<String, Value> {
     let given = rename::apply_aliases(record, given);
     record
         .fields
@@ -71,7 +71,7 @@ fn canonical_record(record: &Record, given: &Map<String, Value>) -> Map<String, 
         .collect()
 }
 
-fn value_or_default(field: &Field, given: Option<&Value>) -> Value {
+fn value_or_default(field: &SchemaField, given: Option<&Value>) -> Value {
     // An explicit null overrides the default, except in a required field.
     match given {
         Some(given) if !is_unset(field, given) => canonical_value(field, given),
@@ -81,59 +81,61 @@ fn value_or_default(field: &Field, given: Option<&Value>) -> Value {
 }
 
 /// Whether Kong treats a value as not set.
-pub(crate) fn is_unset(field: &Field, value: &Value) -> bool {
+pub(crate) fn is_unset(field: &SchemaField, value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::String(text) => {
-            text.is_empty() && field.kind == Kind::String && field.len_min != Some(0)
+            text.is_empty() && field.kind == FieldKind::String && field.len_min != Some(0)
         }
         _ => false,
     }
 }
 
 /// The canonical value of a field that the user leaves out.
-pub(crate) fn default_value(field: &Field) -> Value {
+pub(crate) fn default_value(field: &SchemaField) -> Value {
     match (&field.default, &field.kind) {
         _ if field.is_generated() => Value::Null,
         (Some(default), _) => canonical_value(field, default),
-        (None, Kind::Record(inner)) if field.required => {
+        (None, FieldKind::Record(inner)) if field.required => {
             Value::Object(canonical_record(inner, &Map::new()))
         }
         _ => Value::Null,
     }
 }
 
-fn canonical_elements(element: &Field, list: &[Value]) -> Vec<Value> {
+fn canonical_elements(element: &SchemaField, list: &[Value]) -> Vec<Value> {
     list.iter()
         .map(|value| canonical_value(element, value))
         .collect()
 }
 
 /// The canonical form of a value that is set.
-fn canonical_value(field: &Field, value: &Value) -> Value {
+fn canonical_value(field: &SchemaField, value: &Value) -> Value {
     match (&field.kind, value) {
-        (Kind::Array(element), Value::Array(list)) => canonical_elements(element, list).into(),
-        (Kind::Set(element), Value::Array(list)) => {
+        (FieldKind::Array(element), Value::Array(list)) => canonical_elements(element, list).into(),
+        (FieldKind::Set(element), Value::Array(list)) => {
             let mut list = canonical_elements(element, list);
             list.sort_by_cached_key(Value::to_string);
             list.dedup();
             Value::Array(list)
         }
-        (Kind::Array(_) | Kind::Set(_), Value::Object(map)) if map.is_empty() => {
+        (FieldKind::Array(_) | FieldKind::Set(_), Value::Object(map)) if map.is_empty() => {
             Value::Array(Vec::new())
         }
-        (Kind::Map(values), Value::Object(map)) => map
+        (FieldKind::Map(values), Value::Object(map)) => map
             .iter()
             .map(|(key, value)| (key.clone(), canonical_value(values, value)))
             .collect(),
-        (Kind::Map(_), Value::Array(list)) if list.is_empty() => Value::Object(Map::new()),
-        (Kind::Record(inner), Value::Object(map)) => Value::Object(canonical_record(inner, map)),
-        (Kind::Record(inner), Value::Array(list)) if list.is_empty() => {
+        (FieldKind::Map(_), Value::Array(list)) if list.is_empty() => Value::Object(Map::new()),
+        (FieldKind::Record(inner), Value::Object(map)) => {
+            Value::Object(canonical_record(inner, map))
+        }
+        (FieldKind::Record(inner), Value::Array(list)) if list.is_empty() => {
             Value::Object(canonical_record(inner, &Map::new()))
         }
         // In a value of unknown type, only the numbers have one form.
-        (Kind::Any, Value::Array(list)) => canonical_elements(field, list).into(),
-        (Kind::Any, Value::Object(map)) => map
+        (FieldKind::Any, Value::Array(list)) => canonical_elements(field, list).into(),
+        (FieldKind::Any, Value::Object(map)) => map
             .iter()
             .map(|(key, value)| (key.clone(), canonical_value(field, value)))
             .collect(),

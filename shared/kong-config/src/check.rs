@@ -10,12 +10,12 @@ use kctl_protocol::spelling::find_similar;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, is_unset};
-use crate::schema::{Alias, AliasTarget, Field, Kind, Record, Schema};
+use crate::schema::{Alias, AliasTarget, FieldKind, RecordSchema, Schema, SchemaField};
 use crate::secret::{is_masked, is_vault_reference};
 
 /// What is wrong with one field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct FieldFinding {
     pub code: Code,
     /// Like `config.redis.host`.
     pub path: String,
@@ -23,7 +23,7 @@ pub struct Finding {
 }
 
 /// Unknown fields, values of a wrong type, and old names that contradict the new ones.
-pub fn check(schema: &Schema, config: &Map<String, Value>) -> Vec<Finding> {
+pub fn check(schema: &Schema, config: &Map<String, Value>) -> Vec<FieldFinding> {
     let mut checker = Checker::default();
     checker.check_record(&schema.config, config, "config");
     checker.findings
@@ -31,19 +31,19 @@ pub fn check(schema: &Schema, config: &Map<String, Value>) -> Vec<Finding> {
 
 #[derive(Default)]
 struct Checker {
-    findings: Vec<Finding>,
+    findings: Vec<FieldFinding>,
 }
 
 impl Checker {
     fn report(&mut self, code: Code, path: &str, message: String) {
-        self.findings.push(Finding {
+        self.findings.push(FieldFinding {
             code,
             path: path.to_owned(),
             message,
         });
     }
 
-    fn check_record(&mut self, record: &Record, given: &Map<String, Value>, path: &str) {
+    fn check_record(&mut self, record: &RecordSchema, given: &Map<String, Value>, path: &str) {
         for (name, value) in given {
             let path = format!("{path}.{name}");
             if let Some(field) = record.fields.get(name) {
@@ -66,7 +66,7 @@ impl Checker {
     /// mask under the old name asks for no change, so it contradicts nothing.
     fn check_alias(
         &mut self,
-        record: &Record,
+        record: &RecordSchema,
         alias: &Alias,
         given: &Map<String, Value>,
         value: &Value,
@@ -110,8 +110,8 @@ impl Checker {
     }
 
     /// An element of a list or map. Unlike a field, it cannot be unset.
-    fn check_element(&mut self, field: &Field, value: &Value, path: &str) {
-        if is_unset(field, value) && field.kind != Kind::Any {
+    fn check_element(&mut self, field: &SchemaField, value: &Value, path: &str) {
+        if is_unset(field, value) && field.kind != FieldKind::Any {
             self.report(
                 Code::CONFIG_FIELD_TYPE,
                 path,
@@ -122,7 +122,7 @@ impl Checker {
         }
     }
 
-    fn check_value(&mut self, field: &Field, value: &Value, path: &str) {
+    fn check_value(&mut self, field: &SchemaField, value: &Value, path: &str) {
         // Null, a mask and a reference to a vault can stand for a value of every type.
         let is_from_vault = field.referenceable && is_vault_reference(value);
         if value.is_null() || is_masked(value) || is_from_vault {
@@ -136,48 +136,48 @@ impl Checker {
         }
 
         match (&field.kind, value) {
-            (Kind::Array(element) | Kind::Set(element), Value::Array(list)) => {
+            (FieldKind::Array(element) | FieldKind::Set(element), Value::Array(list)) => {
                 for (index, value) in list.iter().enumerate() {
                     self.check_element(element, value, &format!("{path}.{index}"));
                 }
             }
-            (Kind::Map(values), Value::Object(map)) => {
+            (FieldKind::Map(values), Value::Object(map)) => {
                 for (key, value) in map {
                     self.check_element(values, value, &format!("{path}.{key}"));
                 }
             }
-            (Kind::Record(record), Value::Object(map)) => self.check_record(record, map, path),
+            (FieldKind::Record(record), Value::Object(map)) => self.check_record(record, map, path),
             _ => {}
         }
     }
 }
 
 /// Names the type that a field of this kind expects.
-fn describe_kind(kind: &Kind) -> &'static str {
+fn describe_kind(kind: &FieldKind) -> &'static str {
     match kind {
-        Kind::String => "a string",
-        Kind::Boolean => "true or false",
-        Kind::Number => "a number",
-        Kind::Integer => "an integer",
-        Kind::Array(_) | Kind::Set(_) => "a list",
-        Kind::Map(_) | Kind::Record(_) => "a map",
-        Kind::Any => "any value",
+        FieldKind::String => "a string",
+        FieldKind::Boolean => "true or false",
+        FieldKind::Number => "a number",
+        FieldKind::Integer => "an integer",
+        FieldKind::Array(_) | FieldKind::Set(_) => "a list",
+        FieldKind::Map(_) | FieldKind::Record(_) => "a map",
+        FieldKind::Any => "any value",
     }
 }
 
 /// Whether the value itself has the type `kind`. Its elements are not checked.
-fn has_type(value: &Value, kind: &Kind) -> bool {
+fn has_type(value: &Value, kind: &FieldKind) -> bool {
     // Lua has one type for lists and maps: Kong accepts an empty one for the other.
     let is_empty_list = value.as_array().is_some_and(Vec::is_empty);
     let is_empty_map = value.as_object().is_some_and(Map::is_empty);
     match kind {
-        Kind::String => value.is_string(),
-        Kind::Boolean => value.is_boolean(),
-        Kind::Number => value.is_number(),
-        Kind::Integer => value.as_f64().is_some_and(|number| number.fract() == 0.0),
-        Kind::Array(_) | Kind::Set(_) => value.is_array() || is_empty_map,
-        Kind::Map(_) | Kind::Record(_) => value.is_object() || is_empty_list,
-        Kind::Any => true,
+        FieldKind::String => value.is_string(),
+        FieldKind::Boolean => value.is_boolean(),
+        FieldKind::Number => value.is_number(),
+        FieldKind::Integer => value.as_f64().is_some_and(|number| number.fract() == 0.0),
+        FieldKind::Array(_) | FieldKind::Set(_) => value.is_array() || is_empty_map,
+        FieldKind::Map(_) | FieldKind::Record(_) => value.is_object() || is_empty_list,
+        FieldKind::Any => true,
     }
 }
 
@@ -203,7 +203,7 @@ fn value_at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Va
 }
 
 /// The end of the message about an unknown field: a similar name, or else some that exist.
-fn suggest_field(record: &Record, written: &str) -> String {
+fn suggest_field(record: &RecordSchema, written: &str) -> String {
     let names = record.fields.keys().chain(record.aliases.keys());
     match find_similar(written, names).first() {
         Some(nearest) => format!("; did you mean `{nearest}`?"),
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
     use crate::fake::Kong;
 
-    fn findings_for(plugin: &str, config: Value) -> Vec<Finding> {
+    fn findings_for(plugin: &str, config: Value) -> Vec<FieldFinding> {
         let schema = Schema::parse(&Kong::new().schemas[plugin]).unwrap();
         check(&schema, config.as_object().unwrap())
     }
@@ -305,7 +305,7 @@ mod tests {
             []
         );
 
-        let Finding {
+        let FieldFinding {
             code,
             path,
             message,

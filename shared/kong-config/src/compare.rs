@@ -9,7 +9,7 @@
 //!
 //! 1. [`resolve`] validates each entry, and turns the names in its scope into ids.
 //! 2. [`matching`] pairs entries with live entities, and finds the entities to delete.
-//! 3. [`change`] builds a [`Change`] for each pair that differs.
+//! 3. [`change`] builds a [`EntityChange`] for each pair that differs.
 
 mod change;
 mod diff;
@@ -35,21 +35,21 @@ pub(crate) use live::RowIndex;
 pub use live::{Row, live_scope};
 
 use crate::PackedJson;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::scope::{Index, Objects, Scope};
+use crate::scope::{Scope, ScopeIndex, ScopeObjects};
 
 /// Everything that a comparison depends on.
 #[derive(Clone, Debug)]
-pub struct Input<'a> {
+pub struct ComparisonInput<'a> {
     /// The wanted entries, each with a number of its own, which comes back in changes and problems.
-    pub wanted: Vec<(usize, &'a Entry)>,
+    pub wanted: Vec<(usize, &'a ConfigEntry)>,
     /// The rows of `GET /plugins`.
     pub live: &'a [Row],
     /// By plugin name.
     pub schemas: &'a BTreeMap<String, Schema>,
-    pub objects: &'a Objects,
+    pub objects: &'a ScopeObjects,
     /// Ids of the entities that kctl manages. Others are never changed.
     pub owned: &'a BTreeSet<String>,
     /// Take over entities that kctl does not manage if an entry describes the same plugin and
@@ -61,10 +61,10 @@ pub struct Input<'a> {
 
 /// The difference between what is wanted and what Kong has.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Comparison {
+pub struct ConfigComparison {
     /// Sorted by plugin and scope; [`crate::order::order`] turns them into writes. Incomplete if
     /// there are problems: do not apply them then.
-    pub changes: Vec<Change>,
+    pub changes: Vec<EntityChange>,
     /// How many entries Kong already has as described.
     pub unchanged: usize,
     /// Sorted by entry.
@@ -75,7 +75,7 @@ pub struct Comparison {
 
 /// One entity to create, update or delete.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Change {
+pub struct EntityChange {
     pub action: Action,
     /// The number of the entry. `None`: no entry describes the entity, which is why it is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -110,10 +110,10 @@ pub struct Change {
 }
 
 /// Finds the changes that give Kong the wanted entries. The order of the entries does not matter.
-pub fn compare(input: &Input) -> Comparison {
+pub fn compare(input: &ComparisonInput) -> ConfigComparison {
     let live = RowIndex::new(input.live);
-    let objects = Index::new(input.objects);
-    let mut result = Comparison::default();
+    let objects = ScopeIndex::new(input.objects);
+    let mut result = ConfigComparison::default();
     let entries = matching::resolve_entries(input, &objects, &mut result.problems);
     let mut matches = matching::match_entities(input, &live, entries, &mut result.problems);
     matching::reject_taken_instance_names(&live, &mut matches, &mut result.problems);
@@ -145,10 +145,10 @@ pub fn compare(input: &Input) -> Comparison {
     result
 }
 
-impl Change {
+impl EntityChange {
     /// The deletion of a stored entry that has no entity in Kong. It shows no values, because only
     /// the plugin's schema tells which are secret.
-    pub fn forget(entry: &Entry) -> Self {
+    pub fn forget(entry: &ConfigEntry) -> Self {
         Self {
             action: Action::Delete,
             entry: None,

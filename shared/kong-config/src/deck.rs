@@ -9,7 +9,7 @@
 //! 1. [`text`] decodes each file, and [`template`] evaluates its `${{ … }}` expressions.
 //! 2. [`yaml`] parses the result into a tree of [`Node`]s that know their lines.
 //! 3. [`header`] reads top-level fields such as `_info`, and [`nested`] finds the plugins.
-//! 4. [`mod@plugin`] turns each plugin into an [`Entry`].
+//! 4. [`mod@plugin`] turns each plugin into an [`ConfigEntry`].
 //!
 //! All steps share a [`Budget`], which limits the memory that the files may expand to.
 
@@ -46,12 +46,12 @@ use self::lines::LineTree;
 use self::nested::{Entities, PluginNode};
 use self::node::Node;
 use self::problem::{DeckProblems, FileLine, NO_PATH};
-use crate::Entry;
+use crate::ConfigEntry;
 use crate::scope::DeclaredObject;
 
 /// One file as it is on disk: YAML or JSON.
 #[derive(Clone, Copy, Debug)]
-pub struct Source<'a> {
+pub struct DeckSource<'a> {
     /// For messages.
     pub name: &'a str,
     pub bytes: &'a [u8],
@@ -82,7 +82,7 @@ pub struct DeckContents {
 /// A configuration and where it was found.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LocatedEntry {
-    pub entry: Entry,
+    pub entry: ConfigEntry,
     pub place: FilePosition,
     lines: LineTree,
     files: Arc<[String]>,
@@ -133,7 +133,7 @@ pub struct PluginRequirement {
 /// All problems that can be found in one go, in the order of the files. Their codes are the
 /// constants of [`problem`].
 pub fn read(
-    files: &[Source<'_>],
+    files: &[DeckSource<'_>],
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<DeckContents, Vec<DeckProblem>> {
     let no_ignored_fields = [];
@@ -142,7 +142,7 @@ pub fn read(
 
 /// Also returns the parsed files. `ignored_fields` are fields at the top.
 fn read_with_roots(
-    files: &[Source<'_>],
+    files: &[DeckSource<'_>],
     env: &dyn Fn(&str) -> Option<String>,
     ignored_fields: &[&str],
 ) -> Result<(DeckContents, Vec<Node>), Vec<DeckProblem>> {
@@ -208,7 +208,7 @@ fn read_with_roots(
 
 /// Turns the plugins of all files into entries.
 fn read_entries(
-    files: &[Source<'_>],
+    files: &[DeckSource<'_>],
     plugins: &[PluginNode],
     header: &Header,
     budget: &mut Budget,

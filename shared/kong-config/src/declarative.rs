@@ -21,10 +21,10 @@ mod whole_config;
 
 use serde_json::Value;
 
-pub use edit::{Edit, refit};
-pub use entities::{Entities, Entity};
+pub use edit::{DeclarativeEdit, refit};
+pub use entities::{DeclaredEntities, DeclaredEntity};
 pub use rewrites::{LoadedConfig, Rewrite, find_rewrites, revert_rewrites};
-pub use running::{Difference, DifferenceKind, Schemas, find_differences};
+pub use running::{DifferenceKind, FileDifference, Schemas, find_differences};
 pub use whole_config::WHOLE_CONFIG_KEY;
 
 /// Why a file cannot be read or edited. It never quotes a value.

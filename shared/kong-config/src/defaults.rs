@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use crate::canonical::{build_writable, canonicalize};
-use crate::schema::{Kind, Record, Schema};
-use crate::{Entry, PackedJson};
+use crate::schema::{FieldKind, RecordSchema, Schema};
+use crate::{ConfigEntry, PackedJson};
 
 /// By plugin: the values of the fields that an entry leaves out.
 pub type Defaults = BTreeMap<String, PackedJson>;
@@ -20,7 +20,7 @@ pub(crate) fn list_defaults(schema: &Schema) -> PackedJson {
 
 /// Adds to `entries` each `former` default that differs from the default in `schemas`.
 pub(crate) fn pin<'a>(
-    entries: impl IntoIterator<Item = &'a mut Entry>,
+    entries: impl IntoIterator<Item = &'a mut ConfigEntry>,
     former: &Defaults,
     schemas: &BTreeMap<String, Schema>,
 ) {
@@ -52,11 +52,11 @@ fn select_changed(former: &Map<String, Value>, schema: &Schema) -> Map<String, V
     changed
 }
 
-fn add_missing(given: &mut Map<String, Value>, former: &Map<String, Value>, record: &Record) {
+fn add_missing(given: &mut Map<String, Value>, former: &Map<String, Value>, record: &RecordSchema) {
     for (name, old) in former {
         let value = given.entry(name).or_insert_with(|| old.clone());
         if let (Value::Object(given), Value::Object(old)) = (value, old)
-            && let Some(Kind::Record(inner)) = record.fields.get(name).map(|field| &field.kind)
+            && let Some(FieldKind::Record(inner)) = record.fields.get(name).map(|field| &field.kind)
         {
             add_missing(given, old, inner);
         }

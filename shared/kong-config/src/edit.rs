@@ -10,17 +10,17 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use crate::compare::Action;
-use crate::{Entry, Scope};
+use crate::{ConfigEntry, Scope};
 
-pub use replay::{Replay, force, replay};
-pub use settings::Settings;
+pub use replay::{ReplayedEdits, force, replay};
+pub use settings::ConfigSettings;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConfigEdit {
     pub kind: EditKind,
     /// The configuration after the edit, or before it for a deletion. It has an id, and kctl's tag
     /// if the entity in Kong has that.
-    pub entry: Entry,
+    pub entry: ConfigEntry,
     /// The ids of the objects in the entry's scope, which outlast a rename.
     #[serde(default, skip_serializing_if = "Scope::is_global")]
     pub parents: Scope,
@@ -70,7 +70,7 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    pub fn new(entry: &Entry, path: &[String]) -> Self {
+    pub fn new(entry: &ConfigEntry, path: &[String]) -> Self {
         Self {
             id: entry.id.clone().unwrap_or_default(),
             plugin: entry.name.clone(),
@@ -126,7 +126,8 @@ impl ConfigEdit {
         let path = match (&self.kind, &other.kind) {
             (EditKind::Delete, EditKind::Delete) => &[][..],
             (EditKind::Create, EditKind::Create)
-                if Settings::of(&self.entry, None) == Settings::of(&other.entry, None) =>
+                if ConfigSettings::of(&self.entry, None)
+                    == ConfigSettings::of(&other.entry, None) =>
             {
                 &[]
             }

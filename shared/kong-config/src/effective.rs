@@ -11,7 +11,7 @@ use crate::scope::{Scope, ScopeKind};
 
 /// Ids of what a request belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
+pub struct RequestScope {
     pub service: Option<String>,
     pub route: Option<String>,
     pub consumer: Option<String>,
@@ -48,7 +48,7 @@ const PRECEDENCE: [&[ScopeKind]; 12] = {
 
 /// The configuration that Kong uses for `request`, of the enabled configurations of one plugin with
 /// these scopes (ids). `None`: the plugin does not run.
-pub fn effective(scopes: &[Scope], request: &Request) -> Option<Effective> {
+pub fn effective(scopes: &[Scope], request: &RequestScope) -> Option<Effective> {
     let ranks = scopes
         .iter()
         .enumerate()
@@ -72,7 +72,7 @@ struct Rank {
 }
 
 /// `None` if the scope does not match the request, or has a combination that Kong does not use.
-fn rank(scope: &Scope, request: &Request) -> Option<Rank> {
+fn rank(scope: &Scope, request: &RequestScope) -> Option<Rank> {
     if !applies_to(scope, request) {
         return None;
     }
@@ -91,7 +91,7 @@ fn rank(scope: &Scope, request: &Request) -> Option<Rank> {
 }
 
 /// Whether the request belongs to everything that the scope names.
-fn applies_to(scope: &Scope, request: &Request) -> bool {
+fn applies_to(scope: &Scope, request: &RequestScope) -> bool {
     scope.parts().all(|(part, id)| match part {
         ScopeKind::Service => request.service.as_deref() == Some(id),
         ScopeKind::Route => request.route.as_deref() == Some(id),
@@ -115,10 +115,10 @@ mod tests {
         }
     }
 
-    fn request(parts: &str) -> Request {
+    fn request(parts: &str) -> RequestScope {
         let scope = scope(parts);
         let groups = ["g", "h"].map(str::to_owned).into();
-        Request {
+        RequestScope {
             service: scope.service,
             route: scope.route,
             consumer: scope.consumer,

@@ -12,7 +12,7 @@ use crate::{PackedJson, unknown_fields};
 
 /// One configured instance of a plugin.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ConfigEntry {
     /// Name of the plugin.
     pub name: String,
     /// The id in Kong. Without one, Kong's entity of the same scope keeps its id, and a new one
@@ -40,7 +40,7 @@ pub struct Entry {
     pub unknown_fields: Option<PackedJson>,
 }
 
-impl Entry {
+impl ConfigEntry {
     /// A configuration with all defaults.
     pub(crate) fn new(plugin: String, scope: Scope) -> Self {
         Self {

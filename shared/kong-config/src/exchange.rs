@@ -1,14 +1,14 @@
 //! The messages with which the control plane asks an agent to compare plugin configurations with
 //! its Kong.
 //!
-//! The control plane stores a [`ConfigSet`] for each group. A [`Request`] changes it. Only the
+//! The control plane stores a [`ConfigSet`] for each group. A [`ConfigRequest`] changes it. Only the
 //! agent knows the objects that names refer to and the schemas, so the agent combines the two and
 //! compares the result with Kong.
 //!
 //! An *entry* is one plugin configuration that kctl stores or a user requests. An *entity* or *row*
 //! is one that Kong has. *Objects* are the services, routes and consumers that they are limited to.
 //!
-//! This file has the two messages, [`Question`] and [`Answer`], and the agent's [`KongSnapshot`].
+//! This file has the two messages, [`Question`] and [`ConfigAnswer`], and the agent's [`KongSnapshot`].
 //! [`answer`] computes the changes, and [`listing`] the list of all configurations.
 
 mod answer;
@@ -30,13 +30,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonicalize, minimize};
-use crate::compare::{Comparison, Row};
+use crate::compare::{ConfigComparison, Row};
 use crate::defaults::Defaults;
 use crate::edit::{ConfigEdit, Conflict, EditKind};
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::patch::Patch;
 use crate::schema::Schema;
-use crate::scope::{Objects, Scope};
+use crate::scope::{Scope, ScopeObjects};
 use crate::secret::Secrets;
 
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
@@ -56,8 +56,8 @@ pub struct RequiredData {
     pub wants_suggestions: bool,
 }
 
-impl<'a> FromIterator<&'a Entry> for RequiredData {
-    fn from_iter<T: IntoIterator<Item = &'a Entry>>(entries: T) -> Self {
+impl<'a> FromIterator<&'a ConfigEntry> for RequiredData {
+    fn from_iter<T: IntoIterator<Item = &'a ConfigEntry>>(entries: T) -> Self {
         let mut needs = Self::default();
         for entry in entries {
             needs.plugins.insert(entry.name.clone());
@@ -74,7 +74,7 @@ pub struct KongSnapshot {
     pub rows: Vec<Row>,
     /// By plugin name.
     pub schemas: BTreeMap<String, Schema>,
-    pub objects: Objects,
+    pub objects: ScopeObjects,
     pub suggestable: SuggestableNames,
     /// Kong has no database: its entities come from a declarative configuration.
     pub declarative: bool,
@@ -151,9 +151,9 @@ impl KongSnapshot {
 
 /// A requested change of the stored [`ConfigSet`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Request {
+pub struct ConfigRequest {
     /// Each replaces the stored entry of the same plugin and scope, or of the same id.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<ConfigEntry>,
     /// Ids of entries to drop.
     pub delete: BTreeSet<String>,
     /// Drop all other stored entries that have all these tags.
@@ -185,7 +185,7 @@ pub struct Revert {
     pub overwrites: bool,
 }
 
-impl Request {
+impl ConfigRequest {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -224,7 +224,7 @@ impl Request {
     }
 
     /// The configurations that the request names. That of a patch has only the patch's values.
-    pub fn list_named(&self) -> impl Iterator<Item = Cow<'_, Entry>> {
+    pub fn list_named(&self) -> impl Iterator<Item = Cow<'_, ConfigEntry>> {
         let patched = self.patches.iter().map(|patch| {
             let empty = patch.build_empty_entry();
             Cow::Owned(patch.apply_to(&empty, None).unwrap_or(empty))
@@ -241,7 +241,7 @@ impl Request {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Question {
     pub stored: ConfigSet,
-    pub request: Request,
+    pub request: ConfigRequest,
     /// Also list all configurations.
     pub list: Option<Listing>,
     /// Paths of secret fields that the schemas do not mark, by plugin; see [`crate::secret`].
@@ -284,9 +284,9 @@ pub struct Listing {
 
 /// The agent's reply to a [`Question`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ConfigAnswer {
     /// It refers to entries by number: those of the request come first, then the stored ones.
-    pub comparison: Comparison,
+    pub comparison: ConfigComparison,
     /// The set as the request changes it.
     pub set: ConfigSet,
     /// The result of a [`Listing`]. Such a question compares nothing, and returns an empty `set`.
@@ -323,8 +323,8 @@ pub struct Answer {
 /// One configuration, in Kong or only stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ListedConfig {
-    pub entry: Entry,
-    pub state: State,
+    pub entry: ConfigEntry,
+    pub state: SyncState,
     /// Whether Kong uses this configuration for [`Listing::request`]. `Some(false)` means that a
     /// more specific one overrides it, and `None` that it does not apply or nobody asked.
     pub effective: Option<bool>,
@@ -335,7 +335,7 @@ pub struct ListedConfig {
 
 /// How a configuration in Kong compares with the one that kctl has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum State {
+pub enum SyncState {
     /// kctl does not manage it.
     Foreign,
     InSync,
@@ -391,7 +391,7 @@ impl Question {
 
     /// Finds a requested entry with an unmasked secret, if the caller may not read secrets. The
     /// answer "unchanged" for such an entry would tell the caller that it guessed the secret.
-    pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<Cow<'_, Entry>> {
+    pub fn find_secret_guess(&self, kong: &KongSnapshot) -> Option<Cow<'_, ConfigEntry>> {
         if !self.blind {
             return None;
         }

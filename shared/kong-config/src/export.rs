@@ -6,9 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::canonical::minimize;
 use crate::compare::{TAG, live_scope};
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::schema::Schema;
-use crate::scope::{Index, Scope};
+use crate::scope::{Scope, ScopeIndex};
 use crate::secret::Secrets;
 
 /// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with
@@ -17,8 +17,8 @@ pub fn export(
     row: &Map<String, Value>,
     schema: Option<&Schema>,
     secrets: &Secrets,
-    objects: &Index,
-) -> Option<Entry> {
+    objects: &ScopeIndex,
+) -> Option<ConfigEntry> {
     let string_set = |field: &str| {
         let list = row.get(field)?.as_array()?.iter().filter_map(Value::as_str);
         Some(list.map(str::to_owned).collect::<BTreeSet<_>>())
@@ -39,7 +39,7 @@ pub fn export(
     let protocols = string_set("protocols")
         .filter(|protocols| schema.is_none_or(|schema| schema.protocols != *protocols));
 
-    Some(Entry {
+    Some(ConfigEntry {
         name: row.get("name")?.as_str()?.to_owned(),
         id: None,
         scope: Scope::from_fn(|part| Some(objects.reference(part, scope_ids.get(part)?))),

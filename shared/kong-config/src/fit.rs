@@ -7,13 +7,13 @@
 //! - [`carry_over`] keeps these values when a user edits the configuration meanwhile.
 //! - [`find_losses`] lists them for the user.
 //!
-//! A [`Record`] has named fields, and `aliases`: old names that Kong still accepts.
+//! A [`RecordSchema`] has named fields, and `aliases`: old names that Kong still accepts.
 //! [`canonicalize`] returns a value with all defaults filled in and no unknown fields.
 
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, canonicalize, default_value, minimize};
-use crate::schema::{Field, Kind, Record, Schema};
+use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 use crate::secret::{Secrets, child_path, mask, mask_by_signs};
 
 /// A value whose field the schema lacks.
@@ -40,7 +40,11 @@ pub fn fit_entity(schema: &Schema, entity: &mut Value) -> Vec<Dropped> {
     dropped.unwrap_or_default()
 }
 
-fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) -> Vec<Dropped> {
+fn fit_record(
+    record: &RecordSchema,
+    given: &mut Map<String, Value>,
+    path: &[String],
+) -> Vec<Dropped> {
     let mut dropped = Vec::new();
     given.retain(|name, value| {
         let path = child_path(path, name);
@@ -60,14 +64,14 @@ fn fit_record(record: &Record, given: &mut Map<String, Value>, path: &[String]) 
     dropped
 }
 
-fn fit_value(field: &Field, value: &mut Value, path: &[String]) -> Vec<Dropped> {
+fn fit_value(field: &SchemaField, value: &mut Value, path: &[String]) -> Vec<Dropped> {
     match (&field.kind, value) {
-        (Kind::Record(record), Value::Object(given)) => fit_record(record, given, path),
-        (Kind::Map(inner), Value::Object(map)) => map
+        (FieldKind::Record(record), Value::Object(given)) => fit_record(record, given, path),
+        (FieldKind::Map(inner), Value::Object(map)) => map
             .iter_mut()
             .flat_map(|(key, value)| fit_value(inner, value, &child_path(path, key)))
             .collect(),
-        (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => {
+        (FieldKind::Array(inner) | FieldKind::Set(inner), Value::Array(list)) => {
             let elements = list.iter_mut().enumerate();
             elements
                 .flat_map(|(index, value)| {
@@ -84,7 +88,11 @@ pub fn carry_over(schema: &Schema, former: &Map<String, Value>, config: &mut Map
     carry_record(&schema.config, former, config);
 }
 
-fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<String, Value>) {
+fn carry_record(
+    record: &RecordSchema,
+    former: &Map<String, Value>,
+    given: &mut Map<String, Value>,
+) {
     for (name, old) in former {
         // An alias stands for a known field, so the user's edit decides its value.
         if record.aliases.contains_key(name) {
@@ -107,19 +115,23 @@ fn carry_record(record: &Record, former: &Map<String, Value>, given: &mut Map<St
     }
 }
 
-fn carry_value(field: &Field, former: &Value, given: &mut Value) {
+fn carry_value(field: &SchemaField, former: &Value, given: &mut Value) {
     match (&field.kind, former, given) {
-        (Kind::Record(record), Value::Object(former), Value::Object(given)) => {
+        (FieldKind::Record(record), Value::Object(former), Value::Object(given)) => {
             carry_record(record, former, given)
         }
-        (Kind::Map(inner), Value::Object(former), Value::Object(given)) => {
+        (FieldKind::Map(inner), Value::Object(former), Value::Object(given)) => {
             for (key, new) in given {
                 if let Some(old) = former.get(key) {
                     carry_value(inner, old, new);
                 }
             }
         }
-        (Kind::Array(element) | Kind::Set(element), Value::Array(former), Value::Array(given)) => {
+        (
+            FieldKind::Array(element) | FieldKind::Set(element),
+            Value::Array(former),
+            Value::Array(given),
+        ) => {
             carry_list(element, former, given);
         }
         _ => {}
@@ -128,7 +140,7 @@ fn carry_value(field: &Field, former: &Value, given: &mut Value) {
 
 /// Pairs the elements whose known fields are equal, and carries values over within each pair.
 /// Positions cannot pair them, because the user may have added or moved elements.
-fn carry_list(element: &Field, former: &[Value], given: &mut [Value]) {
+fn carry_list(element: &SchemaField, former: &[Value], given: &mut [Value]) {
     let mut unmatched: Vec<_> = former
         .iter()
         .map(|old| (canonical_field(element, old), old))
@@ -145,13 +157,13 @@ fn carry_list(element: &Field, former: &[Value], given: &mut [Value]) {
     }
 }
 
-fn is_default_except_unknown_fields(field: &Field, value: &Value) -> bool {
+fn is_default_except_unknown_fields(field: &SchemaField, value: &Value) -> bool {
     let unknown_fields = fit_value(field, &mut value.clone(), &[]);
     !unknown_fields.is_empty() && canonical_field(field, value) == default_value(field)
 }
 
 /// Whether `to` lacks a field of `from`.
-pub fn loses_fields(from: &Record, to: &Record) -> bool {
+pub fn loses_fields(from: &RecordSchema, to: &RecordSchema) -> bool {
     from.fields
         .iter()
         .any(|(name, field)| match to.fields.get(name) {
@@ -160,12 +172,12 @@ pub fn loses_fields(from: &Record, to: &Record) -> bool {
         })
 }
 
-fn loses_inner_fields(from: &Field, to: &Field) -> bool {
+fn loses_inner_fields(from: &SchemaField, to: &SchemaField) -> bool {
     match (&from.kind, &to.kind) {
-        (Kind::Record(from), Kind::Record(to)) => loses_fields(from, to),
+        (FieldKind::Record(from), FieldKind::Record(to)) => loses_fields(from, to),
         (
-            Kind::Array(from) | Kind::Set(from) | Kind::Map(from),
-            Kind::Array(to) | Kind::Set(to) | Kind::Map(to),
+            FieldKind::Array(from) | FieldKind::Set(from) | FieldKind::Map(from),
+            FieldKind::Array(to) | FieldKind::Set(to) | FieldKind::Map(to),
         ) => loses_inner_fields(from, to),
         _ => false,
     }

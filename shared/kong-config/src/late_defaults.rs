@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, default_value};
-use crate::schema::{Field, Kind, Record, Schema};
+use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 
 /// The paths of the defaults that the `coming` release would miss in `config`, which Kong has
 /// stored under the `running` release. In a path, `*` stands for any element of a list or map.
@@ -29,8 +29,8 @@ pub fn unset(schema: &Schema, config: &mut Map<String, Value>) {
 }
 
 fn unset_in_record(
-    running: Option<&Record>,
-    coming: &Record,
+    running: Option<&RecordSchema>,
+    coming: &RecordSchema,
     given: &mut Map<String, Value>,
     path: &str,
 ) -> BTreeSet<String> {
@@ -53,28 +53,30 @@ fn unset_in_record(
 }
 
 fn unset_in_value(
-    former: Option<&Field>,
-    field: &Field,
+    former: Option<&SchemaField>,
+    field: &SchemaField,
     value: &mut Value,
     path: &str,
 ) -> BTreeSet<String> {
     let former = former.map(|former| &former.kind);
     let (element, values): (_, Vec<_>) = match (&field.kind, value) {
-        (Kind::Record(record), Value::Object(given)) => {
+        (FieldKind::Record(record), Value::Object(given)) => {
             let running = match former {
-                Some(Kind::Record(record)) => Some(record),
+                Some(FieldKind::Record(record)) => Some(record),
                 _ => None,
             };
             return unset_in_record(running, record, given, path);
         }
-        (Kind::Map(element), Value::Object(map)) => (element, map.values_mut().collect()),
-        (Kind::Array(element) | Kind::Set(element), Value::Array(list)) => {
+        (FieldKind::Map(element), Value::Object(map)) => (element, map.values_mut().collect()),
+        (FieldKind::Array(element) | FieldKind::Set(element), Value::Array(list)) => {
             (element, list.iter_mut().collect())
         }
         _ => return BTreeSet::new(),
     };
     let former_element = match former {
-        Some(Kind::Array(element) | Kind::Set(element) | Kind::Map(element)) => Some(&**element),
+        Some(FieldKind::Array(element) | FieldKind::Set(element) | FieldKind::Map(element)) => {
+            Some(&**element)
+        }
         _ => None,
     };
     let path = format!("{path}.*");
@@ -85,14 +87,14 @@ fn unset_in_value(
 }
 
 /// What Kong reads for a field that the cache lacks, unless that is the field's default.
-fn read_in_place_of_default(field: &Field) -> Option<Value> {
+fn read_in_place_of_default(field: &SchemaField) -> Option<Value> {
     field.default.as_ref()?;
     if !field.required {
         return Some(Value::Null);
     }
     // A required record gets the defaults of its fields, but not its own default.
     let empty = Value::Object(Map::new());
-    let is_record = matches!(field.kind, Kind::Record(_));
+    let is_record = matches!(field.kind, FieldKind::Record(_));
     (is_record && canonical_field(field, &empty) != default_value(field)).then_some(empty)
 }
 

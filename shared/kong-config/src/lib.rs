@@ -72,6 +72,6 @@ pub mod variables;
 pub mod writes;
 pub mod yaml_limits;
 
-pub use entry::Entry;
+pub use entry::ConfigEntry;
 pub use packed::PackedJson;
 pub use scope::Scope;

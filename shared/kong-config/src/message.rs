@@ -1,4 +1,4 @@
-//! Converts between a plugin configuration ([`Entry`]) and its protobuf message.
+//! Converts between a plugin configuration ([`ConfigEntry`]) and its protobuf message.
 //!
 //! In the message, an empty string means an absent value, and `config` and `ordering` are JSON
 //! text.
@@ -9,9 +9,9 @@ use kctl_protocol::proto::v1::{Assignment, ConfigPatch, ConfigScope, PluginConfi
 use serde_json::{Map, Value};
 
 use crate::patch::Patch;
-use crate::{Entry, Scope};
+use crate::{ConfigEntry, Scope};
 
-pub fn to_message(entry: &Entry) -> PluginConfig {
+pub fn to_message(entry: &ConfigEntry) -> PluginConfig {
     let Scope {
         service,
         route,
@@ -40,7 +40,7 @@ pub fn to_message(entry: &Entry) -> PluginConfig {
 
 /// # Errors
 /// `INVALID_REQUEST` when `config` or `ordering` is not JSON.
-pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
+pub fn parse_entry(config: &PluginConfig) -> Result<ConfigEntry, Fault> {
     let plugin = &config.plugin;
     let fields = match parse_json(plugin, "config", &config.config)? {
         Value::Null => Map::new(),
@@ -54,7 +54,7 @@ pub fn parse_entry(config: &PluginConfig) -> Result<Entry, Fault> {
         ordering => Some(ordering),
     };
 
-    Ok(Entry {
+    Ok(ConfigEntry {
         name: config.plugin.clone(),
         id: non_empty(&config.id),
         scope: Scope {
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn an_entry_round_trips_through_a_message() {
-        let entry: Entry = serde_json::from_value(json!({
+        let entry: ConfigEntry = serde_json::from_value(json!({
             "name": "cors",
             "id": "x",
             "scope": {"route": "r"},

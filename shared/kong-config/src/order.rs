@@ -13,7 +13,7 @@
 use std::collections::HashMap;
 
 use crate::PackedJson;
-use crate::compare::{Action, Change};
+use crate::compare::{Action, EntityChange};
 use crate::scope::Scope;
 
 /// One request to the Admin API.
@@ -28,7 +28,7 @@ pub struct Write {
 }
 
 /// The requests that make `changes`, all from one comparison without problems.
-pub fn order(changes: &[Change]) -> Vec<Write> {
+pub fn order(changes: &[EntityChange]) -> Vec<Write> {
     let mut freed_by = HashMap::new();
     for (index, change) in changes.iter().enumerate() {
         freed_by.extend(list_freed_keys(change).into_iter().map(|key| (key, index)));
@@ -58,14 +58,14 @@ enum UniqueKey<'a> {
 }
 
 /// The keys of the change's entity, if that has this instance name.
-fn list_keys<'a>(change: &'a Change, instance_name: Option<&'a str>) -> Vec<UniqueKey<'a>> {
+fn list_keys<'a>(change: &'a EntityChange, instance_name: Option<&'a str>) -> Vec<UniqueKey<'a>> {
     let mut keys = Vec::from_iter(instance_name.map(UniqueKey::InstanceName));
     keys.push(UniqueKey::Id(&change.id));
     keys.push(UniqueKey::PluginAndScope(&change.plugin, &change.scope));
     keys
 }
 
-fn list_freed_keys(change: &Change) -> Vec<UniqueKey<'_>> {
+fn list_freed_keys(change: &EntityChange) -> Vec<UniqueKey<'_>> {
     let old_name = change.old_instance_name.as_deref();
     if change.action == Action::Delete {
         list_keys(change, old_name)
@@ -88,7 +88,7 @@ enum State {
 
 /// Sorts the changes topologically into `writes`. `state` has one element for each change.
 struct Sorter<'a> {
-    changes: &'a [Change],
+    changes: &'a [EntityChange],
     /// The position of the change that frees each key.
     freed_by: HashMap<UniqueKey<'a>, usize>,
     state: Vec<State>,

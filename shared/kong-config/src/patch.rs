@@ -8,7 +8,7 @@ use crate::canonical::build_writable;
 use crate::check::check;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::{Entry, Scope};
+use crate::{ConfigEntry, Scope};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Patch {
@@ -37,12 +37,16 @@ pub fn parse_value(text: &str) -> Value {
 
 impl Patch {
     /// A new configuration for the patch's plugin and scope, with all defaults.
-    pub fn build_empty_entry(&self) -> Entry {
-        Entry::new(self.plugin.clone(), self.scope.clone())
+    pub fn build_empty_entry(&self) -> ConfigEntry {
+        ConfigEntry::new(self.plugin.clone(), self.scope.clone())
     }
 
     /// Returns `entry` with the patch's values. Fields that the patch does not name are kept.
-    pub fn apply_to(&self, entry: &Entry, schema: Option<&Schema>) -> Result<Entry, NotARecord> {
+    pub fn apply_to(
+        &self,
+        entry: &ConfigEntry,
+        schema: Option<&Schema>,
+    ) -> Result<ConfigEntry, NotARecord> {
         let mut config = entry.config.unpack();
         if let Some(schema) = schema
             && !self.values.is_empty()
@@ -61,7 +65,7 @@ impl Patch {
             }
             assign(&mut config, path, value)?;
         }
-        Ok(Entry {
+        Ok(ConfigEntry {
             config: config.into(),
             enabled: self.enabled.unwrap_or(entry.enabled),
             instance_name: match &self.instance_name {

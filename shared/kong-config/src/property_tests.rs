@@ -6,13 +6,13 @@ use proptest::prelude::*;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonicalize, minimize};
-use crate::compare::{Action, Comparison, Input, Row, compare};
-use crate::entry::Entry;
+use crate::compare::{Action, ComparisonInput, ConfigComparison, Row, compare};
+use crate::entry::ConfigEntry;
 use crate::export::export;
 use crate::fake::{Kong, entries, objects};
 use crate::order::{Write, order};
 use crate::schema::Schema;
-use crate::scope::{Index, Objects};
+use crate::scope::{ScopeIndex, ScopeObjects};
 use crate::secret::Secrets;
 
 /// A fake Kong, and the ids that kctl manages in it.
@@ -20,7 +20,7 @@ use crate::secret::Secrets;
 struct Fixture {
     kong: Kong,
     schemas: BTreeMap<String, Schema>,
-    objects: Objects,
+    objects: ScopeObjects,
     owned: BTreeSet<String>,
 }
 
@@ -39,8 +39,11 @@ impl Fixture {
         }
     }
 
-    fn compare<'a>(&self, wanted: impl IntoIterator<Item = (usize, &'a Entry)>) -> Comparison {
-        compare(&Input {
+    fn compare<'a>(
+        &self,
+        wanted: impl IntoIterator<Item = (usize, &'a ConfigEntry)>,
+    ) -> ConfigComparison {
+        compare(&ComparisonInput {
             wanted: wanted.into_iter().collect(),
             live: &self
                 .kong
@@ -68,7 +71,7 @@ impl Fixture {
     }
 
     /// Brings Kong to the wanted state, which must need no second attempt.
-    fn apply(&mut self, wanted: &[Entry]) -> Result<Comparison, TestCaseError> {
+    fn apply(&mut self, wanted: &[ConfigEntry]) -> Result<ConfigComparison, TestCaseError> {
         let comparison = self.compare(wanted.iter().enumerate());
         prop_assert_eq!(&comparison.problems, &[]);
         for write in order(&comparison.changes) {
@@ -79,12 +82,12 @@ impl Fixture {
     }
 }
 
-fn two_entry_sets() -> impl Strategy<Value = (Vec<Entry>, Vec<Entry>)> {
+fn two_entry_sets() -> impl Strategy<Value = (Vec<ConfigEntry>, Vec<ConfigEntry>)> {
     let schemas = Kong::new().schemas;
     (entries(&schemas), entries(&schemas))
 }
 
-fn configs(entries: &[Entry]) -> impl Iterator<Item = (&str, Value)> {
+fn configs(entries: &[ConfigEntry]) -> impl Iterator<Item = (&str, Value)> {
     entries
         .iter()
         .map(|entry| (entry.name.as_str(), entry.config.to_value()))
@@ -125,12 +128,12 @@ proptest! {
     fn applying_an_export_changes_nothing((wanted, _) in two_entry_sets()) {
         let mut fixture = Fixture::new();
         fixture.apply(&wanted)?;
-        let objects = Index::new(&fixture.objects);
+        let objects = ScopeIndex::new(&fixture.objects);
         let export = |row: &Value| {
             let schema = fixture.schemas.get(row["name"].as_str()?);
             export(row.as_object()?, schema, &Secrets::new(schema), &objects)
         };
-        let exported: Vec<Entry> = fixture.kong.rows().iter().filter_map(export).collect();
+        let exported: Vec<ConfigEntry> = fixture.kong.rows().iter().filter_map(export).collect();
         let comparison = fixture.compare(exported.iter().enumerate());
         prop_assert_eq!(&comparison.problems, &[]);
         prop_assert_eq!(&comparison.changes, &[]);

@@ -11,7 +11,7 @@ use kctl_protocol::proto::v1::ConfigChange;
 
 use crate::compare::Action;
 use crate::edit::{ConfigEdit, Conflict, EditKind};
-use crate::exchange::{ConfigSet, Request, Revert};
+use crate::exchange::{ConfigRequest, ConfigSet, Revert};
 use crate::review::overlap;
 
 pub use older_releases::{derive_edits, expand_without_agent, list_secret_fields};
@@ -28,7 +28,11 @@ pub struct Undone<'a> {
 
 /// Builds the request that takes back what a revision did to `plugins`. With `overwrites`, it does
 /// so in spite of conflicts.
-pub fn take_back(undone: Undone<'_>, plugins: &BTreeSet<String>, overwrites: bool) -> Request {
+pub fn take_back(
+    undone: Undone<'_>,
+    plugins: &BTreeSet<String>,
+    overwrites: bool,
+) -> ConfigRequest {
     let edits: Vec<_> = undone
         .edits
         .iter()
@@ -56,14 +60,14 @@ pub fn take_back(undone: Undone<'_>, plugins: &BTreeSet<String>, overwrites: boo
         .map(|edit| edit.id().to_owned())
         .collect();
 
-    Request {
+    ConfigRequest {
         revert: Some(Revert {
             edits,
             replaced_ids,
             overwrites,
         }),
         defaults: undone.set.defaults.clone(),
-        ..Request::default()
+        ..ConfigRequest::default()
     }
 }
 
@@ -113,7 +117,7 @@ pub fn return_to(
     target_ids: &BTreeSet<String>,
     current: ConfigSet,
     suspended: &BTreeSet<String>,
-) -> Request {
+) -> ConfigRequest {
     // An adopted configuration existed in Kong before kctl took it over. If that happened after
     // the target revision, it gets its original values instead of being deleted.
     let managed_ids = current.ids();
@@ -128,14 +132,14 @@ pub fn return_to(
         .entries
         .retain(|entry| !suspended.contains(&entry.name));
 
-    Request {
+    ConfigRequest {
         entries: target.entries,
         // Delete all other managed configurations. The empty set means: whatever their tags.
         prune: Some(BTreeSet::new()),
         // For an entry in both sets, the target's parents win.
         parents: Some(current.parents.into_iter().chain(target.parents).collect()),
         defaults: target.defaults,
-        ..Request::default()
+        ..ConfigRequest::default()
     }
 }
 

@@ -26,7 +26,7 @@ const DEFAULT_PROTOCOLS: [&str; 4] = ["grpc", "grpcs", "http", "https"];
 /// The schema of one plugin.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Schema {
-    pub config: Record,
+    pub config: RecordSchema,
     /// False if the plugin declares no field `config`. The record above is then empty.
     pub has_config: bool,
     /// Protocols of an entity that names none.
@@ -39,15 +39,15 @@ pub struct Schema {
 
 /// A value with named fields.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Record {
-    pub fields: BTreeMap<String, Field>,
+pub struct RecordSchema {
+    pub fields: BTreeMap<String, SchemaField>,
     /// Old names that Kong still accepts (`shorthand_fields`).
     pub aliases: BTreeMap<String, Alias>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Field {
-    pub kind: Kind,
+pub struct SchemaField {
+    pub kind: FieldKind,
     pub required: bool,
     pub default: Option<Value>,
     /// Kong generates a random value if the user gives none.
@@ -60,17 +60,17 @@ pub struct Field {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Kind {
+pub enum FieldKind {
     String,
     Integer,
     Number,
     Boolean,
     /// A list without order and duplicates.
-    Set(Box<Field>),
-    Array(Box<Field>),
+    Set(Box<SchemaField>),
+    Array(Box<SchemaField>),
     /// The field describes its values.
-    Map(Box<Field>),
-    Record(Record),
+    Map(Box<SchemaField>),
+    Record(RecordSchema),
     /// Every other type. Values are compared as they are.
     #[default]
     Any,
@@ -89,7 +89,7 @@ impl Schema {
         let fields: BTreeMap<&str, &Value> = named_fields(answer.get("fields")).collect();
         let config = fields
             .get("config")
-            .map(|config| Record::parse(config))
+            .map(|config| RecordSchema::parse(config))
             .unwrap_or_default();
         let protocols = fields
             .get("protocols")
@@ -123,7 +123,7 @@ impl Schema {
     /// `config`.
     pub fn of_entity(answer: &Value) -> Self {
         Self {
-            config: Record::parse(answer),
+            config: RecordSchema::parse(answer),
             has_config: true,
             protocols: BTreeSet::new(),
             forbidden_scopes: BTreeSet::new(),
@@ -147,7 +147,7 @@ impl Schema {
     }
 }
 
-impl Record {
+impl RecordSchema {
     fn has_path(&self, path: &[&str]) -> bool {
         let Some((name, rest)) = path.split_first() else {
             return true;
@@ -163,8 +163,8 @@ impl Record {
         // A record can hold its fields in a schema of its own.
         let value = value.get("schema").unwrap_or(value);
         let fields = named_fields(value.get("fields"))
-            .map(|(name, field)| (name.to_owned(), Field::parse(field)));
-        let fields: BTreeMap<String, Field> = fields.collect();
+            .map(|(name, field)| (name.to_owned(), SchemaField::parse(field)));
+        let fields: BTreeMap<String, SchemaField> = fields.collect();
         let aliases = named_fields(value.get("shorthand_fields"))
             .filter(|(name, _)| !fields.contains_key(*name))
             .map(|(name, alias)| (name.to_owned(), Alias::parse(name, alias, &fields)))
@@ -173,27 +173,27 @@ impl Record {
     }
 
     /// The field at `path` below this record.
-    pub fn field_at(&self, path: &[String]) -> Option<&Field> {
+    pub fn field_at(&self, path: &[String]) -> Option<&SchemaField> {
         let (first, rest) = path.split_first()?;
         let field = self.fields.get(first)?;
         match &field.kind {
             _ if rest.is_empty() => Some(field),
-            Kind::Record(record) => record.field_at(rest),
+            FieldKind::Record(record) => record.field_at(rest),
             _ => None,
         }
     }
 }
 
-impl Field {
+impl SchemaField {
     fn has_path(&self, path: &[&str]) -> bool {
         let Some((_index_or_key, path_in_element)) = path.split_first() else {
             return true;
         };
         match &self.kind {
             // A value of an unknown type may have any field.
-            Kind::Any => true,
-            Kind::Record(record) => record.has_path(path),
-            Kind::Array(element) | Kind::Set(element) | Kind::Map(element) => {
+            FieldKind::Any => true,
+            FieldKind::Record(record) => record.has_path(path),
+            FieldKind::Array(element) | FieldKind::Set(element) | FieldKind::Map(element) => {
                 element.has_path(path_in_element)
             }
             _ => false,
@@ -204,15 +204,15 @@ impl Field {
         let has_flag = |name: &str| value.get(name) == Some(&Value::Bool(true));
         let inner = |name: &str| Box::new(value.get(name).map(Self::parse).unwrap_or_default());
         let kind = match value.get("type").and_then(Value::as_str) {
-            Some("string") => Kind::String,
-            Some("integer") => Kind::Integer,
-            Some("number") => Kind::Number,
-            Some("boolean") => Kind::Boolean,
-            Some("set") => Kind::Set(inner("elements")),
-            Some("array") => Kind::Array(inner("elements")),
-            Some("map") => Kind::Map(inner("values")),
-            Some("record") => Kind::Record(Record::parse(value)),
-            _ => Kind::Any,
+            Some("string") => FieldKind::String,
+            Some("integer") => FieldKind::Integer,
+            Some("number") => FieldKind::Number,
+            Some("boolean") => FieldKind::Boolean,
+            Some("set") => FieldKind::Set(inner("elements")),
+            Some("array") => FieldKind::Array(inner("elements")),
+            Some("map") => FieldKind::Map(inner("values")),
+            Some("record") => FieldKind::Record(RecordSchema::parse(value)),
+            _ => FieldKind::Any,
         };
         Self {
             kind,
@@ -235,7 +235,7 @@ impl Field {
     ///   The schema does not mark that. But a fixed default is never encrypted, so an encrypted
     ///   string with a default counts as generated.
     pub fn is_generated(&self) -> bool {
-        self.auto || (self.encrypted && self.kind == Kind::String && self.default.is_some())
+        self.auto || (self.encrypted && self.kind == FieldKind::String && self.default.is_some())
     }
 
     /// Kong has no mark for secrets, so a field counts as one if it is encrypted or may come from a

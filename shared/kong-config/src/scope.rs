@@ -1,14 +1,14 @@
 //! A plugin's [`Scope`], and the objects of Kong that it refers to.
 //!
 //! A plugin can be limited to a service, a route, a consumer or a consumer group; these are called
-//! *objects* here. Users refer to them by name or id, and Kong only by id. [`Index`] translates in
+//! *objects* here. Users refer to them by name or id, and Kong only by id. [`ScopeIndex`] translates in
 //! both directions.
 
 mod index;
 
 use serde::{Deserialize, Serialize};
 
-pub use index::{Index, ResolveError};
+pub use index::{ResolveError, ScopeIndex};
 
 /// The prefix of a reference to a consumer by its `custom_id`. Without it, the custom id could be
 /// taken for the username of another consumer.
@@ -154,7 +154,7 @@ pub struct Object {
 
 /// A route. Reads the rows of the Admin API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Route {
+pub struct ScopeRoute {
     pub id: String,
     #[serde(default)]
     pub name: Option<String>,
@@ -172,11 +172,11 @@ pub struct Id {
 
 /// What plugins can be limited to in a Kong. Consumers that nothing refers to may be left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Objects {
+pub struct ScopeObjects {
     #[serde(default)]
     pub services: Vec<Object>,
     #[serde(default)]
-    pub routes: Vec<Route>,
+    pub routes: Vec<ScopeRoute>,
     #[serde(default)]
     pub consumers: Vec<Object>,
     /// Empty for Kong without Enterprise: it has none.

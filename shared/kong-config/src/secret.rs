@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 pub use self::finder::{Finder, MIN_DISTINCTIVE_BYTES};
 pub use self::masker::{KongText, Masker};
 use crate::PackedJson;
-use crate::schema::{AliasTarget, Field, Kind, Record, Schema};
+use crate::schema::{AliasTarget, FieldKind, RecordSchema, Schema, SchemaField};
 
 /// Stands for a secret value. In a configuration that a user writes it means: keep the value that
 /// Kong has.
@@ -62,17 +62,17 @@ impl Secrets {
         }
     }
 
-    fn add_secrets_of_record(&mut self, record: &Record, path: &[String]) {
+    fn add_secrets_of_record(&mut self, record: &RecordSchema, path: &[String]) {
         for (name, field) in &record.fields {
             self.add_secrets_of_field(field, child_path(path, name));
         }
     }
 
-    fn add_secrets_of_field(&mut self, field: &Field, path: Vec<String>) {
+    fn add_secrets_of_field(&mut self, field: &SchemaField, path: Vec<String>) {
         match &field.kind {
             _ if field.is_secret() => self.paths.push(path),
-            Kind::Record(record) => self.add_secrets_of_record(record, &path),
-            Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
+            FieldKind::Record(record) => self.add_secrets_of_record(record, &path),
+            FieldKind::Array(inner) | FieldKind::Set(inner) | FieldKind::Map(inner) => {
                 self.add_secrets_of_field(inner, child_path(&path, "*"))
             }
             _ => {}
@@ -81,7 +81,7 @@ impl Secrets {
 
     /// Adds the former names of renamed secret fields: Kong returns a secret under those too. This
     /// must run after the present names have been added, because it looks them up.
-    fn add_old_names_of_record(&mut self, record: &Record, path: &[String]) {
+    fn add_old_names_of_record(&mut self, record: &RecordSchema, path: &[String]) {
         for (name, alias) in &record.aliases {
             let is_secret = match &alias.target {
                 AliasTarget::At(new) => new
@@ -98,10 +98,10 @@ impl Secrets {
         }
     }
 
-    fn add_old_names_of_field(&mut self, field: &Field, path: &[String]) {
+    fn add_old_names_of_field(&mut self, field: &SchemaField, path: &[String]) {
         match &field.kind {
-            Kind::Record(record) => self.add_old_names_of_record(record, path),
-            Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => {
+            FieldKind::Record(record) => self.add_old_names_of_record(record, path),
+            FieldKind::Array(inner) | FieldKind::Set(inner) | FieldKind::Map(inner) => {
                 self.add_old_names_of_field(inner, &child_path(path, "*"))
             }
             _ => {}

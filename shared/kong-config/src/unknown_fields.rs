@@ -1,4 +1,4 @@
-//! The fields of a plugin entity that an [`Entry`](crate::Entry) cannot describe, such as Kong
+//! The fields of a plugin entity that an [`Entry`](crate::ConfigEntry) cannot describe, such as Kong
 //! Enterprise's `condition` and `partials`. They may change what the plugin does, so every copy of
 //! an entity takes them along unchanged.
 

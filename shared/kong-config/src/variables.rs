@@ -7,8 +7,8 @@
 use kctl_protocol::configs::SecretFields;
 use serde_json::Value;
 
-use crate::Entry;
-use crate::compare::Change;
+use crate::ConfigEntry;
+use crate::compare::EntityChange;
 
 /// Shorter texts, such as `5` or `off`, occur everywhere by chance.
 pub const MIN_DISTINCTIVE_LENGTH: usize = 5;
@@ -57,8 +57,8 @@ fn occurs_in_scalar(text: &str, value: &Value) -> bool {
 pub fn record_fields(
     fields: &mut SecretFields,
     texts: &[String],
-    entries: &[Entry],
-    changes: &[Change],
+    entries: &[ConfigEntry],
+    changes: &[EntityChange],
 ) {
     if texts.is_empty() {
         return;
@@ -85,7 +85,7 @@ pub fn record_fields(
     }
 }
 
-fn record_fields_with_keys(fields: &mut SecretFields, texts: &[String], entries: &[Entry]) {
+fn record_fields_with_keys(fields: &mut SecretFields, texts: &[String], entries: &[ConfigEntry]) {
     for entry in entries {
         for (name, value) in entry.config.unpack() {
             if texts.iter().any(|text| occurs_in_key(text, &value)) {

@@ -12,8 +12,8 @@ use kctl_protocol::configs::Drift;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::Failure;
 
-use crate::compare::{Action, Change};
-use crate::declarative::Edit;
+use crate::compare::{Action, EntityChange};
+use crate::declarative::DeclarativeEdit;
 use crate::edit::Conflict;
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, KongSnapshot};
@@ -23,7 +23,7 @@ pub use drift::{Tense, describe};
 
 /// The differences that an agent overwrites besides those of the revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Repairs {
+pub enum DriftRepairs {
     #[default]
     None,
     /// A deployed file lacks the configurations that kctl has created, because its owner never had
@@ -39,7 +39,7 @@ pub enum Repairs {
 pub struct Duty {
     /// Kong may still lack the revision.
     pub writes_revision: bool,
-    pub repairs: Repairs,
+    pub repairs: DriftRepairs,
     /// Plugins that are being removed or are not installed.
     pub suspended: BTreeSet<String>,
     /// Plugins whose configurations return to a declarative file after a removal.
@@ -55,7 +55,7 @@ pub struct Duty {
 #[derive(Clone, Debug, Default)]
 pub struct Writes {
     /// The changes that the agent has to make.
-    pub due: Vec<Change>,
+    pub due: Vec<EntityChange>,
     /// The ids of those among them that repair drift.
     pub repaired_ids: BTreeSet<String>,
     /// By id: configurations that Kong has rejected, or that cannot be written.
@@ -67,7 +67,7 @@ pub struct Writes {
     /// The configurations that kctl has deleted, and another tool has created again.
     pub recreated: Vec<Drift>,
     /// The edit of the declarative file, if Kong has no database and there is anything to put there.
-    pub file_edit: Option<Edit>,
+    pub file_edit: Option<DeclarativeEdit>,
 }
 
 /// Why an agent makes a change.
@@ -151,7 +151,7 @@ fn plan_file_edit(
     duty: &Duty,
     usable_ids: &BTreeSet<&String>,
     writes: &Writes,
-) -> Option<Edit> {
+) -> Option<DeclarativeEdit> {
     let due_ids: BTreeSet<&str> = writes.due.iter().map(|change| change.id.as_str()).collect();
     // The file may lack what Kong has already, if the agent was killed between the two writes.
     let mut edit = set.build_edit(kong, &duty.suspended, |entry| {
@@ -203,18 +203,18 @@ impl Duty {
     }
 
     fn repairs_all(&self) -> bool {
-        matches!(self.repairs, Repairs::All | Repairs::CatchUp)
+        matches!(self.repairs, DriftRepairs::All | DriftRepairs::CatchUp)
     }
 
     /// Decides on a change that the revision does not ask for.
     fn find_reason(
         &self,
-        change: &Change,
+        change: &EntityChange,
         set: &ConfigSet,
         live: &LiveConfigs<'_>,
     ) -> Option<Reason> {
         let is_missing = change.action == Action::Create && live.by_id(&change.id).is_none();
-        if self.repairs == Repairs::CatchUp
+        if self.repairs == DriftRepairs::CatchUp
             || (is_missing && self.returning.contains(&change.plugin))
             || self.only_sets_new_fields(change)
         {
@@ -222,13 +222,13 @@ impl Duty {
             return (!change.only_adds_tag()).then_some(Reason::Requested);
         }
         let is_own = is_missing && !set.is_adopted(&change.id);
-        let is_repaired =
-            self.repairs == Repairs::All || (self.repairs == Repairs::OwnConfigs && is_own);
+        let is_repaired = self.repairs == DriftRepairs::All
+            || (self.repairs == DriftRepairs::OwnConfigs && is_own);
         is_repaired.then_some(Reason::Repair)
     }
 
     /// Kong could not store such values under the former release, so their absence is no drift.
-    fn only_sets_new_fields(&self, change: &Change) -> bool {
+    fn only_sets_new_fields(&self, change: &EntityChange) -> bool {
         let Some(former) = self.former_schemas.get(&change.plugin) else {
             return false;
         };

@@ -14,7 +14,7 @@ mod deck {
     mod templates;
     mod writing;
 
-    use kctl_kong_config::deck::{DeckContents, DeckProblem, Source, read};
+    use kctl_kong_config::deck::{DeckContents, DeckProblem, DeckSource, read};
     use proptest::prelude::ProptestConfig;
 
     /// Runs `number` cases of a property, and 100 times as many in a release build.
@@ -48,9 +48,9 @@ mod deck {
     }
 
     pub fn read_all(files: &[(&str, &str)]) -> Result<DeckContents, Vec<DeckProblem>> {
-        let sources: Vec<Source> = files
+        let sources: Vec<DeckSource> = files
             .iter()
-            .map(|(name, text)| Source {
+            .map(|(name, text)| DeckSource {
                 name,
                 bytes: text.as_bytes(),
             })

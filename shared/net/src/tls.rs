@@ -20,7 +20,7 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kctl_protocol::certificate::Holder;
+use kctl_protocol::certificate::CertificateHolder;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
@@ -156,7 +156,7 @@ fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>,
 
 /// Reads whom a certificate identifies. The common name is the subject, and the organizational unit
 /// is the digest of an agent's installation.
-fn parse_holder(certificate: &CertificateDer<'_>) -> Result<Holder, Fault> {
+fn parse_holder(certificate: &CertificateDer<'_>) -> Result<CertificateHolder, Fault> {
     let certificate = parse(certificate)?;
     let name = certificate
         .subject()
@@ -172,7 +172,7 @@ fn parse_holder(certificate: &CertificateDer<'_>) -> Result<Holder, Fault> {
     let installation = unit
         .and_then(|unit| hex::decode(unit).ok()?.try_into().ok())
         .map(Digest);
-    Ok(Holder {
+    Ok(CertificateHolder {
         subject: name.parse()?,
         installation,
     })

@@ -13,13 +13,13 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Change {
+pub enum FileChangeKind {
     Added,
     Removed,
     Changed,
 }
 
-impl Change {
+impl FileChangeKind {
     /// `None` if both are equal.
     pub fn between<T: PartialEq>(old: Option<T>, new: Option<T>) -> Option<Self> {
         match (&old, &new) {
@@ -43,7 +43,7 @@ impl Change {
 pub struct FileChange {
     /// Relative to a Lua root.
     pub path: String,
-    pub change: Change,
+    pub change: FileChangeKind,
     /// In the unified format.
     pub diff: String,
 }
@@ -65,7 +65,7 @@ pub fn changes(old: &Package, new: &Package) -> Vec<FileChange> {
     for path in paths {
         let old = old.get(path).copied();
         let new = new.get(path).copied();
-        if let Some(change) = Change::between(
+        if let Some(change) = FileChangeKind::between(
             old.map(|file| file.entry.sha256),
             new.map(|file| file.entry.sha256),
         ) {

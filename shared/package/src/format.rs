@@ -2,7 +2,7 @@
 
 use kctl_protocol::spec::Architecture;
 
-/// As many bytes as [`Format::of`] looks at.
+/// As many bytes as [`ExecutableFormat::of`] looks at.
 pub const HEAD_LEN: usize = 20;
 
 // Offsets and values in an ELF header.
@@ -21,13 +21,13 @@ const ELF_MACHINE_AMD64: u16 = 0x3e;
 const ELF_MACHINE_ARM64: u16 = 0xb7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum ExecutableFormat {
     Linux(Architecture),
     /// A system that Kong does not run on.
     Other(&'static str),
 }
 
-impl Format {
+impl ExecutableFormat {
     /// `None` for a file that is no executable.
     pub fn of(head: &[u8]) -> Option<Self> {
         match *head.get(..HEAD_LEN)? {

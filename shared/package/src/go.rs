@@ -36,7 +36,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::archive::fill;
 use super::error::{OTHER_BYTES, not_canonical, packing_error, quote_name, read_error, truncated};
-use super::format::{Format, HEAD_LEN};
+use super::format::{ExecutableFormat, HEAD_LEN};
 use super::limits::{MAX_EXECUTABLE, MAX_FILE_BYTES};
 use super::package::{Package, PackagedFile};
 use super::path::{KCTL_FILES, full_path};
@@ -114,7 +114,7 @@ fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fa
     let Some(architecture) = Architecture::of_executable(plugin, path) else {
         return check::check_installed_file(&full_path(plugin, path), bytes);
     };
-    if Format::of(bytes) != Some(Format::Linux(architecture)) {
+    if ExecutableFormat::of(bytes) != Some(ExecutableFormat::Linux(architecture)) {
         let why = format!("{path} is no executable for Linux on {architecture}");
         return Err(not_canonical(&why));
     }
@@ -309,7 +309,7 @@ pub fn write_archive(package: &Package) -> io::Result<Vec<u8>> {
         )
     });
     rock::tar_with_modes(files, gz, |bytes| {
-        let is_executable = Format::of(bytes).is_some();
+        let is_executable = ExecutableFormat::of(bytes).is_some();
         if is_executable { 0o755 } else { 0o644 }
     })?
     .finish()

@@ -15,7 +15,7 @@ use super::limits::MAX_UNPACKED;
 use super::options::LoadOptions;
 use super::package::Package;
 use super::rockspec::{Evaluator, RockspecGlobals, constants};
-use super::source::{self, LoadedPackage, Sources};
+use super::source::{self, FoundPlugins, LoadedPackage};
 use super::tree::Tree;
 
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ pub fn import(
 
 /// Packs the plugin, and adds a warning for everything that was guessed or left out.
 fn pack_and_warn(
-    sources: Sources,
+    sources: FoundPlugins,
     file_name: &str,
     options: &LoadOptions,
     warnings: &mut Vec<String>,
@@ -118,7 +118,7 @@ fn pack_and_warn(
 
 /// Lets the version in the rockspec's file name count as if the rockspec had been read. That is
 /// safe in a built rock: LuaRocks built it from this rockspec, and named the file itself.
-fn trust_version_of_unread_rockspec(sources: &mut Sources) {
+fn trust_version_of_unread_rockspec(sources: &mut FoundPlugins) {
     if let Outcome::Plugin(chosen) = &mut sources.outcome
         && let Some(version) = &mut chosen.version
     {

@@ -72,9 +72,9 @@ pub use package::{Package, PackagedFile};
 pub use path::DECLARATION_FILE;
 pub use published::{RockContents, is_built_rock, rockspec_of};
 pub use rockspec::{
-    Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, Value,
+    Evaluator, Key, NoEvaluator, RockSource, RockspecGlobals, RockspecInfo, RockspecValue,
     strip_kong_prefix,
 };
 pub use rockspec_lookup::{is_rockspec, sources_of};
-pub use source::{LoadedPackage, Sources, load, read, read_published};
+pub use source::{FoundPlugins, LoadedPackage, load, read, read_published};
 pub use version::{MAX_VERSION, check_version, is_version, without_revision};

@@ -13,8 +13,10 @@ mod tokens;
 
 pub use data::visit_strings;
 pub use parser::{Syntax, add_file};
-pub use program::{Access, Context, Form, Kind, Node, NodeId, Program, Variable};
+pub use program::{
+    Form, NameUse, NodeId, Program, SyntaxContext, SyntaxKind, SyntaxNode, Variable,
+};
 pub use requires::Require;
-pub use scan::{Mention, Scan};
+pub use scan::{GlobalRead, Scan};
 pub(crate) use tokens::KEYWORDS;
-pub use tokens::{Span, Token, stream_tokens, tokenize};
+pub use tokens::{LuaToken, TokenSpan, stream_tokens, tokenize};

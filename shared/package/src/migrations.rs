@@ -6,7 +6,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::spec::migration::Migration;
 
 use crate::Package;
-use crate::lua::{Token, stream_tokens};
+use crate::lua::{LuaToken, stream_tokens};
 
 /// Kong finds the list of migrations in the first of these files.
 const LISTS: [&str; 2] = ["migrations.lua", "migrations/init.lua"];
@@ -31,7 +31,7 @@ fn read_migrations(files: &Files<'_>) -> Vec<Migration> {
         return read_named(list_modules(files), files);
     }
     let names = stream_tokens(list).filter_map(|(token, _)| match token {
-        Token::Text(name) => Some(name),
+        LuaToken::Text(name) => Some(name),
         _ => None,
     });
     read_named(names, files)
@@ -60,7 +60,7 @@ fn is_computed(list: &[u8]) -> bool {
     stream_tokens(list).any(|(token, _)| {
         matches!(
             token,
-            Token::Concat | Token::Sign(b'(') | Token::Name("require")
+            LuaToken::Concat | LuaToken::Sign(b'(') | LuaToken::Name("require")
         )
     })
 }
@@ -98,8 +98,8 @@ fn read_migration(name: String, source: &[u8]) -> Migration {
 
 fn mentions(source: &[u8], key: &str) -> bool {
     stream_tokens(source).any(|(token, _)| match token {
-        Token::Name(name) => name == key,
-        Token::Text(text) => text == key,
+        LuaToken::Name(name) => name == key,
+        LuaToken::Text(text) => text == key,
         _ => false,
     })
 }

@@ -10,7 +10,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use memchr::memmem;
 
-use crate::format::Format;
+use crate::format::ExecutableFormat;
 use crate::package::Package;
 use crate::path::full_path;
 use crate::{module_name, path};
@@ -118,9 +118,9 @@ fn list_libraries(package: &Package) -> impl Iterator<Item = Library> {
         .installed_files()
         .filter(|(path, _)| path::is_native_library(path));
     libraries.filter_map(|(path, bytes)| {
-        let built_for = match Format::of(bytes)? {
-            Format::Linux(architecture) => architecture.as_str(),
-            Format::Other(system) => system,
+        let built_for = match ExecutableFormat::of(bytes)? {
+            ExecutableFormat::Linux(architecture) => architecture.as_str(),
+            ExecutableFormat::Other(system) => system,
         };
         Some(Library { path, built_for })
     })

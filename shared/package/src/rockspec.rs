@@ -20,7 +20,7 @@ use super::error::{packing_error, quote_name};
 use super::path;
 use super::version::{release_version, version_of_rock};
 pub use info::{RockSource, RockspecInfo};
-pub use value::{Key, RockspecGlobals, Value};
+pub use value::{Key, RockspecGlobals, RockspecValue};
 
 /// Marks in [`Rockspec::unnamed_files`] that the rockspec has `copy_directories = { "lua" }`.
 pub(super) const COPIED_LUA_DIR: &str = "lua/";
@@ -123,7 +123,7 @@ impl Rockspec {
         let text = |key: &str| {
             globals
                 .get(key)
-                .and_then(Value::text)
+                .and_then(RockspecValue::text)
                 .unwrap_or_default()
                 .to_owned()
         };
@@ -266,14 +266,14 @@ fn dependencies(globals: &RockspecGlobals) -> Vec<String> {
 }
 
 /// A section of a rockspec, followed by its overrides for Unix and Linux.
-fn for_linux(section: Option<&Value>) -> impl Iterator<Item = &Value> {
+fn for_linux(section: Option<&RockspecValue>) -> impl Iterator<Item = &RockspecValue> {
     let platform = |name| section?.get("platforms")?.get(name);
     [section, platform("unix"), platform("linux")]
         .into_iter()
         .flatten()
 }
 
-/// Sort key for versions, and for names that contain a version. Compares numbers as numbers:
+/// Sort key for versions, and for names that contain a version. Compares numbers:
 /// `1.10rc` gives `[(1, ""), (10, "rc")]`.
 pub(super) fn version_key(version: &str) -> Vec<(u64, String)> {
     let parts = version.split(['.', '-', '_']);

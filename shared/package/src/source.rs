@@ -1,4 +1,4 @@
-//! Loads a package from a path on disk, in two steps: reading finds the [`Sources`], and packing
+//! Loads a package from a path on disk, in two steps: reading finds the [`FoundPlugins`], and packing
 //! makes a package of them.
 //!
 //! Reading is the slow step. It needs neither the version nor the Kongs that will load the plugin,
@@ -60,12 +60,12 @@ impl From<Package> for LoadedPackage {
 
 /// The plugin in a directory or archive, or the names of several.
 #[derive(Clone, Debug)]
-pub struct Sources {
+pub struct FoundPlugins {
     pub(super) outcome: Outcome,
     hints: VersionHints,
 }
 
-impl Sources {
+impl FoundPlugins {
     /// The names of the plugins, if [`LoadOptions::name`] has to choose one.
     pub fn ambiguous_names(&self) -> Option<&[String]> {
         if let Outcome::Several(names) = &self.outcome {
@@ -91,7 +91,7 @@ enum VersionHints {
 /// Reads and packs a plugin.
 ///
 /// # Errors
-/// Those of [`read`] and [`Sources::pack`].
+/// Those of [`read`] and [`FoundPlugins::pack`].
 pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Package, Fault> {
     options.check()?;
     Ok(read(path, options, lua)?.pack(options)?.package)
@@ -115,7 +115,11 @@ pub fn load(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<P
 /// `NO_PLUGIN_FOUND`, `PLUGIN_TWICE`, `NAME_MISMATCH`, `NAME_UNKNOWN`, `NAME_INVALID`,
 /// `NAME_RESERVED`, `PLUGIN_BUNDLED`. About its rockspec: `ROCKSPEC_INVALID`, `ROCKSPEC_ENDLESS`,
 /// `ROCKSPEC_BUILD_TYPE`, `ROCKSPEC_HOOKS`, `ROCKSPEC_NAME_MISMATCH`, `ROCKSPEC_MODULE_MISSING`.
-pub fn read(path: &Path, options: &LoadOptions, lua: &dyn Evaluator) -> Result<Sources, Fault> {
+pub fn read(
+    path: &Path,
+    options: &LoadOptions,
+    lua: &dyn Evaluator,
+) -> Result<FoundPlugins, Fault> {
     let path_text = path.to_string_lossy();
     let metadata = fs::metadata(path).map_err(|e| read_error(&e, &path_text))?;
     let real_path = fs::canonicalize(path).map_err(|e| read_error(&e, &path_text))?;
@@ -146,7 +150,7 @@ fn read_rockspec(
     path: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<Sources, Fault> {
+) -> Result<FoundPlugins, Fault> {
     let (source_dir, mut rockspec) = rockspec_lookup::read_with_source_dir(path, lua)?;
     let stem = source_dir.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
@@ -156,7 +160,7 @@ fn read_rockspec(
         rockspec: Some(rockspec),
         ..Query::new(options, &stem, SourceKind::Directory)
     };
-    Ok(Sources {
+    Ok(FoundPlugins {
         outcome: layout::find(tree, query, lua)?,
         hints: VersionHints::GivenRockspec,
     })
@@ -169,7 +173,7 @@ fn read_directory(
     real_path: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<Sources, Fault> {
+) -> Result<FoundPlugins, Fault> {
     let dir_name = real_path.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
     let prefix = directory::read(path, &mut tree)?;
@@ -200,7 +204,7 @@ fn read_directory(
         }
         parent_version = parent.version;
     }
-    Ok(Sources {
+    Ok(FoundPlugins {
         outcome,
         hints: parent_version.map_or(VersionHints::Unknown, VersionHints::ParentRockspec),
     })
@@ -223,7 +227,7 @@ pub(super) fn find_in_archive(
     file_name: &str,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<Sources, Fault> {
+) -> Result<FoundPlugins, Fault> {
     let stem = naming::stem(file_name);
     let rock_version = if file_name.ends_with(".rock") {
         version_of_rock(stem)
@@ -251,7 +255,7 @@ pub(super) fn find_in_archive(
         }
         other => other,
     };
-    Ok(Sources {
+    Ok(FoundPlugins {
         outcome,
         hints: rock_version.map_or(VersionHints::Unknown, VersionHints::RockFileName),
     })
@@ -266,7 +270,7 @@ pub fn read_published(
     rock: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
-) -> Result<Sources, Fault> {
+) -> Result<FoundPlugins, Fault> {
     let (tree, Some(rockspec)) = published::open(rock, lua)? else {
         // A built rock, or one without a rockspec, is read like any other archive.
         return read(rock, options, lua);
@@ -281,7 +285,7 @@ pub fn read_published(
         },
         lua,
     )?;
-    Ok(Sources {
+    Ok(FoundPlugins {
         outcome,
         hints: VersionHints::GivenRockspec,
     })

@@ -16,7 +16,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use super::error::{packing_error, quote_name, read_error};
-use super::format::Format;
+use super::format::ExecutableFormat;
 use super::limits::{MAX_ENTRIES, MAX_FILE_BYTES, MAX_INNER, MAX_TOTAL_BYTES};
 use super::path;
 use super::skipped::{SkippedEntries, SkippedEntry};
@@ -400,7 +400,7 @@ pub(super) fn link_in_plugin_error(path: &str) -> Fault {
 /// Whether the file is compiled, or one of kctl's own files such as kctl.toml. `head` has its first
 /// bytes.
 pub fn may_be_of_go_release(path: &str, head: &[u8]) -> bool {
-    !path::is_hidden(path) && (Format::of(head).is_some() || path::is_kctl_file(path))
+    !path::is_hidden(path) && (ExecutableFormat::of(head).is_some() || path::is_kctl_file(path))
 }
 
 /// Lists the modules of a built rock: the compiled ones below `lib`, and all files below `lua`.

@@ -5,7 +5,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::error::quote_name;
-use crate::lua::{Token, stream_tokens};
+use crate::lua::{LuaToken, stream_tokens};
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
 
@@ -52,7 +52,7 @@ fn name_in_code(tree: &Tree, schema_path: &str) -> Option<String> {
     };
     let folder = schema_path.strip_suffix("schema.lua")?;
     let code = content(&format!("{folder}init.lua"))?;
-    let has_name = |name: &str| stream_tokens(code).any(|(token, _)| token == Token::Name(name));
+    let has_name = |name: &str| stream_tokens(code).any(|(token, _)| token == LuaToken::Name(name));
     if !has_name("get") || has_name("PRIORITY") {
         return None;
     }

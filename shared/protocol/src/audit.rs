@@ -22,7 +22,7 @@ pub const GENESIS: Digest = Digest([0; 32]);
 
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct AuditEntry {
     /// From 1, without gaps.
     pub seq: u64,
     /// The index of the Raft log entry that made the change.
@@ -34,7 +34,7 @@ pub struct Record {
     pub who: String,
     /// What was done, e.g. `install`, `operation.pause`, `member.admit`.
     pub verb: Cow<'static, str>,
-    pub subject: Subject,
+    pub subject: AuditSubject,
     pub reason: String,
     pub request_id: String,
     /// The result. Shared, because it may name every node and is repeated for every operation.
@@ -47,7 +47,7 @@ pub struct Record {
 /// What a change was about; fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Subject {
+pub struct AuditSubject {
     pub group: String,
     pub plugin: String,
     pub node: String,
@@ -63,7 +63,7 @@ pub struct ChainBreak {
     pub why: String,
 }
 
-impl Record {
+impl AuditEntry {
     /// Computes the hash over all fields except the hash itself.
     pub fn compute_hash(&self) -> Digest {
         let subject = &self.subject;
@@ -93,8 +93,8 @@ impl Record {
 ///
 /// # Errors
 /// The first record that was changed, or next to which a record is missing.
-pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
-    let mut previous_record: Option<&Record> = None;
+pub fn verify(records: &[AuditEntry]) -> Result<Option<Digest>, ChainBreak> {
+    let mut previous_record: Option<&AuditEntry> = None;
     for record in records {
         check_record(record, previous_record).map_err(|why| ChainBreak {
             seq: record.seq,
@@ -106,7 +106,7 @@ pub fn verify(records: &[Record]) -> Result<Option<Digest>, ChainBreak> {
 }
 
 /// Checks a record's own hash, and its link to the record before it in the list.
-fn check_record(record: &Record, previous: Option<&Record>) -> Result<(), String> {
+fn check_record(record: &AuditEntry, previous: Option<&AuditEntry>) -> Result<(), String> {
     if record.compute_hash() != record.hash {
         return Err("it was changed: its content does not match its hash".into());
     }
@@ -132,8 +132,8 @@ fn check_record(record: &Record, previous: Option<&Record>) -> Result<(), String
     Ok(())
 }
 
-impl From<&Record> for v1::AuditRecord {
-    fn from(record: &Record) -> Self {
+impl From<&AuditEntry> for v1::AuditRecord {
+    fn from(record: &AuditEntry) -> Self {
         let subject = record.subject.clone();
         Self {
             seq: record.seq,
@@ -156,7 +156,7 @@ impl From<&Record> for v1::AuditRecord {
     }
 }
 
-impl TryFrom<v1::AuditRecord> for Record {
+impl TryFrom<v1::AuditRecord> for AuditEntry {
     type Error = Fault;
 
     fn try_from(record: v1::AuditRecord) -> Result<Self, Fault> {
@@ -183,7 +183,7 @@ impl TryFrom<v1::AuditRecord> for Record {
             at: Timestamp(ms),
             who: record.who,
             verb: record.verb.into(),
-            subject: Subject {
+            subject: AuditSubject {
                 group: record.group,
                 plugin: record.plugin,
                 node: record.node,
@@ -201,19 +201,19 @@ impl TryFrom<v1::AuditRecord> for Record {
 mod tests {
     use super::*;
 
-    fn chain(length: u64) -> Vec<Record> {
+    fn chain(length: u64) -> Vec<AuditEntry> {
         let mut previous = GENESIS;
         let next_record = |seq| {
-            let mut record = Record {
+            let mut record = AuditEntry {
                 seq,
                 index: seq * 3,
                 offset: 0,
                 at: Timestamp(1_700_000_000_000 + seq),
                 who: "ada@desk".into(),
                 verb: "install".into(),
-                subject: Subject {
+                subject: AuditSubject {
                     plugin: "golden".into(),
-                    ..Subject::default()
+                    ..AuditSubject::default()
                 },
                 reason: "CHG-1".into(),
                 request_id: "r".into(),
@@ -257,7 +257,7 @@ mod tests {
         for record in chain(3) {
             let json = serde_json::to_string(&v1::AuditRecord::from(&record)).unwrap();
             let read: v1::AuditRecord = serde_json::from_str(&json).unwrap();
-            assert_eq!(Record::try_from(read).unwrap(), record);
+            assert_eq!(AuditEntry::try_from(read).unwrap(), record);
         }
     }
 
@@ -266,6 +266,6 @@ mod tests {
         let mut view = v1::AuditRecord::from(&chain(1)[0]);
         // In milliseconds, this would wrap around to the original time.
         view.created_at.as_mut().unwrap().seconds += 1 << 61;
-        assert!(verify(&[Record::try_from(view).unwrap()]).is_err());
+        assert!(verify(&[AuditEntry::try_from(view).unwrap()]).is_err());
     }
 }

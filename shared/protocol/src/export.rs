@@ -13,7 +13,7 @@ use crate::spec::ReleaseRef;
 pub const MANIFEST: &str = "kctl-export.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct ExportManifest {
     pub plugins: BTreeMap<PluginName, ExportedRelease>,
 }
 
@@ -26,7 +26,7 @@ pub struct ExportedRelease {
     pub signatures: BTreeSet<String>,
 }
 
-impl Manifest {
+impl ExportManifest {
     pub fn files(&self) -> BTreeSet<&String> {
         self.plugins
             .values()

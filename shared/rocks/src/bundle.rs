@@ -13,20 +13,20 @@ use std::io::{self, BufRead, Read, Write as _};
 use flate2::bufread::MultiGzDecoder;
 use kctl_package::rock;
 
-use crate::{Lock, MANIFESTS, Manifest, RockFile};
+use crate::{Lock, MANIFESTS, RockFile, ServerManifest};
 
 pub const LOCK: &str = "kctl.lock";
 /// Bytes that a bundle may unpack to.
 const MAX_UNPACKED: u64 = 256 << 20;
 
 /// File name → content.
-pub type Files = BTreeMap<String, Vec<u8>>;
+pub type BundleFiles = BTreeMap<String, Vec<u8>>;
 
 /// Writes a tar of the rocks, their manifests and their lock. The same input gives the same bytes.
 ///
 /// # Errors
 /// None in practice: it writes to memory.
-pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
+pub fn write(lock: &Lock, mut files: BundleFiles, gzip: bool) -> io::Result<Vec<u8>> {
     // LuaRocks looks for `USER/NAME` only in the directory of that user.
     let namespaces = group_by_user(lock, &files);
     add_manifests(&mut files)?;
@@ -56,8 +56,8 @@ pub fn write(lock: &Lock, mut files: Files, gzip: bool) -> io::Result<Vec<u8>> {
 }
 
 /// Copies the files of the rocks that the lock has as `USER/NAME`.
-fn group_by_user<'a>(lock: &'a Lock, files: &Files) -> BTreeMap<&'a str, Files> {
-    let mut namespaces: BTreeMap<&str, Files> = BTreeMap::new();
+fn group_by_user<'a>(lock: &'a Lock, files: &BundleFiles) -> BTreeMap<&'a str, BundleFiles> {
+    let mut namespaces: BTreeMap<&str, BundleFiles> = BTreeMap::new();
     for rock in &lock.rocks {
         if let Some(user) = &rock.namespace
             && let Some(bytes) = files.get(&rock.file)
@@ -71,8 +71,8 @@ fn group_by_user<'a>(lock: &'a Lock, files: &Files) -> BTreeMap<&'a str, Files> 
     namespaces
 }
 
-fn add_manifests(files: &mut Files) -> io::Result<()> {
-    let mut manifest = Manifest::default();
+fn add_manifests(files: &mut BundleFiles) -> io::Result<()> {
+    let mut manifest = ServerManifest::default();
     for rock_file in files.keys().filter_map(|name| RockFile::parse(name)) {
         manifest.add(&rock_file);
     }
@@ -89,7 +89,7 @@ fn add_manifests(files: &mut Files) -> io::Result<()> {
 ///
 /// # Errors
 /// The bundle is damaged.
-pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
+pub fn read(mut input: impl BufRead) -> io::Result<Option<BundleFiles>> {
     let is_gzip = input.fill_buf()?.starts_with(&[0x1f, 0x8b]);
     let input: Box<dyn Read> = if is_gzip {
         Box::new(MultiGzDecoder::new(input))
@@ -97,7 +97,7 @@ pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
         Box::new(input)
     };
 
-    let mut files = Files::new();
+    let mut files = BundleFiles::new();
     match read_entries(input.take(MAX_UNPACKED), &mut files) {
         Ok(()) if is_bundle(&files) => Ok(Some(files)),
         Err(error) if is_start_of_bundle(&files) => Err(error),
@@ -106,18 +106,18 @@ pub fn read(mut input: impl BufRead) -> io::Result<Option<Files>> {
 }
 
 /// A plugin's repository may have a lock too, but no manifest.
-fn is_bundle(files: &Files) -> bool {
+fn is_bundle(files: &BundleFiles) -> bool {
     files.contains_key(LOCK) && MANIFESTS.iter().any(|name| files.contains_key(*name))
 }
 
 /// Whether the files that came before an error show that this is a bundle, though a damaged one.
-fn is_start_of_bundle(files: &Files) -> bool {
+fn is_start_of_bundle(files: &BundleFiles) -> bool {
     files.contains_key(LOCK) && files.keys().any(|name| name.ends_with(".rock"))
 }
 
 /// Keeps only the lock, manifests and rocks at the top of the tar. Their names have no `/`, so none
 /// can lead out of a directory.
-fn read_entries(input: impl Read, files: &mut Files) -> io::Result<()> {
+fn read_entries(input: impl Read, files: &mut BundleFiles) -> io::Result<()> {
     for entry in tar::Archive::new(input).entries()? {
         let mut entry = entry?;
         let name = String::from_utf8_lossy(&entry.path_bytes())

@@ -16,8 +16,8 @@ mod solve;
 mod version;
 
 pub use lock::{Lock, LockedDownload, LockedRock, LockedSource};
-pub use manifest::{MANIFESTS, MAX_MANIFEST, Manifest, RockFile};
-pub use provided::{KongRocks, Provided, Provider};
+pub use manifest::{MANIFESTS, MAX_MANIFEST, RockFile, ServerManifest};
+pub use provided::{Provided, ProvidedRocks, Provider};
 pub use requirement::{Requirement, full_name, is_full_name, is_name, split_name};
-pub use solve::{Knowledge, Need, NoSolution, Root, Solution, Step, solve};
+pub use solve::{Knowledge, NeededRock, NoSolution, RootPlugin, Solution, SolverStep, solve};
 pub use version::RockVersion;

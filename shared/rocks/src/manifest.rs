@@ -96,9 +96,9 @@ impl fmt::Display for RockFile {
 
 /// Name → version → architectures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Manifest(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
+pub struct ServerManifest(BTreeMap<String, BTreeMap<String, BTreeSet<String>>>);
 
-impl Manifest {
+impl ServerManifest {
     /// Reads a manifest in Lua, zipped or not, or in JSON. It runs no Lua.
     ///
     /// # Errors

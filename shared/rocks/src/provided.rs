@@ -21,7 +21,7 @@ const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lap
 
 /// One version of Kong, with the rocks that a node reported for it.
 #[derive(Clone, Debug, Default)]
-pub struct KongRocks {
+pub struct ProvidedRocks {
     /// `3.9.1`, `3.9`, `3.4.3.5-enterprise-edition`.
     pub version: String,
     /// Name → version, as a node found them in Kong's LuaRocks tree. They override kctl's table.
@@ -47,7 +47,7 @@ pub struct Provided {
     namespaces: BTreeMap<String, String>,
 }
 
-impl KongRocks {
+impl ProvidedRocks {
     /// A version that cannot be parsed counts as the newest in the tables.
     fn major_minor(&self) -> (u16, u16) {
         kong_major_minor(&self.version).unwrap_or(NEWEST_KNOWN)
@@ -123,7 +123,7 @@ fn version_in_kong(history: &str, kong: (u16, u16)) -> Option<&str> {
 
 impl Provided {
     /// What these Kongs ship. A requirement has to hold on each of them.
-    pub fn from_kongs(kongs: &[KongRocks]) -> Self {
+    pub fn from_kongs(kongs: &[ProvidedRocks]) -> Self {
         let rocks_by_kong: Vec<_> = kongs
             .iter()
             .map(|kong| (format!("Kong {}", kong.version), kong.rocks()))

@@ -36,7 +36,7 @@ const START_RANK: usize = 0;
 
 /// A plugin whose dependencies are resolved.
 #[derive(Clone, Debug)]
-pub struct Root {
+pub struct RootPlugin {
     /// How messages name it.
     pub label: String,
     pub requirements: Vec<Requirement>,
@@ -59,7 +59,7 @@ pub struct Knowledge {
 /// The version of a rock whose dependencies the solver needs next.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the dependencies of {name} {version} are not known")]
-pub struct Need {
+pub struct NeededRock {
     pub name: String,
     pub version: RockVersion,
 }
@@ -74,8 +74,8 @@ pub struct NoSolution {
 
 /// The result of one call of [`solve`].
 #[derive(Clone, Debug)]
-pub enum Step {
-    Fetch(Need),
+pub enum SolverStep {
+    Fetch(NeededRock),
     Done(Solution),
 }
 
@@ -93,17 +93,17 @@ pub struct Solution {
 /// # Errors
 /// `DEPENDENCY_CONFLICT` with the chain to each requirement of the conflict; `ROCK_NOT_FOUND` if
 /// one of them has no version.
-pub fn solve(roots: &[Root], knowledge: &Knowledge) -> Result<Step, NoSolution> {
+pub fn solve(roots: &[RootPlugin], knowledge: &Knowledge) -> Result<SolverStep, NoSolution> {
     let problem = Problem::new(roots, knowledge);
     match pubgrub::resolve(&problem, START_PACKAGE.to_owned(), START_RANK) {
-        Ok(ranks) => Ok(Step::Done(problem.build_solution(ranks))),
+        Ok(ranks) => Ok(SolverStep::Done(problem.build_solution(ranks))),
         Err(PubGrubError::NoSolution(proof)) => Err(explain::explain_failure(&problem, &proof)),
-        // `Problem` interrupts PubGrub with a `Need` when it reaches a rock that was not fetched.
+        // `Problem` interrupts PubGrub with a `NeededRock` when it reaches a rock that was not fetched.
         Err(
             PubGrubError::ErrorRetrievingDependencies { source, .. }
             | PubGrubError::ErrorChoosingVersion { source, .. }
             | PubGrubError::ErrorInShouldCancel(source),
-        ) => Ok(Step::Fetch(source)),
+        ) => Ok(SolverStep::Fetch(source)),
     }
 }
 
@@ -123,13 +123,13 @@ enum CandidateState<'a> {
 
 /// The input of [`solve`] in PubGrub's terms.
 struct Problem<'a> {
-    roots: &'a [Root],
+    roots: &'a [RootPlugin],
     knowledge: &'a Knowledge,
     candidates: BTreeMap<&'a str, Vec<Candidate<'a>>>,
 }
 
 impl<'a> Problem<'a> {
-    fn new(roots: &'a [Root], knowledge: &'a Knowledge) -> Self {
+    fn new(roots: &'a [RootPlugin], knowledge: &'a Knowledge) -> Self {
         let mut candidates: BTreeMap<&str, Vec<Candidate<'_>>> = BTreeMap::new();
         // Rank `NAME` before `USER/NAME`, so that a requirement without a user prefers `NAME`.
         let rocks = knowledge.versions.iter();
@@ -249,7 +249,7 @@ impl<'a> Problem<'a> {
     /// breadth first, so each chain is a shortest one.
     fn dependency_chains(
         &self,
-        root: &Root,
+        root: &RootPlugin,
         chosen: &BTreeMap<String, Candidate<'_>>,
     ) -> BTreeMap<String, String> {
         let mut chains = BTreeMap::new();
@@ -284,7 +284,7 @@ impl DependencyProvider for Problem<'_> {
     type Priority = Reverse<(usize, String)>;
     /// The reason why a version is unavailable.
     type M = &'static str;
-    type Err = Need;
+    type Err = NeededRock;
 
     fn prioritize(
         &self,
@@ -299,7 +299,11 @@ impl DependencyProvider for Problem<'_> {
         Reverse((choices, name.clone()))
     }
 
-    fn choose_version(&self, name: &String, ranks: &Ranges<usize>) -> Result<Option<usize>, Need> {
+    fn choose_version(
+        &self,
+        name: &String,
+        ranks: &Ranges<usize>,
+    ) -> Result<Option<usize>, NeededRock> {
         let count = if name == START_PACKAGE {
             1
         } else {
@@ -312,7 +316,7 @@ impl DependencyProvider for Problem<'_> {
         &self,
         name: &String,
         rank: &usize,
-    ) -> Result<Dependencies<String, Ranges<usize>, Self::M>, Need> {
+    ) -> Result<Dependencies<String, Ranges<usize>, Self::M>, NeededRock> {
         const UNUSABLE: Dependencies<String, Ranges<usize>, &str> =
             Dependencies::Unavailable("unusable");
 
@@ -321,7 +325,7 @@ impl DependencyProvider for Problem<'_> {
             None => self.root_requirements().collect(),
             Some(&candidate) => match self.state_of(candidate) {
                 CandidateState::NotFetched => {
-                    return Err(Need {
+                    return Err(NeededRock {
                         name: candidate.rock.to_owned(),
                         version: candidate.version.clone(),
                     });

@@ -5,26 +5,26 @@ use std::hint::black_box;
 use std::sync::LazyLock;
 
 use kctl_protocol::rehearsal::IntendedEffects;
-use kctl_rehearsal::behaviour::format::{Behaviour, Kong};
-use kctl_rehearsal::behaviour::{Recording, Secrets, compare, restore_plan};
+use kctl_rehearsal::behaviour::format::{Behaviour, SavedKong};
+use kctl_rehearsal::behaviour::{BehaviourSecrets, Recording, compare, restore_plan};
 use kctl_rehearsal::outputs::Outputs;
-use kctl_rehearsal::plan::{Plan, Route};
-use kctl_rehearsal::run::{Answer, Exchange, Lines, Message, Run};
+use kctl_rehearsal::plan::{PlannedRoute, RehearsalPlan};
+use kctl_rehearsal::run::{ClientResponse, Exchange, Lines, Message, Run};
 use serde_json::json;
 
-static GATEWAY: LazyLock<Plan> = LazyLock::new(|| {
-    let route = Route {
+static GATEWAY: LazyLock<RehearsalPlan> = LazyLock::new(|| {
+    let route = PlannedRoute {
         label: "pay".into(),
-        ..Route::default()
+        ..PlannedRoute::default()
     };
-    Plan {
+    RehearsalPlan {
         document: json!({"plugins": [{"name": "guard", "config": {"key": "Open/Sesame"}}]}),
         routes: [("1".into(), route)].into(),
-        ..Plan::default()
+        ..RehearsalPlan::default()
     }
 });
-static SECRETS: LazyLock<Secrets> = LazyLock::new(|| {
-    Secrets::collect(
+static SECRETS: LazyLock<BehaviourSecrets> = LazyLock::new(|| {
+    BehaviourSecrets::collect(
         &GATEWAY,
         &BTreeMap::from([("guard", None)]),
         &BTreeMap::new(),
@@ -48,7 +48,7 @@ fn replay(behaviour: &Behaviour) {
         return;
     };
     let recording = Recording {
-        kong: &Kong {
+        kong: &SavedKong {
             version: "3.9.1".into(),
             stand_in: false,
         },
@@ -61,13 +61,13 @@ fn replay(behaviour: &Behaviour) {
     black_box(compare(&restored, &recording, IntendedEffects::default()));
 }
 
-fn answer_all(plan: &Plan, status: u16) -> Run {
+fn answer_all(plan: &RehearsalPlan, status: u16) -> Run {
     let message = Message {
         headers: vec![("x-a".into(), status.to_string())],
         body: br#"{"message":"no"}"#.to_vec(),
     };
     let exchange = Exchange {
-        answer: Answer::Response { status, message },
+        answer: ClientResponse::Response { status, message },
         upstream: None,
         route_id: Some("1".into()),
         calls: Vec::new(),

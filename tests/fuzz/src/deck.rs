@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::hint::black_box;
 
-use kctl_kong_config::Entry;
-use kctl_kong_config::deck::{self, DeckProblem, Source};
-use kctl_kong_config::declarative::{self, Edit};
+use kctl_kong_config::ConfigEntry;
+use kctl_kong_config::deck::{self, DeckProblem, DeckSource};
+use kctl_kong_config::declarative::{self, DeclarativeEdit};
 
 const NEW_ENTRY: &[u8] = b"{_format_version: '3.0', plugins: [
   {name: guard, id: 00000000-0000-4000-8000-000000000001, config: {keys: [a]}}]}";
@@ -21,30 +21,30 @@ pub fn run(input: &[u8]) {
     }
 }
 
-fn check_export(entries: &[Entry]) {
+fn check_export(entries: &[ConfigEntry]) {
     let exported = deck::write(entries, &BTreeSet::new());
     let reread = read_entries(exported.as_bytes()).unwrap();
     assert_eq!(deck::write(&reread, &BTreeSet::new()), exported);
 }
 
 fn check_edit(text: &str) {
-    let edit = Edit {
+    let edit = DeclarativeEdit {
         put: read_entries(NEW_ENTRY).unwrap(),
         delete: [DELETED_ID.to_owned()].into(),
-        ..Edit::default()
+        ..DeclarativeEdit::default()
     };
     if let Ok(edited) = edit.apply(text) {
         declarative::read(&edited).unwrap();
     }
 }
 
-fn read_entries(bytes: &[u8]) -> Result<Vec<Entry>, Vec<DeckProblem>> {
+fn read_entries(bytes: &[u8]) -> Result<Vec<ConfigEntry>, Vec<DeckProblem>> {
     let located = deck::read(&as_files(bytes), &look_up)?.entries;
     Ok(located.into_iter().map(|located| located.entry).collect())
 }
 
-fn as_files(bytes: &[u8]) -> [Source<'_>; 1] {
-    [Source {
+fn as_files(bytes: &[u8]) -> [DeckSource<'_>; 1] {
+    [DeckSource {
         name: "kong.yaml",
         bytes,
     }]

@@ -9,7 +9,7 @@ use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::conf::nginx_conf::{self, includes};
 use kctl_kong::logs::rejections::RejectionLog;
 use kctl_kong::logs::{access_log, entry, error_log, kong_messages, subject, uncaught};
-use kctl_log_format::{Format, TimeParser};
+use kctl_log_format::{LogFormat, TimeParser};
 
 const MASTER_PID: i32 = 1;
 
@@ -39,11 +39,11 @@ fn match_includes(prefix: &Path, conf: &str) {
     }
 }
 
-fn find_formats(prefix: &Path, conf: &str) -> Vec<Format> {
+fn find_formats(prefix: &Path, conf: &str) -> Vec<LogFormat> {
     // To follow an `include` would make the result depend on the machine's files.
     if conf.is_empty() || conf.contains("include") {
         match_includes(prefix, conf);
-        return Vec::from_iter(Format::combined());
+        return Vec::from_iter(LogFormat::combined());
     }
     fs::write(prefix.join("nginx.conf"), conf).unwrap();
     let logs = [
@@ -53,7 +53,7 @@ fn find_formats(prefix: &Path, conf: &str) -> Vec<Format> {
     logs.into_iter().flatten().map(|log| log.format).collect()
 }
 
-fn read_access_log(format: &Format, log: &[u8]) {
+fn read_access_log(format: &LogFormat, log: &[u8]) {
     let mut buffer = Vec::new();
     let mut times = TimeParser::default();
     for line in log.split(|byte| *byte == b'\n') {

@@ -2,7 +2,7 @@
 
 use std::hint::black_box;
 
-use kctl_lint::instance::{self, Changes};
+use kctl_lint::instance::{self, InstanceEdits};
 use kctl_package::lua::{Scan, stream_tokens, visit_strings};
 use kctl_package::{LoadOptions, Package, import, rock};
 use kctl_protocol::name::PluginName;
@@ -55,7 +55,7 @@ fn make_instance(input: &[u8]) {
     ];
     let Some(package) = pack(&files) else { return };
     if let Ok(changed) = instance::with_priority(&package, 7) {
-        assert_eq!(Changes::of(&changed).priority, Some(7));
+        assert_eq!(InstanceEdits::of(&changed).priority, Some(7));
     }
     let name = PluginName::parse("second").unwrap();
     black_box(instance::rename_modules(package.into(), &name).ok());

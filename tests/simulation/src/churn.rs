@@ -22,7 +22,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::lease::LEASE_MS;
 use kctl_state::state::Command;
 use kctl_state::state::ephemeral::{AgentStart, EphemeralAgent, EphemeralChange};
-use kctl_state::state::operation::{Operation, Phase, StepKind, Verdict};
+use kctl_state::state::operation::{NodeVerdict, Operation, Phase, StepKind};
 
 use super::applier::LEASE_MARGIN_MS;
 use super::invariants::{CheckResult, Snapshot, require};
@@ -74,7 +74,7 @@ impl ChurnChecker {
                 }
                 let verified = verdicts
                     .iter()
-                    .filter(|(_, verdict)| **verdict == Verdict::Verified);
+                    .filter(|(_, verdict)| **verdict == NodeVerdict::Verified);
                 for (node, _) in verified {
                     self.proofs
                         .entry(node.clone())

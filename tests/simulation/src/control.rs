@@ -19,7 +19,7 @@ use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
 use kctl_rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason};
 use kctl_state::desired::node_spec;
 use kctl_state::state::ephemeral::EphemeralAgent;
-use kctl_state::state::operation::Verdict;
+use kctl_state::state::operation::NodeVerdict;
 use kctl_state::state::{ClusterState, Command, LogStamp, apply, plan_registration};
 use kctl_views::ViewSources;
 
@@ -206,11 +206,12 @@ impl Member {
     /// Checks that each node is verified by a report from the registered start of its agent (I15).
     fn check_verdicts_are_current(
         &self,
-        verdicts: &BTreeMap<NodeId, Verdict>,
+        verdicts: &BTreeMap<NodeId, NodeVerdict>,
     ) -> Result<(), Violation> {
         for (node, verdict) in verdicts {
             let registered_boot = self.state.nodes.get(node).map(|record| &record.boot);
-            if *verdict == Verdict::Verified && self.reported_boots.get(node) != registered_boot {
+            if *verdict == NodeVerdict::Verified && self.reported_boots.get(node) != registered_boot
+            {
                 return Err(Violation::new(
                     "I15",
                     format!("the verdict on {node} is based on a former start of its agent"),

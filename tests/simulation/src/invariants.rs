@@ -33,7 +33,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_state::state::ephemeral::EphemeralChange;
 use kctl_state::state::maintenance::NodeChange;
 use kctl_state::state::operation::{
-    Operation, OperationKind, Phase, Step, StepKind, StepPhase, Verdict,
+    NodeVerdict, Operation, OperationKind, OperationStep, Phase, StepKind, StepPhase,
 };
 use kctl_state::state::{ClusterState, Command, invariants};
 
@@ -270,7 +270,7 @@ impl Checker {
         let offender = step
             .nodes
             .iter()
-            .filter(|(_, entry)| entry.verdict == Some(Verdict::Verified))
+            .filter(|(_, entry)| entry.verdict == Some(NodeVerdict::Verified))
             .map(|(node, _)| node)
             .find(|node| snapshot.has_loaded(node, plugin));
         require("I7", offender.is_none(), || {
@@ -331,9 +331,11 @@ fn check_abort_is_in_time(operation: &Operation) -> CheckResult {
 fn check_dispatch(operation: &Operation, step: usize) -> CheckResult {
     let id = &operation.id;
     let earlier_steps = &operation.steps[..step];
-    require("I7", earlier_steps.iter().all(Step::is_over), || {
-        format!("{id} began step {step} before an earlier barrier was passed")
-    })?;
+    require(
+        "I7",
+        earlier_steps.iter().all(OperationStep::is_over),
+        || format!("{id} began step {step} before an earlier barrier was passed"),
+    )?;
     require("I7", operation.cursor == step, || {
         format!("{id} began step {step}, which is not its current one")
     })?;
@@ -357,7 +359,7 @@ fn check_dispatch(operation: &Operation, step: usize) -> CheckResult {
 /// Such a step comes after every node with an Admin API has dropped the plugin.
 fn disables_nodes_without_admin_api(
     operation: &Operation,
-    step: &Step,
+    step: &OperationStep,
     snapshot: &Snapshot<'_>,
 ) -> bool {
     // A wave whose ephemeral nodes have all gone drops nothing.

@@ -2,7 +2,7 @@
 //! works on what one member knows, which may be out of date. It returns `None` if the request is
 //! rejected or would change nothing.
 
-use kctl_admission::{Decision, Obstacle, hybrid};
+use kctl_admission::{BlockingOperation, Decision, hybrid};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
@@ -91,7 +91,7 @@ pub fn undo(
         None => Command::StartOperation {
             operation: new_operation(kctl_admission::undo(sources, &request))?,
         },
-        Some(Obstacle::Harmful(id)) => abort_command(
+        Some(BlockingOperation::Harmful(id)) => abort_command(
             sources.state,
             &sources.state.operations[&id],
             request.request_id,

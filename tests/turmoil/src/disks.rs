@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kctl_protocol::fault::Fault;
-use kctl_raft::{Disk, DiskWrite, Disks, Record};
+use kctl_raft::{Disk, DiskWrite, Disks, KeyValue};
 
 /// All disks of one member, by directory.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<Record>> {
+    fn scan(&self, prefix: &[u8]) -> io::Result<Vec<KeyValue>> {
         let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
         let matching = records
             .range(prefix.to_vec()..)

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::DeclarativeEdit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::secret::KongText;
 use kctl_kong_model::Conf;
@@ -25,9 +25,9 @@ use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::{Entity, Failure, LatePlane, PreflightCheck, StepWord};
 use kctl_reconcile::config_task::FileProgress;
 use kctl_reconcile::gateway::{
-    ChangeRehearsal, Changes, ConfigChecks, Configurations, EnactError, Entities, Intent,
-    KongObservation, Pace, Preflight, ProbeOutcome, Progress, Rehearsal, RehearsalReports,
-    RouteSets, Runtime, Traffic, TrafficSample,
+    ChangeRehearsal, ConfigChecks, Configurations, EnactError, Entities, Intent, KongObservation,
+    Pace, PluginListChanges, Preflight, ProbeOutcome, ProgressCallback, RehearsalReports,
+    RehearsedUpgrades, RouteSets, Runtime, Traffic, TrafficSample,
 };
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use rand::RngExt as _;
@@ -191,7 +191,7 @@ impl Runtime for Kong {
 }
 
 #[async_trait]
-impl Changes for Kong {
+impl PluginListChanges for Kong {
     /// Entities have no schema here, so an upgrade breaks none.
     async fn preflight(
         &self,
@@ -212,7 +212,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         how: Preflight,
         checks: &ConfigChecks,
-        rehearsal: Rehearsal<'_>,
+        rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
         let check = self.preflight(wanted, how, checks).await?;
         let requests = self.sleep_random_ms(20..300);
@@ -276,7 +276,7 @@ impl Changes for Kong {
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         _: &Intent,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), EnactError> {
         if self.try_prove(wanted) {
             return Ok(());
@@ -322,7 +322,11 @@ impl Changes for Kong {
     /// Nothing to interrupt: the simulated verification takes at most 300 ms.
     fn give_up_proof(&self) {}
 
-    async fn roll_back(&self, before: &WantedPlugins, _: Progress<'_>) -> Result<(), Failure> {
+    async fn roll_back(
+        &self,
+        before: &WantedPlugins,
+        _: ProgressCallback<'_>,
+    ) -> Result<(), Failure> {
         let target = self.rollback_target(before);
         if !self.try_prove(&target) {
             self.write_conf(&target);
@@ -469,11 +473,15 @@ impl Configurations for Kong {
         Err(no_configurations())
     }
 
-    async fn check_can_declare(&self, _: &Edit) -> Result<(), Failure> {
+    async fn check_can_declare(&self, _: &DeclarativeEdit) -> Result<(), Failure> {
         Err(no_configurations())
     }
 
-    async fn declare(&self, _: &Edit, _: bool) -> Result<BTreeMap<String, Failure>, Failure> {
+    async fn declare(
+        &self,
+        _: &DeclarativeEdit,
+        _: bool,
+    ) -> Result<BTreeMap<String, Failure>, Failure> {
         Err(no_configurations())
     }
 }

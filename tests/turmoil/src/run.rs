@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, SystemTime};
 
-use kctl_control_plane::config::{Config as MemberConfig, Listen};
-use kctl_control_plane::ports::Ports as MemberPorts;
+use kctl_control_plane::config::{Listen, MemberConfig};
+use kctl_control_plane::ports::MemberPorts;
 use kctl_control_plane::server;
-use kctl_node_agent::config::{Config as AgentConfig, Drift, KongSection};
-use kctl_node_agent::entry::{self, Ports as AgentPorts};
+use kctl_node_agent::config::{DriftPolicy, KongSection, NodeAgentConfig as AgentConfig};
+use kctl_node_agent::entry::{self, AgentPorts};
 use kctl_protocol::runtime;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::MemberAddress;
@@ -294,7 +294,7 @@ fn add_agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &SharedWorld) {
             tls: Default::default(),
             state_dir: root.join("state"),
             lua_dir: root.join("lua"),
-            drift: Drift::Heal,
+            drift: DriftPolicy::Heal,
             kong: KongSection {
                 reload_interval_ms: Some(300),
                 ..KongSection::default()

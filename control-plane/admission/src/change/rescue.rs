@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
 use kctl_rollout::traffic::{self, ongoing};
-use kctl_state::state::changes::effects::{Effect, Part};
+use kctl_state::state::changes::effects::{ChangePart, PartEffect};
 use kctl_state::state::configs::ConfigRevision;
 use kctl_views::ViewSources;
 
 /// Whether clients are harmed in a way that may come from the effect.
-pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect<'_>) -> bool {
+pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEffect<'_>) -> bool {
     let ViewSources {
         state, fleet, now, ..
     } = sources;
-    if let Part::Configs(revision) = effect.part
+    if let ChangePart::Configs(revision) = effect.part
         && (revision.harm().is_some() || is_denying(sources, group, effect.plugin, revision))
     {
         return true;
@@ -54,9 +54,9 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &Effect
 pub(super) fn list_suspects(
     sources: ViewSources<'_>,
     group: &GroupName,
-    effects: &[Effect<'_>],
+    effects: &[PartEffect<'_>],
 ) -> BTreeSet<String> {
-    let throws = |effect: &&Effect<'_>| {
+    let throws = |effect: &&PartEffect<'_>| {
         list_reached_nodes(sources, group, effect.part)
             .iter()
             .flat_map(|node| ongoing::list(sources.state, sources.fleet, node, sources.now))
@@ -76,19 +76,20 @@ pub(super) fn list_suspects(
         .collect()
 }
 
-fn may_cause(effect: &Effect<'_>, series: &ongoing::Series<'_>) -> bool {
-    let came_first = matches!(effect.part, Part::Configs(revision) if series.precedes(revision));
+fn may_cause(effect: &PartEffect<'_>, series: &ongoing::ErrorSeries<'_>) -> bool {
+    let came_first =
+        matches!(effect.part, ChangePart::Configs(revision) if series.precedes(revision));
     series.error.plugin == effect.plugin && !came_first
 }
 
 fn list_reached_nodes<'a>(
     sources: ViewSources<'a>,
     group: &'a GroupName,
-    part: Part<'_>,
+    part: ChangePart<'_>,
 ) -> BTreeSet<&'a NodeId> {
     let ViewSources { state, fleet, .. } = sources;
     let mut nodes: BTreeSet<_> = state.nodes_of(group).map(|(node, _)| node).collect();
-    if matches!(part, Part::Configs(_)) {
+    if matches!(part, ChangePart::Configs(_)) {
         // Configurations also reach data planes in other groups.
         let serving = NodeTraffic::of_serving_nodes(state, fleet, group);
         nodes.extend(serving.iter().map(|traffic| traffic.node));

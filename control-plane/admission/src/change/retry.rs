@@ -3,7 +3,7 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
-use kctl_state::state::changes::Change;
+use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::operation::RequestKey;
 use kctl_views::ViewSources;
 
@@ -50,14 +50,14 @@ fn find_earlier<'a>(
     sources: ViewSources<'a>,
     group: &GroupName,
     key: &RequestKey,
-) -> Option<&'a Change> {
+) -> Option<&'a ChangeRecord> {
     let changes = &sources.state.groups.get(group)?.changes;
     changes
         .iter()
         .rfind(|change| change.intent.is_some() && change.request.id == key.id)
 }
 
-fn explain_reuse(earlier: &Change, detail: &str) -> Fault {
+fn explain_reuse(earlier: &ChangeRecord, detail: &str) -> Fault {
     let message = format!(
         "request id {} belongs to change {}, {detail}",
         earlier.request.id, earlier.number

@@ -17,13 +17,13 @@ use std::collections::BTreeSet;
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
-use kctl_rollout::undo::{Obstacle, UndoPlanner, Verdict};
-use kctl_state::state::changes::effects::{Effect, Part};
-use kctl_state::state::changes::{self, Change, ChangeStep};
+use kctl_rollout::undo::{UndoObstacle, UndoPlanner, UndoVerdict};
+use kctl_state::state::changes::effects::{ChangePart, PartEffect};
+use kctl_state::state::changes::{self, ChangeRecord, ChangeStep};
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{Operation, RequestKey};
@@ -47,7 +47,7 @@ pub fn plan_undo(
     let name = request::parse_group(&request.group)?;
     max_watch::validate(request.max_watch_ms)?;
     let key = build_key(state.groups.get(&name), request)?;
-    let change = Change::new(
+    let change = ChangeRecord::new(
         ChangeKind::Undo,
         key,
         request::parse_reason(&request.reason)?,
@@ -106,7 +106,7 @@ fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<R
     })
 }
 
-fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Change, Fault> {
+fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a ChangeRecord, Fault> {
     if id != NEWEST {
         return group.change(id).ok_or_else(|| changes::not_found(name, id));
     }
@@ -120,7 +120,7 @@ fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Ch
 }
 
 /// An automatic repair has no undo, and must not hide the last command.
-fn find_newest(changes: &[Change]) -> Option<&Change> {
+fn find_newest(changes: &[ChangeRecord]) -> Option<&ChangeRecord> {
     changes.iter().rfind(|change| !change.is_automatic_repair())
 }
 
@@ -129,7 +129,7 @@ struct Planner<'a> {
     request: &'a v1::UndoChangeRequest,
     name: &'a GroupName,
     group: &'a Group,
-    undone: &'a Change,
+    undone: &'a ChangeRecord,
     history: UndoPlanner<'a>,
 }
 
@@ -140,8 +140,8 @@ impl<'a> Planner<'a> {
         self.add_abort(plan, &effects);
         for of_step in order_steps(&effects) {
             match of_step[0].part {
-                Part::Configs(revision) => self.add_revert(plan, revision, of_step)?,
-                Part::Release(_) => self.add_returns_and_removals(plan, of_step)?,
+                ChangePart::Configs(revision) => self.add_revert(plan, revision, of_step)?,
+                ChangePart::Release(_) => self.add_returns_and_removals(plan, of_step)?,
             }
         }
         if plan.change.steps.is_empty() {
@@ -151,7 +151,7 @@ impl<'a> Planner<'a> {
         plan.change.undoes = Some(self.undone.number);
         let suspects = list_suspects(self.sources, self.name, &effects);
         plan.change.is_rescue = !suspects.is_empty();
-        if self.sources.state.feature_level >= Level::SEVEN {
+        if self.sources.state.feature_level >= FeatureLevel::SEVEN {
             plan.change.suspects = suspects;
         }
         let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
@@ -163,7 +163,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The effects to take back, newest first.
-    fn select_effects(&self) -> Result<Vec<Effect<'a>>, Fault> {
+    fn select_effects(&self) -> Result<Vec<PartEffect<'a>>, Fault> {
         let number = self.undone.number;
         let wanted = &self.request.plugins;
         for plugin in wanted {
@@ -185,11 +185,11 @@ impl<'a> Planner<'a> {
         Ok(effects)
     }
 
-    fn ensure_no_return_to_harm(&self, effects: &[Effect<'_>]) -> Result<(), Fault> {
+    fn ensure_no_return_to_harm(&self, effects: &[PartEffect<'_>]) -> Result<(), Fault> {
         let has_cure = effects.iter().any(|effect| {
             matches!(
                 self.history.judge(effect),
-                Verdict::Refused(Obstacle::ReturnsToHarm)
+                UndoVerdict::Refused(UndoObstacle::ReturnsToHarm)
             )
         });
         if !has_cure && !self.undone.is_rescue {
@@ -206,7 +206,7 @@ impl<'a> Planner<'a> {
         Err(Fault::new(Code::UNDO_RETURNS_TO_HARM, message).hint(hint))
     }
 
-    fn add_abort(&self, plan: &mut ChangePlan, effects: &[Effect<'_>]) {
+    fn add_abort(&self, plan: &mut ChangePlan, effects: &[PartEffect<'_>]) {
         let plugins: BTreeSet<_> = list_operations(effects)
             .filter(|operation| !operation.phase.has_ended())
             .map(|operation| operation.plugin.to_string())
@@ -232,20 +232,20 @@ impl<'a> Planner<'a> {
         &self,
         plan: &mut ChangePlan,
         revision: &ConfigRevision,
-        effects: &[Effect<'_>],
+        effects: &[PartEffect<'_>],
     ) -> Result<(), Fault> {
         let mut plugins = BTreeSet::new();
         for effect in effects {
             let plugin = effect.plugin;
             let mut returns = plan.requests.iter().flat_map(|step| &step.undos);
             match self.history.judge(effect) {
-                Verdict::Nothing => {}
-                Verdict::PluginRemoved if !returns.any(|undo| undo.plugin == plugin) => {
+                UndoVerdict::Nothing => {}
+                UndoVerdict::PluginRemoved if !returns.any(|undo| undo.plugin == plugin) => {
                     let warning =
                         format!("{plugin} was removed since, so its configurations are left out");
                     plan.warnings.push(warning);
                 }
-                Verdict::Refused(_) => return Err(self.explain_forgotten("the configurations")),
+                UndoVerdict::Refused(_) => return Err(self.explain_forgotten("the configurations")),
                 _ => drop(plugins.insert(plugin.to_owned())),
             }
         }
@@ -287,7 +287,11 @@ impl<'a> Planner<'a> {
                     "change {number} is a repair, and kctl has not kept the values that it replaced"
                 )
             }
-            _ if self.history.list_effects(number).any(Effect::only_adopts) => {
+            _ if self
+                .history
+                .list_effects(number)
+                .any(PartEffect::only_adopts) =>
+            {
                 format!("change {number} has only adopted configurations, which changed no value")
             }
             (None, _) => format!("nothing of change {number} is in effect"),
@@ -322,10 +326,10 @@ impl<'a> Planner<'a> {
 /// Groups the effects, which are newest first, into the steps of the undo.
 ///
 /// A release that needed `--force-config` rejects the former values. So it goes before they return.
-fn order_steps<'e, 'a>(effects: &'e [Effect<'a>]) -> Vec<&'e [Effect<'a>]> {
+fn order_steps<'e, 'a>(effects: &'e [PartEffect<'a>]) -> Vec<&'e [PartEffect<'a>]> {
     let mut steps: Vec<_> = effects.chunk_by(|a, b| a.step == b.step).collect();
     for index in 1..steps.len() {
-        let follows_revert = matches!(steps[index - 1][0].part, Part::Configs(_));
+        let follows_revert = matches!(steps[index - 1][0].part, ChangePart::Configs(_));
         let is_forced_upgrade = list_operations(steps[index])
             .any(|operation| operation.force_config && operation.previous.is_some());
         if follows_revert && is_forced_upgrade {
@@ -335,15 +339,15 @@ fn order_steps<'e, 'a>(effects: &'e [Effect<'a>]) -> Vec<&'e [Effect<'a>]> {
     steps
 }
 
-fn list_operations<'a>(effects: &[Effect<'a>]) -> impl Iterator<Item = &'a Operation> {
+fn list_operations<'a>(effects: &[PartEffect<'a>]) -> impl Iterator<Item = &'a Operation> {
     effects.iter().filter_map(|effect| match effect.part {
-        Part::Release(operation) => Some(operation),
-        Part::Configs(_) => None,
+        ChangePart::Release(operation) => Some(operation),
+        ChangePart::Configs(_) => None,
     })
 }
 
 /// The files of an `apply` still have the change, so the next run of a pipeline would repeat it.
-pub fn advise_revert_of_commit(undone: &Change) -> Option<String> {
+pub fn advise_revert_of_commit(undone: &ChangeRecord) -> Option<String> {
     let number = undone.number;
     (undone.kind == ChangeKind::Apply)
         .then(|| format!("revert the commit of change {number} too, or apply repeats it"))
@@ -354,13 +358,13 @@ pub fn advise_revert_of_commit(undone: &Change) -> Option<String> {
 /// undoes it anyway.
 pub fn conflict(
     history: &UndoPlanner<'_>,
-    undone: &Change,
-    later: Option<&Change>,
+    undone: &ChangeRecord,
+    later: Option<&ChangeRecord>,
     blocked: &BTreeSet<&str>,
     subject: &str,
     overwrite: SuggestedCommand,
 ) -> Fault {
-    let undo = |change: &Change, plugins: &[String]| {
+    let undo = |change: &ChangeRecord, plugins: &[String]| {
         let command = repeat_undo(change.number, plugins).group(history.name);
         history.is_certain(change, plugins).then_some(command)
     };
@@ -378,7 +382,7 @@ pub fn conflict(
     {
         hints.push(format!("to undo only the rest: {command}"));
     }
-    if history.state.feature_level >= Level::SEVEN {
+    if history.state.feature_level >= FeatureLevel::SEVEN {
         hints.push(format!(
             "to overwrite it: {}",
             overwrite.arg("--overwrite").group(history.name)

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::{Answer, ConfigSet};
+use kctl_kong_config::compare::ConfigComparison;
+use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
@@ -31,7 +31,7 @@ pub struct ComparedRequest {
     /// The set of that revision.
     pub stored: ConfigSet,
     /// The differences, and the set that the request leads to.
-    pub answer: Answer,
+    pub answer: ConfigAnswer,
     /// No fingerprint covers it.
     pub rehearsal: Option<RehearsalResult>,
     /// A sentence about each value that was taken back for its harm before.
@@ -42,7 +42,7 @@ impl ComparedRequest {
     /// A hash of the whole comparison. It covers secret values, so a caller with the read-only role
     /// `viewer` must not get it: it would let them check guesses.
     pub fn fingerprint(&self) -> String {
-        let Answer {
+        let ConfigAnswer {
             comparison, digest, ..
         } = &self.answer;
         self.hash(&(comparison, digest))
@@ -101,7 +101,7 @@ impl ComparedRequest {
     }
 
     pub fn view(&self, can_read_secrets: bool) -> v1::ConfigComparison {
-        let Comparison {
+        let ConfigComparison {
             changes,
             problems,
             unchanged,

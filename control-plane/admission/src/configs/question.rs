@@ -3,7 +3,7 @@
 use kctl_kong_config::exchange::{self, Assumptions, Question, Revert};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_rollout::rehearsal::sort_for_configs;
 use kctl_views::ViewSources;
@@ -14,7 +14,7 @@ use super::{ensure_loaded_everywhere, ensure_not_data_planes, is_read_only};
 pub fn build(
     sources: ViewSources<'_>,
     group: &GroupName,
-    request: exchange::Request,
+    request: exchange::ConfigRequest,
     assumptions: Assumptions,
     can_read_secrets: bool,
 ) -> Result<Question, Fault> {
@@ -73,14 +73,17 @@ pub fn list_nodes_to_ask(
 
 /// The feature level that an agent needs for the question, and for which part of it. An older agent
 /// would ignore that part.
-fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
+fn find_required_level(question: &Question) -> Option<(FeatureLevel, &'static str)> {
     // Assumptions are schemas and routes that Kong will have only by the time of the change.
     if !question.request.patches.is_empty() || question.request.revert.is_some() {
-        Some((Level::SEVEN, "changing single fields"))
+        Some((FeatureLevel::SEVEN, "changing single fields"))
     } else if !question.assumptions.is_empty() {
-        Some((Level::FIVE, "comparing with coming releases and routes"))
+        Some((
+            FeatureLevel::FIVE,
+            "comparing with coming releases and routes",
+        ))
     } else if question.blind {
-        Some((Level::THREE, "comparing with the role viewer"))
+        Some((FeatureLevel::THREE, "comparing with the role viewer"))
     } else {
         None
     }
@@ -91,13 +94,13 @@ fn find_required_level(question: &Question) -> Option<(Level, &'static str)> {
 pub fn take_unsupported_revert(
     sources: ViewSources<'_>,
     group: &GroupName,
-    request: &mut exchange::Request,
+    request: &mut exchange::ConfigRequest,
 ) -> Result<Option<Revert>, Fault> {
     let is_older = |node| {
         sources
             .fleet
             .level(node)
-            .is_some_and(|level| level < Level::SEVEN)
+            .is_some_and(|level| level < FeatureLevel::SEVEN)
     };
     let mut nodes = sources.state.staying_nodes_of(group);
     let Some((node, _)) = nodes.find(|(id, node)| node.facts.has_admin_api && is_older(id)) else {

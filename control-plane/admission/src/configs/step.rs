@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::{Entry, exchange};
+use kctl_kong_config::{ConfigEntry, exchange};
 use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_state::state::ClusterState;
-use kctl_state::state::changes::Change;
-use kctl_state::state::changes::effects::{self, Part};
+use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::changes::effects::{self, ChangePart};
 use kctl_state::state::operation::RequestKey;
 
 use super::update::ConfigUpdate;
@@ -25,7 +25,7 @@ pub fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
     parse_step(step).map(drop)
 }
 
-pub fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::Request, Fault> {
+pub fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::ConfigRequest, Fault> {
     let configs = step.configs.as_ref().ok_or_else(|| {
         Fault::new(
             Code::INVALID_REQUEST,
@@ -39,9 +39,9 @@ pub fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::Request, Fau
 /// The update that makes the revision of step `index`.
 pub fn build_update(
     group: &GroupName,
-    change: &Change,
+    change: &ChangeRecord,
     index: usize,
-    request: exchange::Request,
+    request: exchange::ConfigRequest,
 ) -> ConfigUpdate {
     // The id alone identifies the step.
     let key = RequestKey {
@@ -58,7 +58,7 @@ pub fn build_update(
 pub fn list_later_revisions(
     state: &ClusterState,
     group: &GroupName,
-    change: &Change,
+    change: &ChangeRecord,
 ) -> BTreeSet<u32> {
     let Some(group) = state.groups.get(group) else {
         return BTreeSet::new();
@@ -67,13 +67,13 @@ pub fn list_later_revisions(
         .into_iter()
         .filter(|effect| effect.change.number > change.number && effect.undone_by.is_none())
         .filter_map(|effect| match effect.part {
-            Part::Configs(revision) => Some(revision.number),
-            Part::Release(_) => None,
+            ChangePart::Configs(revision) => Some(revision.number),
+            ChangePart::Release(_) => None,
         })
         .collect()
 }
 
-pub fn list_removed_plugins(change: &Change) -> Vec<String> {
+pub fn list_removed_plugins(change: &ChangeRecord) -> Vec<String> {
     let removals = change
         .steps
         .iter()
@@ -90,7 +90,7 @@ pub fn outdated(subject: &str) -> Fault {
 /// rehearsal has masked the values in its finding.
 pub fn ensure_no_problem(
     comparison: &v1::ConfigComparison,
-    entries: &[Entry],
+    entries: &[ConfigEntry],
 ) -> Result<(), Fault> {
     let Some(problem) = comparison.problems.first() else {
         return Ok(());

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::Entry;
-use kctl_kong_config::compare::Change;
+use kctl_kong_config::ConfigEntry;
+use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::exchange::{ConfigSet, Question};
 use kctl_protocol::name::GroupName;
 use kctl_state::state::ClusterState;
@@ -24,9 +24,9 @@ pub fn list_plugins(state: &ClusterState, group: &GroupName, set: &ConfigSet) ->
 
 /// Takes the entries of `plugins` out of the question's set. An entry that the request deletes
 /// stays, so that the agent drops it from the new set.
-pub fn take_out(question: &mut Question, plugins: &BTreeSet<String>) -> Vec<Entry> {
+pub fn take_out(question: &mut Question, plugins: &BTreeSet<String>) -> Vec<ConfigEntry> {
     let deleted = &question.request.delete;
-    let is_deleted = |entry: &Entry| entry.id.as_ref().is_some_and(|id| deleted.contains(id));
+    let is_deleted = |entry: &ConfigEntry| entry.id.as_ref().is_some_and(|id| deleted.contains(id));
     let set = &mut question.stored;
     let taken: Vec<_> = set
         .entries
@@ -43,16 +43,16 @@ pub fn take_out(question: &mut Question, plugins: &BTreeSet<String>) -> Vec<Entr
 
 /// Adds a change for each entry of `plugins` that [`take_out`] has left in `set`. Kong lacks its
 /// entity, so the agent reports none.
-pub fn add_deletions(changes: &mut Vec<Change>, set: &ConfigSet, plugins: &BTreeSet<String>) {
+pub fn add_deletions(changes: &mut Vec<EntityChange>, set: &ConfigSet, plugins: &BTreeSet<String>) {
     for entry in &set.entries {
-        let is_own = |change: &Change| entry.id.as_ref() == Some(&change.id);
+        let is_own = |change: &EntityChange| entry.id.as_ref() == Some(&change.id);
         if plugins.contains(&entry.name) && !changes.iter().any(is_own) {
-            changes.push(Change::forget(entry));
+            changes.push(EntityChange::forget(entry));
         }
     }
 }
 
-pub fn put_back(set: &mut ConfigSet, entries: &[Entry]) {
+pub fn put_back(set: &mut ConfigSet, entries: &[ConfigEntry]) {
     set.entries.extend_from_slice(entries);
     let ids = entries.iter().filter_map(|entry| entry.id.clone());
     set.owned.extend(ids);

@@ -5,8 +5,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::ClusterState;
-use kctl_state::state::changes::Change;
-use kctl_state::state::changes::effects::{self, Part, has_ended_harm};
+use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::changes::effects::{self, ChangePart, has_ended_harm};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{RequestKey, TrafficCheck};
 use kctl_views::ViewSources;
@@ -59,7 +59,7 @@ pub fn is_rescue(sources: ViewSources<'_>, name: &GroupName, target: u32) -> boo
     effects::list(sources.state, group, &group.changes)
         .into_iter()
         .filter(|effect| effect.undone_by.is_none())
-        .filter(|effect| matches!(effect.part, Part::Configs(revision) if revision.number > target))
+        .filter(|effect| matches!(effect.part, ChangePart::Configs(revision) if revision.number > target))
         .any(|effect| is_harm_seen(sources, name, &effect))
 }
 
@@ -73,7 +73,11 @@ pub fn revision_not_found(group: &GroupName, to: u32) -> Fault {
     Fault::new(Code::REVISION_NOT_FOUND, message).hint("kctl config history")
 }
 
-pub fn suggest_repeat(state: &ClusterState, name: &GroupName, undo: &Change) -> SuggestedCommand {
+pub fn suggest_repeat(
+    state: &ClusterState,
+    name: &GroupName,
+    undo: &ChangeRecord,
+) -> SuggestedCommand {
     let number = undo.undoes.unwrap_or_default();
     let undone = state
         .groups
@@ -88,7 +92,7 @@ pub fn suggest_repeat(state: &ClusterState, name: &GroupName, undo: &Change) -> 
 }
 
 /// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
-pub fn choose_revert_check(undo: &Change, index: usize) -> TrafficCheck {
+pub fn choose_revert_check(undo: &ChangeRecord, index: usize) -> TrafficCheck {
     let is_last_step = index + 1 == undo.steps.len();
     if undo.is_rescue && !is_last_step {
         // The watch would blame this revision for the harm that a later step ends.

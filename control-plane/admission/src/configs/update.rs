@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::compare::Change;
+use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::message::non_empty;
 use kctl_kong_config::{exchange, variables};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::rehearsal::IntendedEffects;
@@ -18,7 +18,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::route_watches::collect_scopes;
 use kctl_state::state::ClusterState;
 use kctl_state::state::changes::incomplete;
-use kctl_state::state::configs::{ConfigRevision, Edits, RevisionWatch};
+use kctl_state::state::configs::{ConfigRevision, RevisionEdits, RevisionWatch};
 use kctl_state::state::operation::{RequestKey, TrafficCheck};
 use kctl_views::ViewSources;
 use kctl_views::configs::summarize;
@@ -34,7 +34,7 @@ use crate::{max_watch, request};
 #[derive(Clone, Debug)]
 pub struct ConfigUpdate {
     pub group: GroupName,
-    pub request: exchange::Request,
+    pub request: exchange::ConfigRequest,
     pub key: RequestKey,
     pub reason: String,
     /// The revision that an undo restores; 0 is the time before the first one.
@@ -68,7 +68,7 @@ pub struct ConfigUpdate {
 
 impl ConfigUpdate {
     /// An ordinary update without preconditions.
-    pub fn new(group: GroupName, request: exchange::Request, key: RequestKey) -> Self {
+    pub fn new(group: GroupName, request: exchange::ConfigRequest, key: RequestKey) -> Self {
         Self {
             group,
             request,
@@ -147,7 +147,7 @@ impl ConfigUpdate {
     /// The changes that had stopped halfway, and that the update makes up for.
     pub fn list_completed_changes(&self, state: &ClusterState) -> BTreeSet<u32> {
         match state.groups.get(&self.group) {
-            Some(group) if self.is_from_files && state.feature_level >= Level::SEVEN => {
+            Some(group) if self.is_from_files && state.feature_level >= FeatureLevel::SEVEN => {
                 let plugins = self.request.list_configured_plugins();
                 incomplete::list_replaced(state, group, self.intent.as_ref(), &plugins)
             }
@@ -165,10 +165,10 @@ impl ConfigUpdate {
     /// Builds the revision, whose sealed set has the digest `sealed_set`.
     pub fn into_revision(
         self,
-        level: Level,
+        level: FeatureLevel,
         compared: &ComparedRequest,
         sealed_set: Digest,
-        edits: Option<Edits>,
+        edits: Option<RevisionEdits>,
         now: Timestamp,
     ) -> ConfigRevision {
         let set = &compared.answer.set;
@@ -203,7 +203,7 @@ impl ConfigUpdate {
             watch,
         };
         // Older members would drop these fields.
-        if level >= Level::SIX {
+        if level >= FeatureLevel::SIX {
             revision.reverts = self.reverts;
             revision.is_rescue = self.is_rescue;
             revision.intent = self.intent;
@@ -214,12 +214,12 @@ impl ConfigUpdate {
     /// Builds the record of what the revision changes. `values` is the digest of its sealed values.
     pub fn record_edits(
         &self,
-        level: Level,
+        level: FeatureLevel,
         compared: &ComparedRequest,
         values: Digest,
         mut variable_fields: SecretFields,
         completes: BTreeSet<u32>,
-    ) -> Edits {
+    ) -> RevisionEdits {
         let answer = &compared.answer;
         let changes = &answer.comparison.changes;
         // A later edit shows a variable's value as its old one, so the recorded fields stay.
@@ -229,11 +229,11 @@ impl ConfigUpdate {
             &self.request.entries,
             changes,
         );
-        let mut edits = Edits {
+        let mut edits = RevisionEdits {
             variable_fields,
             ..record_edits(changes, values)
         };
-        if level >= Level::SEVEN {
+        if level >= FeatureLevel::SEVEN {
             edits.is_repair = self.request.only_restores();
             edits.completes = completes;
             edits.meets_drift.clone_from(&answer.meets_drift);
@@ -250,8 +250,12 @@ impl ConfigUpdate {
 
 /// Builds the watch of a revision: the check for harm to clients after the change. Members can
 /// store a watch from feature level 4, and the routes that it covers from level 5.
-fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Option<RevisionWatch> {
-    if level < Level::FOUR {
+fn build_watch(
+    level: FeatureLevel,
+    update: &ConfigUpdate,
+    changes: &[EntityChange],
+) -> Option<RevisionWatch> {
+    if level < FeatureLevel::FOUR {
         return None;
     }
     let mut watch = RevisionWatch {
@@ -260,11 +264,11 @@ fn build_watch(level: Level, update: &ConfigUpdate, changes: &[Change]) -> Optio
         max_watch_ms: update.max_watch_ms,
         ..RevisionWatch::default()
     };
-    if level >= Level::FIVE {
+    if level >= FeatureLevel::FIVE {
         // A configuration that moves is a deletion and a creation, so both scopes are here.
         watch.scopes = collect_scopes(changes.iter().map(routes_of));
     }
-    if level >= Level::SIX {
+    if level >= FeatureLevel::SIX {
         watch.accepts_denials = update.intended.rejections;
         if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
             watch.separate_scopes = separate_scopes(changes);

@@ -3,7 +3,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, Progress};
+use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, MigrationProgress};
 
 pub(super) fn ensure_no_teardown_is_lacking(
     title: &str,
@@ -39,14 +39,17 @@ pub(super) fn list_warnings(title: &str, plan: &MigrationPlan) -> Vec<String> {
 
 fn is_torn_down(plan: &MigrationPlan, applied: &AppliedMigration) -> bool {
     applied.migration.has_teardown
-        && matches!(applied.progress, Progress::Due(_) | Progress::Finished)
+        && matches!(
+            applied.progress,
+            MigrationProgress::Due(_) | MigrationProgress::Finished
+        )
         && !plan.interrupted.contains(&applied.migration.name)
 }
 
 fn describe_lacking(title: &str, plan: &MigrationPlan) -> String {
     let mut names = Vec::new();
     for applied in plan.lacking() {
-        let note = if applied.progress == Progress::Uncertain {
+        let note = if applied.progress == MigrationProgress::Uncertain {
             " (kctl cannot tell whether it ran)"
         } else if is_torn_down(plan, applied) {
             " (with its teardown)"
@@ -65,16 +68,16 @@ fn describe_lacking(title: &str, plan: &MigrationPlan) -> String {
 
 fn describe_changed(title: &str, applied: &AppliedMigration) -> String {
     let consequence = match applied.progress {
-        Progress::Uncertain => {
+        MigrationProgress::Uncertain => {
             "may have run. If so, Kong will skip it: put the correction into a migration with a \
              new name"
         }
         // Kong runs no new migration while the release lists a pending one.
-        Progress::Pending | Progress::Abandoned => {
+        MigrationProgress::Pending | MigrationProgress::Abandoned => {
             "ran. Kong will skip it, except for its teardown: to correct its first part, replace \
              it by a migration with a new name"
         }
-        Progress::Due(_) | Progress::Finished => {
+        MigrationProgress::Due(_) | MigrationProgress::Finished => {
             "ran. Kong will skip it: put the correction into a migration with a new name"
         }
     };
@@ -94,7 +97,7 @@ mod tests {
     use super::*;
 
     /// The plan of a release that lacks the one applied migration.
-    fn plan(has_teardown: bool, progress: Progress) -> MigrationPlan {
+    fn plan(has_teardown: bool, progress: MigrationProgress) -> MigrationPlan {
         let migration = Migration {
             name: "001_next".into(),
             content: Digest::of(b"first"),
@@ -112,18 +115,18 @@ mod tests {
 
     #[test]
     fn a_lacking_migration_is_named_and_only_a_teardown_that_ran_rejects() {
-        let due = plan(true, Progress::Due(OperationId::default()));
+        let due = plan(true, MigrationProgress::Due(OperationId::default()));
         let interrupted = MigrationPlan {
             interrupted: vec!["001_next".into()],
             ..due.clone()
         };
         for (plan, is_rejected) in [
-            (plan(true, Progress::Finished), true),
+            (plan(true, MigrationProgress::Finished), true),
             (due, true),
             (interrupted, false),
-            (plan(false, Progress::Finished), false),
-            (plan(true, Progress::Pending), false),
-            (plan(true, Progress::Uncertain), false),
+            (plan(false, MigrationProgress::Finished), false),
+            (plan(true, MigrationProgress::Pending), false),
+            (plan(true, MigrationProgress::Uncertain), false),
         ] {
             let result = ensure_no_teardown_is_lacking("a 1.0.0", &plan);
             assert_eq!(result.is_err(), is_rejected, "{plan:?}");
@@ -133,7 +136,7 @@ mod tests {
 
     #[test]
     fn only_other_content_under_the_same_name_gets_the_cure() {
-        let mut plan = plan(true, Progress::Finished);
+        let mut plan = plan(true, MigrationProgress::Finished);
         plan.of_release = vec![plan.applied[0].migration.clone()];
         assert!(list_warnings("a 3.0.0", &plan).is_empty());
         plan.of_release[0].content = Digest::of(b"second");

@@ -18,7 +18,7 @@ use crate::{purpose, request};
 
 /// A running operation that locks a plugin, but must not stop its undo.
 #[derive(Debug)]
-pub enum Obstacle {
+pub enum BlockingOperation {
     /// A dry run gives way to every undo.
     DryRun(OperationId),
     /// The operation causes the harm, so aborting it is the undo.
@@ -34,7 +34,7 @@ pub enum Obstacle {
 pub fn obstacle_to_undo(
     sources: ViewSources<'_>,
     request: &v1::UndoRequest,
-) -> Result<Option<Obstacle>, Fault> {
+) -> Result<Option<BlockingOperation>, Fault> {
     let plugin = request::parse_plugin(&request.plugin)?;
     let group = request::parse_group(&request.group)?;
     let Some(running) = sources.state.operation_on(&group, &plugin) else {
@@ -56,7 +56,7 @@ pub fn obstacle_to_undo(
     let is_locked_by_dry_run = running.policy.rehearsal_only;
     if is_locked_by_dry_run {
         validate_undo()?;
-        return Ok(Some(Obstacle::DryRun(running.id.clone())));
+        return Ok(Some(BlockingOperation::DryRun(running.id.clone())));
     }
 
     // Abort only an operation during which clients are harmed. Never abort one that itself returns
@@ -68,17 +68,17 @@ pub fn obstacle_to_undo(
 
     let is_past_last_step = running.current_step().is_none();
     if is_past_last_step && running.phase == Phase::Progressing {
-        return Ok(Some(Obstacle::Ending(running.id.clone())));
+        return Ok(Some(BlockingOperation::Ending(running.id.clone())));
     }
 
     // An abort only returns to the state before the operation. So it can take the place of the
     // undo only if the request names no revision.
     if request.to == UNSPECIFIED && would_abort_end_harm(sources, running, &harmed_nodes) {
-        return Ok(Some(Obstacle::Harmful(running.id.clone())));
+        return Ok(Some(BlockingOperation::Harmful(running.id.clone())));
     }
 
     validate_undo()?;
-    Ok(Some(Obstacle::InTheWay(running.id.clone())))
+    Ok(Some(BlockingOperation::InTheWay(running.id.clone())))
 }
 
 /// Whether the running operation counts as the cause of the harm.

@@ -12,7 +12,7 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::fence;
-use kctl_state::state::operation::{Step, StepKind};
+use kctl_state::state::operation::{OperationStep, StepKind};
 
 use crate::detach;
 use crate::fleet::Liveness;
@@ -20,7 +20,10 @@ use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
 
 /// Returns what a wave of a removal waits for besides its nodes' verdicts.
-pub(crate) fn check_removal_barrier(round: &PlanningRound<'_>, step: &Step) -> Vec<WaitingOn> {
+pub(crate) fn check_removal_barrier(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+) -> Vec<WaitingOn> {
     let operation = round.operation;
     let needs_scan = fence::required_scan(round.state, operation, operation.cursor).is_some();
     if !needs_scan {

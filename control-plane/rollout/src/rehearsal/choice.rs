@@ -5,30 +5,30 @@
 //! of that batch. They should all rehearse on one node.
 
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::spec::{KongFacts, KongRole, NodeStatus};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Accepted, Operation, Rehearsal};
+use kctl_state::state::operation::{Accepted, Operation, RehearsalState};
 
 use crate::fleet::Fleet;
 
 /// The feature level from which an agent can rehearse.
-const MIN_AGENT_LEVEL: Level = Level::FIVE;
+const MIN_AGENT_LEVEL: FeatureLevel = FeatureLevel::FIVE;
 /// The level from which an agent varies its requests, obeys `--accept rehearsal`, and rehearses
 /// configurations.
-const EXPLORING_AGENT_LEVEL: Level = Level::SIX;
+const EXPLORING_AGENT_LEVEL: FeatureLevel = FeatureLevel::SIX;
 
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Obstacle {
+pub enum RehearsalObstacle {
     Unavailable,
     OtherRelease,
     OldAgent,
 }
 
-impl Obstacle {
+impl RehearsalObstacle {
     /// The text that users see after "not rehearsed, because".
     pub fn reason(self) -> &'static str {
         match self {
@@ -95,13 +95,13 @@ impl Rank {
 /// Whether the sibling's rehearsal went to another node, or cannot run on this one.
 fn rehearses_elsewhere(sibling: &Operation, node: &NodeId, status: &NodeStatus) -> bool {
     match &sibling.rehearsal {
-        Some(Rehearsal::Due) => {
+        Some(RehearsalState::Due) => {
             let can_run_here =
                 sibling.target.includes(node) && runs_former_release(sibling, status);
             !can_run_here
         }
-        Some(Rehearsal::Running(rehearser)) => rehearser.node != *node,
-        Some(Rehearsal::Finished { .. }) | None => false,
+        Some(RehearsalState::Running(rehearser)) => rehearser.node != *node,
+        Some(RehearsalState::Finished { .. }) | None => false,
     }
 }
 
@@ -117,8 +117,8 @@ pub fn choose_node<'a>(
     operation: &Operation,
     siblings: &[&Operation],
     nodes: impl Iterator<Item = &'a NodeId>,
-) -> Result<&'a NodeId, Obstacle> {
-    let mut closest = Obstacle::Unavailable;
+) -> Result<&'a NodeId, RehearsalObstacle> {
+    let mut closest = RehearsalObstacle::Unavailable;
     let mut candidates = Vec::new();
     for node in nodes {
         match ensure_can_rehearse(state, fleet, now, operation, node) {
@@ -139,13 +139,13 @@ fn ensure_can_rehearse<'a>(
     now: Timestamp,
     operation: &Operation,
     node: &NodeId,
-) -> Result<&'a NodeStatus, Obstacle> {
+) -> Result<&'a NodeStatus, RehearsalObstacle> {
     if !fleet.is_kong_running(node, now) || state.is_held(node) {
-        return Err(Obstacle::Unavailable);
+        return Err(RehearsalObstacle::Unavailable);
     }
-    let status = fleet.status(node).ok_or(Obstacle::Unavailable)?;
+    let status = fleet.status(node).ok_or(RehearsalObstacle::Unavailable)?;
     if !runs_former_release(operation, status) {
-        return Err(Obstacle::OtherRelease);
+        return Err(RehearsalObstacle::OtherRelease);
     }
     // An older agent would fail its preflight for a finding that the user has accepted.
     let min_level = if operation.policy.accept.contains(&Accepted::Rehearsal) {
@@ -155,7 +155,7 @@ fn ensure_can_rehearse<'a>(
     };
     match fleet.level(node) {
         Some(level) if level >= min_level => Ok(status),
-        _ => Err(Obstacle::OldAgent),
+        _ => Err(RehearsalObstacle::OldAgent),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the routes of an operation or revision (a [`Part`] of a change) watched for ten minutes
+//! Keeps the routes of an operation or revision (a [`ChangePart`] of a change) watched for ten minutes
 //! after its end.
 //!
 //! A problem must not vanish while its route is broken. So an agent extends a watch while one of
@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::MAX_OVERTIME_MS;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::changes::progress;
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{OperationKind, Phase, TrafficCheck};
@@ -25,7 +25,7 @@ use crate::traffic::watch::choose_limit_ms;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecentPart<'a> {
     pub group: &'a GroupName,
-    pub part: Part<'a>,
+    pub part: ChangePart<'a>,
     /// When its later watch ends, unless it is extended; `None` while it is in progress.
     pub watched_until: Option<Timestamp>,
 }
@@ -34,10 +34,10 @@ impl RecentPart<'_> {
     /// Whether it has passed a check on traffic.
     pub fn has_passed(&self) -> bool {
         let is_checked = match self.part {
-            Part::Release(operation) => {
+            ChangePart::Release(operation) => {
                 operation.phase == Phase::Succeeded && operation.policy.traffic != TrafficCheck::Off
             }
-            Part::Configs(revision) => {
+            ChangePart::Configs(revision) => {
                 let watch = revision.watch.as_ref();
                 revision.harm().is_none()
                     && watch.is_some_and(|watch| watch.check != TrafficCheck::Off)
@@ -66,11 +66,11 @@ pub fn list_watches<'a>(
         .skip_while(|recent| !recent.has_passed());
     let watches = parts.filter_map(|recent| {
         let subject = match recent.part {
-            Part::Release(operation) if operation.kind == OperationKind::Remove => {
+            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {
                 Subject::Removal(operation)
             }
-            Part::Release(operation) => Subject::Release(operation),
-            Part::Configs(revision) => Subject::Revision(&revision.watch.as_ref()?.scopes),
+            ChangePart::Release(operation) => Subject::Release(operation),
+            ChangePart::Configs(revision) => Subject::Revision(&revision.watch.as_ref()?.scopes),
         };
         Some(WatchedChange {
             key: part_key(recent.group, recent.part),
@@ -90,7 +90,7 @@ pub(crate) fn list_parts<'a>(
     suspected: &BTreeSet<&str>,
     now: Timestamp,
 ) -> Vec<RecentPart<'a>> {
-    if state.feature_level < Level::SIX {
+    if state.feature_level < FeatureLevel::SIX {
         return Vec::new();
     }
     let own_group = state.nodes.get(node).map(|record| &record.group);
@@ -125,11 +125,14 @@ pub(crate) fn list_parts<'a>(
 }
 
 /// The kept parts of a group, each with its end if it has one.
-fn list_ends<'a>(state: &'a ClusterState, group: &'a Group) -> Vec<(Part<'a>, Option<Timestamp>)> {
+fn list_ends<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+) -> Vec<(ChangePart<'a>, Option<Timestamp>)> {
     let mut ends = Vec::new();
     for step in group.changes.iter().flat_map(|change| &change.steps) {
         for operation in progress::operations_of(state, step) {
-            ends.push((Part::Release(operation), operation.finished_at));
+            ends.push((ChangePart::Release(operation), operation.finished_at));
         }
     }
     let open: Vec<_> = group
@@ -145,19 +148,19 @@ fn list_ends<'a>(state: &'a ClusterState, group: &'a Group) -> Vec<(Part<'a>, Op
             let limit_ms = choose_limit_ms(watch.max_watch_ms, Some(group));
             let ended_at = watch.written_at.unwrap_or(revision.at).plus_ms(limit_ms);
             let has_ended = !open.contains(&revision.number);
-            ends.push((Part::Configs(revision), has_ended.then_some(ended_at)));
+            ends.push((ChangePart::Configs(revision), has_ended.then_some(ended_at)));
         }
     }
     ends
 }
 
 /// The node through which the part changes configurations, if it does.
-fn find_writer<'a>(group: &'a Group, part: Part<'a>) -> Option<&'a NodeId> {
+fn find_writer<'a>(group: &'a Group, part: ChangePart<'a>) -> Option<&'a NodeId> {
     match part {
-        Part::Release(operation) if operation.kind == OperationKind::Remove => {
+        ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {
             find_applier_or_substitute(operation)
         }
-        Part::Release(_) => None,
-        Part::Configs(_) => group.configs.applier_node(),
+        ChangePart::Release(_) => None,
+        ChangePart::Configs(_) => group.configs.applier_node(),
     }
 }

@@ -14,7 +14,7 @@ use kctl_protocol::traffic::{LuaError, WATCH_MS};
 use kctl_state::state::model::ClusterState;
 
 use super::node_traffic::NodeTraffic;
-use super::verdict::finding::Finding;
+use super::verdict::finding::TrafficFinding;
 use super::verdict::routes::NodeRoutes;
 
 pub(super) use judge::judge;
@@ -31,7 +31,7 @@ pub struct ChangedNode<'a> {
     /// From this time on, all of Kong's workers have the change.
     pub(super) served_at: Timestamp,
     /// Gravest first. Empty if the traffic is not checked.
-    pub(super) findings: Vec<Finding>,
+    pub(super) findings: Vec<TrafficFinding>,
     /// A node that this one is compared with has yet to report on the whole time of the watch.
     pub(super) has_lagging_peer: bool,
 }

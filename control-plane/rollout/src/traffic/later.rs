@@ -23,7 +23,7 @@ use kctl_state::state::operation::Accepted;
 
 use super::node_traffic::NodeTraffic;
 use super::ongoing::{find_served_at, list_configuring_groups};
-use super::verdict::change::{Change, measure_baseline};
+use super::verdict::change::{NodeChangeTraffic, measure_baseline};
 use super::verdict::finding::Harm;
 use super::{onset, reverts, verdict};
 use crate::fleet::Fleet;
@@ -160,7 +160,7 @@ fn find_rises(
     // traffic before the last change may already show the harm of an earlier one.
     let mut rises: Vec<LaterHarm> = Vec::new();
     for at in changes {
-        let change = Change {
+        let change = NodeChangeTraffic {
             node: history,
             at,
             from,

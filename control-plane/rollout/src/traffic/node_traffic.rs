@@ -19,7 +19,7 @@ use kctl_protocol::traffic::TrafficReport;
 use kctl_state::state::model::ClusterState;
 
 use super::reverts;
-use super::verdict::routes::{NodeRoutes, Subject, convert_to_node_time};
+use super::verdict::routes::{NodeRoutes, TestedRequests, convert_to_node_time};
 use crate::fleet::Fleet;
 
 /// A node with traffic reports more often than this.
@@ -113,15 +113,18 @@ impl<'a> NodeTraffic<'a> {
         &self,
         key: &str,
         times: Range<Timestamp>,
-    ) -> BTreeMap<Subject, Counts> {
+    ) -> BTreeMap<TestedRequests, Counts> {
         let on_node = self.history.up_to(times.end).since(times.start);
-        let mut counts = BTreeMap::from([(Subject::Node, on_node)]);
+        let mut counts = BTreeMap::from([(TestedRequests::Node, on_node)]);
         if let Some(watched) = self.routes(key) {
             let times = self.node_time(times.start)..self.node_time(times.end);
-            counts.insert(Subject::Total, watched.total.between(times.clone()).into());
+            counts.insert(
+                TestedRequests::Total,
+                watched.total.between(times.clone()).into(),
+            );
             for (key, route) in &watched.listed {
                 counts.insert(
-                    Subject::Route(*key),
+                    TestedRequests::Route(*key),
                     route.series.between(times.clone()).into(),
                 );
             }

@@ -25,7 +25,7 @@ pub(super) const MAX_LATENESS_MS: u64 = 5_000;
 
 /// A series of one error. Its times are on the leader's clock, if the agent reports a timeline.
 #[derive(Clone, Copy, Debug)]
-pub struct Series<'a> {
+pub struct ErrorSeries<'a> {
     pub node: &'a NodeId,
     pub error: &'a LuaError,
     pub first_at: Timestamp,
@@ -54,12 +54,12 @@ pub fn list<'a>(
     fleet: &'a Fleet,
     node: &'a NodeId,
     now: Timestamp,
-) -> Vec<Series<'a>> {
+) -> Vec<ErrorSeries<'a>> {
     fleet
         .status(node)
         .into_iter()
         .flat_map(list_errors_of_loaded_code)
-        .filter_map(|(error, _)| Series::of(fleet, node, error))
+        .filter_map(|(error, _)| ErrorSeries::of(fleet, node, error))
         .filter(|series| !series.has_ended(state, fleet, now))
         .collect()
 }
@@ -77,7 +77,7 @@ pub fn is_throwing(
         .into_iter()
         .flat_map(list_errors_of_loaded_code)
         .filter(|(error, _)| error.plugin == plugin)
-        .filter_map(|(error, _)| Series::of(fleet, node, error))
+        .filter_map(|(error, _)| ErrorSeries::of(fleet, node, error))
         .any(|series| !series.has_ended(state, fleet, now))
 }
 
@@ -106,7 +106,7 @@ pub fn find_served_at(revision: &ConfigRevision, config_delay_ms: u64) -> Option
     Some(written_at.plus_ms(config_delay_ms))
 }
 
-impl<'a> Series<'a> {
+impl<'a> ErrorSeries<'a> {
     fn of(fleet: &Fleet, node: &'a NodeId, error: &'a LuaError) -> Option<Self> {
         let (first_at, latest_at) = error.ongoing?;
         let traffic = NodeTraffic::of(fleet, node);

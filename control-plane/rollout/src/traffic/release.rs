@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::traffic::WATCH_MS;
-use kctl_state::state::changes::effects::Part;
-use kctl_state::state::operation::{NodeStep, Operation, Step, StepKind, TrafficCheck};
+use kctl_state::state::changes::effects::ChangePart;
+use kctl_state::state::operation::{NodeStep, Operation, OperationStep, StepKind, TrafficCheck};
 
 use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
 use super::total_failure;
-use super::verdict::finding::{Certainty, Finding, Harm, sort_findings};
+use super::verdict::finding::{Certainty, Harm, TrafficFinding, sort_findings};
 use super::watch::{PartWatch, PeerCandidates};
 use super::wave::{is_enforced, is_plugin_in_use};
 use crate::fleet::Fleet;
@@ -24,7 +24,7 @@ use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
 
 /// The watch of the operation, whose current step is `wave`.
-pub(super) fn watch<'a>(round: &PlanningRound<'a>, wave: &Step) -> PartWatch<'a> {
+pub(super) fn watch<'a>(round: &PlanningRound<'a>, wave: &OperationStep) -> PartWatch<'a> {
     let operation = round.operation;
     let mut nodes = list_changed_nodes(round.fleet, operation);
     if operation.policy.traffic != TrafficCheck::Off {
@@ -45,7 +45,7 @@ pub(super) fn watch<'a>(round: &PlanningRound<'a>, wave: &Step) -> PartWatch<'a>
         fleet: round.fleet,
         now: round.now,
         group: &operation.group,
-        part: Part::Release(operation),
+        part: ChangePart::Release(operation),
         is_enforced: is_enforced(operation),
         has_routes: is_plugin_in_use(round),
         nodes,
@@ -64,7 +64,10 @@ pub fn list_changed_nodes<'a>(fleet: &'a Fleet, operation: &Operation) -> Vec<Ch
 /// count, because it finds the release loaded.
 fn find_first_dispatches(operation: &Operation) -> BTreeMap<&NodeId, &NodeStep> {
     let mut dispatches = BTreeMap::new();
-    for (node, entry) in operation.steps_of(StepKind::Enable).flat_map(Step::entries) {
+    for (node, entry) in operation
+        .steps_of(StepKind::Enable)
+        .flat_map(OperationStep::entries)
+    {
         if entry.dispatched_at.is_some() {
             dispatches.entry(node).or_insert(entry);
         }
@@ -95,7 +98,7 @@ fn find_reload<'a>(
 
 fn find_peer_candidates<'a>(
     round: &PlanningRound<'a>,
-    wave: &Step,
+    wave: &OperationStep,
     changed: &[ChangedNode<'a>],
 ) -> PeerCandidates<NodeTraffic<'a>> {
     let dispatches = find_first_dispatches(round.operation);
@@ -125,7 +128,7 @@ fn judge(
     node: &ChangedNode<'_>,
     peers: &[NodeTraffic<'_>],
     is_in_current_wave: bool,
-) -> Vec<Finding> {
+) -> Vec<TrafficFinding> {
     let mut findings = changed_node::judge(round.state, &round.operation.group, node, peers);
     findings.extend(total_failure::find(node, peers));
     sort_findings(&mut findings);

@@ -10,13 +10,15 @@ use kctl_protocol::mutant::Mutant;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 use kctl_state::state::batch;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::command::Command;
-use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
+use kctl_state::state::operation::{
+    Operation, OperationKind, OperationStep, Phase, StepKind, TrafficCheck,
+};
 
 use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
-use super::watch::{BRIEF_WATCH_MS, Need, PartWatch};
+use super::watch::{BRIEF_WATCH_MS, PartWatch, WatchNeed};
 use crate::propagation::wait_for_workers;
 use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
@@ -43,7 +45,7 @@ pub(super) fn watch<'a>(round: &PlanningRound<'a>) -> Option<PartWatch<'a>> {
         fleet: round.fleet,
         now: round.now,
         group,
-        part: Part::Release(operation),
+        part: ChangePart::Release(operation),
         is_enforced: true,
         has_routes: true,
         nodes,
@@ -111,12 +113,15 @@ pub(crate) fn check_watch_after_detach(
         .nodes
         .iter()
         .any(|node| needs_requests(node, round.now));
-    watch.check_traffic(served_at, is_open.then_some(Need::Requests))
+    watch.check_traffic(served_at, is_open.then_some(WatchNeed::Requests))
 }
 
 /// Returns the wait for a busy node of the wave that has not served enough requests without the
 /// plugin.
-pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> Option<WaitingOn> {
+pub(super) fn check_watch_after_wave(
+    round: &PlanningRound<'_>,
+    wave: &OperationStep,
+) -> Option<WaitingOn> {
     let watch = watch(round)?;
     wave.verified_nodes().find_map(|(name, entry)| {
         let traffic = NodeTraffic::of(round.fleet, name)?;
@@ -124,7 +129,7 @@ pub(super) fn check_watch_after_wave(round: &PlanningRound<'_>, wave: &Step) -> 
         let node = ChangedNode::new(traffic, key, entry.dispatched_at?, entry.finished_at?);
         let time = watch.time_since(node.served_at);
         let is_open = needs_requests(&node, round.now) && !time.is_over();
-        is_open.then(|| time.wait_for(&Need::Requests, Some(name)))
+        is_open.then(|| time.wait_for(&WatchNeed::Requests, Some(name)))
     })
 }
 

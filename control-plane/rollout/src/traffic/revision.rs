@@ -18,7 +18,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::changes::progress::is_watched_by_next_step;
 use kctl_state::state::configs::{ConfigRevision, WatchOutcome};
 use kctl_state::state::model::ClusterState;
@@ -27,8 +27,8 @@ use kctl_state::state::operation::TrafficCheck;
 use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
 use super::summary::{self, TrafficSummary};
-use super::verdict::change::Change;
-use super::verdict::finding::{Finding, sort_findings};
+use super::verdict::change::NodeChangeTraffic;
+use super::verdict::finding::{TrafficFinding, sort_findings};
 use super::watch::PartWatch;
 use super::{total_failure, verdict};
 use crate::fleet::Fleet;
@@ -83,7 +83,7 @@ pub(crate) fn evaluate_watch(
         fleet,
         now,
         group,
-        part: Part::Configs(revision),
+        part: ChangePart::Configs(revision),
         is_enforced: record.check == TrafficCheck::Enforce,
         has_routes: !record.scopes.is_empty(),
         nodes,
@@ -147,11 +147,11 @@ fn judge(
     revision: &ConfigRevision,
     node: &ChangedNode<'_>,
     superseded_at: Option<Timestamp>,
-) -> Vec<Finding> {
+) -> Vec<TrafficFinding> {
     // All nodes get a revision at once, so there are no unchanged nodes to compare with.
     let mut findings = changed_node::judge(state, group, node, &[]);
     let baseline_end = find_baseline_end(node);
-    findings.extend(verdict::judge(Change {
+    findings.extend(verdict::judge(NodeChangeTraffic {
         node: node.traffic.history,
         at: baseline_end,
         from: node.served_at.max(baseline_end),
@@ -207,7 +207,7 @@ fn conclude(watch: &PartWatch<'_>, check: TrafficCheck, is_superseded: bool) -> 
     WatchOutcome {
         checked: description.to_sentence(),
         traffic_notes: description.into_notes(watch.state),
-        is_worse: watch.findings().any(Finding::is_clear),
+        is_worse: watch.findings().any(TrafficFinding::is_clear),
         ..WatchOutcome::default()
     }
 }

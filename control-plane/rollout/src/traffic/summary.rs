@@ -15,11 +15,11 @@ mod waves;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::format_latency;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural::count;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic_notes::TrafficNotes;
-use kctl_state::state::operation::{Operation, OperationKind, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationKind, OperationStep, StepKind};
 
 use super::changed_node::ChangedNode;
 use super::verdict::finding::Harm;
@@ -57,14 +57,17 @@ pub fn latest_notes(operation: &Operation) -> Option<&TrafficNotes> {
 }
 
 /// The sentence of a finished step, if it has one. Below feature level 5, only its summary has it.
-pub fn of_step(step: &Step) -> Option<&str> {
+pub fn of_step(step: &OperationStep) -> Option<&str> {
     step.checked
         .as_deref()
         .or_else(|| older_releases::parse_checked(&step.summary))
 }
 
 /// Words the sentence for `step`, if its kind has one.
-pub(crate) fn describe_step(round: &PlanningRound<'_>, step: &Step) -> Option<TrafficSummary> {
+pub(crate) fn describe_step(
+    round: &PlanningRound<'_>,
+    step: &OperationStep,
+) -> Option<TrafficSummary> {
     match step.kind {
         StepKind::Enable => Some(waves::describe_release(round, step)),
         StepKind::Disable => Some(describe_removal(round)),
@@ -86,7 +89,9 @@ fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
             TrafficSummary::unchecked("not checked (the removal is a rescue)")
         }
         // The traffic was not watched: either the cluster cannot do so, or the user declined.
-        None if round.state.feature_level < Level::FOUR => TrafficSummary::unchecked(OLDER_MEMBER),
+        None if round.state.feature_level < FeatureLevel::FOUR => {
+            TrafficSummary::unchecked(OLDER_MEMBER)
+        }
         None => TrafficSummary::unchecked(UNCHECKED),
     }
 }

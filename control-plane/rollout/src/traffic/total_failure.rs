@@ -15,8 +15,8 @@ use kctl_protocol::timeline::Counts;
 use super::changed_node::ChangedNode;
 use super::node_traffic::NodeTraffic;
 use super::verdict::change::{BASELINE_MS, MIN_BASELINE_ANSWERS};
-use super::verdict::finding::{Certainty, Finding, Harm, Patience};
-use super::verdict::routes::{DRASTIC, Subject};
+use super::verdict::finding::{Certainty, Harm, Patience, TrafficFinding};
+use super::verdict::routes::{DRASTIC, TestedRequests};
 use super::verdict::shares::describe_rise;
 
 /// Fewer errors prove nothing.
@@ -26,7 +26,7 @@ const MIN_DURATION_MS: u64 = 3_000;
 /// The peers' first answers after the change may precede an outage that all nodes share.
 const PEER_DELAY_MS: u64 = 1_000;
 
-pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Finding> {
+pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<TrafficFinding> {
     let until = node.traffic.history.until;
     let mut failing = node
         .traffic
@@ -37,7 +37,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Fin
     }
 
     let past = count_past(node);
-    let mut on_peers = BTreeMap::<Subject, Counts>::new();
+    let mut on_peers = BTreeMap::<TestedRequests, Counts>::new();
     for peer in peers {
         let times = node.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
         for (subject, counts) in peer.count_by_subject(&node.key, times) {
@@ -78,7 +78,7 @@ pub(super) fn has_served_well(node: &ChangedNode<'_>, wave_start: Timestamp) -> 
         let has_begun_to_fail = since.server_errors > 0 && past.server_errors == 0;
         // Where the release has never succeeded, it may be what keeps the upstream from answering.
         let is_untried =
-            before_wave.successes == 0 && (subject == Subject::Node || has_begun_to_fail);
+            before_wave.successes == 0 && (subject == TestedRequests::Node || has_begun_to_fail);
         let outage = since
             .upstream_errors
             .saturating_sub(before_wave.upstream_errors);
@@ -87,7 +87,7 @@ pub(super) fn has_served_well(node: &ChangedNode<'_>, wave_start: Timestamp) -> 
     })
 }
 
-fn count_past(node: &ChangedNode<'_>) -> BTreeMap<Subject, Counts> {
+fn count_past(node: &ChangedNode<'_>) -> BTreeMap<TestedRequests, Counts> {
     let start = node.changed_at.minus_ms(BASELINE_MS);
     node.traffic
         .count_by_subject(&node.key, start..node.changed_at)
@@ -103,7 +103,7 @@ struct Evidence {
 }
 
 impl Evidence {
-    fn judge(&self, place: &str) -> Option<Finding> {
+    fn judge(&self, place: &str) -> Option<TrafficFinding> {
         let has_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
         let is_mostly_upstream = 2 * self.since.upstream_errors >= self.since.server_errors;
         let do_peers_fail = error_share(self.on_peers).ratio() >= DRASTIC;
@@ -128,7 +128,7 @@ impl Evidence {
             Share::new(0, 0),
             error_share(self.on_peers),
         );
-        Some(Finding {
+        Some(TrafficFinding {
             harm: if is_mostly_upstream {
                 Harm::UpstreamErrors
             } else {
@@ -147,13 +147,13 @@ fn error_share(counts: Counts) -> Share {
 }
 
 /// The beginning of a finding's sentence; empty for the whole node.
-fn name_place(node: &ChangedNode<'_>, subject: Subject) -> String {
+fn name_place(node: &ChangedNode<'_>, subject: TestedRequests) -> String {
     let route = match subject {
-        Subject::Node => return String::new(),
-        Subject::Route(route) => node
+        TestedRequests::Node => return String::new(),
+        TestedRequests::Route(route) => node
             .routes
             .and_then(|routes| routes.watched.listed.get(&route)),
-        Subject::Pool(_) | Subject::Total => None,
+        TestedRequests::Pool(_) | TestedRequests::Total => None,
     };
     route.map_or("on its routes, ".to_owned(), |route| {
         format!("on route {}, ", route.label.name)

@@ -37,14 +37,14 @@ mod time;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::History;
 
-use change::{Change, measure_baseline, measure_just_before};
-use finding::Finding;
+use change::{NodeChangeTraffic, measure_baseline, measure_just_before};
+use finding::TrafficFinding;
 
 pub(super) use time::estimate::latency_ms;
 pub use time::estimate_latency_ms;
 
 /// Finds everything that is or may be worse since the change, gravest first.
-pub fn judge(change: Change<'_>) -> Vec<Finding> {
+pub fn judge(change: NodeChangeTraffic<'_>) -> Vec<TrafficFinding> {
     let mut findings = Vec::from_iter(crashes::find_crashes(change));
 
     // After a fix, requests that used to fail early reach other plugins and upstreams. The errors

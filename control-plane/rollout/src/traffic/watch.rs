@@ -23,17 +23,17 @@ use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::batch;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::OperationKind;
 
 use super::changed_node::ChangedNode;
-use super::verdict::finding::{Finding, Harm};
+use super::verdict::finding::{Harm, TrafficFinding};
 use crate::fleet::Fleet;
 use crate::waiting::WaitingOn;
 
 pub(super) use forecast::predict_requests;
-pub use need::Need;
+pub use need::WatchNeed;
 pub(super) use need::WatchTime;
 pub(crate) use need::choose_limit_ms;
 pub(super) use progress::BRIEF_WATCH_MS;
@@ -46,7 +46,7 @@ pub(crate) struct PartWatch<'a> {
     pub fleet: &'a Fleet,
     pub now: Timestamp,
     pub group: &'a GroupName,
-    pub part: Part<'a>,
+    pub part: ChangePart<'a>,
     /// Harm stops the part. Otherwise it is only reported.
     pub is_enforced: bool,
     /// The part may apply to some route.
@@ -67,7 +67,7 @@ impl<'a> PartWatch<'a> {
         self.nodes.iter().filter(|node| node.is_busy(self.now))
     }
 
-    pub(super) fn findings(&self) -> impl Iterator<Item = &Finding> {
+    pub(super) fn findings(&self) -> impl Iterator<Item = &TrafficFinding> {
         self.nodes.iter().flat_map(|node| &node.findings)
     }
 
@@ -83,12 +83,14 @@ impl<'a> PartWatch<'a> {
     /// Whether this harm stops the part, once it is certain that the part has caused it.
     pub(super) fn stops_for(&self, harm: Harm) -> bool {
         match self.part {
-            Part::Configs(_) => matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors),
-            Part::Release(operation) if operation.kind == OperationKind::Remove => {
+            ChangePart::Configs(_) => {
+                matches!(harm, Harm::Crashes | Harm::Throws | Harm::ServerErrors)
+            }
+            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {
                 matches!(harm, Harm::Crashes | Harm::Throws)
             }
             // An undo restores a release that ran before, so it implies every value of `--accept`.
-            Part::Release(operation) => !harm.accept_option().is_some_and(|option| {
+            ChangePart::Release(operation) => !harm.accept_option().is_some_and(|option| {
                 operation.undo_to.is_some() || operation.policy.accept.contains(&option)
             }),
         }
@@ -97,8 +99,8 @@ impl<'a> PartWatch<'a> {
     /// Whether a sign of this harm on a route extends the watch.
     fn awaits_proof_of(&self, harm: Harm) -> bool {
         match self.part {
-            Part::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
-            Part::Release(operation) if operation.kind == OperationKind::Remove => false,
+            ChangePart::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
+            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => false,
             _ => self.stops_for(harm),
         }
     }
@@ -117,22 +119,22 @@ impl<'a> PartWatch<'a> {
         nodes.find_map(|node| self.list_failures(node).next())
     }
 
-    fn describe_harm(&self, node: &ChangedNode<'_>, finding: &Finding) -> String {
+    fn describe_harm(&self, node: &ChangedNode<'_>, finding: &TrafficFinding) -> String {
         let name = node.traffic.node;
         let figures = &finding.figures;
         match self.part {
-            Part::Configs(revision) => {
+            ChangePart::Configs(revision) => {
                 let log = node.quote_log(|line| revision.plugins.contains(&line.plugin));
                 format!("{name}: {figures}{log}")
             }
-            Part::Release(operation) if operation.kind == OperationKind::Remove => {
+            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {
                 // The plugins of a batch lose their configurations together. Any may be the cause.
                 let mut plugins = vec![operation.plugin.as_str()];
                 let others = batch::siblings(self.state, operation);
                 plugins.extend(others.map(|other| other.plugin.as_str()));
                 format!("{name}: without {}, {figures}", join_names(&plugins))
             }
-            Part::Release(operation) => {
+            ChangePart::Release(operation) => {
                 let log = node.quote_log(|line| line.release == Some(operation.release));
                 let hint = match finding.harm.accept_option() {
                     Some(option) => format!("; if that is intended, add --accept {option}"),
@@ -146,8 +148,10 @@ impl<'a> PartWatch<'a> {
 
     pub(super) fn time_since(&self, started_at: Timestamp) -> WatchTime {
         let max_watch_ms = match self.part {
-            Part::Release(operation) => operation.policy.max_watch_ms,
-            Part::Configs(revision) => revision.watch.as_ref().and_then(|watch| watch.max_watch_ms),
+            ChangePart::Release(operation) => operation.policy.max_watch_ms,
+            ChangePart::Configs(revision) => {
+                revision.watch.as_ref().and_then(|watch| watch.max_watch_ms)
+            }
         };
         WatchTime {
             started_at,
@@ -161,7 +165,7 @@ impl<'a> PartWatch<'a> {
     pub(super) fn check_traffic(
         &self,
         served_at: Timestamp,
-        on_nodes: Option<Need>,
+        on_nodes: Option<WatchNeed>,
     ) -> Option<WaitingOn> {
         let time = self.time_since(served_at);
         let nodes = Vec::from_iter(&self.nodes);
@@ -178,14 +182,14 @@ impl<'a> PartWatch<'a> {
         earlier: &[&ChangedNode<'a>],
         length: WatchLength,
         time: WatchTime,
-    ) -> Option<Need> {
+    ) -> Option<WatchNeed> {
         if !self.is_enforced || !self.has_routes || time.is_over() {
             return None;
         }
         // Later waves add no time for an agent that still looks the routes up.
         let has_time = length == WatchLength::Full || time.watched_ms() < BRIEF_WATCH_MS;
         if has_time && nodes.iter().any(|node| node.is_looking_up_routes(time.now)) {
-            return Some(Need::Requests);
+            return Some(WatchNeed::Requests);
         }
         let mut relevant = Harm::ALL.to_vec();
         relevant.retain(|harm| self.awaits_proof_of(*harm));

@@ -19,11 +19,11 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{WATCH_MS, Watch};
 use kctl_state::state::batch;
 use kctl_state::state::operation::{
-    NodeStep, Operation, Phase, Step, StepKind, StepPhase, TrafficCheck,
+    NodeStep, Operation, OperationStep, Phase, StepKind, StepPhase, TrafficCheck,
 };
 
 use super::node_traffic::NodeTraffic;
-use super::watch::{Need, PartWatch, WatchLength, WatchProgress, WatchTime};
+use super::watch::{PartWatch, WatchLength, WatchNeed, WatchProgress, WatchTime};
 use super::{find_log_fault, release, removal};
 use crate::batch::waiting_on_batch;
 use crate::round::PlanningRound;
@@ -34,7 +34,7 @@ pub(super) use self::plugin_use::is_plugin_in_use;
 pub(crate) use self::unseen::{decide_unseen, needs_evidence};
 
 /// Returns `None` unless `step` is a watched wave of an install or upgrade.
-pub(crate) fn watch<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<PartWatch<'a>> {
+pub(crate) fn watch<'a>(round: &PlanningRound<'a>, step: &OperationStep) -> Option<PartWatch<'a>> {
     is_watched_wave(round.operation, step).then(|| release::watch(round, step))
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn watch<'a>(round: &PlanningRound<'a>, step: &Step) -> Option<PartWa
 pub(crate) fn check_watches(
     round: &PlanningRound<'_>,
     watch: Option<&PartWatch<'_>>,
-    step: &Step,
+    step: &OperationStep,
 ) -> Option<WaitingOn> {
     if step.kind == StepKind::Disable {
         return removal::check_watch_after_wave(round, step);
@@ -70,7 +70,11 @@ fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
 }
 
 /// Returns the wait for a node of the wave, or for requests on the plugin's routes.
-fn check_wave(round: &PlanningRound<'_>, watch: &PartWatch<'_>, wave: &Step) -> Option<WaitingOn> {
+fn check_wave(
+    round: &PlanningRound<'_>,
+    watch: &PartWatch<'_>,
+    wave: &OperationStep,
+) -> Option<WaitingOn> {
     // A user can end the wait with `kctl operation promote`.
     if round.operation.policy.traffic == TrafficCheck::Off || round.operation.is_promoted() {
         return None;
@@ -129,7 +133,7 @@ fn measure_time(watch: &PartWatch<'_>, node: &NodeId, started_at: Timestamp) -> 
 /// The watch is also brief if the policy only reports harm.
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
     let mut earlier_watches = passed_waves(round.operation)
-        .flat_map(Step::verified_nodes)
+        .flat_map(OperationStep::verified_nodes)
         .filter(|(node, _)| find_log_fault(round.fleet, node).is_none())
         .filter_map(|(node, entry)| reported_watch(round, node, entry));
     // `requests` is `None` if the agent cannot count them.
@@ -150,14 +154,14 @@ fn find_need_on_node(
     entry: &NodeStep,
     length: WatchLength,
     time: WatchTime,
-) -> Option<Need> {
+) -> Option<WatchNeed> {
     if time.watched_ms() > round.operation.policy.node_deadline_ms + WATCH_MS {
         return None;
     }
     let Some(reported) = reported_watch(round, name, entry) else {
         // After a restart of the agent or an election, the report is still to come.
         let is_report_pending = round.answer(name, entry.grant?).is_none();
-        return (watch.has_routes && is_report_pending).then_some(Need::Requests);
+        return (watch.has_routes && is_report_pending).then_some(WatchNeed::Requests);
     };
     if time.is_over() {
         return None;
@@ -165,7 +169,7 @@ fn find_need_on_node(
     let node = watch.node(name);
     let is_first_watch = length == WatchLength::Full && watch.has_routes;
     if is_first_watch && node.is_some_and(|node| node.needs_requests_after_gap(time.watched_ms())) {
-        return Some(Need::Requests);
+        return Some(WatchNeed::Requests);
     }
     let progress = WatchProgress {
         length,
@@ -182,7 +186,7 @@ fn find_need_on_node(
     progress.find_need(watch.is_enforced && is_harm_suspected)
 }
 
-fn is_watched_wave(operation: &Operation, step: &Step) -> bool {
+fn is_watched_wave(operation: &Operation, step: &OperationStep) -> bool {
     step.kind == StepKind::Enable
         && operation.phase == Phase::Progressing
         && operation.policy.is_watched()
@@ -193,7 +197,7 @@ pub(super) fn is_enforced(operation: &Operation) -> bool {
     operation.policy.traffic == TrafficCheck::Enforce && !Mutant::HarmIgnored.is_planted()
 }
 
-pub(super) fn passed_waves(operation: &Operation) -> impl Iterator<Item = &Step> {
+pub(super) fn passed_waves(operation: &Operation) -> impl Iterator<Item = &OperationStep> {
     let waves = operation.steps_of(StepKind::Enable);
     waves.filter(|wave| wave.phase == StepPhase::Done)
 }

@@ -4,39 +4,43 @@ use std::cmp::Ordering;
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::version;
-use kctl_state::state::changes::Change;
-use kctl_state::state::changes::effects::{Effect, Part, history_of};
+use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::changes::effects::{ChangePart, PartEffect, history_of};
 use kctl_state::state::changes::harm::find_rescue;
 use kctl_state::state::ensure_not_pinned;
 use kctl_state::state::history::Revision;
-use kctl_state::state::migrations::{AppliedMigration, Progress};
+use kctl_state::state::migrations::{AppliedMigration, MigrationProgress};
 use kctl_state::state::model::Plugin;
 use kctl_state::state::operation::{Operation, OperationKind};
 
-use super::{Obstacle, UndoPlanner, Verdict};
+use super::{UndoObstacle, UndoPlanner, UndoVerdict};
 use crate::migrations::is_teardown_waiting;
 
 impl<'a> UndoPlanner<'a> {
-    pub(super) fn judge_release(&self, effect: &Effect<'_>, operation: &Operation) -> Verdict<'a> {
+    pub(super) fn judge_release(
+        &self,
+        effect: &PartEffect<'_>,
+        operation: &Operation,
+    ) -> UndoVerdict<'a> {
         let record = self.group.plugins.get(&operation.plugin);
         let has_ended = operation.phase.has_ended();
         let is_removal = operation.kind == OperationKind::Remove;
         let installed = record.and_then(Plugin::installed);
         if has_ended && !is_removal && installed == operation.former_release() {
-            return Verdict::Nothing;
+            return UndoVerdict::Nothing;
         }
 
         let is_first_install = operation.former_release().is_none();
         let former = self.find_former_revision(operation);
         if is_first_install && operation.adopt && has_ended {
-            return Verdict::Refused(Obstacle::Adopted);
+            return UndoVerdict::Refused(UndoObstacle::Adopted);
         }
         if !is_first_install && former.is_none() {
-            return Verdict::Refused(Obstacle::Forgotten);
+            return UndoVerdict::Refused(UndoObstacle::Forgotten);
         }
         let later = self
             .list_later(effect, operation)
-            .find(|later| matches!(later.part, Part::Release(_)));
+            .find(|later| matches!(later.part, ChangePart::Release(_)));
         let is_replaced = if is_removal {
             // A later removal has replaced the configurations that this one saved.
             installed.is_some() || later.is_some()
@@ -44,10 +48,10 @@ impl<'a> UndoPlanner<'a> {
             installed != Some(operation.subject_release())
         };
         if has_ended && is_replaced {
-            return Verdict::Refused(Obstacle::Replaced(later.map(|later| later.change)));
+            return UndoVerdict::Refused(UndoObstacle::Replaced(later.map(|later| later.change)));
         }
         if is_first_install && let Some(change) = self.find_later_configuration(effect, operation) {
-            return Verdict::Refused(Obstacle::Configured(change));
+            return UndoVerdict::Refused(UndoObstacle::Configured(change));
         }
 
         let running = record.and_then(|record| self.state.running_change(record));
@@ -57,9 +61,9 @@ impl<'a> UndoPlanner<'a> {
             || !has_ended
             || former.is_some_and(|former| self.can_return_to(&operation.plugin, former));
         if is_busy || !can_return {
-            Verdict::Hindered
+            UndoVerdict::Hindered
         } else {
-            Verdict::TakeBack
+            UndoVerdict::TakeBack
         }
     }
 
@@ -78,11 +82,11 @@ impl<'a> UndoPlanner<'a> {
 
     pub fn find_later_configuration(
         &self,
-        effect: &Effect<'_>,
+        effect: &PartEffect<'_>,
         operation: &Operation,
-    ) -> Option<&'a Change> {
+    ) -> Option<&'a ChangeRecord> {
         self.list_later(effect, operation)
-            .find(|later| matches!(later.part, Part::Configs(_)))
+            .find(|later| matches!(later.part, ChangePart::Configs(_)))
             .map(|later| later.change)
     }
 
@@ -90,12 +94,14 @@ impl<'a> UndoPlanner<'a> {
     /// cancels another change, and neither an adoption nor a repair sets a new value.
     fn list_later(
         &self,
-        effect: &Effect<'_>,
+        effect: &PartEffect<'_>,
         operation: &Operation,
-    ) -> impl Iterator<Item = &Effect<'a>> {
+    ) -> impl Iterator<Item = &PartEffect<'a>> {
         self.effects
             .iter()
-            .take_while(|later| !matches!(later.part, Part::Release(own) if own.id == operation.id))
+            .take_while(
+                |later| !matches!(later.part, ChangePart::Release(own) if own.id == operation.id),
+            )
             .filter(|later| later.plugin == effect.plugin && later.undone_by.is_none())
             .filter(|later| later.change.number != effect.change.number)
             .filter(|later| !later.is_undo() && !later.only_adopts() && !later.is_repair())
@@ -127,11 +133,13 @@ impl<'a> UndoPlanner<'a> {
     fn is_torn_down(&self, applied: &AppliedMigration) -> bool {
         match &applied.progress {
             _ if !applied.migration.has_teardown => false,
-            Progress::Finished => true,
-            Progress::Due(id) => self.state.operations.get(id).is_none_or(|install| {
+            MigrationProgress::Finished => true,
+            MigrationProgress::Due(id) => self.state.operations.get(id).is_none_or(|install| {
                 !is_teardown_waiting(self.state, self.fleet, install, self.now)
             }),
-            Progress::Uncertain | Progress::Pending | Progress::Abandoned => false,
+            MigrationProgress::Uncertain
+            | MigrationProgress::Pending
+            | MigrationProgress::Abandoned => false,
         }
     }
 }

@@ -10,7 +10,7 @@ use kctl_protocol::certificate::DAY_MS;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
 
@@ -86,7 +86,7 @@ impl MemberIdentity {
         let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
         if needs_token && self.consensus.is_leader() {
             // Members below this feature level cannot decode commands about tokens.
-            self.levels.require(Level::TWO).await?;
+            self.levels.require(FeatureLevel::TWO).await?;
             if is_secured {
                 self.create_admin_token().await?;
             } else {

@@ -5,7 +5,7 @@
 //! comparison.
 
 use bytes::Bytes;
-use kctl_kong_config::exchange::{Answer, Json as _};
+use kctl_kong_config::exchange::{ConfigAnswer, Json as _};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -89,7 +89,7 @@ pub(super) async fn receive_answer(
 
     let answer = match header.failure {
         Some(failure) => Err(Fault::new(Code::parse(&failure.code), failure.message)),
-        None => Ok(Answer::from_json(&bytes).map_err(|e| bad_message(&e.to_string()))?),
+        None => Ok(ConfigAnswer::from_json(&bytes).map_err(|e| bad_message(&e.to_string()))?),
     };
     if let Some(sender) = questions.lock().take(header.question, &header.node) {
         let _gone = sender.send(answer);

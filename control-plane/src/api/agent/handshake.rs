@@ -15,7 +15,7 @@
 use kctl_inventory::{AgentRequest, SessionHandle};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::NodeStatus;
@@ -83,9 +83,9 @@ impl AgentStream {
         }
         self.register(&node, &identity, &status).await?;
 
-        let level = match Level::from_wire(hello.feature_level) {
+        let level = match FeatureLevel::from_wire(hello.feature_level) {
             // Old agents report no feature level. A certificate proves level 2, which added TLS.
-            None if certificate.is_some() => Some(Level::TWO),
+            None if certificate.is_some() => Some(FeatureLevel::TWO),
             reported_level => reported_level,
         };
         let build = AgentBuild {

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::nonce;
 use kctl_protocol::proto::agent as pb;
@@ -44,12 +44,12 @@ impl AgentStream {
     /// Sends the agent the cluster's certificate authorities, if they changed.
     pub(super) async fn send_changed_trust(
         &self,
-        level: Option<Level>,
+        level: Option<FeatureLevel>,
         authorities: &Arc<str>,
         last_sent: &mut LastSent,
     ) -> Result<(), SessionEnded> {
         // An agent of level 1 ends the session at a message that it does not know.
-        let can_read_trust = level >= Some(Level::TWO);
+        let can_read_trust = level >= Some(FeatureLevel::TWO);
         if can_read_trust && *authorities != last_sent.trusted_authorities {
             last_sent.trusted_authorities.clone_from(authorities);
             let trusted = authorities.to_string();
@@ -62,7 +62,7 @@ impl AgentStream {
     pub(super) async fn send_changes(
         &self,
         agent: &ConnectedAgent,
-        level: Option<Level>,
+        level: Option<FeatureLevel>,
         urls: Arc<[String]>,
         last_sent: &mut LastSent,
     ) -> Result<(), SessionEnded> {
@@ -81,7 +81,7 @@ impl AgentStream {
 
         // The agent must watch a change's routes before it makes the change. So the watches are
         // read after the spec, which makes them at least as new, and are sent before it.
-        let can_read_watches = level >= Some(Level::FIVE);
+        let can_read_watches = level >= Some(FeatureLevel::FIVE);
         if can_read_watches && let Some(watches) = self.take_changed_watches(node, level, last_sent)
         {
             self.send(ToAgent::WatchRoutes((&watches).into())).await?;
@@ -110,14 +110,14 @@ impl AgentStream {
     fn take_changed_watches(
         &self,
         node: &NodeId,
-        level: Option<Level>,
+        level: Option<FeatureLevel>,
         last_sent: &mut LastSent,
     ) -> Option<RouteWatches> {
         let inventory = &self.member.inventory;
         self.member.with_state(|state| {
             let changes = inventory.with_fleet(|fleet| {
                 let mut changes = route_watches::list_changes(state, fleet, node);
-                if level >= Some(Level::SIX) {
+                if level >= Some(FeatureLevel::SIX) {
                     changes.extend(recent::list_watches(state, fleet, node, Timestamp::now()));
                 }
                 changes
@@ -156,7 +156,7 @@ impl AgentStream {
         &self,
         spec: NodeSpec,
         hash: &str,
-        level: Option<Level>,
+        level: Option<FeatureLevel>,
     ) -> Result<(), SessionEnded> {
         if let Some(level) = level {
             return self
@@ -166,8 +166,8 @@ impl AgentStream {
 
         // An agent of kctl 0.1.0 reports no level, and has level 1 or 2 depending on its build.
         // Send both forms; the agent keeps the first one that it can read.
-        let level_one = spec.clone().at_level(Level::ONE);
-        let level_two = spec.at_level(Level::TWO);
+        let level_one = spec.clone().at_level(FeatureLevel::ONE);
+        let level_two = spec.at_level(FeatureLevel::TWO);
         self.send(ToAgent::Spec((&level_two).into())).await?;
         let uses_newer_features = level_one.hash() != hash;
         if uses_newer_features {

@@ -7,7 +7,7 @@ use kctl_net::tls::{Authority, Token, fingerprint};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
@@ -45,7 +45,7 @@ impl AuthApi {
     /// Creates the cluster's authority, without requiring credentials yet. Returns the first
     /// administrator's token.
     async fn begin_encryption(&self, reason: &str) -> Result<Token, Fault> {
-        self.member.levels.require(Level::TWO).await?;
+        self.member.levels.require(FeatureLevel::TWO).await?;
         self.member.view(ensure_agents_support_tls)?;
 
         let predecessor = None;
@@ -82,7 +82,7 @@ impl AuthApi {
 /// again.
 fn ensure_agents_support_tls(sources: ViewSources<'_>) -> Result<(), Fault> {
     let mut old_agents: Vec<_> = sources.state.nodes.keys().collect();
-    old_agents.retain(|node| sources.fleet.level(node) == Some(Level::ONE));
+    old_agents.retain(|node| sources.fleet.level(node) == Some(FeatureLevel::ONE));
     if old_agents.is_empty() {
         return Ok(());
     }

@@ -10,11 +10,11 @@ use futures_util::future::join_all;
 use kctl_net::network::Dialer;
 use kctl_net::tls::{Authority, Keys, Material, fingerprint};
 use kctl_protocol::attention::join_names;
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1::RotateAuthorityRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
@@ -41,7 +41,7 @@ pub(super) async fn next_authority(
     if !provides_own_authority {
         return Authority::new(Some(current));
     }
-    member.levels.require(Level::THREE).await?;
+    member.levels.require(FeatureLevel::THREE).await?;
     let next = Authority::from_pem(&request.certificate, request.key.clone())?;
 
     ensure_members_can_follow(member, artifacts, &next, request.force).await?;
@@ -107,7 +107,7 @@ async fn find_members_not_certified_by(
     member: &LocalMember,
     dialer: &Dialer,
     authority_pem: String,
-) -> Result<Vec<Subject>, Fault> {
+) -> Result<Vec<CertificateSubject>, Fault> {
     let keys = Keys::new(Material {
         trusted: authority_pem,
         ..Material::default()
@@ -117,7 +117,9 @@ async fn find_members_not_certified_by(
     let probes = members.into_iter().map(|(id, member)| async move {
         let url = member.address.encrypted().grpc;
         let connection = dialer.connect(&url, PEER_TIMEOUTS).await;
-        connection.is_err().then_some(Subject::Member(id))
+        connection
+            .is_err()
+            .then_some(CertificateSubject::Member(id))
     });
     Ok(join_all(probes).await.into_iter().flatten().collect())
 }
@@ -126,14 +128,14 @@ fn find_nodes_not_certified_by(
     member: &LocalMember,
     authority: Digest,
     only_connected: bool,
-) -> Vec<Subject> {
+) -> Vec<CertificateSubject> {
     let authority_by_node = member.inventory.authorities_by_node();
     let mut nodes: Vec<NodeId> = member.with_state(|state| state.nodes.keys().cloned().collect());
     nodes.retain(|node| authority_by_node.get(node) != Some(&authority));
     if only_connected {
         nodes.retain(|node| member.inventory.is_connected(node));
     }
-    nodes.into_iter().map(Subject::Node).collect()
+    nodes.into_iter().map(CertificateSubject::Node).collect()
 }
 
 /// Waits until retiring the former authorities locks no machine out.

@@ -16,7 +16,7 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::runtime::Poller;
 use kctl_rollout::fleet::Liveness;
 use kctl_state::state::ClusterState;
-use kctl_state::state::changes::Change;
+use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::progress::{self, Due};
 use kctl_state::state::command::Command;
 use parking_lot::Mutex;
@@ -161,7 +161,7 @@ fn list_due_changes(state: &ClusterState) -> Vec<ChangeKey> {
     keys
 }
 
-fn find_due(state: &ClusterState, (group, number): &ChangeKey) -> Option<(Change, Due)> {
+fn find_due(state: &ClusterState, (group, number): &ChangeKey) -> Option<(ChangeRecord, Due)> {
     let group = state.groups.get(group)?;
     let change = group.change(*number)?;
     Some((change.clone(), progress::find_due(state, group, change)?))

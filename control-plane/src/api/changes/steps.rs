@@ -12,7 +12,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::changes::{Change, ChangeStep, progress};
+use kctl_state::state::changes::{ChangeRecord, ChangeStep, progress};
 use kctl_state::state::operation::RequestKey;
 use kctl_storage::vault::Vault;
 use prost::Message as _;
@@ -52,7 +52,7 @@ impl StepRunner {
     async fn load_next_requests(
         &self,
         group: &GroupName,
-        change: &Change,
+        change: &ChangeRecord,
     ) -> Result<v1::ChangeStepRequest, Fault> {
         let damaged = || {
             Fault::new(
@@ -116,7 +116,7 @@ impl StepRunner {
     pub(super) async fn start_next_step(
         &self,
         group: &GroupName,
-        change: &Change,
+        change: &ChangeRecord,
     ) -> Result<(), Fault> {
         let Some(step) = change.next_step() else {
             return Ok(());
@@ -201,7 +201,7 @@ impl StepRunner {
     async fn abort_undone_change(
         &self,
         group: &GroupName,
-        undo: &Change,
+        undo: &ChangeRecord,
         step: &ChangeStep,
     ) -> Result<(), Fault> {
         let operations: Vec<_> = self.member.with_state(|state| {

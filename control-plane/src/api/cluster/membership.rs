@@ -10,7 +10,7 @@ use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::Dialer;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_protocol::proto::v1::{
     IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, MemberView, RemoveMemberRequest,
@@ -46,7 +46,7 @@ fn ensure_can_lead(view: MembershipView<'_>, id: u64) -> Result<(), Fault> {
 impl ClusterApi {
     /// Rejects a new member whose version of kctl is too old to decode the cluster's log.
     async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
-        let level = match Level::from_wire(member.feature_level) {
+        let level = match FeatureLevel::from_wire(member.feature_level) {
             Some(level) => level,
             // Older members do not report their level, so probe it. Failing that, assume level 1.
             None => member_report::probe_level(&self.member.publisher.dialer, url)
@@ -72,7 +72,7 @@ impl ClusterApi {
         self.check_level(&member, &request.address).await?;
         // The new member needs the key that decrypts the cluster's secrets. Older members report
         // neither their level nor their keys, so they cannot be checked.
-        if Level::from_wire(member.feature_level).is_some() {
+        if FeatureLevel::from_wire(member.feature_level).is_some() {
             self.vault.check_joiner(member.id, &identity.sealing_keys)?;
         }
 

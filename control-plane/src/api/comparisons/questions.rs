@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kctl_kong_config::exchange::{Answer, Json as _, Question};
+use kctl_kong_config::exchange::{ConfigAnswer, Json as _, Question};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
@@ -22,7 +22,7 @@ pub struct OpenQuestions {
 pub(super) struct OpenQuestion {
     pub node: NodeId,
     pub question: EncodedQuestion,
-    pub answer: oneshot::Sender<Result<Answer, Fault>>,
+    pub answer: oneshot::Sender<Result<ConfigAnswer, Fault>>,
 }
 
 #[derive(Clone, Debug)]
@@ -73,7 +73,11 @@ impl OpenQuestions {
     }
 
     /// Closes a question, if it was put to `node`, and returns the channel for its answer.
-    pub fn take(&mut self, id: u64, node: &str) -> Option<oneshot::Sender<Result<Answer, Fault>>> {
+    pub fn take(
+        &mut self,
+        id: u64,
+        node: &str,
+    ) -> Option<oneshot::Sender<Result<ConfigAnswer, Fault>>> {
         if self.questions.get(&id)?.node.as_str() != node {
             return None;
         }

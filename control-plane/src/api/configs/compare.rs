@@ -47,7 +47,7 @@ impl ConfigApi {
     pub(super) async fn compare_with_kong(
         &self,
         group: GroupName,
-        request: exchange::Request,
+        request: exchange::ConfigRequest,
         assumptions: Assumptions,
         rehearsal: Option<RehearsalRequest>,
     ) -> Result<ComparedRequest, Fault> {
@@ -95,7 +95,7 @@ impl ConfigApi {
         group: &GroupName,
         listing: Listing,
     ) -> Result<Vec<v1::ConfigView>, Fault> {
-        let no_change = exchange::Request::default();
+        let no_change = exchange::ConfigRequest::default();
         let (mut question, _) = self
             .build_question(group, no_change, Assumptions::default())
             .await?;
@@ -114,7 +114,7 @@ impl ConfigApi {
     async fn build_question(
         &self,
         group: &GroupName,
-        request: exchange::Request,
+        request: exchange::ConfigRequest,
         assumptions: Assumptions,
     ) -> Result<(Question, u32), Fault> {
         let mut question = self.member.view(|sources| {

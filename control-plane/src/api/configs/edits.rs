@@ -14,10 +14,10 @@ use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_kong_config::{Scope, revert};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::configs::{Configs, Edits, is_outdated};
+use kctl_state::state::configs::{Configs, RevisionEdits, is_outdated};
 use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
@@ -37,12 +37,12 @@ impl RevisionStore {
     /// Returns `None` below feature level 6, where a revision cannot refer to its edits.
     pub(super) async fn store_edits(
         &self,
-        level: Level,
+        level: FeatureLevel,
         update: &ConfigUpdate,
         compared: &ComparedRequest,
         completes: BTreeSet<u32>,
-    ) -> Result<Option<Edits>, Fault> {
-        if level < Level::SIX {
+    ) -> Result<Option<RevisionEdits>, Fault> {
+        if level < FeatureLevel::SIX {
             return Ok(None);
         }
         let group = &update.group;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kctl_kong_config::exchange::{ConfigSet, Json as _};
 use kctl_kong_config::secret::Secrets;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_storage::vault::Vault;
 use serde_json::json;
 
@@ -26,7 +26,7 @@ pub(crate) async fn learn_former_values(publisher: StatusPublisher, vault: Vault
             let configs = groups.map(|(name, group)| (name.clone(), group.configs.clone()));
             (state.level(), Vec::from_iter(configs))
         });
-        let mut is_done = level >= Level::SEVEN;
+        let mut is_done = level >= FeatureLevel::SEVEN;
         for (group, configs) in groups {
             for set in configs.revisions.iter().map(|revision| revision.set) {
                 if loaded_sets.contains(&set) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
-use kctl_kong_config::exchange::{Answer, ConfigSet};
+use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet};
 use kctl_kong_config::revert::{derive_edits, list_repeated};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::fault::Fault;
@@ -19,7 +19,7 @@ impl RevisionStore {
         &self,
         group: &GroupName,
         stored: &ConfigSet,
-        answer: &Answer,
+        answer: &ConfigAnswer,
     ) -> Result<Vec<(String, TakenBack)>, Fault> {
         let changes = &answer.comparison.changes;
         if changes.is_empty() {

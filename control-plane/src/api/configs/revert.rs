@@ -17,7 +17,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
-use kctl_state::state::changes::Change;
+use kctl_state::state::changes::ChangeRecord;
 
 use super::ConfigApi;
 
@@ -29,7 +29,7 @@ impl ConfigApi {
         number: u32,
         plugins: &BTreeSet<String>,
         overwrites: bool,
-    ) -> Result<exchange::Request, Fault> {
+    ) -> Result<exchange::ConfigRequest, Fault> {
         let Some((edits, set)) = self.revisions.load_unmasked_edits(group, number).await? else {
             let message = format!("revision {number} of the configurations is no longer kept");
             return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
@@ -54,7 +54,7 @@ impl ConfigApi {
     pub async fn preview_revert(
         &self,
         group: &GroupName,
-        undo: &Change,
+        undo: &ChangeRecord,
         index: usize,
         options: &v1::ConfigStepRequest,
     ) -> Result<Vec<v1::ConfigChange>, Fault> {
@@ -93,7 +93,7 @@ impl ConfigApi {
     pub async fn write_revert(
         &self,
         group: &GroupName,
-        undo: &Change,
+        undo: &ChangeRecord,
         options: &v1::ConfigStepRequest,
     ) -> Result<(), Fault> {
         let update = self
@@ -106,7 +106,7 @@ impl ConfigApi {
     async fn build_revert(
         &self,
         group: &GroupName,
-        undo: &Change,
+        undo: &ChangeRecord,
         index: usize,
         options: &v1::ConfigStepRequest,
     ) -> Result<ConfigUpdate, Fault> {

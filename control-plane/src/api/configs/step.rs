@@ -18,7 +18,7 @@ use kctl_kong_config::review::covers;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::changes::Change;
+use kctl_state::state::changes::ChangeRecord;
 use kctl_views::configs::change_view;
 
 use super::ConfigApi;
@@ -27,7 +27,7 @@ impl ConfigApi {
     pub async fn write_config_step(
         &self,
         group: &GroupName,
-        change: &Change,
+        change: &ChangeRecord,
         step: v1::ConfigStepRequest,
     ) -> Result<(), Fault> {
         let mut request = parse_step(&step)?;

@@ -11,7 +11,7 @@ use kctl_admission::revision::list_revertible_plugins;
 use kctl_admission::{max_watch, request};
 use kctl_kong_config::{exchange, revert};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -35,7 +35,7 @@ impl ConfigApi {
         let not_found = || revision_not_found(&group, request.to);
         let newest = configs.newest().ok_or_else(not_found)?;
         if request.overwrite {
-            self.member.levels.require(Level::SEVEN).await?;
+            self.member.levels.require(FeatureLevel::SEVEN).await?;
         }
 
         let (target, reverts, restore) = if request.to == UNSPECIFIED {
@@ -78,7 +78,7 @@ impl ConfigApi {
         group: &GroupName,
         target: &ConfigRevision,
         newest: &ConfigRevision,
-    ) -> Result<exchange::Request, Fault> {
+    ) -> Result<exchange::ConfigRequest, Fault> {
         let mut old_set = self.revisions.load_set(group, Some(target.set)).await?;
         let ids_at_target = old_set.ids();
         // A removal has deleted the configurations of a plugin that was installed anew since.

@@ -3,9 +3,9 @@
 
 use kctl_admission::Decision;
 use kctl_admission::declared::list_warnings;
-use kctl_admission::migrations::{self, Candidate, Checked, MigrationsByRelease};
+use kctl_admission::migrations::{self, CheckedMigrations, IncomingRelease, MigrationsByRelease};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_rollout::migrations::has_migrations;
 use kctl_storage::artifacts::outline;
@@ -40,10 +40,10 @@ impl PluginApi {
         let Decision::Start(operation) = decision else {
             return Ok(Vec::new());
         };
-        let candidate = Candidate::of_operation(operation, is_forced);
+        let candidate = IncomingRelease::of_operation(operation, is_forced);
         let checked = self.check_migrations(&candidate, declared).await?;
         let level = self.member.with_state(|state| state.feature_level);
-        if level >= Level::SIX && !operation.policy.rehearsal_only {
+        if level >= FeatureLevel::SIX && !operation.policy.rehearsal_only {
             operation.migrations = checked.plan.map(Box::new);
         }
         Ok(checked.warnings)
@@ -51,9 +51,9 @@ impl PluginApi {
 
     pub(super) async fn check_migrations(
         &self,
-        candidate: &Candidate,
+        candidate: &IncomingRelease,
         mut releases: MigrationsByRelease,
-    ) -> Result<Checked, Fault> {
+    ) -> Result<CheckedMigrations, Fault> {
         let member = &self.member;
         for release in member.with_state(|state| migrations::list_releases(state, candidate)) {
             if !member.with_state(|state| has_migrations(state, &release)) {

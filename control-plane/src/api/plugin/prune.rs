@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kctl_admission::prune::{self, Pruning};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_storage::artifacts::Artifacts;
 
@@ -39,7 +39,7 @@ pub(crate) async fn enforce_retention(member: Arc<LocalMember>, keep: NonZeroUsi
     loop {
         tokio::time::sleep(RETENTION_INTERVAL).await;
         let level = member.with_state(|state| state.level());
-        if !member.consensus.is_leader() || level < Level::FIVE {
+        if !member.consensus.is_leader() || level < FeatureLevel::FIVE {
             continue;
         }
         let pruning = member.view(|sources| prune::plan_retention(sources, keep.get()));

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use kctl_admission::migrations::{Candidate, MigrationsByRelease};
-use kctl_admission::{Decision, Obstacle, request};
+use kctl_admission::migrations::{IncomingRelease, MigrationsByRelease};
+use kctl_admission::{BlockingOperation, Decision, request};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation_id::OperationId;
@@ -92,13 +92,13 @@ impl PluginApi {
             None => {}
             // The operation causes the harm, so its abort is the whole undo. The abort is recorded
             // under the undo's key, so a retry is recognized and does not undo a second change.
-            Some(Obstacle::Harmful(operation)) => {
+            Some(BlockingOperation::Harmful(operation)) => {
                 abort_for_undo(member, &operation, key, RESCUE_REASON).await?;
                 return Ok(Decision::Known(operation));
             }
-            Some(Obstacle::InTheWay(operation)) => {
+            Some(BlockingOperation::InTheWay(operation)) => {
                 // Checked first, so that a rejected undo aborts nothing.
-                let candidate = member.with_state(|state| Candidate::of_undo(state, request));
+                let candidate = member.with_state(|state| IncomingRelease::of_undo(state, request));
                 if let Some(candidate) = candidate {
                     self.check_migrations(&candidate, MigrationsByRelease::new())
                         .await?;
@@ -106,11 +106,11 @@ impl PluginApi {
                 abort_for_undo(member, &operation, key_for(&operation), RESCUE_REASON).await?;
                 wait_for_end(member, &operation, OPERATION_END_TIMEOUT).await;
             }
-            Some(Obstacle::DryRun(operation)) => {
+            Some(BlockingOperation::DryRun(operation)) => {
                 self.end_dry_run(&operation, key_for(&operation)).await?;
             }
             // The operation is past its last step.
-            Some(Obstacle::Ending(operation)) => {
+            Some(BlockingOperation::Ending(operation)) => {
                 wait_for_end(member, &operation, OPERATION_END_TIMEOUT).await
             }
         }

@@ -8,8 +8,8 @@ use askama::Template;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{AttentionView, StatusView};
-use kctl_protocol::report::Line;
-use kctl_protocol::report::status::{Cause, list_causes};
+use kctl_protocol::report::ReportLine;
+use kctl_protocol::report::status::{RootProblem, list_causes};
 use kctl_protocol::suggestion;
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -42,7 +42,7 @@ struct Row<'a> {
     nodes: Vec<&'a str>,
     message: Advice,
     /// The other problems with the same cause.
-    symptoms: Vec<Line>,
+    symptoms: Vec<ReportLine>,
     fix: Option<Advice>,
     /// The command names only the first nodes.
     is_fix_truncated: bool,
@@ -61,7 +61,7 @@ impl<'a> Attention<'a> {
         Self::of_causes(&list_causes(problems, &request.view.operations), request)
     }
 
-    pub fn of_causes(causes: &[Cause<'a>], request: &PageRequest) -> Self {
+    pub fn of_causes(causes: &[RootProblem<'a>], request: &PageRequest) -> Self {
         let configured = request.configured_plugins();
         Self {
             rows: causes
@@ -84,7 +84,11 @@ impl<'a> Row<'a> {
         self.problem.code != Code::START_FAILED
     }
 
-    fn new(cause: &Cause<'a>, configured: &[ConfiguredPlugin], request: &PageRequest) -> Self {
+    fn new(
+        cause: &RootProblem<'a>,
+        configured: &[ConfiguredPlugin],
+        request: &PageRequest,
+    ) -> Self {
         let problem = cause.problem;
         let advise = |text: &str| match cause.operation {
             Some(operation) => Advice::new(&suggestion::use_change_number(text, operation)),
@@ -166,7 +170,7 @@ fn link_subjects(
     links
 }
 
-fn choose_buttons(cause: &Cause<'_>, request: &PageRequest) -> Buttons {
+fn choose_buttons(cause: &RootProblem<'_>, request: &PageRequest) -> Buttons {
     let problem = cause.problem;
     let mut buttons = Vec::new();
     if let Some(operation) = cause.operation

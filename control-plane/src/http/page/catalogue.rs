@@ -8,7 +8,7 @@ use kctl_protocol::attention::{self, UnmanagedPlugin};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::StatusView;
-use kctl_protocol::reach::Reach;
+use kctl_protocol::reach::NodeReach;
 
 use super::advice::Advice;
 use super::badge::{StateBadge, Tone};
@@ -22,7 +22,7 @@ const SHORT_DIGEST_CHARS: usize = 12;
 #[template(path = "catalogue.html")]
 pub(super) struct Catalogue<'a> {
     /// Each plugin with the number of nodes that run it.
-    plugins: Vec<Reach<'a>>,
+    plugins: Vec<NodeReach<'a>>,
     /// Plugins that kctl configures but has not installed, such as Kong's own.
     configured: Vec<(ConfiguredPlugin, StateBadge<'a>)>,
     /// Plugins that were put on nodes without kctl.
@@ -33,7 +33,7 @@ impl<'a> Catalogue<'a> {
     /// At most `limit` plugins; a plugin comes first if it throws, or if a node lacks it.
     pub fn new(request: &'a PageRequest, limit: usize) -> Self {
         let view = &*request.view;
-        let mut plugins = Reach::all(&view.plugins, &view.nodes);
+        let mut plugins = NodeReach::all(&view.plugins, &view.nodes);
         plugins.sort_by_key(|reach| {
             let is_settled = reach.plugin.operation.is_empty() && reach.is_running_everywhere();
             (reach.plugin.throwing == 0, is_settled, &reach.plugin.name)

@@ -12,7 +12,7 @@ use kctl_protocol::proto::v1::{ChangeDetails, ChangeView, GetChangeRequest};
 use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
 use kctl_protocol::rehearsal_text::list_upgrade_findings;
 use kctl_protocol::report::change::{Achievement, is_blamed};
-use kctl_protocol::report::{Detail, Report, merge_lines};
+use kctl_protocol::report::{Report, ReportDetail, merge_lines};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::changes;
 
@@ -205,13 +205,13 @@ fn report_result(done: &Achievement, has_succeeded: bool) -> Report {
         let own = view
             .rehearsal
             .iter()
-            .flat_map(|rehearsal| list_upgrade_findings(rehearsal, Detail::Brief));
+            .flat_map(|rehearsal| list_upgrade_findings(rehearsal, ReportDetail::Brief));
         own.map(|line| (line, view.plugins.join(" ")))
     });
     let mut report = Report::from(merge_lines(findings, done.operations.len()));
     let has_parts = !done.operations.is_empty() || !done.revisions.is_empty();
     if has_parts && has_succeeded {
-        let result = done.to_report(Detail::Brief);
+        let result = done.to_report(ReportDetail::Brief);
         report.lines.extend(result.lines);
         report.results = result.results;
     }

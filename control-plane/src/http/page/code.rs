@@ -2,7 +2,7 @@
 
 use askama::Template;
 use axum::response::Response;
-use kctl_protocol::codes::{self, Code, Entry};
+use kctl_protocol::codes::{self, Code, CodeEntry};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::spelling::did_you_mean;
 
@@ -28,7 +28,7 @@ impl CodeLink {
 #[derive(Template)]
 #[template(path = "code.html")]
 struct CodePage {
-    entry: &'static Entry,
+    entry: &'static CodeEntry,
     command: Advice,
 }
 

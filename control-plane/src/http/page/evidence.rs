@@ -8,7 +8,7 @@ use askama::Template;
 use kctl_protocol::evidence::{self, COLUMNS, TrafficRow};
 use kctl_protocol::proto::v1::OperationView;
 use kctl_protocol::proto::v1::{TrafficNotesView, TrafficStep};
-use kctl_protocol::route_table::{self, RouteTable};
+use kctl_protocol::route_table::{self, RouteResultTable};
 
 use super::moment::format_duration;
 
@@ -20,7 +20,7 @@ const COLUMN_WIDTH: usize = 10;
 #[template(path = "evidence.html")]
 pub(super) struct Evidence<'a> {
     sides: Vec<(TrafficRow<'a>, Vec<Column>)>,
-    routes: RouteTable,
+    routes: RouteResultTable,
 }
 
 /// The answers on the routes of a change, from before it until the end of its watch.
@@ -68,7 +68,7 @@ impl<'a> Evidence<'a> {
         });
         Self {
             sides: sides.collect(),
-            routes: RouteTable::new(operation),
+            routes: RouteResultTable::new(operation),
         }
     }
 }

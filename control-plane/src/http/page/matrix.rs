@@ -1,5 +1,5 @@
 //! The table with one row for each node and one column for each plugin. A cell shows the plugin's
-//! state as the node last reported it. A [`Reach`] is a plugin in one group, with the number of
+//! state as the node last reported it. A [`NodeReach`] is a plugin in one group, with the number of
 //! nodes that run it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use askama::Template;
 use kctl_protocol::attention::would_restart;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{NodePluginView, NodeView, StatusView};
-use kctl_protocol::reach::{Reach, state_on};
+use kctl_protocol::reach::{NodeReach, state_on};
 use kctl_protocol::spec::KongState;
 
 use super::attention::problem_badge;
@@ -36,7 +36,7 @@ pub(super) struct Matrix<'a> {
 struct Column<'a> {
     name: &'a str,
     /// How many nodes run the plugin. Set if exactly one group has the plugin.
-    reach: Option<Reach<'a>>,
+    reach: Option<NodeReach<'a>>,
 }
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl<'a> Matrix<'a> {
     /// The plugin `selected_plugin` always gets a column.
     pub fn new(view: &'a StatusView, nodes: &[&'a NodeView], selected_plugin: &str) -> Self {
         let groups: BTreeSet<&String> = nodes.iter().map(|node| &node.group).collect();
-        let mut installed = Reach::all(&view.plugins, &view.nodes);
+        let mut installed = NodeReach::all(&view.plugins, &view.nodes);
         installed.retain(|reach| groups.contains(&reach.plugin.group));
 
         let ranks = rank_by_worst_state(&installed, nodes);
@@ -89,7 +89,7 @@ fn choose_columns<'a>(ranks: &BTreeMap<&'a str, u8>, selected_plugin: &str) -> V
 
 /// Maps each plugin's name to the [`urgency`] of its worst state on `nodes`. Lower is worse.
 fn rank_by_worst_state<'a>(
-    installed: &[Reach<'a>],
+    installed: &[NodeReach<'a>],
     nodes: &[&'a NodeView],
 ) -> BTreeMap<&'a str, u8> {
     let healthy = urgency(Tone::Good);
@@ -105,7 +105,7 @@ fn rank_by_worst_state<'a>(
 }
 
 impl<'a> Column<'a> {
-    fn new(name: &'a str, installed: &[Reach<'a>]) -> Self {
+    fn new(name: &'a str, installed: &[NodeReach<'a>]) -> Self {
         let mut in_groups = installed.iter().filter(|reach| reach.plugin.name == name);
         let reach = match (in_groups.next(), in_groups.next()) {
             (Some(only), None) => Some(*only),

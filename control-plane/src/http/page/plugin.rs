@@ -14,7 +14,7 @@ use kctl_protocol::proto::v1::{
     ChangeView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
     RevisionView,
 };
-use kctl_protocol::reach::{Reach, state_on};
+use kctl_protocol::reach::{NodeReach, state_on};
 use kctl_protocol::report::Mark;
 use kctl_protocol::spelling::did_you_mean;
 
@@ -55,7 +55,7 @@ struct PluginPage<'a> {
     group: &'a str,
     groups: &'a BTreeSet<String>,
     /// How many nodes run the plugin; `None` after its removal.
-    installed: Option<Reach<'a>>,
+    installed: Option<NodeReach<'a>>,
     badge: StateBadge<'a>,
     /// Whether kctl has ever installed it, or tried to.
     has_releases: bool,
@@ -205,7 +205,7 @@ impl Page for Plugin {
             self.configs.read(request, group, running.is_some()),
         );
 
-        let installed = Reach::all(&request.view.plugins, &request.view.nodes)
+        let installed = NodeReach::all(&request.view.plugins, &request.view.nodes)
             .into_iter()
             .find(|reach| reach.plugin.name == name && reach.plugin.group == group);
         let has_releases =

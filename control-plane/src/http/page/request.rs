@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::change_service_client::ChangeServiceClient;
 use kctl_protocol::proto::v1::config_service_client::ConfigServiceClient;
 use kctl_protocol::proto::v1::group_service_client::GroupServiceClient;
@@ -137,7 +137,7 @@ impl PageRequest {
     /// Whether the cluster stores its changes, and so can undo them.
     pub(super) fn records_changes(&self) -> bool {
         let cluster = self.view.cluster.as_ref();
-        cluster.is_some_and(|cluster| Level(cluster.feature_level) >= Level::SIX)
+        cluster.is_some_and(|cluster| FeatureLevel(cluster.feature_level) >= FeatureLevel::SIX)
     }
 
     /// The plugins that kctl configures in the groups that the viewer may read.

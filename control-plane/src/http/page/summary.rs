@@ -13,8 +13,8 @@ use kctl_protocol::node_state::NodeState;
 use kctl_protocol::operation::Phase;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{AttentionView, OperationView, StatusView};
-use kctl_protocol::reach::Reach;
-use kctl_protocol::report::Line;
+use kctl_protocol::reach::NodeReach;
+use kctl_protocol::report::ReportLine;
 use kctl_protocol::report::status::list_causes;
 
 use super::attention::severity_badge;
@@ -56,7 +56,7 @@ impl Summary {
 
         let mut sentences = Vec::new();
         for cause in list_causes(view.attention.first(), &[]) {
-            for Line { mark, text, .. } in cause.to_report().results {
+            for ReportLine { mark, text, .. } in cause.to_report().results {
                 sentences.push(format!("{mark} {}", clip(before_commands(&text))));
             }
         }
@@ -214,8 +214,8 @@ fn nodes_tile(view: &StatusView) -> Tile {
 
 fn plugins_tile(view: &StatusView) -> Tile {
     let value = view.plugins.len().to_string();
-    // A `Reach` tells how many nodes run a plugin.
-    let (changing, settled): (Vec<_>, Vec<_>) = Reach::all(&view.plugins, &view.nodes)
+    // A `NodeReach` tells how many nodes run a plugin.
+    let (changing, settled): (Vec<_>, Vec<_>) = NodeReach::all(&view.plugins, &view.nodes)
         .into_iter()
         .partition(has_running_operation);
     let incomplete = settled
@@ -236,7 +236,7 @@ fn plugins_tile(view: &StatusView) -> Tile {
         (format!("{incomplete} not loaded on every node"), WARN)
     } else if !changing.is_empty() {
         (format!("{} being changed", changing.len()), BUSY)
-    } else if !settled.iter().all(Reach::is_running_everywhere) {
+    } else if !settled.iter().all(NodeReach::is_running_everywhere) {
         ("unknown on nodes that do not report".into(), IDLE)
     } else {
         ("loaded on all their nodes".into(), GOOD)
@@ -251,7 +251,7 @@ fn plugins_tile(view: &StatusView) -> Tile {
     }
 }
 
-fn has_running_operation(reach: &Reach<'_>) -> bool {
+fn has_running_operation(reach: &NodeReach<'_>) -> bool {
     !reach.plugin.operation.is_empty()
 }
 

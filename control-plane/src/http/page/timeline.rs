@@ -12,9 +12,9 @@ use askama::Template;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
-use kctl_protocol::operation_log::{self, Line};
+use kctl_protocol::operation_log::{self, EventLine};
 use kctl_protocol::proto::v1::{NodeStepView, OperationView, StepView};
-use kctl_protocol::report::{Detail, Mark, Report};
+use kctl_protocol::report::{Mark, Report, ReportDetail};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::{plural, rehearsal_text};
 
@@ -62,7 +62,7 @@ struct OperationPage<'a> {
     /// The node to which the page is filtered; empty for all.
     node: &'a str,
     timeline: Timeline<'a>,
-    log: Vec<Line>,
+    log: Vec<EventLine>,
     paging: Paging,
     command: Advice,
     /// Address of the differences to the release before.
@@ -333,7 +333,7 @@ fn report_rehearsal(operation: &OperationView, summary: &str) -> ReportCard {
     let rehearsals = operation.rehearsal.iter();
     ReportCard(Report {
         lines: rehearsals
-            .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, Detail::Full))
+            .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, ReportDetail::Full))
             .collect(),
         ..Report::of_result(Mark::Remark, summary)
     })

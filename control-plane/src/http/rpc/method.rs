@@ -19,14 +19,14 @@ pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 #[derive(Clone, Debug)]
-pub struct Method {
+pub struct RpcMethod {
     pub descriptor: MethodDescriptor,
     pub rule: &'static AccessRule,
 }
 
 /// The body of a successful answer.
 #[derive(Debug)]
-pub enum Output {
+pub enum RpcOutput {
     /// One message.
     Json,
     /// A stream of messages, one a line.
@@ -36,7 +36,7 @@ pub enum Output {
 }
 
 /// The methods that have a row in the access table. Any other method gets no route.
-pub fn all() -> Vec<Method> {
+pub fn all() -> Vec<RpcMethod> {
     let mut methods = Vec::new();
     for service in POOL
         .services()
@@ -44,13 +44,13 @@ pub fn all() -> Vec<Method> {
     {
         methods.extend(service.methods().filter_map(|descriptor| {
             let rule = table::find(&format!("{}/{}", service.full_name(), descriptor.name()))?;
-            Some(Method { descriptor, rule })
+            Some(RpcMethod { descriptor, rule })
         }));
     }
     methods
 }
 
-impl Method {
+impl RpcMethod {
     pub fn path(&self) -> String {
         format!(
             "/api/v1/{}/{}",
@@ -96,14 +96,14 @@ impl Method {
             })
     }
 
-    pub fn output(&self) -> Output {
+    pub fn output(&self) -> RpcOutput {
         if !self.descriptor.is_server_streaming() {
-            return Output::Json;
+            return RpcOutput::Json;
         }
         let message = self.descriptor.output();
         match leading_bytes(&message) {
-            Some(field) if message.fields().len() == 1 => Output::Bytes(field),
-            _ => Output::JsonLines,
+            Some(field) if message.fields().len() == 1 => RpcOutput::Bytes(field),
+            _ => RpcOutput::JsonLines,
         }
     }
 }

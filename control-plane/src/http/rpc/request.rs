@@ -17,7 +17,7 @@ use serde::de::{self, Deserializer as _, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::Rejection;
-use super::method::{JSON, Method};
+use super::method::{JSON, RpcMethod};
 use crate::http::errors::OPENAPI_HINT;
 
 /// Most messages of a client's stream. The largest artifact has a hundred chunks of the usual size.
@@ -25,7 +25,7 @@ const MAX_MESSAGES: usize = 1 << 16;
 
 /// Reads the messages for `method` from a body of at most `limit` bytes.
 pub(super) async fn read(
-    method: &Method,
+    method: &RpcMethod,
     request: Request,
     limit: usize,
 ) -> Result<Vec<DynamicMessage>, Rejection> {
@@ -59,7 +59,11 @@ pub(super) async fn read(
 }
 
 /// Makes a message with the raw `body` as its file, if the method takes a file.
-fn wrap_file(method: &Method, media_type: &str, body: Bytes) -> Result<DynamicMessage, Rejection> {
+fn wrap_file(
+    method: &RpcMethod,
+    media_type: &str,
+    body: Bytes,
+) -> Result<DynamicMessage, Rejection> {
     let Some(file_field) = method.file_field() else {
         return Err(unsupported(
             "JSON",
@@ -80,7 +84,7 @@ fn wrap_file(method: &Method, media_type: &str, body: Bytes) -> Result<DynamicMe
 }
 
 /// Rejects unknown parameters: an ignored `?dry_run=true` would turn a dry run into a change.
-fn parse_query(method: &Method, uri: &Uri) -> Result<Vec<(FieldDescriptor, String)>, Fault> {
+fn parse_query(method: &RpcMethod, uri: &Uri) -> Result<Vec<(FieldDescriptor, String)>, Fault> {
     let Query(pairs) =
         Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
     let fields = method.query_fields();
@@ -113,7 +117,7 @@ fn media_type(headers: &HeaderMap) -> String {
 
 /// Reads one message, or the array of a client's stream. A large body takes long, so it uses
 /// another thread.
-async fn parse_json(method: &Method, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
+async fn parse_json(method: &RpcMethod, body: Bytes) -> Result<Vec<DynamicMessage>, Fault> {
     let input = method.descriptor.input();
     let is_stream = method.descriptor.is_client_streaming();
     let parsed = spawn_blocking(move || {
@@ -158,7 +162,10 @@ impl<'de> Visitor<'de> for MessageArray {
 
 /// Gives a new id to a request whose `request_id` is empty, and returns it. `None` if the client
 /// has given an id, or if the method takes none.
-pub(super) fn fill_request_id(method: &Method, mut message: &mut DynamicMessage) -> Option<String> {
+pub(super) fn fill_request_id(
+    method: &RpcMethod,
+    mut message: &mut DynamicMessage,
+) -> Option<String> {
     // The id may be in a nested message, as in `step_in.request_id`.
     let path = method.request_id_path()?;
     let (id_field, parent_fields) = path.split_last()?;

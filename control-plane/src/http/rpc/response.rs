@@ -11,7 +11,7 @@ use tonic::{Status, Streaming};
 
 use super::Rejection;
 use super::json::MessageJson;
-use super::method::{BYTES, JSON_LINES, Method, Output};
+use super::method::{BYTES, JSON_LINES, RpcMethod, RpcOutput};
 
 /// A line of a stream. The wrapper tells the stream's error from a message that has a field
 /// `error`.
@@ -23,7 +23,7 @@ enum Line<'a> {
 }
 
 pub(super) async fn write(
-    method: &Method,
+    method: &RpcMethod,
     mut messages: Streaming<DynamicMessage>,
 ) -> Result<Response, Rejection> {
     // Wait for the first message, so that an early error can still set the HTTP status.
@@ -31,16 +31,16 @@ pub(super) async fn write(
     let whole_stream = |first: Option<DynamicMessage>| stream::iter(first.map(Ok)).chain(messages);
 
     Ok(match method.output() {
-        Output::Json => {
+        RpcOutput::Json => {
             let message = first.ok_or_else(|| Status::internal("the answer has no message"))?;
             axum::Json(MessageJson(&message)).into_response()
         }
-        Output::JsonLines => (
+        RpcOutput::JsonLines => (
             [(CONTENT_TYPE, JSON_LINES)],
             Body::from_stream(whole_stream(first).map(encode_line)),
         )
             .into_response(),
-        Output::Bytes(field) => {
+        RpcOutput::Bytes(field) => {
             // An error breaks the connection, so that no client takes a part of the file for all of
             // it.
             let pieces = whole_stream(first).map_ok(move |chunk| {

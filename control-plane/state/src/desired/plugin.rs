@@ -10,7 +10,9 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Grant, PluginSpec, ReleaseRef};
 
 use crate::state::model::{ClusterState, Node, Plugin};
-use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
+use crate::state::operation::{
+    Operation, OperationKind, OperationStep, Phase, StepKind, StepPhase,
+};
 
 /// The node's spec for one plugin. Returns `None` if the plugin does not concern this node.
 pub(super) fn plugin_spec(
@@ -167,7 +169,7 @@ fn grant_after_last_wave(operation: &Operation, node: &NodeId, record: &Node) ->
 
 /// The grant with which the step was dispatched to the node. A node that left and joined again
 /// starts over, so earlier dispatches do not count.
-fn grant_in_step(step: &Step, node: &NodeId, record: &Node) -> Option<Grant> {
+fn grant_in_step(step: &OperationStep, node: &NodeId, record: &Node) -> Option<Grant> {
     let entry = step.nodes.get(node)?;
     let grant = entry.grant?;
     let is_before_join = entry.dispatched_at? < record.joined_at;

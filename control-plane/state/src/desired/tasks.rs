@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::configs::ConfigTask;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::EntityTask;
@@ -47,7 +47,9 @@ pub(super) fn config_task(
         write: !counts_as_applied,
         // To heal is to revert what others change. An older agent needs that to write a file at all.
         heal: group.configs.heal || has_own_file,
-        keeps_edits: has_own_file && !group.configs.heal && state.feature_level >= Level::SEVEN,
+        keeps_edits: has_own_file
+            && !group.configs.heal
+            && state.feature_level >= FeatureLevel::SEVEN,
         except: suspended_plugins(state, group),
         // An applied revision lists the configurations that Kong has rejected.
         refused: revision.applied.clone().unwrap_or_default(),
@@ -83,7 +85,7 @@ pub(super) fn list_more_tasks(
     node: &NodeId,
     first: &EntityTask,
 ) -> Vec<EntityTask> {
-    if state.feature_level < Level::SIX {
+    if state.feature_level < FeatureLevel::SIX {
         return Vec::new();
     }
     group

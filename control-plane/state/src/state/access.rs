@@ -16,7 +16,7 @@
 mod change;
 mod holders;
 
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
@@ -31,14 +31,14 @@ pub use holders::{check_agent, check_holder};
 use super::command::Rejection;
 use super::model::ClusterState;
 pub use super::stored::access::{
-    Access, Admission, Role, SealedAuthority, TokenPurpose, TokenRecord,
+    AccessState, Admission, Role, SealedAuthority, TokenPurpose, TokenRecord,
 };
 pub use super::stored::access_change::AccessChange;
 
 /// Most valid tokens at once.
 pub const MAX_TOKENS: usize = 10_000;
 
-impl Access {
+impl AccessState {
     /// Finds the token with this id and this hash of its secret, if it is valid at `now`.
     ///
     /// # Errors
@@ -127,7 +127,7 @@ impl TokenRecord {
     fn ensure_can_certify(
         &self,
         state: &ClusterState,
-        subject: &Subject,
+        subject: &CertificateSubject,
         key: &Digest,
     ) -> Result<(), Rejection> {
         let use_limit = self.use_limit_for_subject(state, subject)?;
@@ -140,9 +140,13 @@ impl TokenRecord {
     }
 
     /// How often the token may be used. Fails if it is not for this kind of machine or its group.
-    fn use_limit_for_subject(&self, state: &ClusterState, subject: &Subject) -> Result<u32, Fault> {
+    fn use_limit_for_subject(
+        &self,
+        state: &ClusterState,
+        subject: &CertificateSubject,
+    ) -> Result<u32, Fault> {
         match (&self.purpose, subject) {
-            (TokenPurpose::Nodes { group, uses }, Subject::Node(node)) => {
+            (TokenPurpose::Nodes { group, uses }, CertificateSubject::Node(node)) => {
                 if let Some(record) = state.nodes.get(node)
                     && record.group != *group
                 {
@@ -155,7 +159,7 @@ impl TokenRecord {
                 }
                 Ok(*uses)
             }
-            (TokenPurpose::Members { uses }, Subject::Member(_)) => Ok(*uses),
+            (TokenPurpose::Members { uses }, CertificateSubject::Member(_)) => Ok(*uses),
             _ => Err(Rejection::new(
                 Code::TOKEN_WRONG_PURPOSE,
                 format!("the token does not let {subject} join"),

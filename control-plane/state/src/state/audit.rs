@@ -18,8 +18,8 @@ mod texts;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kctl_protocol::audit::{GENESIS, Record, Subject};
-use kctl_protocol::level::Level;
+use kctl_protocol::audit::{AuditEntry, AuditSubject, GENESIS};
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 
 use super::catalogue;
@@ -45,14 +45,14 @@ pub(super) struct AuditDraft {
     /// The kind of change, such as `node.register`.
     pub verb: &'static str,
     /// The group, plugin, node, member or operation that changes. Unused parts are empty strings.
-    pub subject: Subject,
+    pub subject: AuditSubject,
     pub reason: String,
     pub request_id: String,
     pub detail: String,
 }
 
 impl AuditDraft {
-    fn new(verb: &'static str, subject: Subject, detail: String) -> Self {
+    fn new(verb: &'static str, subject: AuditSubject, detail: String) -> Self {
         Self {
             verb,
             subject,
@@ -76,7 +76,7 @@ impl Audit {
     /// Chains a record to the log. Its hash covers that of the record before it.
     pub(super) fn append(&mut self, at: LogStamp, who: &str, draft: AuditDraft) {
         self.count += 1;
-        let mut record = Record {
+        let mut record = AuditEntry {
             seq: self.count,
             index: at.index,
             offset: at.offset,
@@ -140,7 +140,8 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
             .collect(),
         // Older members take a new signature for a repeated upload.
         Command::RegisterRelease { release }
-            if state.feature_level >= Level::SIX && catalogue::adds_signature(state, release) =>
+            if state.feature_level >= FeatureLevel::SIX
+                && catalogue::adds_signature(state, release) =>
         {
             Vec::from_iter(state.releases.get(&release.digest).map(describe_signing))
         }
@@ -166,7 +167,7 @@ pub fn affects_only_group(state: &ClusterState, command: &Command, group: &Group
         .all(|draft| is_subject_in_group(state, &draft.subject, group))
 }
 
-fn is_subject_in_group(state: &ClusterState, subject: &Subject, group: &GroupName) -> bool {
+fn is_subject_in_group(state: &ClusterState, subject: &AuditSubject, group: &GroupName) -> bool {
     // A record about a node may name no group. Then the node's own group decides.
     if subject.group.is_empty() {
         return state

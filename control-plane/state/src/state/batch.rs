@@ -10,7 +10,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -84,7 +84,7 @@ fn find_plugins_with_same_waves(
     batch: &[Operation],
 ) -> Vec<PluginName> {
     // Members below feature level 4 do not allow such a change, and all members must decide alike.
-    if state.feature_level < Level::FOUR {
+    if state.feature_level < FeatureLevel::FOUR {
         return Vec::new();
     }
     let waves = nodes_by_wave(operation);

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::{Digest, FileEntry};
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::signature;
 
@@ -229,8 +229,8 @@ pub(super) fn adds_signature(state: &ClusterState, release: &Release) -> bool {
 
 /// Whether a new signature evicts a stored one when a release has no room left. Only old feature
 /// levels evict, so that their Raft logs replay as before. Later ones drop the new signature.
-fn evicts_signatures(feature_level: Level) -> bool {
-    feature_level < Level::THREE
+fn evicts_signatures(feature_level: FeatureLevel) -> bool {
+    feature_level < FeatureLevel::THREE
 }
 
 /// The signatures of an upload that the catalogue accepts. A release has limited room for them.

@@ -1,4 +1,4 @@
-//! Keeps the history of a group: one [`Change`] for each command.
+//! Keeps the history of a group: one [`ChangeRecord`] for each command.
 //!
 //! Most commands start one operation, one batch or one revision of configurations, and
 //! [`recording`] makes a change of it. An `apply` or an undo has several steps:
@@ -21,14 +21,14 @@ use std::borrow::Cow;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::rejections::{id_reused, superseded, unknown_group};
-pub use super::stored::changes::{Change, ChangeStep};
+pub use super::stored::changes::{ChangeRecord, ChangeStep};
 pub(super) use recording::{record_earlier_changes, record_parts, record_repair};
 
 /// The newest changes that a group keeps, with all that their undo needs. Older ones stay
@@ -40,9 +40,9 @@ const KEPT_REPAIRS: usize = 10;
 
 /// The changes of a group, oldest first. Members below feature level 6 store none, so there they
 /// are derived from the operations and revisions.
-pub fn list<'a>(state: &'a ClusterState, group: &GroupName) -> Cow<'a, [Change]> {
+pub fn list<'a>(state: &'a ClusterState, group: &GroupName) -> Cow<'a, [ChangeRecord]> {
     match state.groups.get(group) {
-        Some(record) if state.feature_level >= Level::SIX => Cow::Borrowed(&record.changes),
+        Some(record) if state.feature_level >= FeatureLevel::SIX => Cow::Borrowed(&record.changes),
         Some(record) => Cow::Owned(recording::reconstruct(state, group, record)),
         None => Cow::Borrowed(&[]),
     }
@@ -61,7 +61,7 @@ pub fn not_found(group: &GroupName, number: u32) -> Fault {
 pub fn find_repeated(
     state: &ClusterState,
     group: &GroupName,
-    new: &Change,
+    new: &ChangeRecord,
 ) -> Result<Option<u32>, Rejection> {
     let record = state
         .groups
@@ -84,7 +84,7 @@ pub fn find_running<'a>(
     state: &ClusterState,
     group: &'a Group,
     intent: &str,
-) -> Option<&'a Change> {
+) -> Option<&'a ChangeRecord> {
     group
         .changes
         .iter()
@@ -98,7 +98,7 @@ pub(super) fn start(
     at: LogStamp,
     who: &str,
     group: &GroupName,
-    mut change: Change,
+    mut change: ChangeRecord,
     undone_parts: usize,
 ) -> Result<Vec<Event>, Rejection> {
     let started = |change| {
@@ -167,7 +167,7 @@ pub(super) fn advance(
 }
 
 /// Keeps the remaining steps from starting, if there are any.
-pub(super) fn stop(change: &mut Change, failure: Fault) {
+pub(super) fn stop(change: &mut ChangeRecord, failure: Fault) {
     if change.requests.take().is_some() {
         change.failure = Some(failure);
     }
@@ -200,11 +200,11 @@ pub(super) fn ensure_not_stopped(state: &ClusterState, command: &Command) -> Res
     Ok(())
 }
 
-fn next_number(changes: &[Change]) -> u32 {
+fn next_number(changes: &[ChangeRecord]) -> u32 {
     changes.last().map_or(0, |last| last.number) + 1
 }
 
-fn find_mut(group: &mut Group, number: u32) -> Option<&mut Change> {
+fn find_mut(group: &mut Group, number: u32) -> Option<&mut ChangeRecord> {
     group
         .changes
         .iter_mut()
@@ -236,7 +236,7 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
 
 /// A revision that Kong lacks does not count. Its successors include it, and the history of a group
 /// whose Kong is down must not grow without a limit.
-fn is_needed(state: &ClusterState, group: &Group, change: &Change) -> bool {
+fn is_needed(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool {
     let has_live_operation = change
         .operations()
         .filter_map(|id| state.operations.get(id))

@@ -10,7 +10,7 @@
 //! - no step of an install ends on the reports of nodes that no longer exist.
 //!
 //! A step has an entry for each of its nodes. That gets a `grant` when the node is told to act, and
-//! then a [`Verdict`].
+//! then a [`NodeVerdict`].
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -23,7 +23,9 @@ use kctl_protocol::operation_id::OperationId;
 use super::command::LogStamp;
 use super::maintenance;
 use super::model::{ClusterState, Node};
-use super::operation::{Excuse, Operation, OperationKind, Phase, Step, StepKind, Verdict};
+use super::operation::{
+    Excuse, NodeVerdict, Operation, OperationKind, OperationStep, Phase, StepKind,
+};
 pub use super::stored::churn::{Churn, Departure};
 
 /// Takes a node that has ended, was replaced or has fallen silent out of its group's operations.
@@ -74,7 +76,7 @@ fn is_departure_suspicious(operation: &Operation, node: &NodeId, cause: Departur
     if operation.phase != Phase::Progressing || !was_told_to_load {
         return false;
     }
-    let has_failed = matches!(entry.verdict, Some(Verdict::Failed(_)));
+    let has_failed = matches!(entry.verdict, Some(NodeVerdict::Failed(_)));
     has_failed || cause != Departure::Stopped
 }
 
@@ -139,7 +141,7 @@ fn refill_current_step(operation: &mut Operation) -> bool {
 }
 
 /// Adds to `step` all nodes that wait in the waves of `later_steps`. They stay in those waves too.
-fn copy_waiting_nodes(later_steps: &[Step], step: &mut Step) {
+fn copy_waiting_nodes(later_steps: &[OperationStep], step: &mut OperationStep) {
     for wave in later_steps
         .iter()
         .filter(|later| later.kind == StepKind::Enable)
@@ -154,7 +156,10 @@ fn copy_waiting_nodes(later_steps: &[Step], step: &mut Step) {
 
 /// Moves the first node that waits in a wave of `later_steps` into `empty_wave`. Returns whether
 /// there was such a node.
-fn move_one_waiting_node(later_steps: &mut [Step], empty_wave: &mut Step) -> bool {
+fn move_one_waiting_node(
+    later_steps: &mut [OperationStep],
+    empty_wave: &mut OperationStep,
+) -> bool {
     for wave in later_steps
         .iter_mut()
         .filter(|later| later.kind == StepKind::Enable)
@@ -185,7 +190,7 @@ fn needs_refill(operation: &Operation) -> bool {
     );
     let mut entries = step.entries();
     is_install_step
-        && entries.all(|(_, entry)| entry.verdict == Some(Verdict::Excused))
+        && entries.all(|(_, entry)| entry.verdict == Some(NodeVerdict::Excused))
         && !Mutant::EmptyWavePasses.is_planted()
 }
 
@@ -204,7 +209,7 @@ fn is_verified(operation: &Operation, kind: StepKind, node: &NodeId, record: &No
     operation
         .steps_of(kind)
         .filter_map(|step| step.nodes.get(node))
-        .filter(|entry| entry.verdict == Some(Verdict::Verified))
+        .filter(|entry| entry.verdict == Some(NodeVerdict::Verified))
         .filter_map(|entry| entry.grant)
         .any(|grant| grant > record.since)
 }

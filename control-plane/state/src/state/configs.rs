@@ -28,12 +28,13 @@ use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::{Failure, Grant};
 use kctl_protocol::time::Timestamp;
 
-use super::changes::Change;
+use super::changes::ChangeRecord;
 use super::command::{Event, LogStamp, Rejection};
 use super::model::ClusterState;
 use super::rejections::{superseded, unknown_group};
 pub use super::stored::configs::{
-    ConfigRevision, Configs, Denials, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
+    ConfigRevision, Configs, Denials, EditSummary, PluginEdits, RevisionEdits, RevisionWatch,
+    WatchOutcome,
 };
 pub(super) use operations::{begin_finishing, end_operation, has_managed_configs};
 pub use operations::{has_lost_configs, is_outdated, is_suspended, suspended_plugins};
@@ -101,8 +102,8 @@ pub(super) fn set(
 }
 
 /// To undo a change, kctl needs its revisions and the one before them.
-fn forget_oldest_revisions(configs: &mut Configs, changes: &[Change]) {
-    let oldest_of_changes = changes.iter().flat_map(Change::revisions).min();
+fn forget_oldest_revisions(configs: &mut Configs, changes: &[ChangeRecord]) {
+    let oldest_of_changes = changes.iter().flat_map(ChangeRecord::revisions).min();
     let excess = configs.revisions.len().saturating_sub(KEPT_REVISIONS);
     let unneeded = configs.revisions[..excess].partition_point(|revision| {
         oldest_of_changes.is_none_or(|oldest| revision.number + 1 < oldest)

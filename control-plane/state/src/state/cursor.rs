@@ -13,7 +13,7 @@ use kctl_protocol::operation_id::OperationId;
 use super::command::{LogStamp, Rejection};
 use super::entities;
 use super::model::ClusterState;
-use super::operation::{Operation, Step, StepKind, StepPhase};
+use super::operation::{Operation, OperationStep, StepKind, StepPhase};
 use super::rejections::superseded;
 
 pub(super) fn superseded_in(id: &OperationId, why: impl Display) -> Rejection {
@@ -72,7 +72,7 @@ pub(super) fn replace_remaining_steps(
     operation: &mut Operation,
     at: LogStamp,
     from: usize,
-    mut steps: Vec<Step>,
+    mut steps: Vec<OperationStep>,
 ) -> usize {
     let interrupted = &mut operation.steps[from];
     interrupted.phase = StepPhase::Failed;

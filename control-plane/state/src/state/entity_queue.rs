@@ -6,7 +6,7 @@
 //! get through their detach steps, and can wait for each other before a wave. All nodes use the
 //! same order, which rules out a deadlock between batches.
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::time::Timestamp;
 
 use super::command::{Event, LogStamp};
@@ -16,7 +16,7 @@ use super::operation::{EntityWork, Operation, Phase, StepKind};
 /// Whether all members use the order of this module. Older ones go by the plugins' names, and two
 /// leaders must derive the same spec.
 pub fn is_ordered(state: &ClusterState) -> bool {
-    state.feature_level >= Level::FIVE
+    state.feature_level >= FeatureLevel::FIVE
 }
 
 /// An operation's place in the queue. The fields are compared in this order, and `false` is first.

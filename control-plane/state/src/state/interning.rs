@@ -9,11 +9,11 @@ use kctl_protocol::name::NodeId;
 
 use super::lifecycle;
 use super::model::{ClusterState, Node};
-use super::operation::Step;
+use super::operation::OperationStep;
 use super::target::Target;
 
 /// Makes `steps` share node names with `nodes`, and equal entries with each other.
-pub(super) fn intern_steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [Step]) {
+pub(super) fn intern_steps(nodes: &BTreeMap<NodeId, Node>, steps: &mut [OperationStep]) {
     steps.iter_mut().for_each(|step| step.share(nodes));
 }
 

@@ -12,7 +12,7 @@ mod resume;
 mod retry;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Purpose;
 
@@ -114,7 +114,7 @@ pub fn has_room_for(
         return true;
     }
     // Members of an older kctl lack the exceptions below, and all must apply the log alike.
-    if state.feature_level < Level::FIVE {
+    if state.feature_level < FeatureLevel::FIVE {
         return false;
     }
     match intervention {

@@ -5,7 +5,7 @@
 //! verdict in a step yet.
 
 use super::batch;
-use super::changes::{Change, ChangeStep, progress};
+use super::changes::{ChangeRecord, ChangeStep, progress};
 use super::model::{ClusterState, Group};
 use super::operation::{OnFailure, Operation, OperationKind, Phase, StepKind, StepPhase};
 use crate::desired::node_spec;
@@ -91,7 +91,7 @@ fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, Strin
 fn check_change(
     state: &ClusterState,
     group: &Group,
-    change: &Change,
+    change: &ChangeRecord,
     fail: &mut impl FnMut(&'static str),
 ) {
     let has_all_parts = change

@@ -19,7 +19,7 @@ use kctl_protocol::spec::{EntityReport, EntityTask, Grant};
 
 use super::command::{Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
-use super::operation::{Operation, Step, StepKind, Verdict};
+use super::operation::{NodeVerdict, Operation, OperationStep, StepKind};
 use super::rejections::superseded;
 
 /// Records which nodes may still have the plugin that `operation` has just taken out of the group.
@@ -55,9 +55,9 @@ fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
     // only a verdict in the step, and is missing from `interventions`.
     for (node, entry) in operation
         .steps_of(StepKind::Unstage)
-        .flat_map(Step::entries)
+        .flat_map(OperationStep::entries)
     {
-        if entry.verdict == Some(Verdict::Excused) {
+        if entry.verdict == Some(NodeVerdict::Excused) {
             nodes.push(node.clone());
         }
     }

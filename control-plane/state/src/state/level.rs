@@ -5,7 +5,7 @@
 //! know. So the leader proposes a command only if all members support its level. A changed rule of
 //! `apply` holds only from its level on, which also makes old logs replay as they first did.
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 
 use super::LogStamp;
 use super::changes;
@@ -21,15 +21,15 @@ impl ClusterState {
     /// The state of a new cluster whose members all run this build.
     pub fn at_supported_level() -> Self {
         Self {
-            feature_level: Level::SUPPORTED,
+            feature_level: FeatureLevel::SUPPORTED,
             ..Self::default()
         }
     }
 
     /// The level that all members are known to support. Members of level 2 did not store their
     /// level, so it is inferred from data that level 1 does not have.
-    pub fn level(&self) -> Level {
-        if self.feature_level > Level::TWO {
+    pub fn level(&self) -> FeatureLevel {
+        if self.feature_level > FeatureLevel::TWO {
             return self.feature_level;
         }
         let has_configs_or_signers =
@@ -41,9 +41,9 @@ impl ClusterState {
                 .values()
                 .any(|release| !release.signatures.is_empty());
         if has_level_two_data {
-            Level::TWO
+            FeatureLevel::TWO
         } else {
-            Level::ONE
+            FeatureLevel::ONE
         }
     }
 
@@ -56,7 +56,7 @@ impl ClusterState {
 impl Command {
     /// The lowest level whose members decode the whole command. Every variant is named, so that a
     /// new one needs a decision.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FeatureLevel {
         match self {
             // The level of these commands depends on their content.
             Self::RegisterRelease { release } => level_of_release(release),
@@ -70,31 +70,35 @@ impl Command {
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::ConcludeRehearsal { report, .. } => report.level(),
-            Self::SetConfigs { revision, .. } if revision.needs_level_seven() => Level::SEVEN,
-            Self::StartChange { change, .. } if !change.suspects.is_empty() => Level::SEVEN,
-            Self::RecordHealed { healed, .. } if !healed.plugins.is_empty() => Level::SEVEN,
-            Self::SetConfigs { revision, .. } if revision.edits.is_some() => Level::SIX,
+            Self::SetConfigs { revision, .. } if revision.needs_level_seven() => {
+                FeatureLevel::SEVEN
+            }
+            Self::StartChange { change, .. } if !change.suspects.is_empty() => FeatureLevel::SEVEN,
+            Self::RecordHealed { healed, .. } if !healed.plugins.is_empty() => FeatureLevel::SEVEN,
+            Self::SetConfigs { revision, .. } if revision.edits.is_some() => FeatureLevel::SIX,
             Self::SetConfigs { revision, .. } => match &revision.watch {
-                None => Level::TWO,
-                Some(watch) if watch.max_watch_ms.is_some() => Level::SIX,
-                Some(watch) if watch.scopes.is_empty() => Level::FOUR,
-                Some(_) => Level::FIVE,
+                None => FeatureLevel::TWO,
+                Some(watch) if watch.max_watch_ms.is_some() => FeatureLevel::SIX,
+                Some(watch) if watch.scopes.is_empty() => FeatureLevel::FOUR,
+                Some(_) => FeatureLevel::FIVE,
             },
             Self::ChangeEphemeral { change, .. } => match change {
                 EphemeralChange::Excuse {
                     is_absent: true, ..
-                } => Level::FOUR,
-                _ => Level::THREE,
+                } => FeatureLevel::FOUR,
+                _ => FeatureLevel::THREE,
             },
 
             // These use a field or variant that is newer than the command itself.
-            Self::ConcludeWatch { outcome, .. } if outcome.traffic_notes.is_some() => Level::SEVEN,
+            Self::ConcludeWatch { outcome, .. } if outcome.traffic_notes.is_some() => {
+                FeatureLevel::SEVEN
+            }
             Self::AdvanceCursor {
                 traffic_notes: Some(_),
                 ..
-            } => Level::SEVEN,
-            Self::ConcludeWatch { outcome, .. } if outcome.denials.is_some() => Level::SIX,
-            Self::FinishOperation { unserved, .. } if !unserved.is_empty() => Level::FIVE,
+            } => FeatureLevel::SEVEN,
+            Self::ConcludeWatch { outcome, .. } if outcome.denials.is_some() => FeatureLevel::SIX,
+            Self::FinishOperation { unserved, .. } if !unserved.is_empty() => FeatureLevel::FIVE,
             Self::AdvanceCursor {
                 checked: Some(_), ..
             }
@@ -105,21 +109,23 @@ impl Command {
             | Self::Intervene {
                 what: Intervention::Undo,
                 ..
-            } => Level::FIVE,
-            Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => Level::THREE,
+            } => FeatureLevel::FIVE,
+            Self::ChangeAccess { change, .. } if change.is_for_ephemeral_nodes() => {
+                FeatureLevel::THREE
+            }
 
             // Otherwise a command needs the level that introduced it.
             Self::PruneBatch { .. }
             | Self::StartChange { .. }
             | Self::AdvanceChange { .. }
-            | Self::AcceptDenials { .. } => Level::SIX,
-            Self::AssignRehearsal { .. } | Self::PruneReleases { .. } => Level::FIVE,
-            Self::ConcludeWatch { .. } => Level::FOUR,
-            Self::ChangeSealingKey { .. } => Level::THREE,
+            | Self::AcceptDenials { .. } => FeatureLevel::SIX,
+            Self::AssignRehearsal { .. } | Self::PruneReleases { .. } => FeatureLevel::FIVE,
+            Self::ConcludeWatch { .. } => FeatureLevel::FOUR,
+            Self::ChangeSealingKey { .. } => FeatureLevel::THREE,
             Self::AssignConfigApplier { .. }
             | Self::ConcludeConfigs { .. }
             | Self::RecordHealed { .. }
-            | Self::ChangeAccess { .. } => Level::TWO,
+            | Self::ChangeAccess { .. } => FeatureLevel::TWO,
             Self::RegisterNode { .. }
             | Self::Dispatch { .. }
             | Self::Settle { .. }
@@ -137,28 +143,28 @@ impl Command {
             | Self::ForgetLeftover { .. }
             | Self::AdmitMember { .. }
             | Self::DismissMember { .. }
-            | Self::ApproveNode { .. } => Level::ONE,
+            | Self::ApproveNode { .. } => FeatureLevel::ONE,
         }
     }
 }
 
 /// The level that introduced the newest field which the release uses.
-fn level_of_release(release: &Release) -> Level {
+fn level_of_release(release: &Release) -> FeatureLevel {
     if release.provisional {
-        Level::FIVE
+        FeatureLevel::FIVE
     } else if !release.libraries.is_empty() || !release.runtime().is_lua() {
-        Level::FOUR
+        FeatureLevel::FOUR
     } else if release.origin.is_some() {
-        Level::THREE
+        FeatureLevel::THREE
     } else if !release.signatures.is_empty() {
-        Level::TWO
+        FeatureLevel::TWO
     } else {
-        Level::ONE
+        FeatureLevel::ONE
     }
 }
 
 /// The level that introduced the newest option which the operation uses.
-fn level_of_operation(operation: &Operation) -> Level {
+fn level_of_operation(operation: &Operation) -> FeatureLevel {
     let policy = &operation.policy;
     let is_watched_removal = operation.kind == OperationKind::Remove && policy.is_watched();
     let involves_rehearsal = operation.rehearsal.is_some()
@@ -170,44 +176,44 @@ fn level_of_operation(operation: &Operation) -> Level {
         || policy.max_watch_ms.is_some()
         || policy.accept.contains(&Accepted::Rehearsal)
     {
-        Level::SIX
+        FeatureLevel::SIX
     } else if has_special_purpose || involves_rehearsal || policy.drops_values {
-        Level::FIVE
+        FeatureLevel::FIVE
     } else if !policy.accept.is_empty() || policy.configs_gone || is_watched_removal {
-        Level::FOUR
+        FeatureLevel::FOUR
     } else if policy.is_watched() || policy.urgent {
-        Level::THREE
+        FeatureLevel::THREE
     } else if operation.force_config {
-        Level::TWO
+        FeatureLevel::TWO
     } else {
-        Level::ONE
+        FeatureLevel::ONE
     }
 }
 
-fn level_of_node_change(change: &NodeChange) -> Level {
+fn level_of_node_change(change: &NodeChange) -> FeatureLevel {
     match change {
         NodeChange::Hold { .. }
         | NodeChange::Unhold
         | NodeChange::Reconcile
         | NodeChange::Decommission { .. }
         | NodeChange::Forget { .. }
-        | NodeChange::Readmit { .. } => Level::ONE,
-        NodeChange::LeaveWithPlugins | NodeChange::Stay => Level::THREE,
+        | NodeChange::Readmit { .. } => FeatureLevel::ONE,
+        NodeChange::LeaveWithPlugins | NodeChange::Stay => FeatureLevel::THREE,
     }
 }
 
-fn level_of_group_change(change: &GroupChange) -> Level {
+fn level_of_group_change(change: &GroupChange) -> FeatureLevel {
     match change {
         GroupChange::Hold
         | GroupChange::Unhold
         | GroupChange::Windows(_)
         | GroupChange::Expect(_)
-        | GroupChange::SharesDatabase(_) => Level::ONE,
+        | GroupChange::SharesDatabase(_) => FeatureLevel::ONE,
         GroupChange::HealConfigs(_)
         | GroupChange::ConfigsInFiles(_)
         | GroupChange::SecretFields { .. }
-        | GroupChange::Signers(_) => Level::TWO,
-        GroupChange::UndoDenials(_) | GroupChange::MaxWatch(_) => Level::SIX,
+        | GroupChange::Signers(_) => FeatureLevel::TWO,
+        GroupChange::UndoDenials(_) | GroupChange::MaxWatch(_) => FeatureLevel::SIX,
     }
 }
 
@@ -215,7 +221,7 @@ fn level_of_group_change(change: &GroupChange) -> Level {
 pub(super) fn raise(
     state: &mut ClusterState,
     at: LogStamp,
-    level: Level,
+    level: FeatureLevel,
 ) -> Result<Vec<Event>, Rejection> {
     if level <= state.feature_level {
         let message = format!(
@@ -224,10 +230,10 @@ pub(super) fn raise(
         );
         return Err(superseded(message));
     }
-    if state.feature_level < Level::SIX && level >= Level::SIX {
+    if state.feature_level < FeatureLevel::SIX && level >= FeatureLevel::SIX {
         changes::record_earlier_changes(state);
     }
-    if level >= Level::SEVEN {
+    if level >= FeatureLevel::SEVEN {
         // The tasks on declarative files change with this level.
         state.mark_specs_changed(at);
     }

@@ -8,8 +8,8 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::migration::Migration;
 
 use super::model::ClusterState;
-use super::operation::{Operation, Phase, StepKind, Verdict};
-pub use super::stored::migrations::{AppliedMigration, MigrationPlan, Progress};
+use super::operation::{NodeVerdict, Operation, Phase, StepKind};
+pub use super::stored::migrations::{AppliedMigration, MigrationPlan, MigrationProgress};
 
 /// What a rollout that was taken back shows about `kong migrations up`, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,9 +46,9 @@ impl MigrationPlan {
     }
 
     fn has_run(&self, name: &str) -> bool {
-        self.applied
-            .iter()
-            .any(|applied| applied.name() == name && applied.progress != Progress::Uncertain)
+        self.applied.iter().any(|applied| {
+            applied.name() == name && applied.progress != MigrationProgress::Uncertain
+        })
     }
 }
 
@@ -90,9 +90,9 @@ fn weigh_rollout(operation: &Operation) -> Evidence {
         .flat_map(|step| step.entries())
         .filter(|(_, entry)| entry.grant.is_some())
         .map(|(_, entry)| match &entry.verdict {
-            Some(Verdict::Verified) => Evidence::Run,
-            Some(Verdict::Failed(failure)) => weigh_failure(&failure.code),
-            Some(Verdict::Excused) | None => Evidence::Unknown,
+            Some(NodeVerdict::Verified) => Evidence::Run,
+            Some(NodeVerdict::Failed(failure)) => weigh_failure(&failure.code),
+            Some(NodeVerdict::Excused) | None => Evidence::Unknown,
         });
     match (of_nodes.max(), &operation.error) {
         (None, _) => Evidence::NotRun,
@@ -133,9 +133,9 @@ fn list_added(plan: &MigrationPlan, version: &str, evidence: Evidence) -> Vec<Ap
             migration: migration.clone(),
             version: version.to_owned(),
             progress: match evidence {
-                Evidence::Run if migration.has_teardown => Progress::Pending,
-                Evidence::Run => Progress::Finished,
-                _ => Progress::Uncertain,
+                Evidence::Run if migration.has_teardown => MigrationProgress::Pending,
+                Evidence::Run => MigrationProgress::Finished,
+                _ => MigrationProgress::Uncertain,
             },
         })
         .collect()
@@ -146,12 +146,12 @@ fn advance(entry: &mut AppliedMigration, plan: &MigrationPlan, operation: &Opera
     let is_in_release = plan.find_in_release(entry.name()).is_some();
     let is_interrupted = plan.interrupted.contains(&entry.migration.name);
     entry.progress = match entry.progress {
-        Progress::Pending | Progress::Abandoned if is_in_release => {
-            Progress::Due(operation.clone())
+        MigrationProgress::Pending | MigrationProgress::Abandoned if is_in_release => {
+            MigrationProgress::Due(operation.clone())
         }
-        Progress::Pending => Progress::Abandoned,
-        Progress::Due(_) if is_interrupted => Progress::Pending,
-        Progress::Due(_) if !is_in_release => Progress::Finished,
+        MigrationProgress::Pending => MigrationProgress::Abandoned,
+        MigrationProgress::Due(_) if is_interrupted => MigrationProgress::Pending,
+        MigrationProgress::Due(_) if !is_in_release => MigrationProgress::Finished,
         _ => return,
     };
 }
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_rollback_records_no_more_than_its_failure_shows() {
-        use Progress::{Finished, Pending, Uncertain};
+        use MigrationProgress::{Finished, Pending, Uncertain};
         for (code, expected) in [
             (Code::MIGRATIONS_NOT_OURS, vec![]),
             (Code::MIGRATIONS_FAILED, vec![Uncertain]),
@@ -195,8 +195,8 @@ mod tests {
         let id = OperationId::default();
         let mut entry = list_added(&plan(), "2.0.0", Evidence::Run).remove(1);
         advance(&mut entry, &MigrationPlan::default(), &id);
-        assert_eq!(entry.progress, Progress::Abandoned);
+        assert_eq!(entry.progress, MigrationProgress::Abandoned);
         advance(&mut entry, &plan(), &id);
-        assert_eq!(entry.progress, Progress::Due(id));
+        assert_eq!(entry.progress, MigrationProgress::Due(id));
     }
 }

@@ -21,7 +21,9 @@ use kctl_protocol::spec::Failure;
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, superseded_in};
 use super::model::ClusterState;
-use super::operation::{NodeStep, Operation, Phase, RETRY_MS, Step, StepPhase, Verdict};
+use super::operation::{
+    NodeStep, NodeVerdict, Operation, OperationStep, Phase, RETRY_MS, StepPhase,
+};
 use super::{batch, entities};
 
 pub(super) use barrier::{CheckedTraffic, advance};
@@ -96,7 +98,7 @@ fn ensure_dispatchable(
     state: &ClusterState,
     at: LogStamp,
     id: &OperationId,
-    step: &Step,
+    step: &OperationStep,
     node: &NodeId,
 ) -> Result<(), Rejection> {
     let Some(entry) = step.nodes.get(node).filter(|entry| entry.verdict.is_none()) else {
@@ -117,7 +119,7 @@ fn ensure_dispatchable(
 ///
 /// A verdict does not name its grant. So after a duplicate dispatch, a verdict on the first grant
 /// would count for the second, which the agent has not seen yet.
-fn is_too_early_to_dispatch_again(step: &Step, entry: &NodeStep, at: LogStamp) -> bool {
+fn is_too_early_to_dispatch_again(step: &OperationStep, entry: &NodeStep, at: LogStamp) -> bool {
     let (Some(_grant), Some(dispatched_at)) = (entry.grant, entry.dispatched_at) else {
         return false;
     };
@@ -145,7 +147,7 @@ fn sum_agent_starts<'a>(state: &ClusterState, nodes: impl Iterator<Item = &'a No
 pub fn settle_command(
     state: &ClusterState,
     operation: &Operation,
-    verdicts: BTreeMap<NodeId, Verdict>,
+    verdicts: BTreeMap<NodeId, NodeVerdict>,
 ) -> Option<Command> {
     if verdicts.is_empty() {
         return None;
@@ -165,7 +167,7 @@ pub(super) fn settle(
     at: LogStamp,
     id: &OperationId,
     step: usize,
-    verdicts: BTreeMap<NodeId, Verdict>,
+    verdicts: BTreeMap<NodeId, NodeVerdict>,
     starts: Option<u64>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, step)?;
@@ -217,7 +219,7 @@ pub(super) fn fail_verified_nodes(
         current
             .nodes
             .get(node)
-            .is_some_and(|entry| entry.verdict == Some(Verdict::Verified))
+            .is_some_and(|entry| entry.verdict == Some(NodeVerdict::Verified))
     };
     // The steps of a rollback or a removal retry a node, and never count it as failed.
     let can_nodes_fail = !current.kind.must_succeed_everywhere();
@@ -232,7 +234,7 @@ pub(super) fn fail_verified_nodes(
     let operation = operation_mut(state, id)?;
     let nodes: Vec<_> = failures.keys().cloned().collect();
     operation.steps[step].edit(failures, |entry, failure| {
-        entry.verdict = Some(Verdict::Failed(failure));
+        entry.verdict = Some(NodeVerdict::Failed(failure));
         entry.finished_at = Some(at.proposed_at);
     });
     Ok(vec![Event::VerifiedNodesFailed {

@@ -26,7 +26,7 @@ const KEPT_PRUNES: usize = 100;
 
 /// Why a release must stay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum KeepReason {
     Operation(OperationId),
     Group(GroupName),
     /// A later step of this change installs it.
@@ -36,7 +36,7 @@ pub enum Need {
     Undo(GroupName),
 }
 
-impl fmt::Display for Need {
+impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Operation(id) => write!(f, "operation {id} uses it"),
@@ -50,7 +50,7 @@ impl fmt::Display for Need {
     }
 }
 
-impl Need {
+impl KeepReason {
     pub fn to_rejection(&self, release: &Release) -> Rejection {
         let Release {
             plugin, version, ..
@@ -82,12 +82,16 @@ impl Need {
 
 /// A reason in the replicated state to keep the release; a present use comes before an undo. With
 /// `gives_up_undo`, the user accepts that the next undo becomes impossible.
-pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -> Option<Need> {
+pub fn find_need(
+    state: &ClusterState,
+    release: &Release,
+    gives_up_undo: bool,
+) -> Option<KeepReason> {
     let Release { plugin, digest, .. } = release;
     for (name, group) in &state.groups {
         for change in &group.changes {
             if change.pending_releases().any(|pending| pending == *digest) {
-                return Some(Need::Change(name.clone(), change.number));
+                return Some(KeepReason::Change(name.clone(), change.number));
             }
         }
         let Some(record) = group.plugins.get(plugin) else {
@@ -96,10 +100,10 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
         if let Some(operation) = state.running_operation(record)
             && (operation.release == *digest || operation.previous == Some(*digest))
         {
-            return Some(Need::Operation(operation.id.clone()));
+            return Some(KeepReason::Operation(operation.id.clone()));
         }
         if record.release == Some(*digest) {
-            return Some(Need::Group(name.clone()));
+            return Some(KeepReason::Group(name.clone()));
         }
     }
     if gives_up_undo {
@@ -109,7 +113,7 @@ pub fn find_need(state: &ClusterState, release: &Release, gives_up_undo: bool) -
         if let Some(history) = group.history.get(plugin)
             && find_release_after_undo(history) == Some(*digest)
         {
-            return Some(Need::Undo(name.clone()));
+            return Some(KeepReason::Undo(name.clone()));
         }
     }
     None

@@ -9,7 +9,7 @@
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::nonce;
@@ -120,7 +120,7 @@ fn validate_agent(
     let existing = state.nodes.get(id);
 
     // Ephemeral nodes, such as containers, exist since level 3. Only their nonces name a group.
-    let is_ephemeral = state.feature_level >= Level::THREE && nonce::group(nonce).is_some();
+    let is_ephemeral = state.feature_level >= FeatureLevel::THREE && nonce::group(nonce).is_some();
     // Such a node joins and returns only through the command `EphemeralChange::Arrive`.
     let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());
     if is_ephemeral && is_unknown_or_silent {

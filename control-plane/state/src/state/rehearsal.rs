@@ -13,7 +13,9 @@ use kctl_protocol::rehearsal::RehearsalReport;
 use super::command::{Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, superseded_in};
 use super::model::ClusterState;
-use super::operation::{Operation, Rehearsal, Rehearser, Step, StepKind, Verdict};
+use super::operation::{
+    NodeVerdict, Operation, OperationStep, RehearsalState, RehearsingNode, StepKind,
+};
 use super::progress::{ensure_step_may_run, grant_step};
 
 /// Makes `node` the rehearser, and lets it run its preflight.
@@ -41,7 +43,7 @@ pub(super) fn assign(
     operation.steps[step]
         .nodes
         .insert(node.clone(), Arc::default());
-    operation.rehearsal = Some(Rehearsal::Running(Rehearser {
+    operation.rehearsal = Some(RehearsalState::Running(RehearsingNode {
         node: node.clone(),
         grant: at.grant(),
     }));
@@ -49,13 +51,13 @@ pub(super) fn assign(
 }
 
 /// Whether the node has not begun its preflight yet, or has passed it.
-fn is_free_to_rehearse(preflight: &Step, node: &NodeId) -> bool {
+fn is_free_to_rehearse(preflight: &OperationStep, node: &NodeId) -> bool {
     let Some(entry) = preflight.nodes.get(node) else {
         return false;
     };
     match &entry.verdict {
         None => entry.grant.is_none(),
-        Some(verdict) => *verdict == Verdict::Verified,
+        Some(verdict) => *verdict == NodeVerdict::Verified,
     }
 }
 
@@ -65,7 +67,7 @@ pub(super) fn conclude(
     at: LogStamp,
     id: &OperationId,
     step: usize,
-    rehearser: Option<Rehearser>,
+    rehearser: Option<RehearsingNode>,
     report: RehearsalReport,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, step)?;
@@ -78,7 +80,7 @@ pub(super) fn conclude(
         return Err(superseded_in(id, "another node rehearses it"));
     }
 
-    operation_mut(state, id)?.rehearsal = Some(Rehearsal::Finished { rehearser, report });
+    operation_mut(state, id)?.rehearsal = Some(RehearsalState::Finished { rehearser, report });
     // A node that has dropped out of the step may have been asked to rehearse until now.
     state.mark_specs_changed(at);
     Ok(vec![Event::RehearsalConcluded {
@@ -86,7 +88,7 @@ pub(super) fn conclude(
     }])
 }
 
-fn unfinished_rehearsal(operation: &Operation, step: usize) -> Result<&Rehearsal, Rejection> {
+fn unfinished_rehearsal(operation: &Operation, step: usize) -> Result<&RehearsalState, Rejection> {
     let is_preflight = operation.steps[step].kind == StepKind::Preflight;
     operation
         .rehearsal

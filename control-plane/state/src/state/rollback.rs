@@ -23,7 +23,7 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use super::command::{Event, LogStamp, Rejection};
 use super::cursor::{operation_at_step, operation_mut, replace_remaining_steps};
 use super::model::{ClusterState, has_node_with_admin_api, has_node_without_admin_api};
-use super::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
+use super::operation::{Operation, OperationKind, OperationStep, Phase, StepKind, StepPhase};
 use super::rejections::superseded;
 use super::{batch, configs, entities, interning, lifecycle, maintenance};
 
@@ -44,7 +44,7 @@ pub(super) fn roll_back(
     from: usize,
     error: Failure,
     cause: RollbackCause,
-    mut steps: Vec<Step>,
+    mut steps: Vec<OperationStep>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
     ensure_can_roll_back(state, operation, &steps)?;
@@ -90,7 +90,7 @@ fn must_await_declarative_files(state: &ClusterState, operation: &Operation) -> 
 fn ensure_can_roll_back(
     state: &ClusterState,
     operation: &Operation,
-    steps: &[Step],
+    steps: &[OperationStep],
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     ensure_not_rolling_back(operation)?;
@@ -140,7 +140,7 @@ fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
 /// Whether `steps` undo the removal completely. Exactly the nodes that may have dropped the plugin
 /// get it back, those with an Admin API last, because an Admin API must not accept configuration
 /// that some node cannot run. Then all entities that may have been deleted are re-created.
-fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Step]) -> bool {
+fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[OperationStep]) -> bool {
     let wave_count = steps
         .iter()
         .take_while(|step| step.kind == StepKind::Restore)
@@ -167,7 +167,7 @@ fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Step]) -
     restores_each_node_once
         && has_admin_nodes_last
         && attaches_if_needed
-        && !steps.iter().any(Step::is_over)
+        && !steps.iter().any(OperationStep::is_over)
 }
 
 pub(super) fn ensure_not_rolling_back(operation: &Operation) -> Result<(), Rejection> {

@@ -17,7 +17,7 @@ use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 
 use super::model::{Node, has_admin_api, has_node_with_admin_api, has_node_without_admin_api};
-use super::operation::{Operation, OperationKind, Phase, Step, StepKind};
+use super::operation::{Operation, OperationKind, OperationStep, Phase, StepKind};
 use super::target::Target;
 
 /// Adds a node that joins during an operation to the last open step of each kind in
@@ -102,7 +102,7 @@ pub(super) fn reorder_node(
 /// node goes late:   [early node] [early] [late]  becomes  [early] [early] [late node]
 /// ```
 fn move_between_waves(
-    steps: &mut Vec<Step>,
+    steps: &mut Vec<OperationStep>,
     kind: StepKind,
     node: &NodeId,
     goes_early: impl Fn(&NodeId) -> bool,
@@ -125,7 +125,10 @@ fn move_between_waves(
             && index <= node_wave
         {
             steps[node_wave].nodes.remove(node);
-            steps.insert(index, Step::new(kind, steps[index].wave, [node.clone()]));
+            steps.insert(
+                index,
+                OperationStep::new(kind, steps[index].wave, [node.clone()]),
+            );
         }
     } else {
         // Move the node behind the last early node.
@@ -143,7 +146,10 @@ fn move_between_waves(
 
 /// Sorts the waves of a removal that is about to begin, so that nodes with an Admin API drop the
 /// plugin first. The leader may have expanded the steps before it knew which nodes have one.
-pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<NodeId, Node>) {
+pub(super) fn put_admin_nodes_first(
+    steps: &mut Vec<OperationStep>,
+    nodes: &BTreeMap<NodeId, Node>,
+) {
     if are_admin_nodes_first(steps, nodes) || Mutant::DisableOrderReversed.is_planted() {
         return;
     }
@@ -168,12 +174,12 @@ pub(super) fn put_admin_nodes_first(steps: &mut Vec<Step>, nodes: &BTreeMap<Node
         .filter(|wave| !wave.is_empty());
     let sorted_steps = (1..)
         .zip(waves)
-        .map(|(number, wave)| Step::new(StepKind::Disable, number, wave));
+        .map(|(number, wave)| OperationStep::new(StepKind::Disable, number, wave));
     steps.splice(first_index..first_index, sorted_steps);
 }
 
 /// Whether each node with an Admin API is in an earlier wave than each node without one.
-fn are_admin_nodes_first(steps: &[Step], nodes: &BTreeMap<NodeId, Node>) -> bool {
+fn are_admin_nodes_first(steps: &[OperationStep], nodes: &BTreeMap<NodeId, Node>) -> bool {
     let mut has_seen_other_node = false;
     for wave in steps.iter().filter(|step| is_disable_wave(step)) {
         has_seen_other_node |= has_node_without_admin_api(nodes, wave);
@@ -184,27 +190,30 @@ fn are_admin_nodes_first(steps: &[Step], nodes: &BTreeMap<NodeId, Node>) -> bool
     true
 }
 
-fn is_disable_wave(step: &Step) -> bool {
+fn is_disable_wave(step: &OperationStep) -> bool {
     step.kind == StepKind::Disable
 }
 
 /// Adds the node to the step after `index` if that is of the same kind, and else to a new step
 /// there.
-fn add_after_step(steps: &mut Vec<Step>, index: usize, node: &NodeId) {
-    let Step { kind, wave, .. } = steps[index];
+fn add_after_step(steps: &mut Vec<OperationStep>, index: usize, node: &NodeId) {
+    let OperationStep { kind, wave, .. } = steps[index];
     match steps.get_mut(index + 1) {
         Some(next) if next.kind == kind => {
             next.nodes.insert(node.clone(), Arc::default());
         }
-        _ => steps.insert(index + 1, Step::new(kind, wave + 1, [node.clone()])),
+        _ => steps.insert(
+            index + 1,
+            OperationStep::new(kind, wave + 1, [node.clone()]),
+        ),
     }
 }
 
-fn is_open(step: &Step, kind: StepKind) -> bool {
+fn is_open(step: &OperationStep, kind: StepKind) -> bool {
     step.kind == kind && !step.is_over()
 }
 
-fn is_undispatched(step: &Step, node: &NodeId) -> bool {
+fn is_undispatched(step: &OperationStep, node: &NodeId) -> bool {
     step.nodes
         .get(node)
         .is_some_and(|entry| entry.grant.is_none() && entry.verdict.is_none())

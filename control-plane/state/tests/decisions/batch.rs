@@ -11,7 +11,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Fleet;
 use kctl_rollout::runbook;
 use kctl_state::state::batch::MAX_BATCH;
-use kctl_state::state::operation::{Intervention, Operation, Phase, RequestKey, Verdict};
+use kctl_state::state::operation::{Intervention, NodeVerdict, Operation, Phase, RequestKey};
 use kctl_state::state::{ClusterState, Command, apply, invariants};
 
 use crate::world::{World, log_stamp};
@@ -195,7 +195,7 @@ impl RunningBatch {
             .collect();
         let verdicts = nodes
             .iter()
-            .map(|node| (node.clone(), Verdict::Verified))
+            .map(|node| (node.clone(), NodeVerdict::Verified))
             .collect();
         self.propose(Command::Dispatch {
             operation: operation.clone(),

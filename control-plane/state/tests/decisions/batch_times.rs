@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::RouteCounts;
@@ -36,7 +36,7 @@ struct Gateway {
     world: World,
     index: u64,
     plugins: &'static [&'static str],
-    agent_level: Level,
+    agent_level: FeatureLevel,
     status: NodeStatus,
     entities: BTreeSet<String>,
     loaded: BTreeSet<PluginName>,
@@ -49,7 +49,7 @@ impl Gateway {
             world: World::new(1, 1),
             index: 1_000,
             plugins,
-            agent_level: Level::SUPPORTED,
+            agent_level: FeatureLevel::SUPPORTED,
             status: NodeStatus::default(),
             entities: BTreeSet::new(),
             loaded: BTreeSet::new(),
@@ -276,7 +276,7 @@ fn four_removed_plugins_return_in_about_the_time_of_one() {
 fn an_older_agent_takes_the_plugins_in_turn() {
     let together_ms = Gateway::with(FOUR).remove();
     let mut gateway = Gateway::with(FOUR);
-    gateway.agent_level = Level::FIVE;
+    gateway.agent_level = FeatureLevel::FIVE;
     assert!(gateway.remove() > together_ms);
     assert_eq!(gateway.reloads, 1);
     gateway.undo();

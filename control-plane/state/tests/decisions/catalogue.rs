@@ -2,7 +2,7 @@
 
 use kctl_admission::prune;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::Release;
@@ -35,7 +35,10 @@ fn upload(world: &mut World, release: Release) -> Vec<String> {
 
 #[test]
 fn a_new_signature_of_a_known_release_is_audited_once_from_level_six() {
-    for (level, expected) in [(Level::FIVE, vec![]), (Level::SIX, vec!["release.sign"])] {
+    for (level, expected) in [
+        (FeatureLevel::FIVE, vec![]),
+        (FeatureLevel::SIX, vec!["release.sign"]),
+    ] {
         let mut world = World::new(1, 1);
         world.state.feature_level = level;
         let mut release = build_release(PLUGIN, "1.0.0");
@@ -99,10 +102,10 @@ fn the_retry_of_a_prune_that_found_nothing_deletes_nothing() {
 #[test]
 fn a_prune_with_an_id_still_works_beside_older_members() {
     let mut world = World::new(1, 1);
-    world.state.feature_level = Level::FIVE;
+    world.state.feature_level = FeatureLevel::FIVE;
     upload(&mut world, build_release(PLUGIN, "1.0.0"));
     let pruning = prune::plan(world.sources(), &prune_all()).unwrap();
-    assert_eq!(pruning.commands[0].level(), Level::FIVE);
+    assert_eq!(pruning.commands[0].level(), FeatureLevel::FIVE);
 }
 
 #[test]
@@ -124,8 +127,8 @@ fn a_dry_run_rejects_a_compiled_library_for_an_old_agent_without_an_upload() {
         ..world.request().install("1.0.0")
     };
     for (level, expected) in [
-        (Level::FOUR, Some(Code::FEATURE_LEVEL)),
-        (Level::FIVE, None),
+        (FeatureLevel::FOUR, Some(Code::FEATURE_LEVEL)),
+        (FeatureLevel::FIVE, None),
     ] {
         for report in world.fleet.reports.values_mut() {
             report.build.level = Some(level);

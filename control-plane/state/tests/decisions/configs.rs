@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::spec::{Failure, KongFacts, KongState, LatePlane};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, SLICE_MS, Slice};
@@ -550,7 +550,7 @@ fn a_held_group_writes_nothing() {
 #[test]
 fn old_revisions_are_forgotten_if_no_change_refers_to_them() {
     let mut cluster = Cluster::new();
-    cluster.state.feature_level = Level::FIVE;
+    cluster.state.feature_level = FeatureLevel::FIVE;
     for number in 1..=30 {
         cluster.set_revision(revision(number)).unwrap();
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kctl_protocol::operation_id::OperationId;
 use kctl_state::state::ClusterState;
 use kctl_state::state::model::DETAILED_OPERATIONS;
-use kctl_state::state::operation::{Operation, Phase, Step};
+use kctl_state::state::operation::{Operation, OperationStep, Phase};
 
 use crate::world::World;
 
@@ -97,6 +97,6 @@ fn a_step_written_by_an_older_member_can_be_read() {
     let mut json = serde_json::to_value(&step).unwrap();
     json.as_object_mut().unwrap().remove("forgotten").unwrap();
 
-    let decoded: Step = serde_json::from_value(json).unwrap();
+    let decoded: OperationStep = serde_json::from_value(json).unwrap();
     assert_eq!(decoded, step);
 }

@@ -6,9 +6,9 @@ mod routes;
 
 use kctl_admission::change::plan_undo;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{AttentionView, UndoChangeRequest};
-use kctl_protocol::reach::Reach;
+use kctl_protocol::reach::NodeReach;
 use kctl_protocol::routes::RouteScope;
 use kctl_protocol::spec::KongRole;
 use kctl_protocol::spec::migration::Migration;
@@ -16,9 +16,9 @@ use kctl_protocol::timeline::{Counts, SLICE_MS, Slice};
 use kctl_protocol::traffic::LuaError;
 use kctl_state::state::Command;
 use kctl_state::state::configs::{
-    ConfigRevision, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
+    ConfigRevision, EditSummary, PluginEdits, RevisionEdits, RevisionWatch, WatchOutcome,
 };
-use kctl_state::state::migrations::{AppliedMigration, Progress};
+use kctl_state::state::migrations::{AppliedMigration, MigrationProgress};
 
 use crate::configs::revision;
 use crate::traffic::successes;
@@ -43,7 +43,7 @@ fn pass_seconds(world: &mut World, seconds: u64) {
 /// Adds a revision that edits the plugins on a service. Kong has it at once, and its watch is over.
 fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32>) {
     pass_seconds(world, 1);
-    let edit = Edit {
+    let edit = EditSummary {
         fields: Default::default(),
         scope: format!("service {service}"),
         routes: RouteScope {
@@ -58,7 +58,7 @@ fn write(world: &mut World, plugins: &[&str], service: &str, reverts: Option<u32
     };
     let plain = revision(world.state.groups[&group()].configs.revisions.len() as u32 + 1);
     let revision = Box::new(ConfigRevision {
-        edits: Some(Edits {
+        edits: Some(RevisionEdits {
             by_plugin: plugins
                 .iter()
                 .map(|plugin| ((*plugin).to_owned(), edits.clone()))
@@ -175,11 +175,11 @@ fn a_release_that_throws_is_undone_instead_of_a_later_change_of_another_plugin()
     let status = world.sources().status(Default::default());
     assert_eq!(status.plugins[0].throwing, 1);
     assert_eq!(
-        Reach::all(&status.plugins, &status.nodes)[0].stage(),
+        NodeReach::all(&status.plugins, &status.nodes)[0].stage(),
         "throwing"
     );
 
-    world.state.feature_level = Level::FIVE;
+    world.state.feature_level = FeatureLevel::FIVE;
     newest_revision(&mut world).edits = None;
     newest_revision(&mut world).plugins.insert("golden".into());
     assert_eq!(find_fix(&world), "kctl plugin undo golden --all-nodes");
@@ -278,13 +278,17 @@ fn no_undo_is_suggested_across_a_teardown_that_has_run() {
     let mut world = upgrade();
     throw(&mut world, 0, "golden");
     let operation = world.operation().clone();
-    let due = Progress::Due(operation.id.clone());
+    let due = MigrationProgress::Due(operation.id.clone());
     for (has_teardown, progress, expected) in [
-        (false, Progress::Finished, "kctl undo 2"),
-        (true, Progress::Pending, "kctl undo 2"),
+        (false, MigrationProgress::Finished, "kctl undo 2"),
+        (true, MigrationProgress::Pending, "kctl undo 2"),
         // No node reports that the teardown still waits.
         (true, due, "kctl history --plugin golden"),
-        (true, Progress::Finished, "kctl history --plugin golden"),
+        (
+            true,
+            MigrationProgress::Finished,
+            "kctl history --plugin golden",
+        ),
     ] {
         let applied = AppliedMigration {
             migration: Migration {

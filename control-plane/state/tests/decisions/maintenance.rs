@@ -24,7 +24,7 @@ use kctl_state::desired::node_spec;
 use kctl_state::state::Command;
 use kctl_state::state::maintenance::{GroupChange, NodeChange, has_outdated_state};
 use kctl_state::state::model::Node;
-use kctl_state::state::operation::{OperationKind, Phase, Step, StepKind, Verdict};
+use kctl_state::state::operation::{NodeVerdict, OperationKind, OperationStep, Phase, StepKind};
 use rand::RngExt as _;
 
 use crate::people::ActionCounts;
@@ -73,7 +73,7 @@ fn settle_as_verified(world: &World, nodes: &[NodeId], sum_of_boots: Option<u64>
         step: world.operation().cursor,
         verdicts: nodes
             .iter()
-            .map(|id| (id.clone(), Verdict::Verified))
+            .map(|id| (id.clone(), NodeVerdict::Verified))
             .collect(),
         starts: sum_of_boots,
     }
@@ -100,7 +100,7 @@ fn nodes_of_step(world: &World, step: usize) -> Vec<NodeId> {
         .collect()
 }
 
-fn is_fully_dispatched(step: &Step) -> bool {
+fn is_fully_dispatched(step: &OperationStep) -> bool {
     step.nodes.values().all(|entry| entry.grant.is_some())
 }
 

@@ -2,7 +2,7 @@
 
 use kctl_admission::{change, max_watch};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::traffic::LONGEST_WATCH_MS;
 use kctl_state::state::Command;
@@ -21,7 +21,10 @@ fn a_limit_of_zero_keeps_the_check_and_needs_level_six() {
     let operation = Box::new(world.operation().clone());
     assert_eq!(operation.policy.max_watch_ms, Some(0));
     assert_eq!(operation.policy.traffic, TrafficCheck::Enforce);
-    assert_eq!(Command::StartOperation { operation }.level(), Level::SIX);
+    assert_eq!(
+        Command::StartOperation { operation }.level(),
+        FeatureLevel::SIX
+    );
 }
 
 #[test]

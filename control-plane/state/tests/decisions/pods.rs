@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kctl_admission::Decision;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::nonce;
 use kctl_protocol::operation_id::OperationId;
@@ -296,7 +296,7 @@ impl Pods {
         self.report_all();
         let report = self.fleet.reports.get_mut(&node(name)).unwrap();
         report.status.found.push(copy);
-        report.build.level = Some(Level::SUPPORTED);
+        report.build.level = Some(FeatureLevel::SUPPORTED);
 
         self.policy.rehearsal_only = true;
         self.policy.traffic = TrafficCheck::Enforce;

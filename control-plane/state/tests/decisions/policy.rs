@@ -19,8 +19,8 @@ use kctl_protocol::codes::Code;
 use kctl_rollout::runbook;
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{
-    Intervention, MAX_NOTES, OnFailure, Operation, OperationKind, Phase, Policy, Step, StepKind,
-    Verdict,
+    Intervention, MAX_NOTES, NodeVerdict, OnFailure, Operation, OperationKind, OperationStep,
+    Phase, Policy, StepKind,
 };
 
 use crate::people::ActionCounts;
@@ -64,12 +64,12 @@ fn upgrade_first_wave() -> World {
         world
             .operation()
             .steps_of(StepKind::Enable)
-            .any(Step::is_over)
+            .any(OperationStep::is_over)
     });
     world
 }
 
-fn open_steps(world: &World) -> Vec<Step> {
+fn open_steps(world: &World) -> Vec<OperationStep> {
     world.operation().open_steps().cloned().collect()
 }
 
@@ -190,9 +190,13 @@ fn a_failure_can_pause_the_operation_and_be_retried() {
     assert_eq!(world.phase(), Phase::Succeeded);
     assert!(!world.operation().is_partial());
     assert_running_everywhere(&world, "1.0.0");
-    let mut entries = world.operation().steps.iter().flat_map(Step::entries);
+    let mut entries = world
+        .operation()
+        .steps
+        .iter()
+        .flat_map(OperationStep::entries);
     assert!(
-        entries.any(|(_, entry)| matches!(entry.verdict, Some(Verdict::Failed(_)))),
+        entries.any(|(_, entry)| matches!(entry.verdict, Some(NodeVerdict::Failed(_)))),
         "history is kept"
     );
 }
@@ -568,7 +572,7 @@ fn an_abort_with_wrong_steps_is_rejected() {
         ),
         (
             "a step of an install",
-            vec![Step::new(StepKind::Unstage, 0, [])],
+            vec![OperationStep::new(StepKind::Unstage, 0, [])],
         ),
     ] {
         let outcome = intervene(&mut world, Intervention::Abort { from, steps });

@@ -2,7 +2,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::rehearsal::{
@@ -16,7 +16,7 @@ use kctl_state::state::ephemeral::boot_spec;
 use kctl_state::state::maintenance::{GroupChange, NodeChange};
 use kctl_state::state::model::Release;
 use kctl_state::state::operation::{
-    Accepted, Intervention, OnFailure, Phase, Rehearsal, StepKind, TrafficCheck,
+    Accepted, Intervention, OnFailure, Phase, RehearsalState, StepKind, TrafficCheck,
 };
 use kctl_state::state::target::Target;
 
@@ -64,7 +64,7 @@ fn world_that_finds(seed: u64, report: &RehearsalReport) -> World {
     world
 }
 
-fn rehearsal(world: &World) -> &Rehearsal {
+fn rehearsal(world: &World) -> &RehearsalState {
     world.operation().rehearsal.as_ref().unwrap()
 }
 
@@ -134,7 +134,7 @@ fn a_control_plane_is_preferred_to_data_planes() {
 fn a_current_agent_with_the_groups_releases_rehearses_configurations() {
     let mut world = world_that_finds(1, &passed());
     let reports = &mut world.fleet.reports;
-    reports.get_mut(&node(0)).unwrap().build.level = Some(Level::FIVE);
+    reports.get_mut(&node(0)).unwrap().build.level = Some(FeatureLevel::FIVE);
     reports.get_mut(&node(1)).unwrap().status.plugins = Default::default();
 
     let mut nodes = [0, 1, 3].map(node);
@@ -204,25 +204,28 @@ fn another_node_takes_over_from_one_that_drops_out() {
 fn with_older_agents_the_report_says_why_nothing_was_rehearsed() {
     let mut world = world_that_finds(1, &failed());
     for report in world.fleet.reports.values_mut() {
-        report.build.level = Some(Level::FOUR);
+        report.build.level = Some(FeatureLevel::FOUR);
     }
     world.install("2.0.0");
     world.finish();
     assert_eq!(
         *rehearsal(&world),
-        Rehearsal::skipped("the agents run an older kctl")
+        RehearsalState::skipped("the agents run an older kctl")
     );
     assert_running_everywhere(&world, "2.0.0");
 
     let operation = Box::new(world.operation().clone());
-    assert_eq!(Command::StartOperation { operation }.level(), Level::FIVE);
+    assert_eq!(
+        Command::StartOperation { operation }.level(),
+        FeatureLevel::FIVE
+    );
 }
 
 #[test]
 fn only_a_current_agent_rehearses_if_the_findings_are_accepted() {
     let mut world = world_that_finds(1, &passed());
     for n in 1..NODES {
-        world.fleet.reports.get_mut(&node(n)).unwrap().build.level = Some(Level::FIVE);
+        world.fleet.reports.get_mut(&node(n)).unwrap().build.level = Some(FeatureLevel::FIVE);
     }
     world.policy.accept = [Accepted::Rehearsal].into();
     assert_eq!(upgrade_until_assigned(&mut world), node(0));
@@ -230,14 +233,17 @@ fn only_a_current_agent_rehearses_if_the_findings_are_accepted() {
     assert!(spec.rehearsals.values().any(|task| task.intended.findings));
 
     let operation = Box::new(world.operation().clone());
-    assert_eq!(Command::StartOperation { operation }.level(), Level::SIX);
+    assert_eq!(
+        Command::StartOperation { operation }.level(),
+        FeatureLevel::SIX
+    );
 }
 
 #[test]
 fn an_older_agent_cannot_stop_an_upgrade_whose_findings_are_accepted() {
     let mut world = world_that_finds(1, &failed());
     for report in world.fleet.reports.values_mut() {
-        report.build.level = Some(Level::FIVE);
+        report.build.level = Some(FeatureLevel::FIVE);
     }
     world.policy.accept = [Accepted::Rehearsal].into();
     world.install("2.0.0");
@@ -251,7 +257,10 @@ fn the_stored_report_has_only_the_fields_that_all_members_know() {
         changed_lines: Some(ChangedLines::default()),
         ..passed()
     };
-    for (level, stored) in [(Level::FIVE, passed()), (Level::SIX, measured.clone())] {
+    for (level, stored) in [
+        (FeatureLevel::FIVE, passed()),
+        (FeatureLevel::SIX, measured.clone()),
+    ] {
         let mut world = world_that_finds(1, &measured);
         world.state.feature_level = level;
         world.install("2.0.0");
@@ -409,7 +418,7 @@ fn an_upgrade_that_could_store_no_rehearsal_says_so_in_its_preflight() {
     let mut world = World::new(1, NODES);
     world.install("1.0.0");
     world.finish();
-    world.state.feature_level = Level::FOUR;
+    world.state.feature_level = FeatureLevel::FOUR;
     world.policy.traffic = TrafficCheck::Enforce;
     world.install("2.0.0");
     world.run_until("the first wave", has_reloaded);

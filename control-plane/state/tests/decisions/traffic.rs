@@ -11,7 +11,7 @@
 //! `set_answers(node, a, b)` gives clients the answers `a` without the plugin, and `b` with it.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::spec::{KongFacts, KongState};
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
@@ -252,7 +252,7 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
 
 #[test]
 fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
-    for level in [Level::FOUR, Level::FIVE] {
+    for level in [FeatureLevel::FOUR, FeatureLevel::FIVE] {
         let mut world =
             install_with_watch(&watch_with_requests(WATCH_REQUESTS - 1), OnFailure::Pause);
         world.state.feature_level = level;
@@ -262,7 +262,7 @@ fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
 
         // Level 5 stores what was checked and which node failed as fields. Level 4 has these facts
         // only in the texts of the summary and the note.
-        let has_fields = level == Level::FIVE;
+        let has_fields = level == FeatureLevel::FIVE;
         let operation = world.operation();
         let first_wave = operation.steps_of(StepKind::Enable).next().unwrap();
         let pause = operation.interventions.notes.last().unwrap();

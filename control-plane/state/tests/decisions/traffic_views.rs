@@ -1,7 +1,7 @@
 //! Tests what people see of the agents' traffic reports: the table of the plugin's routes, and
 //! warnings about blind spots. Each test edits the reports that the leader has.
 
-use kctl_protocol::route_table::RouteTable;
+use kctl_protocol::route_table::RouteResultTable;
 use kctl_protocol::routes::{RouteCounts, RouteLabel, RouteLedger, RouteReport, RouteSet};
 use kctl_protocol::timeline::{Counts, Slice};
 use kctl_protocol::traffic::TrafficReport;
@@ -28,7 +28,7 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
     world.install("1.0.0");
     world.run_until("the pause", |world| world.phase() == Phase::Paused);
     world.run(8);
-    let table = RouteTable::new(&world.sources().operation(world.operation()));
+    let table = RouteResultTable::new(&world.sources().operation(world.operation()));
     assert!(table.notes[0].starts_with("no figures by route: "));
 
     // Route 1 has the fewest requests, and route 10 the most.
@@ -65,7 +65,7 @@ fn the_table_lists_a_small_route_that_differs_before_busy_ones() {
     }
 
     let view = world.sources().operation(world.operation());
-    let table = RouteTable::new(&view);
+    let table = RouteResultTable::new(&view);
     let titles: Vec<_> = table.rows.iter().map(|row| &row.title).collect();
     assert_eq!(titles[..4], ["all 13 routes", "r1", "r10 *", "r9"]);
     assert_eq!(table.rows[0].figures[0], "900 → 450");

@@ -21,8 +21,8 @@ mod scenario;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, SLICE_MS, Slice};
 use kctl_protocol::traffic::WATCH_MS;
-use kctl_rollout::traffic::verdict::change::Change;
-use kctl_rollout::traffic::verdict::finding::{Certainty, Finding, Harm};
+use kctl_rollout::traffic::verdict::change::NodeChangeTraffic;
+use kctl_rollout::traffic::verdict::finding::{Certainty, Harm, TrafficFinding};
 use kctl_rollout::traffic::verdict::judge;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -238,7 +238,7 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
 
         let at = Timestamp(BASELINE_MS);
         let peers = [rollout.history(1), rollout.history(2)];
-        let findings = judge(Change {
+        let findings = judge(NodeChangeTraffic {
             node: hung_timeline.ending_at(hung_timeline.until),
             at,
             from: at,
@@ -248,7 +248,7 @@ fn workers_that_hang_are_found_however_slow_or_short_the_past_was() {
             .iter()
             .find(|finding| finding.harm == Harm::Slowness);
         assert!(
-            slowness.is_some_and(Finding::is_clear),
+            slowness.is_some_and(TrafficFinding::is_clear),
             "{latency_ms}: {findings:?}"
         );
     }
@@ -277,7 +277,7 @@ fn trouble_that_began_a_moment_before_is_not_blamed_on_the_change_of_a_single_no
         let at = Timestamp(BASELINE_MS);
         while rollout.now < BASELINE_MS + WATCH_MS {
             rollout.tick();
-            let findings = judge(Change {
+            let findings = judge(NodeChangeTraffic {
                 node: rollout.history(CANARY),
                 at,
                 from: at,
@@ -310,7 +310,7 @@ fn cold_caches_on_two_nodes_are_no_finding() {
     let node = rollout.history(CANARY);
     let other = rollout.history(1);
     let at = Timestamp(BASELINE_MS);
-    let alone = Change {
+    let alone = NodeChangeTraffic {
         node,
         at,
         from: at,
@@ -318,7 +318,7 @@ fn cold_caches_on_two_nodes_are_no_finding() {
     };
     assert_eq!(judge(alone)[0].certainty, Certainty::Suspected);
     assert_eq!(
-        judge(Change {
+        judge(NodeChangeTraffic {
             peers: &[other],
             ..alone
         }),

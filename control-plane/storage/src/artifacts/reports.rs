@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use kctl_net::tls::Keys;
 use kctl_protocol::certificate::CertificateReport;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::raft::{HoldingsRequest, HoldingsResponse};
 use kctl_protocol::spec::DiskSpace;
 use kctl_raft::MemberInfo;
@@ -63,7 +63,7 @@ impl Artifacts {
             removed: false,
             epoch: self.consensus.epoch(),
             version: env!("CARGO_PKG_VERSION").into(),
-            feature_level: Level::SUPPORTED.0,
+            feature_level: FeatureLevel::SUPPORTED.0,
             valid_from_ms: validity.from.0,
             valid_until_ms: validity.until.0,
             renewal_failure,
@@ -93,7 +93,7 @@ impl Artifacts {
         answer: HoldingsResponse,
         member: Option<&MemberInfo>,
     ) -> Option<MemberReport> {
-        let (version, level) = match Level::from_wire(answer.feature_level) {
+        let (version, level) = match FeatureLevel::from_wire(answer.feature_level) {
             Some(level) => (answer.version, level),
             None => {
                 // A member that is not in the membership has no address to ask.
@@ -122,7 +122,7 @@ impl Artifacts {
         })
     }
 
-    async fn probe_level(&self, member: &MemberInfo) -> Option<Level> {
+    async fn probe_level(&self, member: &MemberInfo) -> Option<FeatureLevel> {
         let probe = member_report::probe_level(&self.dialer, &member.address.grpc);
         tokio::time::timeout(ASK_TIMEOUT, probe)
             .await

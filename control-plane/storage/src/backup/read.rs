@@ -17,8 +17,8 @@ use kctl_protocol::fault::Fault;
 use kctl_state::state::ClusterState;
 
 use super::{
-    ARTIFACTS_PREFIX, CHECKSUM_ENTRY, FORMAT, FormatMarker, MANIFEST_ENTRY, MARKER_ENTRY, Manifest,
-    Part, STATE_ENTRY,
+    ARTIFACTS_PREFIX, BackupEntry, BackupManifest, CHECKSUM_ENTRY, FORMAT, FormatMarker,
+    MANIFEST_ENTRY, MARKER_ENTRY, STATE_ENTRY,
 };
 use crate::artifacts::{file_name, verify_digest};
 
@@ -32,7 +32,7 @@ const MAX_TAIL_BYTES: u64 = 64 * 1024;
 /// A backup that was read completely and has correct checksums.
 #[derive(Clone, Debug)]
 pub struct VerifiedBackup {
-    pub manifest: Manifest,
+    pub manifest: BackupManifest,
     pub state: ClusterState,
 }
 
@@ -104,7 +104,7 @@ struct BackupReader<'a> {
     state: Option<ClusterState>,
     artifacts: BTreeSet<Digest>,
     /// The state and the artifacts as they were read, to be compared with the manifest.
-    parts: Vec<Part>,
+    parts: Vec<BackupEntry>,
     manifest: Option<Vec<u8>>,
 }
 
@@ -192,7 +192,7 @@ impl<'a> BackupReader<'a> {
     }
 
     fn record_part(&mut self, name: &str, bytes: &[u8]) {
-        self.parts.push(Part {
+        self.parts.push(BackupEntry {
             name: name.to_owned(),
             size: bytes.len() as u64,
             sha256: Digest::of(bytes),
@@ -209,7 +209,7 @@ impl<'a> BackupReader<'a> {
         }
     }
 
-    fn parse_manifest(&self) -> Result<Manifest, Fault> {
+    fn parse_manifest(&self) -> Result<BackupManifest, Fault> {
         match &self.manifest {
             Some(json) if self.position == Position::AfterChecksum => {
                 serde_json::from_slice(json).map_err(|e| damaged(self.path, e))
@@ -223,7 +223,7 @@ impl<'a> BackupReader<'a> {
 
     /// Checks that the file had exactly the manifest's parts, and every artifact that the state
     /// names.
-    fn finish(self, manifest: Manifest) -> Result<VerifiedBackup, Fault> {
+    fn finish(self, manifest: BackupManifest) -> Result<VerifiedBackup, Fault> {
         let path = self.path;
         if manifest.parts != self.parts {
             let mut pairs = manifest.parts.iter().zip(&self.parts);

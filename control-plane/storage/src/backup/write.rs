@@ -13,8 +13,8 @@ use sha2::{Digest as _, Sha256};
 use tar::Header;
 
 use super::{
-    ARTIFACTS_PREFIX, CHECKSUM_ENTRY, FORMAT, FormatMarker, MANIFEST_ENTRY, MARKER_ENTRY, Manifest,
-    Part, STATE_ENTRY,
+    ARTIFACTS_PREFIX, BackupEntry, BackupManifest, CHECKSUM_ENTRY, FORMAT, FormatMarker,
+    MANIFEST_ENTRY, MARKER_ENTRY, STATE_ENTRY,
 };
 use crate::artifacts::{Artifacts, file_name};
 
@@ -23,14 +23,14 @@ const TAR_BLOCK: usize = 512;
 
 /// Encodes parts and collects their checksums.
 pub(super) struct Writer {
-    manifest: Manifest,
+    manifest: BackupManifest,
 }
 
 impl Writer {
     /// Starts a backup; returns the bytes of the format marker and of the state, which come first.
     pub(super) fn begin(snapshot: &StateAtIndex, at: Timestamp) -> Result<(Self, Vec<u8>), Fault> {
         let mut writer = Self {
-            manifest: Manifest::new(&snapshot.state, snapshot.index, at),
+            manifest: BackupManifest::new(&snapshot.state, snapshot.index, at),
         };
         let marker = FormatMarker {
             format: FORMAT,
@@ -64,12 +64,12 @@ impl Writer {
 
             let padding = size.next_multiple_of(TAR_BLOCK as u64) - size;
             yield Bytes::from(vec![0; padding as usize]);
-            self.manifest.parts.push(Part { name, size, sha256: Digest(hasher.finalize().into()) });
+            self.manifest.parts.push(BackupEntry { name, size, sha256: Digest(hasher.finalize().into()) });
         }
     }
 
     fn encode_part(&mut self, name: &str, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
-        let part = Part {
+        let part = BackupEntry {
             name: name.into(),
             size: bytes.len() as u64,
             sha256: Digest::of(bytes),

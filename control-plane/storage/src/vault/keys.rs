@@ -8,7 +8,7 @@
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::Condition;
 use kctl_protocol::spec::Failure;
 use kctl_state::state::ClusterState;
@@ -18,7 +18,7 @@ use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
 use crate::member_report::MemberReports;
 
 /// Members report their keys from this feature level on.
-const KEY_REPORTS_LEVEL: Level = Level::THREE;
+const KEY_REPORTS_LEVEL: FeatureLevel = FeatureLevel::THREE;
 
 /// The id of the current key. Before the first rotation, that is the key that sealed the
 /// certificate authority, or else the key that the cluster created itself.

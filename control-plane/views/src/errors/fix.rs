@@ -10,7 +10,7 @@ use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
 use kctl_rollout::undo::UndoPlanner;
 use kctl_state::state::changes;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
 
 use super::incident::{Incident, Problem};
@@ -144,8 +144,8 @@ fn choose_against(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<Fix> 
     }
     Some(
         match (effect.part, find_operation_on(history, effect.plugin)) {
-            (Part::Release(own), Some(running)) if own.id == running.id => abort(running),
-            (Part::Release(_), Some(running)) => follow(running),
+            (ChangePart::Release(own), Some(running)) if own.id == running.id => abort(running),
+            (ChangePart::Release(_), Some(running)) => follow(running),
             _ => suggest_undo(history, &effect, incident),
         },
     )

@@ -11,7 +11,7 @@ use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later;
 use kctl_rollout::traffic::later::routes::RouteHarm;
 use kctl_rollout::traffic::node_traffic::NodeTraffic;
-use kctl_rollout::traffic::ongoing::{self, Series};
+use kctl_rollout::traffic::ongoing::{self, ErrorSeries};
 
 use crate::ViewSources;
 
@@ -67,7 +67,7 @@ impl<'a> ViewSources<'a> {
         }
     }
 
-    fn list_ongoing_errors(&self, group: &'a GroupName) -> Vec<Series<'a>> {
+    fn list_ongoing_errors(&self, group: &'a GroupName) -> Vec<ErrorSeries<'a>> {
         self.state
             .nodes_of(group)
             .flat_map(|(node, _)| ongoing::list(self.state, self.fleet, node, self.now))
@@ -104,7 +104,7 @@ impl<'a> ViewSources<'a> {
     }
 
     /// The plugin whose errors account for a rise of 5xx.
-    fn find_plugin_behind(&self, code: &Code, errors: &[Series<'a>]) -> Option<&'a str> {
+    fn find_plugin_behind(&self, code: &Code, errors: &[ErrorSeries<'a>]) -> Option<&'a str> {
         if *code != Code::ERRORS_ROSE {
             return None;
         }
@@ -125,7 +125,7 @@ impl<'a> ViewSources<'a> {
         (error.is_exit || explains_most).then_some(error.plugin.as_str())
     }
 
-    fn merge_errors(&self, mut errors: Vec<Series<'a>>, plugin: &str) -> Option<Incident<'a>> {
+    fn merge_errors(&self, mut errors: Vec<ErrorSeries<'a>>, plugin: &str) -> Option<Incident<'a>> {
         errors.retain(|series| series.error.plugin == plugin);
         // The last report of a lost node may be about an earlier incident.
         let first = errors.iter().min_by_key(|series| {

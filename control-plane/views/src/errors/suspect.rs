@@ -16,8 +16,8 @@ use kctl_rollout::route_watches::part_key;
 use kctl_rollout::traffic::later::AFTER_CHANGE_MS;
 use kctl_rollout::traffic::ongoing::find_served_at;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_state::state::changes::effects::{Effect, Part};
-use kctl_state::state::changes::{Change, progress};
+use kctl_state::state::changes::effects::{ChangePart, PartEffect};
+use kctl_state::state::changes::{ChangeRecord, progress};
 use kctl_state::state::configs::{ConfigRevision, is_outdated, is_suspended};
 use kctl_state::state::operation::Phase;
 
@@ -29,7 +29,7 @@ const JUST_BEFORE_MS: u64 = 60_000;
 #[derive(Clone, Copy)]
 pub(super) struct Suspect<'a> {
     pub history: &'a UndoPlanner<'a>,
-    pub effect: Effect<'a>,
+    pub effect: PartEffect<'a>,
 }
 
 /// `histories` are those of `group` and of its Kong control planes.
@@ -75,7 +75,7 @@ pub(super) fn find<'a>(
 pub(super) fn find_rollback<'a>(
     history: &UndoPlanner<'a>,
     incident: &Incident<'_>,
-) -> Option<&'a Change> {
+) -> Option<&'a ChangeRecord> {
     history.changes.iter().rfind(|change| {
         let is_rolled_back = change.steps.iter().any(|step| {
             let mut operations = progress::operations_of(history.state, step);
@@ -86,13 +86,13 @@ pub(super) fn find_rollback<'a>(
     })
 }
 
-fn is_running(history: &UndoPlanner<'_>, change: &Change) -> bool {
+fn is_running(history: &UndoPlanner<'_>, change: &ChangeRecord) -> bool {
     progress::is_running(history.state, history.group, change)
 }
 
 impl<'a> Suspect<'a> {
     /// The undo of this effect, while it is too early to tell whether it helps.
-    pub fn find_pending_undo(&self, incident: &Incident<'_>) -> Option<&'a Change> {
+    pub fn find_pending_undo(&self, incident: &Incident<'_>) -> Option<&'a ChangeRecord> {
         let Self { history, effect } = *self;
         let written = history.effects.iter().find(|undo| {
             undo.plugin == effect.plugin && Some(undo.change.number) == effect.undone_by
@@ -123,7 +123,7 @@ impl<'a> Suspect<'a> {
 
     /// Data planes get the configurations of their control plane's group, but not its releases.
     fn reaches(&self, group: &GroupName) -> bool {
-        self.history.name == group || matches!(self.effect.part, Part::Configs(_))
+        self.history.name == group || matches!(self.effect.part, ChangePart::Configs(_))
     }
 
     fn may_have_caused(&self, incident: &Incident<'_>) -> bool {
@@ -136,7 +136,7 @@ impl<'a> Suspect<'a> {
         if self.find_pending_undo(incident).is_some() {
             return true;
         }
-        let went_with_plugin = matches!(effect.part, Part::Configs(_))
+        let went_with_plugin = matches!(effect.part, ChangePart::Configs(_))
             && (is_suspended(state, group, effect.plugin)
                 || is_outdated(group, effect.plugin, effect.part.began_at()));
         effect.undone_by.is_none() && !went_with_plugin
@@ -152,8 +152,10 @@ impl<'a> Suspect<'a> {
     /// A revision from below feature level 6 does not say which of its plugins it has changed.
     fn is_plugin_certain(&self) -> bool {
         match self.effect.part {
-            Part::Release(_) => true,
-            Part::Configs(revision) => revision.edits.is_some() || revision.plugins.len() <= 1,
+            ChangePart::Release(_) => true,
+            ChangePart::Configs(revision) => {
+                revision.edits.is_some() || revision.plugins.len() <= 1
+            }
         }
     }
 
@@ -166,14 +168,14 @@ impl<'a> Suspect<'a> {
         };
         let all_revisions = self.history.group.configs.revisions.as_slice();
         let revisions = match self.effect.part {
-            Part::Configs(revision) => std::slice::from_ref(revision),
+            ChangePart::Configs(revision) => std::slice::from_ref(revision),
             // A new plugin is on no route yet.
-            Part::Release(operation)
+            ChangePart::Release(operation)
                 if operation.former_release().is_none() && operation.entities.is_empty() =>
             {
                 return false;
             }
-            Part::Release(_) => all_revisions,
+            ChangePart::Release(_) => all_revisions,
         };
         let harmed = list_routes(all_revisions, plugin);
         list_routes(revisions, self.effect.plugin)
@@ -183,11 +185,11 @@ impl<'a> Suspect<'a> {
 }
 
 /// When all nodes had the part; `None` while its operation runs.
-fn find_arrival(part: Part<'_>, incident: &Incident<'_>) -> Option<Timestamp> {
+fn find_arrival(part: ChangePart<'_>, incident: &Incident<'_>) -> Option<Timestamp> {
     let delay_ms = incident.config_delay_ms;
     match part {
-        Part::Release(operation) => operation.finished_at,
-        Part::Configs(revision) => {
+        ChangePart::Release(operation) => operation.finished_at,
+        ChangePart::Configs(revision) => {
             find_served_at(revision, delay_ms).or(Some(revision.at.plus_ms(delay_ms)))
         }
     }

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_state::state::changes::Change;
-use kctl_state::state::changes::effects::{Effect, Part, has_ended_harm, history_of};
+use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::changes::effects::{ChangePart, PartEffect, has_ended_harm, history_of};
 use kctl_state::state::configs::{ConfigRevision, Configs};
 use kctl_state::state::history::find_undo_target;
 use kctl_state::state::target::Target;
@@ -21,11 +21,11 @@ use super::incident::Incident;
 
 pub(super) fn suggest_undo(
     history: &UndoPlanner<'_>,
-    suspect: &Effect<'_>,
+    suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Fix {
     let parts: Vec<_> = history.list_effects(suspect.change.number).collect();
-    let has_undo = history.state.feature_level >= Level::SIX;
+    let has_undo = history.state.feature_level >= FeatureLevel::SIX;
     if has_undo && let Some(plugins) = select_plugins(history, &parts, suspect, incident) {
         return format_undo(history.name, suspect.change, plugins);
     }
@@ -33,7 +33,7 @@ pub(super) fn suggest_undo(
         .iter()
         .filter(|effect| effect.plugin == suspect.plugin)
         .find_map(|effect| match effect.part {
-            Part::Release(operation) => {
+            ChangePart::Release(operation) => {
                 let last = history_of(history.group, &operation.plugin).last()?;
                 if last.operation != operation.id {
                     return None;
@@ -41,8 +41,8 @@ pub(super) fn suggest_undo(
                 format_plugin_undo(history, &operation.plugin)
             }
             // It would overwrite the later change that keeps `kctl undo` from working.
-            Part::Configs(_) if has_undo => None,
-            Part::Configs(revision) => format_config_undo(&history.group.configs, revision),
+            ChangePart::Configs(_) if has_undo => None,
+            ChangePart::Configs(revision) => format_config_undo(&history.group.configs, revision),
         });
     fall_back_to_history(
         history.name,
@@ -61,7 +61,7 @@ pub(super) fn suggest_undo_of_forgotten(history: &UndoPlanner<'_>, plugin: &str)
         .iter()
         .filter(|revision| release.is_none_or(|release| release.at < revision.at))
         .filter(|revision| {
-            let mut kept = history.changes.iter().flat_map(Change::revisions);
+            let mut kept = history.changes.iter().flat_map(ChangeRecord::revisions);
             kept.all(|number| number != revision.number)
         })
         .rfind(|revision| configs.list_edited_plugins(revision).contains(plugin));
@@ -69,7 +69,7 @@ pub(super) fn suggest_undo_of_forgotten(history: &UndoPlanner<'_>, plugin: &str)
         Some(revision) => format_config_undo(configs, revision),
         None => {
             let operation = &release?.operation;
-            let mut kept = history.changes.iter().flat_map(Change::operations);
+            let mut kept = history.changes.iter().flat_map(ChangeRecord::operations);
             if kept.any(|id| id == operation) {
                 None
             } else {
@@ -80,7 +80,7 @@ pub(super) fn suggest_undo_of_forgotten(history: &UndoPlanner<'_>, plugin: &str)
     Some(fall_back_to_history(history.name, command, plugin))
 }
 
-pub(super) fn suggest_look_at(history: &UndoPlanner<'_>, change: &Change) -> Fix {
+pub(super) fn suggest_look_at(history: &UndoPlanner<'_>, change: &ChangeRecord) -> Fix {
     SuggestedCommand::new("history")
         .arg(change.number)
         .group(history.name)
@@ -97,8 +97,8 @@ fn fall_back_to_history(group: &GroupName, command: Option<SuggestedCommand>, pl
 /// The values of `--plugin`, which are none for the whole change. `None` if no undo would pass.
 fn select_plugins(
     history: &UndoPlanner<'_>,
-    parts: &[&Effect<'_>],
-    suspect: &Effect<'_>,
+    parts: &[&PartEffect<'_>],
+    suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Option<Vec<String>> {
     if history.is_certain(suspect.change, &[]) {
@@ -115,7 +115,7 @@ fn select_plugins(
     (!plugins.is_empty()).then(|| plugins.into_iter().map(str::to_owned).collect())
 }
 
-fn format_undo(group: &GroupName, change: &Change, plugins: Vec<String>) -> Fix {
+fn format_undo(group: &GroupName, change: &ChangeRecord, plugins: Vec<String>) -> Fix {
     let undo = v1::SuggestedUndo {
         group: group.to_string(),
         id: change.number,

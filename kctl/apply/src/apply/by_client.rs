@@ -7,7 +7,7 @@ use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::request::new_request_id;
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_install::install;
 use kctl_kong_config::prune::spare_configs_of_removals;
 use kctl_kong_config::review::covers;
@@ -29,7 +29,7 @@ pub(super) struct Runner<'a> {
 }
 
 impl Runner<'_> {
-    pub async fn run(&self, results: &mut Results<'_>, steps: &[Step<'_>]) -> Outcome {
+    pub async fn run(&self, results: &mut Results<'_>, steps: &[Step<'_>]) -> CommandOutcome {
         let ctx = results.ctx;
         for (index, step) in steps.iter().enumerate() {
             let later_steps = &steps[index + 1..];
@@ -49,7 +49,7 @@ impl Runner<'_> {
         results: &mut Results<'_>,
         step: &Step<'_>,
         mut flow: FlowArgs,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let ctx = results.ctx;
         match step {
             Step::Install(plugins) => {
@@ -81,7 +81,7 @@ impl Runner<'_> {
         results: &mut Results<'_>,
         step: &ConfigStep,
         mut flow: FlowArgs,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let mut files = step.files.clone();
         // With an intent, this is the only step, and its result must name the undo.
         files.is_one_step = self.intent.is_none();

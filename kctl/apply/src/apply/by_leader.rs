@@ -6,14 +6,14 @@ use kctl_client::progress::outcome::{ensure_whole, find_rejection};
 use kctl_client::progress::show_warnings;
 use kctl_client::progress::steps::{StartedStep, wait_for_end, wait_for_step};
 use kctl_client::request::choose_request_id;
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_install::check::CheckedPlugin;
 use kctl_install::install;
 use kctl_kong_config::compare::Action;
 use kctl_protocol::change::{ChangeStepKind, ChangeStepState};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, ChangeStepRequest, ChangeView, ConfigComparison, ConfigProblem,
     StartChangeRequest,
@@ -21,12 +21,12 @@ use kctl_protocol::proto::v1::{
 
 use super::results::{Layout, Results};
 use crate::change::{compare, preview};
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::problem::ONLY_INSTALLED;
 use crate::report::DiffOutput;
 
 pub(super) async fn is_supported(ctx: &CommandContext) -> Result<bool, Fault> {
-    Ok(ctx.client.level().await? >= Level::SIX)
+    Ok(ctx.client.level().await? >= FeatureLevel::SIX)
 }
 
 /// Uploads the releases and starts the change, which is then in `results`.
@@ -36,7 +36,7 @@ pub(super) async fn start(
     releases: &[CheckedPlugin],
     intent: &str,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let ctx = results.ctx;
     let request = StartChangeRequest {
         request_id: choose_request_id(&flow.request_id)?,
@@ -62,7 +62,11 @@ pub(super) async fn start(
 }
 
 /// Follows the change of `results`. With `--detach`, prints only its id.
-pub(super) async fn follow(results: &mut Results<'_>, files: &Files, flow: &FlowArgs) -> Outcome {
+pub(super) async fn follow(
+    results: &mut Results<'_>,
+    files: &MergedDeckFiles,
+    flow: &FlowArgs,
+) -> CommandOutcome {
     if !flow.detach {
         return follow_from(results, 0, files, flow).await;
     }
@@ -81,9 +85,9 @@ pub(super) async fn follow(results: &mut Results<'_>, files: &Files, flow: &Flow
 pub(super) async fn follow_from(
     results: &mut Results<'_>,
     first_step: usize,
-    files: &Files,
+    files: &MergedDeckFiles,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let ctx = results.ctx;
     let mut change = results.change.clone().unwrap_or_default();
     for index in first_step..change.steps.len() {
@@ -109,14 +113,14 @@ pub(super) async fn follow_from(
 }
 
 /// A failed step has printed its details. The command goes on, to learn what is missing.
-pub(super) fn leave_failure_to_change(outcome: Outcome) -> Outcome {
+pub(super) fn leave_failure_to_change(outcome: CommandOutcome) -> CommandOutcome {
     match outcome {
         Err(CliError::OperationFailed) => Ok(()),
         outcome => outcome,
     }
 }
 
-fn report_configs(step: StartedStep, files: &Files) -> DiffOutput {
+fn report_configs(step: StartedStep, files: &MergedDeckFiles) -> DiffOutput {
     let written = step
         .configs
         .iter()
@@ -141,8 +145,8 @@ async fn explain_rejection(
     results: &mut Results<'_>,
     change: &ChangeView,
     mut fault: Fault,
-    files: &Files,
-) -> Outcome {
+    files: &MergedDeckFiles,
+) -> CommandOutcome {
     // Without its release, Kong would object to a plugin's values for the wrong reason.
     let lacks_release = has_install(change, ChangeStepState::Skipped);
     let comparison = if fault.code == Code::REHEARSAL_FAILED {
@@ -170,7 +174,10 @@ async fn explain_rejection(
 }
 
 /// `None` unless it fails again.
-async fn repeat_rehearsal(ctx: &CommandContext, files: &Files) -> Option<ConfigComparison> {
+async fn repeat_rehearsal(
+    ctx: &CommandContext,
+    files: &MergedDeckFiles,
+) -> Option<ConfigComparison> {
     let request = ApplyConfigsRequest {
         configs: Some(files.request.clone()),
         ..ApplyConfigsRequest::default()
@@ -185,7 +192,7 @@ async fn report_refusal(
     ctx: &CommandContext,
     change: &ChangeView,
     fault: &Fault,
-    files: &Files,
+    files: &MergedDeckFiles,
 ) -> ConfigComparison {
     if !has_install(change, ChangeStepState::Skipped)
         && let Some(comparison) = repeat_rehearsal(ctx, files).await

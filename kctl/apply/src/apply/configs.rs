@@ -2,18 +2,18 @@
 
 use kctl_client::options::{AcceptArg, FlowArgs, RolloutArgs, value_name};
 use kctl_client::progress::show_plan;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::ApplyConfigsRequest;
 
 use super::results::Results;
 use crate::change::{compare, confirm_and_start};
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::report::DiffOutput;
 
 /// `intent` is `None` below feature level 6.
 pub(super) fn build_request(
-    files: &Files,
+    files: &MergedDeckFiles,
     rollout: &RolloutArgs,
     intent: Option<&str>,
 ) -> ApplyConfigsRequest {
@@ -40,10 +40,10 @@ pub(super) fn list_accepted(rollout: &RolloutArgs) -> Vec<String> {
 
 pub(super) async fn write_configs(
     results: &mut Results<'_>,
-    files: &Files,
+    files: &MergedDeckFiles,
     request: ApplyConfigsRequest,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     // Without configurations, no node needs an Admin API.
     if files.has_only_plugins() {
         return results.show(DiffOutput::new(Default::default(), Some(files)));

@@ -1,6 +1,6 @@
 //! Follows the change that an earlier run of the same `apply` has started.
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::show_warnings;
@@ -10,7 +10,7 @@ use kctl_protocol::proto::v1::ChangeView;
 use super::by_leader;
 use super::results::Results;
 use crate::change::compare;
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::plugin_diff::{Install, Removal};
 use crate::report::DiffOutput;
 
@@ -18,9 +18,9 @@ use crate::report::DiffOutput;
 pub(super) async fn run(
     results: &mut Results<'_>,
     change: ChangeView,
-    files: &Files,
+    files: &MergedDeckFiles,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let joining = format!(
         "joining change {}, which applies the same files; it keeps its own options",
         change.id
@@ -37,7 +37,11 @@ pub(super) async fn run(
     outcome
 }
 
-async fn follow_and_compare(results: &mut Results<'_>, files: &Files, flow: &FlowArgs) -> Outcome {
+async fn follow_and_compare(
+    results: &mut Results<'_>,
+    files: &MergedDeckFiles,
+    flow: &FlowArgs,
+) -> CommandOutcome {
     by_leader::follow(results, files, flow).await?;
     if flow.detach || files.has_only_plugins() {
         return Ok(());

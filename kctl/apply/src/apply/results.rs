@@ -10,7 +10,7 @@ use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::outcome::print_remainder;
 use kctl_client::progress::{read_clock, show_warnings, verdict};
 use kctl_client::query::{fetch_change, fetch_config_history, fetch_operation};
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_install::operation::follow_operations;
 use kctl_install::{install, removal, summary};
 use kctl_protocol::change::ChangeKind;
@@ -79,7 +79,7 @@ impl<'a> Results<'a> {
     }
 
     /// Shows a plan or a comparison. Fails if it has problems.
-    pub fn show(&mut self, report: DiffOutput) -> Outcome {
+    pub fn show(&mut self, report: DiffOutput) -> CommandOutcome {
         // A step without differences is no result of the change.
         if self.layout == Layout::OneReport && report.is_one_step && report.problems.is_empty() {
             return Ok(());
@@ -116,7 +116,11 @@ impl<'a> Results<'a> {
     }
 
     /// Follows the revision of `report`, if it has one.
-    pub async fn follow_configs(&mut self, mut report: DiffOutput, flow: &FlowArgs) -> Outcome {
+    pub async fn follow_configs(
+        &mut self,
+        mut report: DiffOutput,
+        flow: &FlowArgs,
+    ) -> CommandOutcome {
         let ctx = self.ctx;
         let Some(revision) = report.revision else {
             return self.show(report);
@@ -143,7 +147,7 @@ impl<'a> Results<'a> {
         until_ctrl_c(ctx, self.record_revision(revision, flow)).await
     }
 
-    async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> Outcome {
+    async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> CommandOutcome {
         let report = self.report.get_or_insert_default();
         let masked = report.masked_values.clone();
         let result = RevisionResult::wait(self.ctx, &self.group, revision, masked, flow).await?;
@@ -157,7 +161,7 @@ impl<'a> Results<'a> {
         &mut self,
         mut answers: Vec<OperationAccepted>,
         flow: &FlowArgs,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         answers.retain(|answer| answer.operation.is_some());
         if self.layout == Layout::EachStep {
             return self.follow_and_print(answers, flow).await;
@@ -176,7 +180,11 @@ impl<'a> Results<'a> {
         verdict::ensure_all_succeeded(&self.ctx.client, &ended)
     }
 
-    async fn follow_and_print(&self, answers: Vec<OperationAccepted>, flow: &FlowArgs) -> Outcome {
+    async fn follow_and_print(
+        &self,
+        answers: Vec<OperationAccepted>,
+        flow: &FlowArgs,
+    ) -> CommandOutcome {
         let Some(first) = answers.first().and_then(|answer| answer.operation.as_ref()) else {
             return Ok(());
         };
@@ -193,7 +201,7 @@ impl<'a> Results<'a> {
     }
 
     /// Ends the command: says what became of the change, and prints the document.
-    pub async fn finish(mut self, outcome: Outcome) -> Outcome {
+    pub async fn finish(mut self, outcome: CommandOutcome) -> CommandOutcome {
         let limit = if outcome.is_ok() {
             Duration::MAX
         } else {
@@ -222,7 +230,7 @@ impl<'a> Results<'a> {
     }
 
     /// Updates what the command has not followed to its end.
-    async fn refresh(&mut self) -> Outcome {
+    async fn refresh(&mut self) -> CommandOutcome {
         let id = match &self.change {
             Some(change) => change.is_running().then_some(change.id),
             None if self.layout == Layout::OneDocument => self.find_change_of_revision().await?,
@@ -240,7 +248,7 @@ impl<'a> Results<'a> {
     }
 
     /// `None` without a revision, and below feature level 6.
-    async fn find_change_of_revision(&self) -> Outcome<Option<u32>> {
+    async fn find_change_of_revision(&self) -> CommandOutcome<Option<u32>> {
         let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
             return Ok(None);
         };
@@ -249,7 +257,7 @@ impl<'a> Results<'a> {
         Ok(revision.map(|view| view.change).filter(|id| *id != 0))
     }
 
-    fn print_success(self) -> Outcome {
+    fn print_success(self) -> CommandOutcome {
         let rehearsal = self.find_rehearsal().cloned();
         let mut done = Achievement {
             rehearsal,
@@ -275,7 +283,7 @@ impl<'a> Results<'a> {
         print_folded(&adapt_for_people(&render(&done.to_report(detail()))))
     }
 
-    fn print_document(self, outcome: &Outcome) -> Outcome {
+    fn print_document(self, outcome: &CommandOutcome) -> CommandOutcome {
         // A check of the plan has printed its own report.
         if self.report.is_none() && matches!(outcome, Err(CliError::LintErrors)) {
             return Ok(());

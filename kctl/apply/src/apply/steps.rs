@@ -15,8 +15,8 @@ use kctl_state::state::batch::MAX_BATCH;
 
 use super::configs::list_accepted;
 use crate::args::ApplyArgs;
-use crate::files::Files;
-use crate::plan::Plan;
+use crate::files::MergedDeckFiles;
+use crate::plan::ApplyPlan;
 use crate::plan::releases::build_removal;
 use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
@@ -31,7 +31,7 @@ pub(super) enum Step<'a> {
 }
 
 pub(super) struct ConfigStep {
-    pub files: Files,
+    pub files: MergedDeckFiles,
     pub request: ConfigStepRequest,
 }
 
@@ -64,9 +64,9 @@ impl Step<'_> {
 }
 
 pub(super) fn list<'a>(
-    files: &Files,
+    files: &MergedDeckFiles,
     changes: &'a PluginChanges,
-    plan: &Plan,
+    plan: &ApplyPlan,
     args: &ApplyArgs,
 ) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
@@ -104,8 +104,8 @@ pub(super) fn list<'a>(
 
 /// Builds the step that writes `files`, with what the plan has shown for the included plugins.
 fn plan_configs(
-    files: &Files,
-    plan: &Plan,
+    files: &MergedDeckFiles,
+    plan: &ApplyPlan,
     args: &ApplyArgs,
     includes_plugin: impl Fn(&String) -> bool,
 ) -> Box<ConfigStep> {
@@ -135,7 +135,7 @@ fn plan_configs(
 
     let is_reviewed = !args.flow.yes || args.plan.is_some();
     Box::new(ConfigStep {
-        files: Files {
+        files: MergedDeckFiles {
             is_one_step: true,
             ..files.clone()
         },
@@ -149,7 +149,10 @@ fn plan_configs(
 }
 
 /// The request for configurations that were not compared with Kong.
-pub(super) fn build_unreviewed(files: &Files, rollout: &RolloutArgs) -> ConfigStepRequest {
+pub(super) fn build_unreviewed(
+    files: &MergedDeckFiles,
+    rollout: &RolloutArgs,
+) -> ConfigStepRequest {
     ConfigStepRequest {
         configs: Some(files.request.clone()),
         variable_values: files.env_values.list_used_in(&files.request),

@@ -8,19 +8,19 @@ use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::show_plan;
 use kctl_client::progress::steps::wait_for_step;
 use kctl_client::request::group_name;
-use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_client::{CommandContext, CommandOutcome, plain_note};
 use kctl_install::args::InstallArgs;
 use kctl_install::check::CheckedPlugin;
 use kctl_install::install::{self, CheckedInstall};
 use kctl_install::options::InstallOptions;
 use kctl_protocol::proto::v1::ChangeStepRequest;
-use kctl_source::Request;
+use kctl_source::FetchRequest;
 
 use super::configs::{build_request, write_configs};
 use super::results::{Layout, Results};
 use super::{by_leader, intent, save_lock, steps};
 use crate::args::FilesArgs;
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::plan;
 use crate::plan::rehearsal::ChangedReleases;
 use crate::plan::releases::Timing;
@@ -32,8 +32,8 @@ const INSTALL_STEP: usize = 0;
 pub async fn install_and_apply(
     ctx: &CommandContext,
     mut args: InstallArgs,
-    sources: Request,
-) -> Outcome {
+    sources: FetchRequest,
+) -> CommandOutcome {
     if args.config.is_empty() {
         return install::run(ctx, &args, sources).await;
     }
@@ -78,8 +78,8 @@ async fn run_as_change(
     results: &mut Results<'_>,
     args: &InstallArgs,
     checked: CheckedInstall,
-    files: &Files,
-) -> Outcome {
+    files: &MergedDeckFiles,
+) -> CommandOutcome {
     let ctx = results.ctx;
     let CheckedInstall {
         plugins,
@@ -116,8 +116,8 @@ async fn follow(
     results: &mut Results<'_>,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
-    files: &Files,
-) -> Outcome {
+    files: &MergedDeckFiles,
+) -> CommandOutcome {
     let ctx = results.ctx;
     let flow = &options.flow;
     // Even `--detach` waits for this step to start, because it prints the ids of the operations.
@@ -142,8 +142,8 @@ async fn run_in_turn(
     results: &mut Results<'_>,
     args: &InstallArgs,
     checked: CheckedInstall,
-    mut files: Files,
-) -> Outcome {
+    mut files: MergedDeckFiles,
+) -> CommandOutcome {
     // The request id and the timeout belong to the install, and no second question follows it.
     let flow = FlowArgs {
         timeout: None,

@@ -2,12 +2,12 @@
 
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_report;
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_install::summary;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ConfigRevisionView, DenialsView};
 use kctl_protocol::report::change::Achievement;
-use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
@@ -29,7 +29,7 @@ impl RevisionResult {
         revision: u32,
         masked_values: EnvValues,
         flow: &FlowArgs,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         let revisions = wait_for_newest_revision(ctx, group, revision, flow).await?;
         let own_revision = revisions.iter().find(|view| view.number == revision);
 
@@ -71,7 +71,7 @@ impl RevisionResult {
     }
 
     /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.
-    pub fn ensure_succeeded(&self) -> Outcome {
+    pub fn ensure_succeeded(&self) -> CommandOutcome {
         let own_revision = self.to_view();
         if let Some(harm) = &own_revision.harm {
             show_report(&describe_harm(
@@ -93,7 +93,7 @@ impl RevisionResult {
 fn warn_of_denials(denials: &DenialsView) {
     show_report(&Report {
         lines: Vec::new(),
-        results: vec![Line::of_problem(
+        results: vec![ReportLine::of_problem(
             Mark::Failure,
             &denials.message,
             Code::CONFIG_DENIES,

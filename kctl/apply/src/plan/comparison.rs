@@ -5,27 +5,27 @@
 //! will have created those that the files define.
 
 use kctl_client::client::ConfigApi;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_kong_config::scope::DeclaredObject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
 
 use super::releases::Timing;
 use super::schemas::Schemas;
 use crate::change::compare;
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::report::DiffOutput;
 
-pub(super) fn select_comparable(files: &Files, schemas: &Schemas) -> Files {
+pub(super) fn select_comparable(files: &MergedDeckFiles, schemas: &Schemas) -> MergedDeckFiles {
     files.filter_by_plugin(|plugin| !schemas.is_unknown(plugin))
 }
 
 /// An older cluster compares only with Kong as it is now. Then all new `schemas` become unknown.
 pub(super) async fn compare_with_new_schemas(
     ctx: &CommandContext,
-    files: &Files,
+    files: &MergedDeckFiles,
     schemas: &mut Schemas,
     timing: Timing,
 ) -> Result<ConfigForecast, Fault> {
@@ -48,18 +48,22 @@ pub(super) async fn compare_with_new_schemas(
 
 async fn request_comparison(
     ctx: &CommandContext,
-    files: &Files,
+    files: &MergedDeckFiles,
     schemas: &Schemas,
     timing: Timing,
 ) -> Result<ConfigForecast, Fault> {
     ctx.client
-        .require_level(Level::FIVE, "comparing with coming releases")
+        .require_level(FeatureLevel::FIVE, "comparing with coming releases")
         .await?;
     let request = build_request(&select_comparable(files, schemas), schemas, timing);
     ctx.client.unary(ConfigApi::forecast, request).await
 }
 
-pub(super) fn build_request(files: &Files, schemas: &Schemas, timing: Timing) -> ForecastRequest {
+pub(super) fn build_request(
+    files: &MergedDeckFiles,
+    schemas: &Schemas,
+    timing: Timing,
+) -> ForecastRequest {
     ForecastRequest {
         configs: Some(files.request.clone()),
         schemas: schemas.to_messages(),
@@ -83,9 +87,9 @@ fn to_message(object: DeclaredObject) -> ComingObject {
 /// their schemas.
 pub(crate) async fn check_without_schemas(
     ctx: &CommandContext,
-    files: &Files,
+    files: &MergedDeckFiles,
     timing: Timing,
-) -> Outcome {
+) -> CommandOutcome {
     const CHECKABLE_WITHOUT_SCHEMA: [Code; 5] = [
         Code::CONFIG_REFERENCE_UNKNOWN,
         Code::CONFIG_REFERENCE_AMBIGUOUS,

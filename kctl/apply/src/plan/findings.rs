@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::Printer;
 use kctl_lint::{Objection, ValueVerdict};
 use kctl_protocol::attention::join_names;
@@ -122,7 +122,7 @@ impl Findings {
         schema: &NewSchema,
         request: &ConfigsRequest,
         install: &Install,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let Install {
             plugin,
             to: version,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_kong_config::secret::{Secrets, contains_mask, is_masked};
 use kctl_lint::ValueVerdict;
 use kctl_package::{KnownKong, LoadedPackage};
@@ -33,7 +33,7 @@ pub(super) fn find_value<'a>(body: &'a Value, path: &str) -> Option<&'a Value> {
 
 impl NewSchema {
     /// Returns a verdict for each body. Equal ones are validated once.
-    pub(super) fn judge(&self, bodies: &[Value]) -> Outcome<Vec<ValueVerdict>> {
+    pub(super) fn judge(&self, bodies: &[Value]) -> CommandOutcome<Vec<ValueVerdict>> {
         let texts: Vec<String> = bodies.iter().map(Value::to_string).collect();
         let distinct = Vec::from_iter(BTreeSet::from_iter(texts.clone()));
         let verdicts = kctl_lint::validate_values(&self.loaded, &self.kong, &distinct)?;

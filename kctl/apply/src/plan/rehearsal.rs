@@ -5,21 +5,21 @@
 use kctl_client::options::{PreflightArg, value_name};
 use kctl_client::query::group_plugins;
 use kctl_client::request::group_name;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::check::CheckedPlugin;
 use kctl_install::options::InstallOptions;
 use kctl_protocol::proto::v1::ConfigComparison;
 
-use super::Plan;
+use super::ApplyPlan;
 use super::releases::Timing;
 use super::schemas::Schemas;
-use crate::files::Files;
+use crate::files::MergedDeckFiles;
 use crate::plan::comparison;
 use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
-use crate::rehearsal::{GatewayChange, skip};
+use crate::rehearsal::{ChangeToRehearse, skip};
 
-impl Plan {
+impl ApplyPlan {
     /// Whether it changes configurations other than by removing their plugins.
     pub fn edits_configs(&self, changes: &PluginChanges) -> bool {
         let mut plugins = self.changes.iter().map(|change| &change.plugin);
@@ -37,7 +37,7 @@ impl Plan {
         if !edits_configs && removals.all(|removal| removal.configurations == Some(0)) {
             return ConfigComparison::default();
         }
-        let mut change = GatewayChange {
+        let mut change = ChangeToRehearse {
             request: self.request.clone(),
             releases: changes.installs.clone(),
             removals: changes.removals.clone(),
@@ -51,7 +51,7 @@ impl Plan {
     }
 }
 
-/// The releases that `kctl plugin install --config` changes. That command makes no [`Plan`].
+/// The releases that `kctl plugin install --config` changes. That command makes no [`ApplyPlan`].
 pub(crate) struct ChangedReleases {
     releases: Vec<CheckedPlugin>,
     installs: Vec<Install>,
@@ -62,7 +62,7 @@ impl ChangedReleases {
         ctx: &CommandContext,
         plugins: &[CheckedPlugin],
         options: &InstallOptions,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         let installed = group_plugins(ctx, group_name(&options.request.group)).await?;
         let mut releases = Vec::new();
         let mut installs = Vec::new();
@@ -87,15 +87,15 @@ impl ChangedReleases {
     pub async fn rehearse(
         self,
         ctx: &CommandContext,
-        files: &Files,
+        files: &MergedDeckFiles,
         options: &InstallOptions,
-    ) -> Outcome<ConfigComparison> {
+    ) -> CommandOutcome<ConfigComparison> {
         let Self { releases, installs } = self;
         if options.flow.dry_run && !options.request.rehearse && !releases.is_empty() {
             return Ok(skip_new_code(options, "--dry-run --rehearse"));
         }
         let schemas = Schemas::read(ctx, &releases, &installs, options).await?;
-        let change = GatewayChange {
+        let change = ChangeToRehearse {
             request: comparison::build_request(files, &schemas, Timing::Now),
             releases,
             removals: Vec::new(),
@@ -118,7 +118,7 @@ pub(crate) fn skip_new_code(options: &InstallOptions, alternative: &str) -> Conf
 /// Keeps the exceptions that the rehearsal of an upgrade has.
 async fn rehearse_if_allowed(
     ctx: &CommandContext,
-    mut change: GatewayChange,
+    mut change: ChangeToRehearse,
     installs: &[Install],
     options: &InstallOptions,
 ) -> ConfigComparison {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kctl_client::client::PluginApi;
 use kctl_client::options::{AcceptArg, value_name};
-use kctl_client::{CommandContext, Outcome, release};
+use kctl_client::{CommandContext, CommandOutcome, release};
 use kctl_install::check::CheckedPlugin;
 use kctl_install::install::request_dry_run;
 use kctl_install::options::InstallOptions;
@@ -43,7 +43,7 @@ impl ReleasePlan {
         ctx: &CommandContext,
         changes: &PluginChanges,
         timing: Timing,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         let mut plan = Self {
             warnings: changes.warnings.clone(),
             ..Self::default()
@@ -96,7 +96,7 @@ async fn compare_with_current(
     install: &mut Install,
     package: &Package,
     current: &PluginView,
-) -> Outcome<Vec<String>> {
+) -> CommandOutcome<Vec<String>> {
     let plugin = &package.plugin;
     let mut warnings = Vec::new();
     if !current.target_nodes.is_empty() {
@@ -126,7 +126,7 @@ async fn dry_run_batch(
     installs: &mut [Install],
     mut options: InstallOptions,
     timing: Timing,
-) -> Outcome<Vec<String>> {
+) -> CommandOutcome<Vec<String>> {
     let mut answers = request_dry_run(ctx, plugins, &options).await;
     // A plan for later only warns of a release that a rescue has taken back.
     if timing == Timing::Later
@@ -162,7 +162,7 @@ async fn dry_run_batch(
 
 /// Fails if the cluster has other files under one of the versions. The leader checks this in a dry
 /// run, so kctl does it only if the dry run was not possible.
-async fn ensure_versions_are_free(ctx: &CommandContext, installs: &[Install]) -> Outcome {
+async fn ensure_versions_are_free(ctx: &CommandContext, installs: &[Install]) -> CommandOutcome {
     for install in installs {
         let stored = catalogue::find_version(ctx, &install.plugin, &install.to).await;
         if stored.is_some_and(|stored| stored.digest != install.digest) {
@@ -186,7 +186,7 @@ fn downgrade_to_warning(fault: Fault, timing: Timing) -> Result<String, Fault> {
 }
 
 /// Records the files, the schema fields and the priority that differ from the `former` release.
-fn add_differences(install: &mut Install, former: Package, package: &Package) -> Outcome {
+fn add_differences(install: &mut Install, former: Package, package: &Package) -> CommandOutcome {
     let diff = release_diff::compare(&former.into(), &package.clone().into())?;
     let files = diff.files.into_iter().map(|file| ChangedFile {
         path: file.path,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::check::{CheckedPlugin, find_kongs_to_lint_for};
 use kctl_install::options::InstallOptions;
 use kctl_kong_config::schema::Schema;
@@ -30,7 +30,7 @@ impl Schemas {
         plugins: &[CheckedPlugin],
         installs: &[Install],
         options: &InstallOptions,
-    ) -> Outcome<Self> {
+    ) -> CommandOutcome<Self> {
         let mut schemas = Self::default();
         if installs.is_empty() {
             return Ok(schemas);
@@ -100,7 +100,7 @@ impl Schemas {
     pub fn judge_configs_in_kong<'a>(
         &self,
         configs: &'a [InheritedConfig],
-    ) -> Outcome<Vec<ConfigInKong<'a>>> {
+    ) -> CommandOutcome<Vec<ConfigInKong<'a>>> {
         let mut judged = Vec::new();
         for (plugin, schema) in &self.known {
             let own = Vec::from_iter(configs.iter().filter(|config| config.plugin == *plugin));

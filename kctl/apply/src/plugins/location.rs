@@ -4,14 +4,14 @@
 //! A path or a URL is packed every time, because its content may have changed. A version of a rock
 //! never changes, so an installed one is fetched again only for `--lock`, which has to record it.
 
-use kctl_client::{CommandContext, Outcome, release};
+use kctl_client::{CommandContext, CommandOutcome, release};
 use kctl_install::catalogue;
-use kctl_install::check::Candidate;
+use kctl_install::check::PackedPlugin;
 use kctl_install::source::args::RocksArgs;
 use kctl_kong_config::deck::PluginRequirement;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_source::Reference;
+use kctl_source::SourceReference;
 
 use super::matching::has_version;
 use super::sources::{build_reference, find_rock};
@@ -21,10 +21,10 @@ pub(super) enum ReleaseLocation {
     /// The installed release stays.
     Installed,
     /// The cluster has that version from an earlier upload.
-    Stored(Box<Candidate>),
+    Stored(Box<PackedPlugin>),
     /// It has to be fetched and packed.
     Source {
-        reference: Reference,
+        reference: SourceReference,
         /// For an entry without a source: the rock that was found by the plugin's name.
         found_rock: Option<RockOrigin>,
     },
@@ -36,7 +36,7 @@ pub(super) async fn locate_release(
     entry: &PluginRequirement,
     current: Option<&PluginView>,
     rocks: &RocksArgs,
-) -> Outcome<ReleaseLocation> {
+) -> CommandOutcome<ReleaseLocation> {
     let up_to_date_plugin =
         current.filter(|plugin| has_version(entry, &plugin.version, plugin.origin.as_ref()));
     let up_to_date_rock = up_to_date_plugin.and_then(|plugin| plugin.origin.as_ref());
@@ -66,9 +66,9 @@ fn choose_source_or_installed(
     found_rock: Option<RockOrigin>,
     up_to_date_rock: Option<&RockOrigin>,
     rocks: &RocksArgs,
-) -> Outcome<ReleaseLocation> {
+) -> CommandOutcome<ReleaseLocation> {
     let mut reference = build_reference(entry, found_rock.as_ref())?;
-    if let Reference::Rock(wanted) = &mut reference
+    if let SourceReference::Rock(wanted) = &mut reference
         && let Some(installed) = up_to_date_rock
         && is_satisfied_by(wanted, installed)
     {
@@ -92,7 +92,7 @@ fn choose_source_or_installed(
 async fn download_stored(
     ctx: &CommandContext,
     entry: &PluginRequirement,
-) -> Outcome<Option<Candidate>> {
+) -> CommandOutcome<Option<PackedPlugin>> {
     let Some(version) = &entry.version else {
         return Ok(None);
     };
@@ -100,7 +100,7 @@ async fn download_stored(
         return Ok(None);
     };
     let package = release::download(&ctx.client, &stored.digest, version).await?;
-    Ok(Some(Candidate {
+    Ok(Some(PackedPlugin {
         loaded: package.into(),
         signature: String::new(),
     }))

@@ -7,28 +7,28 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kctl_client::{Outcome, release};
+use kctl_client::{CommandOutcome, release};
 use kctl_install::source::Terminal;
 use kctl_kong_config::deck::PluginRequirement;
-use kctl_lint::instance::Changes;
+use kctl_lint::instance::InstanceEdits;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_source::{Options, PluginChoice, Reference, Request, Servers};
+use kctl_source::{FetchRequest, PluginChoice, Servers, SourceOptions, SourceReference};
 
 /// Entries that are fetched and resolved together.
 pub struct SourceRequest<'a> {
     pub entries: Vec<&'a PluginRequirement>,
-    pub request: Request,
+    pub request: FetchRequest,
 }
 
 impl<'a> SourceRequest<'a> {
-    fn new(options: Options) -> Self {
+    fn new(options: SourceOptions) -> Self {
         Self {
             entries: Vec::new(),
-            request: Request::new(options, Vec::new()),
+            request: FetchRequest::new(options, Vec::new()),
         }
     }
 
@@ -37,17 +37,18 @@ impl<'a> SourceRequest<'a> {
     pub fn add(
         &mut self,
         entry: &'a PluginRequirement,
-        reference: Reference,
+        reference: SourceReference,
         installed: Option<&Package>,
     ) {
-        let Changes { original, priority } = installed.map(Changes::of).unwrap_or_default();
+        let InstanceEdits { original, priority } =
+            installed.map(InstanceEdits::of).unwrap_or_default();
         let mut choice = PluginChoice {
             priority,
             ..PluginChoice::default()
         };
         // An entry with the name of its rock takes the plugin inside, whatever that is called.
         let entry_names_rock =
-            matches!(&reference, Reference::Rock(rock) if rock.name == entry.name);
+            matches!(&reference, SourceReference::Rock(rock) if rock.name == entry.name);
         if let Some(name_in_source) = original {
             // The plugin was renamed with `--as`, and the entry has the new name.
             choice.name = Some(name_in_source);
@@ -76,10 +77,10 @@ impl<'a> SourceRequests<'a> {
     /// Assigns a source to a request, and returns that request.
     pub fn assign(
         &mut self,
-        reference: &Reference,
+        reference: &SourceReference,
         installed: Option<&Package>,
-        mut options: Options,
-    ) -> Outcome<&mut SourceRequest<'a>> {
+        mut options: SourceOptions,
+    ) -> CommandOutcome<&mut SourceRequest<'a>> {
         // Keep the `--allow-shadow` and `--allow-native` that the installed release needed. Such an
         // entry gets its own request, so that they do not spread to other plugins.
         options.load.allow_shadow = installed.is_some_and(release::has_shadows);
@@ -90,7 +91,7 @@ impl<'a> SourceRequests<'a> {
             return Ok(&mut self.all[index]);
         }
 
-        if let Reference::Rock(rock) = reference {
+        if let SourceReference::Rock(rock) = reference {
             self.shared_rocks
                 .entry(rock.name.clone())
                 .or_insert_with(|| rock.clone());
@@ -104,24 +105,24 @@ impl<'a> SourceRequests<'a> {
     }
 
     /// Appends an empty request, and returns its position.
-    fn push_empty(&mut self, options: Options) -> usize {
+    fn push_empty(&mut self, options: SourceOptions) -> usize {
         self.all.push(SourceRequest::new(options));
         self.all.len() - 1
     }
 
     /// Whether a source can join the shared request. A source that may be a bundle cannot.
-    fn can_share(&self, reference: &Reference, servers: &[String]) -> Outcome<bool> {
+    fn can_share(&self, reference: &SourceReference, servers: &[String]) -> CommandOutcome<bool> {
         match reference {
             // A request can have only one version of a rock.
-            Reference::Rock(rock) => {
+            SourceReference::Rock(rock) => {
                 let shared_rock = self.shared_rocks.get(&rock.name);
                 Ok(shared_rock.is_none_or(|shared| shared == rock))
             }
-            Reference::Path(path) if may_be_bundle(path) => Ok(false),
+            SourceReference::Path(path) if may_be_bundle(path) => Ok(false),
             // Once the request has a rock from a server, kctl downloads the dependencies of all its
             // plugins. For a local plugin, that is allowed only from servers that the user chose.
-            Reference::Path(_) => Ok(Servers::open(servers, &Terminal)?.is_chosen_by_user()),
-            Reference::Url(_) => Ok(false),
+            SourceReference::Path(_) => Ok(Servers::open(servers, &Terminal)?.is_chosen_by_user()),
+            SourceReference::Url(_) => Ok(false),
         }
     }
 }
@@ -155,23 +156,23 @@ pub fn find_entry<'a>(
 pub fn build_reference(
     entry: &PluginRequirement,
     found_rock: Option<&RockOrigin>,
-) -> Outcome<Reference> {
+) -> CommandOutcome<SourceReference> {
     let directory = Path::new(&entry.place.file)
         .parent()
         .unwrap_or(Path::new(""));
     let reference = match found_rock {
-        Some(origin) => Reference::Rock(Requirement::any(&origin.rock)),
-        None => Reference::parse(
+        Some(origin) => SourceReference::Rock(Requirement::any(&origin.rock)),
+        None => SourceReference::parse(
             Path::new(entry.source.as_deref().unwrap_or_default()),
             directory,
         )?,
     };
     // If the source leaves the rock's version open, the entry's `version` chooses it.
-    if let Reference::Rock(rock) = &reference
+    if let SourceReference::Rock(rock) = &reference
         && rock.is_any()
         && let Some(version) = entry.version.as_deref().and_then(RockVersion::parse)
     {
-        return Ok(Reference::Rock(Requirement::exactly(
+        return Ok(SourceReference::Rock(Requirement::exactly(
             &rock.full_name(),
             version,
         )));
@@ -184,7 +185,7 @@ pub(crate) async fn find_rock(
     entry: &PluginRequirement,
     installed_plugin: Option<&PluginView>,
     servers: &[String],
-) -> Outcome<RockOrigin> {
+) -> CommandOutcome<RockOrigin> {
     if let Some(origin) = installed_plugin.and_then(|plugin| plugin.origin.clone()) {
         return Ok(origin);
     }

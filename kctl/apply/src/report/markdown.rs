@@ -5,7 +5,7 @@
 
 use kctl_client::output::{join_lines, replace_controls};
 use kctl_protocol::plural;
-use kctl_protocol::report::{Line, Mark};
+use kctl_protocol::report::{Mark, ReportLine};
 use kctl_protocol::text::abbreviate;
 
 use super::DiffOutput;
@@ -22,7 +22,7 @@ pub fn render(plan: &DiffOutput) -> String {
     } else if !plan.problems.is_empty() {
         format!("✖ {}", plural::count(plan.problems.len(), "problem"))
     } else {
-        let Line { mark, text, .. } = report.results.remove(0);
+        let ReportLine { mark, text, .. } = report.results.remove(0);
         let sign = if mark == Mark::Warning { "▲ " } else { "" };
         format!("{sign}{}", to_code_span(&text))
     };
@@ -30,7 +30,7 @@ pub fn render(plan: &DiffOutput) -> String {
     let mut lines: Vec<_> = plan
         .warnings
         .iter()
-        .map(|text| Line::new(Mark::Warning, text))
+        .map(|text| ReportLine::new(Mark::Warning, text))
         .collect();
     lines.extend(report.lines.into_iter().chain(report.results));
     // The end of a long plan is left out, and that must not hit a warning.
@@ -43,7 +43,10 @@ pub fn render(plan: &DiffOutput) -> String {
         lines.sort_by_key(|line| !matches!(line.mark, Mark::Failure | Mark::Warning | Mark::Gap));
     }
     // Without an indent, the signs give the lines their colours.
-    let rows = lines.iter().flat_map(Line::to_rows).chain(report.next);
+    let rows = lines
+        .iter()
+        .flat_map(ReportLine::to_rows)
+        .chain(report.next);
     format!("**kctl plan:** {title}\n{}", to_code_block(rows.collect()))
 }
 

@@ -9,7 +9,7 @@ use kctl_protocol::proto::v1::ConfigComparison;
 use kctl_protocol::rehearsal_text::{
     describe_rehearsed_change, describe_warnings, list_upgrade_findings,
 };
-use kctl_protocol::report::{Detail, Line, Mark};
+use kctl_protocol::report::{Mark, ReportDetail, ReportLine};
 
 use super::DiffOutput;
 use crate::problem::ProblemOutput;
@@ -50,7 +50,7 @@ impl DiffOutput {
         (!warnings.is_empty()).then(|| warnings.join("; "))
     }
 
-    pub fn list_findings(&self, detail: Detail) -> Vec<Line> {
+    pub fn list_findings(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let mut lines = Vec::new();
         let mut shown = Vec::new();
         if let Some(upgrades) = &self.rehearsals {
@@ -77,7 +77,7 @@ impl DiffOutput {
     }
 
     /// Without it, a reader could not tell a rehearsal that found nothing from none at all.
-    pub(super) fn describe_sameness(&self) -> Option<Line> {
+    pub(super) fn describe_sameness(&self) -> Option<ReportLine> {
         let of_upgrades = self
             .rehearsals
             .iter()
@@ -87,7 +87,8 @@ impl DiffOutput {
             && all
                 .iter()
                 .any(|result| result.rehearsed > 0 && result.untested.is_empty());
-        is_same.then(|| Line::new(Mark::Remark, "rehearsed: no differences in what was tested"))
+        is_same
+            .then(|| ReportLine::new(Mark::Remark, "rehearsed: no differences in what was tested"))
     }
 
     /// For the headline of a plan: the grave warnings, and the changed lines that did not run.

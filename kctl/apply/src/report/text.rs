@@ -9,7 +9,7 @@ use kctl_protocol::attention::{MAX_NAMED, join_names};
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural;
 use kctl_protocol::report::plan::{describe_config, describe_release};
-use kctl_protocol::report::{Detail, Line, Mark, Report};
+use kctl_protocol::report::{Mark, Report, ReportDetail, ReportLine};
 
 use super::DiffOutput;
 use crate::plugin_diff::{DroppedValue, Install, Removal};
@@ -41,7 +41,7 @@ impl DiffOutput {
         if self.is_refused() {
             // The message of the problem would repeat the first finding.
             let message = "the lines with ✖ stop the change, so nothing was written";
-            report.results.push(Line::of_problem(
+            report.results.push(ReportLine::of_problem(
                 Mark::Failure,
                 message,
                 Code::REHEARSAL_FAILED,
@@ -49,11 +49,11 @@ impl DiffOutput {
             report.next.push(PASS_REHEARSAL.to_owned());
             return report;
         }
-        report.lines.extend(self.list_notes(Detail::Full));
+        report.lines.extend(self.list_notes(ReportDetail::Full));
         let caveats = self.list_caveats();
         report.results.push(match caveats[..] {
-            [] => Line::new(Mark::Remark, self.summarize()),
-            _ => Line::new(
+            [] => ReportLine::new(Mark::Remark, self.summarize()),
+            _ => ReportLine::new(
                 Mark::Warning,
                 format!("{}; {}", self.summarize(), caveats.join("; ")),
             ),
@@ -64,7 +64,7 @@ impl DiffOutput {
     /// The plan before a question. A short one needs no sum.
     pub fn to_question(&self) -> Report {
         let mut lines = self.list_changes();
-        let sum = is_many(lines.len()).then(|| Line::new(Mark::Remark, self.summarize()));
+        let sum = is_many(lines.len()).then(|| ReportLine::new(Mark::Remark, self.summarize()));
         lines.extend(self.list_findings(detail()));
         lines.extend(self.list_notes(detail()));
         Report {
@@ -74,11 +74,11 @@ impl DiffOutput {
         }
     }
 
-    fn list_changes(&self) -> Vec<Line> {
+    fn list_changes(&self) -> Vec<ReportLine> {
         let installs = self
             .installs
             .iter()
-            .map(|install| describe_install(install, Detail::Full));
+            .map(|install| describe_install(install, ReportDetail::Full));
         installs
             .chain(self.changes.iter().map(describe_config))
             .chain(self.removals.iter().map(describe_removal))
@@ -87,7 +87,7 @@ impl DiffOutput {
 
     /// The plan of a change that needs no confirmation. It has only examples of the usual changes,
     /// but every removal, downgrade, dropped or overwritten value and changed priority.
-    pub fn list_briefly(&self) -> Vec<Line> {
+    pub fn list_briefly(&self) -> Vec<ReportLine> {
         if confirmation::has_asked() {
             return self.list_findings(detail());
         }
@@ -124,7 +124,7 @@ impl DiffOutput {
     }
 
     /// Of many problems with the same message, this lists only the first few.
-    fn list_problems(&self) -> Vec<Line> {
+    fn list_problems(&self) -> Vec<ReportLine> {
         let problems_by_message = group_by_key(
             self.problems
                 .iter()
@@ -181,14 +181,14 @@ impl DiffOutput {
     }
 
     /// What kctl cannot compare yet, does not remove, or leaves to others.
-    fn list_notes(&self, detail: Detail) -> Vec<Line> {
+    fn list_notes(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let mut notes = Vec::new();
         if self.after_installs > 0 {
             let later = plural::count(self.after_installs, "configuration");
             notes.push(format!("after the installs: {later} of these plugins"));
         }
         // A change warns of them when it writes.
-        if detail == Detail::Full {
+        if detail == ReportDetail::Full {
             notes.extend(self.describe_unlisted());
         }
         let (first, rest) = if self.is_declarative {
@@ -202,7 +202,7 @@ impl DiffOutput {
         if !self.from_deck.is_empty() {
             notes.push(format!("{first}: {}", join_names(&self.from_deck)));
         }
-        if !self.left_alone.is_empty() && detail == Detail::Full {
+        if !self.left_alone.is_empty() && detail == ReportDetail::Full {
             // A kind is a key of the file, such as `routes`, so it is printed unchanged.
             let others: Vec<_> = self
                 .left_alone
@@ -213,7 +213,7 @@ impl DiffOutput {
         }
         notes
             .into_iter()
-            .map(|note| Line::new(Mark::Remark, note))
+            .map(|note| ReportLine::new(Mark::Remark, note))
             .collect()
     }
 
@@ -236,7 +236,11 @@ fn is_notable(install: &Install) -> bool {
 }
 
 /// Describes the first items, and counts the others in a line that ends with `rest`.
-fn list_examples<T>(items: &[&T], describe: impl Fn(&T) -> Line, rest: &str) -> Vec<Line> {
+fn list_examples<T>(
+    items: &[&T],
+    describe: impl Fn(&T) -> ReportLine,
+    rest: &str,
+) -> Vec<ReportLine> {
     let mut lines: Vec<_> = items
         .iter()
         .copied()
@@ -244,7 +248,7 @@ fn list_examples<T>(items: &[&T], describe: impl Fn(&T) -> Line, rest: &str) -> 
         .map(describe)
         .collect();
     if is_many(items.len()) {
-        lines.push(Line::new(
+        lines.push(ReportLine::new(
             Mark::Remark,
             format!("and {} more {rest}", items.len() - MAX_NAMED),
         ));
@@ -252,7 +256,7 @@ fn list_examples<T>(items: &[&T], describe: impl Fn(&T) -> Line, rest: &str) -> 
     lines
 }
 
-fn describe_problem(problem: &ProblemOutput) -> Line {
+fn describe_problem(problem: &ProblemOutput) -> ReportLine {
     let FilePosition { file, line, path } = &problem.place;
     let place = format_location(file, *line);
     let path = if path.is_empty() {
@@ -261,12 +265,13 @@ fn describe_problem(problem: &ProblemOutput) -> Line {
         format!("{path}: ")
     };
     let advice = format!("{}   {}", problem.code, adapt_suggestions(&problem.hint));
-    Line::new(Mark::Failure, format!("{place}{path}{}", problem.message)).with_details([advice])
+    ReportLine::new(Mark::Failure, format!("{place}{path}{}", problem.message))
+        .with_details([advice])
 }
 
-fn describe_install(install: &Install, detail: Detail) -> Line {
+fn describe_install(install: &Install, detail: ReportDetail) -> ReportLine {
     let mut details = Vec::new();
-    if detail == Detail::Full {
+    if detail == ReportDetail::Full {
         for file in &install.files {
             details.push(format!("file  {} {}", file.change.sign(), file.path));
         }
@@ -287,7 +292,7 @@ fn describe_install(install: &Install, detail: Detail) -> Line {
     describe_release(&install.plugin, &install.from, &install.to).with_details(details)
 }
 
-fn describe_removal(removal: &Removal) -> Line {
+fn describe_removal(removal: &Removal) -> ReportLine {
     let configurations = match removal.configurations {
         Some(0) => String::new(),
         Some(count) => format!(
@@ -297,7 +302,7 @@ fn describe_removal(removal: &Removal) -> Line {
         // Their number is unknown.
         None => ", with all its configurations in Kong".to_owned(),
     };
-    Line::new(
+    ReportLine::new(
         Mark::Remove,
         format!("{} {}{configurations}", removal.plugin, removal.version),
     )

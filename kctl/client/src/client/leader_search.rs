@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 
-use super::Connection;
+use super::ClusterConnection;
 use crate::Client;
 
 /// How long to look for a leader before giving up; an election takes a few seconds.
@@ -64,7 +64,7 @@ impl<'a> LeaderSearch<'a> {
         endpoints[index].clone()
     }
 
-    pub(super) async fn connect(&mut self) -> Result<Connection, Fault> {
+    pub(super) async fn connect(&mut self) -> Result<ClusterConnection, Fault> {
         loop {
             self.url = self.take_next_url();
             match self.client.connect(&self.url).await {

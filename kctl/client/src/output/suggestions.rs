@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use kctl_protocol::proto::v1::OperationView;
 use kctl_protocol::suggestion::{SuggestedCommand, find_commands, use_change_number};
 
-use crate::command_effect::Effect;
+use crate::command_effect::CommandEffect;
 
 /// What stands between two clauses. The first match wins, so "; or " comes before "; ".
 const CLAUSE_SEPARATORS: [&str; 4] = ["; or ", ", or ", "; ", ". "];
@@ -93,8 +93,8 @@ fn takes_local(command: &SuggestedCommand) -> bool {
         ("audit", "verify") => !command.has_argument("--file"),
         // Without `--installed`, these two read sources and need no Kong.
         ("plugin", "lint" | "export") => command.has_argument("--installed"),
-        // `Effect::of` is `Some` for the commands that take `--local`.
-        (noun, verb) => Effect::of(noun, verb).is_some(),
+        // `CommandEffect::of` is `Some` for the commands that take `--local`.
+        (noun, verb) => CommandEffect::of(noun, verb).is_some(),
     }
 }
 

@@ -7,7 +7,7 @@ use kctl_protocol::evidence::{describe_migrations_left, describe_rollback};
 use kctl_protocol::operation::NodeResult;
 use kctl_protocol::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_protocol::rehearsal_text;
-use kctl_protocol::report::{Detail, Mark};
+use kctl_protocol::report::{Mark, ReportDetail};
 
 use crate::output::{
     Printer, build_table, count_states, format_time, prefix_lines, render_table, sort_naturally,
@@ -25,7 +25,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
         let findings = view
             .rehearsal
             .iter()
-            .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, Detail::Full));
+            .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, ReportDetail::Full));
         out.push_str(&prefix_lines("  ", findings));
     }
     if !view.checked.is_empty() && describe_rollback(view).is_none() {

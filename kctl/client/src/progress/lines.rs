@@ -14,7 +14,7 @@ use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{OperationView, StepView, WaitingOn};
 use kctl_protocol::rehearsal_text::list_upgrade_findings;
 use kctl_protocol::report::change::describe_pause;
-use kctl_protocol::report::{Line, Mark, merge_lines};
+use kctl_protocol::report::{Mark, ReportLine, merge_lines};
 use kctl_state::state::operation::TRAFFIC_SEPARATOR;
 
 use super::waits::{WaitThrottle, has_all_steps};
@@ -197,15 +197,15 @@ pub fn describe_progress(view: &OperationView) -> String {
     }
 }
 
-fn describe_result(step: &StepView) -> Line {
+fn describe_result(step: &StepView) -> ReportLine {
     let title = step_title(step);
     if step.phase != StepPhase::Done {
-        return Line::new(Mark::Gap, format!("{title}: not completed"));
+        return ReportLine::new(Mark::Gap, format!("{title}: not completed"));
     }
     // The result has the traffic of all waves.
     let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
     let summary = step.summary.strip_suffix(&traffic).unwrap_or(&step.summary);
-    Line::new(Mark::Success, format!("{title}: {summary}"))
+    ReportLine::new(Mark::Success, format!("{title}: {summary}"))
 }
 
 /// `others` wait for the same reason.

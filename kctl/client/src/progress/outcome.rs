@@ -8,7 +8,7 @@ use kctl_protocol::proto::v1::ChangeView;
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::output::set_next_command;
-use crate::{CliError, CommandContext, Outcome, note};
+use crate::{CliError, CommandContext, CommandOutcome, note};
 
 /// Prints what is still to come, or is missing. Prints nothing for a change that has succeeded.
 pub fn print_remainder(ctx: &CommandContext, change: &ChangeView) {
@@ -61,7 +61,7 @@ fn join_tasks(tasks: &[String]) -> String {
 
 /// Fails unless the ended change has succeeded. A step that the leader rejected has the exit code
 /// of its error, as if the command had sent the request itself.
-pub fn ensure_whole(change: &ChangeView) -> Outcome {
+pub fn ensure_whole(change: &ChangeView) -> CommandOutcome {
     if change.outcome == ChangeOutcome::Succeeded {
         return Ok(());
     }

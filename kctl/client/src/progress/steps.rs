@@ -16,7 +16,7 @@ use crate::client::ChangeApi;
 use crate::options::FlowArgs;
 use crate::progress::WaitThrottle;
 use crate::query::fetch_change;
-use crate::{CliError, CommandContext, Outcome};
+use crate::{CliError, CommandContext, CommandOutcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A step usually starts at once. After this time, an obstacle gets a line.
@@ -37,7 +37,7 @@ pub async fn wait_for_step(
     change: &mut ChangeView,
     index: usize,
     flow: &FlowArgs,
-) -> Outcome<Option<StartedStep>> {
+) -> CommandOutcome<Option<StartedStep>> {
     poll_while(ctx, change, flow, |change| is_pending(change, index)).await?;
     let step = change.steps.get(index);
     let Some(step) = step.filter(|step| step.state != ChangeStepState::Skipped) else {
@@ -70,7 +70,7 @@ pub async fn wait_for_end(
     ctx: &CommandContext,
     change: &mut ChangeView,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     poll_while(ctx, change, flow, ChangeView::is_running).await
 }
 
@@ -79,7 +79,7 @@ async fn poll_while(
     change: &mut ChangeView,
     flow: &FlowArgs,
     must_wait: impl Fn(&ChangeView) -> bool,
-) -> Outcome {
+) -> CommandOutcome {
     let poller = Poller::every(POLL_INTERVAL).for_at_most(flow.timeout);
     let start = Instant::now();
     let mut waits = WaitThrottle::new(flow.progress, flow.timeout);

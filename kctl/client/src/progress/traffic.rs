@@ -4,7 +4,7 @@ use std::iter::once;
 
 use kctl_protocol::evidence::{self, COLUMNS};
 use kctl_protocol::proto::v1::OperationView;
-use kctl_protocol::route_table::{self, RouteTable};
+use kctl_protocol::route_table::{self, RouteResultTable};
 
 use crate::output::{prefix_lines, render_table};
 
@@ -14,7 +14,7 @@ pub fn render_traffic_table(view: &OperationView) -> String {
     let releases = evidence::traffic_rows(view)
         .into_iter()
         .map(|row| (row.title, row.figures.into()));
-    let routes = RouteTable::new(view);
+    let routes = RouteResultTable::new(view);
     let route_rows = routes.rows.into_iter().map(|row| (row.title, row.figures));
     render_figures("Release", &COLUMNS, releases)
         + &render_figures(route_table::TITLE, routes.columns, route_rows)

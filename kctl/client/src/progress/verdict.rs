@@ -10,18 +10,18 @@ use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation::{NodeResult, Phase, StepKind};
 use kctl_protocol::proto::v1::{NodeStepView, OperationView};
-use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::{evidence, rehearsal_text};
 
 use super::{has_stopped, show_news};
 use crate::output::{detail, group_by_key, remember_changes, set_next_command, show_report};
-use crate::{CliError, Client, Outcome, note, plain_note};
+use crate::{CliError, Client, CommandOutcome, note, plain_note};
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
 ///
 /// The operations of a batch roll back together. Those that add no new error share one line.
-pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> Outcome {
+pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> CommandOutcome {
     let mut views = Vec::from_iter(views);
     // Causes come first, so that they are printed in full.
     views.sort_by_key(|view| is_caused_by_other_operation(view));
@@ -79,7 +79,7 @@ fn list_errors(view: &OperationView, releases: &[String]) -> BTreeSet<String> {
 }
 
 /// Fails if the operation did, after printing the details to standard error.
-pub fn ensure_succeeded(client: &Client, view: &OperationView) -> Outcome {
+pub fn ensure_succeeded(client: &Client, view: &OperationView) -> CommandOutcome {
     let has_fully_succeeded = view.phase == Phase::Succeeded && !view.partial;
     let has_paused_as_requested = has_stopped(view);
     if has_fully_succeeded || has_paused_as_requested {
@@ -154,7 +154,7 @@ fn print_failures(view: &OperationView) {
         let message = format!("{}: {message}", join_names(nodes));
         report
             .results
-            .push(Line::of_problem(Mark::Failure, &message, code));
+            .push(ReportLine::of_problem(Mark::Failure, &message, code));
     }
 
     if let Some(error) = &view.error
@@ -177,7 +177,7 @@ fn print_failures(view: &OperationView) {
         let mark = Mark::of_error(&error.code);
         report
             .results
-            .push(Line::of_problem(mark, &message, &error.code));
+            .push(ReportLine::of_problem(mark, &message, &error.code));
     }
     show_report(&report);
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::WaitingOn;
-use kctl_protocol::report::Detail;
+use kctl_protocol::report::ReportDetail;
 
 use crate::note;
 use crate::options::ProgressStyle;
@@ -20,7 +20,8 @@ const MAX_SILENCE: Duration = Duration::from_secs(20);
 
 /// Whether steps that went well get lines of their own.
 pub(super) fn has_all_steps(style: ProgressStyle) -> bool {
-    style == ProgressStyle::Plain || (style == ProgressStyle::Auto && detail() == Detail::Full)
+    style == ProgressStyle::Plain
+        || (style == ProgressStyle::Auto && detail() == ReportDetail::Full)
 }
 
 #[derive(Debug)]

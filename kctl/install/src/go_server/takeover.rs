@@ -9,7 +9,7 @@ use kctl_package::go::{Dump, ServerOptions};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{FoundServerView, NodeView};
-use kctl_protocol::report::{Line, Mark, merge_lines};
+use kctl_protocol::report::{Mark, ReportLine, merge_lines};
 
 use super::join_args;
 
@@ -142,7 +142,7 @@ impl<'a> Takeover<'a> {
                 server
                     .warnings
                     .iter()
-                    .map(|warning| (Line::new(Mark::Warning, warning), (*node).to_owned())),
+                    .map(|warning| (ReportLine::new(Mark::Warning, warning), (*node).to_owned())),
             );
         }
         for warning in merge_lines(warnings, self.servers.len()) {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_lint::{Attributes, Fields};
-use kctl_package::diff::Change;
+use kctl_lint::{Attributes, FieldsByPath};
+use kctl_package::diff::FileChangeKind;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -11,21 +11,21 @@ use serde_json::Value;
 const MAIN_ATTRIBUTES: [&str; 3] = ["type", "required", "default"];
 
 #[derive(Debug, Serialize)]
-pub struct FieldChange {
+pub struct SchemaFieldDiff {
     /// Like `config.redis.port`, `config.hosts[]` or `config.headers.*`.
     pub path: String,
-    change: Change,
+    change: FileChangeKind,
     old: Option<Attributes>,
     new: Option<Attributes>,
 }
 
-pub(super) fn compare(old: &Fields, new: &Fields) -> Vec<FieldChange> {
+pub(super) fn compare(old: &FieldsByPath, new: &FieldsByPath) -> Vec<SchemaFieldDiff> {
     let paths: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let change = |path: &String| {
         let old = old.get(path);
         let new = new.get(path);
-        let change = Change::between(old, new)?;
-        Some(FieldChange {
+        let change = FileChangeKind::between(old, new)?;
+        Some(SchemaFieldDiff {
             path: path.clone(),
             change,
             old: old.cloned(),
@@ -35,7 +35,7 @@ pub(super) fn compare(old: &Fields, new: &Fields) -> Vec<FieldChange> {
     paths.into_iter().filter_map(change).collect()
 }
 
-impl FieldChange {
+impl SchemaFieldDiff {
     /// One line with the field's path and the attributes that differ.
     pub fn line(&self) -> String {
         let mut names: Vec<&String> = self
@@ -72,7 +72,7 @@ impl FieldChange {
             .new
             .as_ref()
             .and_then(|attributes| attributes.get(name));
-        if matches!(self.change, Change::Changed) {
+        if matches!(self.change, FileChangeKind::Changed) {
             if old == new {
                 return None;
             }

@@ -7,7 +7,7 @@ use kctl_package::LoadOptions;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::nginx::NginxSetting;
-use kctl_source::{Options, PluginChoice, Reference, Request};
+use kctl_source::{FetchRequest, PluginChoice, SourceOptions, SourceReference};
 
 /// Where a plugin's sources are.
 #[derive(Clone, Debug, Args)]
@@ -80,8 +80,8 @@ pub struct SourceArgs {
 }
 
 impl SourceArgs {
-    pub fn options(&self) -> Options {
-        Options {
+    pub fn options(&self) -> SourceOptions {
+        SourceOptions {
             choice: PluginChoice {
                 name: self.name.clone(),
                 instance: self.instance.clone(),
@@ -124,15 +124,16 @@ impl SourceArgs {
             .find_map(|(given, option)| given.then_some(option))
     }
 
-    pub fn request(&self) -> Result<Request, Fault> {
+    pub fn request(&self) -> Result<FetchRequest, Fault> {
         self.request_with(self.options())
     }
 
-    pub fn request_with(&self, options: Options) -> Result<Request, Fault> {
+    pub fn request_with(&self, options: SourceOptions) -> Result<FetchRequest, Fault> {
         let working_dir = Path::new("");
-        let references =
-            Reference::parse_all(self.words(), |word| Reference::parse(word, working_dir))?;
-        Ok(Request::new(options, references))
+        let references = SourceReference::parse_all(self.words(), |word| {
+            SourceReference::parse(word, working_dir)
+        })?;
+        Ok(FetchRequest::new(options, references))
     }
 }
 
@@ -166,17 +167,17 @@ pub struct RocksArgs {
 }
 
 impl RocksArgs {
-    pub fn options(self) -> Options {
+    pub fn options(self) -> SourceOptions {
         let Self {
             servers,
             lock,
             provided,
         } = self;
-        Options {
+        SourceOptions {
             servers: servers.rocks_servers,
             lock,
             provided,
-            ..Options::default()
+            ..SourceOptions::default()
         }
     }
 }

@@ -12,7 +12,7 @@ use kctl_source::PUBLIC_SERVER;
 use crate::catalogue;
 
 #[derive(Debug)]
-pub struct Destination<'a> {
+pub struct InstallDestination<'a> {
     /// The cluster and the name of the group; `None` for a command that needs no cluster.
     pub cluster: Option<(&'a CommandContext, &'a str)>,
     /// `--kong`, which overrides the versions that the nodes report.
@@ -21,7 +21,7 @@ pub struct Destination<'a> {
     pub may_ask: bool,
 }
 
-impl kctl_source::Destination for Destination<'_> {
+impl kctl_source::DependencyTarget for InstallDestination<'_> {
     async fn kongs(&self) -> Result<Vec<KnownKong>, Fault> {
         match (self.kong, self.cluster) {
             (None, Some((ctx, group))) => group_kongs(ctx, group).await,

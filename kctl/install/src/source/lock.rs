@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kctl_client::{Outcome, file, plain_note};
+use kctl_client::{CommandOutcome, file, plain_note};
 use kctl_rocks::Lock;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ impl NewLock {
     }
 
     /// Checks that the lock's directory can be written, before the command changes anything.
-    pub fn ensure_writable(&self) -> Outcome {
+    pub fn ensure_writable(&self) -> CommandOutcome {
         file::ensure_writable(&self.path, "--lock")
     }
 
@@ -27,7 +27,7 @@ impl NewLock {
         !self.lock.provided.is_empty()
     }
 
-    pub fn save(&self) -> Outcome {
+    pub fn save(&self) -> CommandOutcome {
         file::write(&self.path, self.lock.to_toml().as_bytes(), "--lock")?;
         plain_note!("✔ locked     {}", self.path.display());
         Ok(())

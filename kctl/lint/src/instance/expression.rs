@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use kctl_package::lua::{Form, Kind, NodeId, Program};
+use kctl_package::lua::{Form, NodeId, Program, SyntaxKind};
 
 use super::chunk::{Chunk, Place, file_of};
 
@@ -106,28 +106,30 @@ impl<'a, 'f> Evaluation<'a, 'f> {
     /// Here and below, `None` means that nothing is known of the value.
     fn evaluate(&self, node: NodeId) -> Option<Value<'a>> {
         match *self.program.kind(node) {
-            Kind::Text(ref text) if text.len() <= MAX_LITERAL_BYTES => {
+            SyntaxKind::Text(ref text) if text.len() <= MAX_LITERAL_BYTES => {
                 Some(self.evaluate_literal(node, text))
             }
-            Kind::Concat(ref parts) => self.join(parts),
-            Kind::Varargs if self.is_module_name(node) => Some(only(Piece::FromModuleName)),
-            Kind::Table if self.begins_with_module_name(node) => Some(only(Piece::FromModuleName)),
-            Kind::Table => Some(only(Piece::Table(self.file))),
-            // `... or "default"` is always `...`, because a required file has a name.
-            Kind::Either(left, _) if self.is(left, Piece::FromModuleName) => {
+            SyntaxKind::Concat(ref parts) => self.join(parts),
+            SyntaxKind::Varargs if self.is_module_name(node) => Some(only(Piece::FromModuleName)),
+            SyntaxKind::Table if self.begins_with_module_name(node) => {
                 Some(only(Piece::FromModuleName))
             }
-            Kind::Parentheses(value) | Kind::Assignment { value, .. } => {
+            SyntaxKind::Table => Some(only(Piece::Table(self.file))),
+            // `... or "default"` is always `...`, because a required file has a name.
+            SyntaxKind::Either(left, _) if self.is(left, Piece::FromModuleName) => {
+                Some(only(Piece::FromModuleName))
+            }
+            SyntaxKind::Parentheses(value) | SyntaxKind::Assignment { value, .. } => {
                 Some(self.values[value].clone())
             }
-            Kind::LocalUse { .. } | Kind::Global { .. } => self.evaluate_variable(node),
-            Kind::Member { table, name, .. } => self.evaluate_member(table, name),
-            Kind::Element { table, .. } => self.evaluate_unknown_operation(&[table]),
-            Kind::Call {
+            SyntaxKind::LocalUse { .. } | SyntaxKind::Global { .. } => self.evaluate_variable(node),
+            SyntaxKind::Member { table, name, .. } => self.evaluate_member(table, name),
+            SyntaxKind::Element { table, .. } => self.evaluate_unknown_operation(&[table]),
+            SyntaxKind::Call {
                 function,
                 ref arguments,
             } => self.evaluate_call(function, arguments),
-            Kind::Function { ref parameters, .. } if self.loads_first_of(parameters) => {
+            SyntaxKind::Function { ref parameters, .. } if self.loads_first_of(parameters) => {
                 Some(only(Piece::Loader))
             }
             _ => None,
@@ -164,10 +166,9 @@ impl<'a, 'f> Evaluation<'a, 'f> {
 
     /// Whether the node is a `...` outside any function.
     fn is_module_name(&self, node: NodeId) -> bool {
-        self.program
-            .nodes
-            .get(node)
-            .is_some_and(|node| matches!(node.kind, Kind::Varargs) && !node.context.is_in_function)
+        self.program.nodes.get(node).is_some_and(|node| {
+            matches!(node.kind, SyntaxKind::Varargs) && !node.context.is_in_function
+        })
     }
 
     /// Whether the table is `{ ... }`. Unlike operands, a table's items come after its own node.
@@ -187,7 +188,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             return Some(only(Piece::Loader));
         }
         // A first parameter that the function has not overwritten.
-        if let Kind::LocalUse {
+        if let SyntaxKind::LocalUse {
             local,
             assignment: None,
         } = *self.program.kind(node)
@@ -245,7 +246,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
 
     /// If the node is a call that loads a module, returns the argument that names the module.
     fn find_module_argument(&self, node: NodeId) -> Option<NodeId> {
-        let Kind::Call {
+        let SyntaxKind::Call {
             function,
             ref arguments,
         } = *self.program.kind(node)
@@ -279,7 +280,7 @@ pub(super) fn only(piece: Piece<'_>) -> Value<'_> {
 fn find_first_parameters(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut first_parameters = BTreeSet::new();
     for node in &program.nodes {
-        let Kind::Assignment {
+        let SyntaxKind::Assignment {
             target,
             value,
             form,
@@ -291,10 +292,10 @@ fn find_first_parameters(program: &Program<'_>) -> BTreeSet<NodeId> {
             // `function f(a)`, but not `function t.f(a)`.
             Form::Definition => program.variable(target).is_some(),
             // `local f = …`
-            Form::Single => matches!(program.kind(target), Kind::Local { .. }),
+            Form::Single => matches!(program.kind(target), SyntaxKind::Local { .. }),
             Form::Other => false,
         };
-        if is_named && let Kind::Function { parameters, .. } = program.kind(value) {
+        if is_named && let SyntaxKind::Function { parameters, .. } = program.kind(value) {
             first_parameters.extend(parameters.first());
         }
     }

@@ -18,7 +18,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_package::lua::{Form, Kind, NodeId, Program};
+use kctl_package::lua::{Form, NodeId, Program, SyntaxKind};
 
 use super::chunk::Chunk;
 use super::expression::{Evaluation, Piece, TableFields, Value, only};
@@ -77,7 +77,7 @@ struct NamedValue<'a> {
 
 fn list_named_values<'a>(program: &Program<'a>) -> impl Iterator<Item = NamedValue<'a>> {
     program.nodes.iter().filter_map(|node| {
-        let Kind::Assignment {
+        let SyntaxKind::Assignment {
             target,
             value,
             form: Form::Single,
@@ -86,7 +86,7 @@ fn list_named_values<'a>(program: &Program<'a>) -> impl Iterator<Item = NamedVal
             return None;
         };
         let table = match *program.kind(target) {
-            Kind::Member { table, .. } => Some(table),
+            SyntaxKind::Member { table, .. } => Some(table),
             _ => None,
         };
         let name = program.last_name(target)?;
@@ -115,9 +115,9 @@ fn collect_fields<'a>(chunks: &'a [Chunk<'a>]) -> TableFields<'a> {
 fn find_dict_keys(program: &Program<'_>) -> Vec<NodeId> {
     let mut keys = Vec::new();
     for node in &program.nodes {
-        if let Kind::Element { table, key } = node.kind
+        if let SyntaxKind::Element { table, key } = node.kind
             && let Some(key) = key
-            && let Kind::Member {
+            && let SyntaxKind::Member {
                 table: owner,
                 name: "shared",
                 ..

@@ -18,7 +18,7 @@ mod libraries;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::lua::Kind;
+use kctl_package::lua::SyntaxKind;
 use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
@@ -26,7 +26,7 @@ use kctl_protocol::name::PluginName;
 use super::chunk::{Chunk, Place};
 use super::expression::{Piece, split_literal_prefix};
 use super::reader::{Argument, Names, read};
-use super::{Changes, edit_module, rebuild, wrap};
+use super::{InstanceEdits, edit_module, rebuild, wrap};
 
 /// The start of the name of every module of a plugin.
 const ROOT: &str = "kong.plugins.";
@@ -44,7 +44,7 @@ struct Edit {
 pub(super) fn rename(mut loaded: LoadedPackage, new: &PluginName) -> Result<LoadedPackage, Fault> {
     // An earlier `--as` or `--priority` has wrapped the handler in code that records its changes.
     // Rename the plain sources, and wrap the handler again at the end.
-    let earlier_changes = Changes::of(&loaded.package);
+    let earlier_changes = InstanceEdits::of(&loaded.package);
     let package = remove_wrappers(&loaded.package)?;
     let files: Files = package
         .installed_files()
@@ -85,9 +85,9 @@ fn update_origins(origins: &mut [(String, String)], files: &Files, renamed: &Fil
 
 /// The handler records which plugin this is a copy of. After several renames, that is still the
 /// first name. A plugin that gets its first name back records nothing.
-fn record_rename(earlier: Changes, old: &str, new: &PluginName) -> Changes {
+fn record_rename(earlier: InstanceEdits, old: &str, new: &PluginName) -> InstanceEdits {
     let first_name = earlier.original.unwrap_or_else(|| old.to_owned());
-    Changes {
+    InstanceEdits {
         original: (first_name != new.as_str()).then_some(first_name),
         priority: earlier.priority,
     }
@@ -205,7 +205,7 @@ impl<'a> Renamer<'a> {
                 .program
                 .nodes
                 .iter()
-                .filter(|node| matches!(node.kind, Kind::Text(_)));
+                .filter(|node| matches!(node.kind, SyntaxKind::Text(_)));
             for string in strings {
                 for offset in self.find_mentions(&chunk.source[string.bytes.clone()]) {
                     let byte = string.bytes.start + offset;

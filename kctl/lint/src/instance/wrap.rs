@@ -17,7 +17,7 @@
 
 use kctl_protocol::name::PluginName;
 
-use super::Changes;
+use super::InstanceEdits;
 
 /// Goes on the first line of the source, so that line numbers stay.
 const HEAD: &str = "local as_written = function(...) ";
@@ -34,7 +34,7 @@ const AFTER_NAME: &str = "\"\nreturn schema\n";
 const BEFORE_ORIGINAL_NAME: &str = "\n-- Added by kctl for --as: this is an instance of ";
 
 /// Adds to a handler's source a comment with the original plugin, and the code that sets PRIORITY.
-pub(super) fn wrap_handler(source: &[u8], changes: &Changes) -> Vec<u8> {
+pub(super) fn wrap_handler(source: &[u8], changes: &InstanceEdits) -> Vec<u8> {
     let note = changes
         .original
         .as_ref()
@@ -51,7 +51,7 @@ pub(super) fn wrap_handler(source: &[u8], changes: &Changes) -> Vec<u8> {
 }
 
 /// The reverse of [`wrap_handler`]: returns the source as written, and the changes.
-pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
+pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, InstanceEdits) {
     let (source, priority) = match strip_wrapper(source, BEFORE_PRIORITY, AFTER_PRIORITY) {
         Some((inner, priority)) => (inner, Some(priority)),
         None => (source.to_vec(), None),
@@ -63,7 +63,7 @@ pub(super) fn unwrap_handler(source: &[u8]) -> (Vec<u8>, Changes) {
             }
             _ => (source, None),
         };
-    (source, Changes { original, priority })
+    (source, InstanceEdits { original, priority })
 }
 
 pub(super) fn wrap_schema(source: &[u8], name: &PluginName) -> Vec<u8> {

@@ -1,7 +1,7 @@
 //! Runs a rockspec as LuaRocks does: in an empty environment that only has the rockspec's own
 //! assignments.
 
-use kctl_package::{Key, RockspecGlobals, Value};
+use kctl_package::{Key, RockspecGlobals, RockspecValue};
 use kctl_protocol::codes::Code;
 use mlua::{Lua, StdLib, Table, Value as LuaValue};
 
@@ -51,7 +51,10 @@ pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (
 }
 
 /// Copies the globals of the rockspec `name` out of Lua, sorted by their names.
-fn copy_globals(name: &str, globals: &Table) -> Result<Vec<(String, Value)>, (Code, String)> {
+fn copy_globals(
+    name: &str,
+    globals: &Table,
+) -> Result<Vec<(String, RockspecValue)>, (Code, String)> {
     let mut value_count = 0;
     let mut copies = Vec::new();
     for entry in globals.pairs::<LuaValue, LuaValue>() {
@@ -101,17 +104,17 @@ fn create_environment(lua: &Lua, undefined: &Table) -> mlua::Result<Table> {
 
 /// Copies a value out of Lua, and counts it and its nested values in `count`. `None` if it exceeds
 /// a limit, as a table that contains itself always does.
-fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Value> {
+fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<RockspecValue> {
     *count += 1;
     if depth > MAX_DEPTH || *count > MAX_VALUES {
         return None;
     }
     Some(match value {
         LuaValue::String(text) if text.as_bytes().len() > MAX_STRING_BYTES => return None,
-        LuaValue::String(text) => Value::Text(text.to_string_lossy()),
-        LuaValue::Integer(n) => Value::Number(*n as f64),
-        LuaValue::Number(n) => Value::Number(*n),
-        LuaValue::Boolean(b) => Value::Bool(*b),
+        LuaValue::String(text) => RockspecValue::Text(text.to_string_lossy()),
+        LuaValue::Integer(n) => RockspecValue::Number(*n as f64),
+        LuaValue::Number(n) => RockspecValue::Number(*n),
+        LuaValue::Boolean(b) => RockspecValue::Bool(*b),
         LuaValue::Table(table) => {
             let mut entries = Vec::new();
             for entry in table.pairs::<LuaValue, LuaValue>() {
@@ -126,9 +129,9 @@ fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Va
             }
             // Lua's order of named fields is random; sorting makes the result the same every time.
             entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-            Value::Table(entries)
+            RockspecValue::Table(entries)
         }
-        other => Value::Other(other.type_name().to_owned()),
+        other => RockspecValue::Other(other.type_name().to_owned()),
     })
 }
 
@@ -153,15 +156,20 @@ mod tests {
         "#;
         let result = evaluate_rockspec("x.rockspec", source).unwrap();
         assert_eq!(
-            result.get("package").and_then(Value::text),
+            result.get("package").and_then(RockspecValue::text),
             Some("kong-plugin-x")
         );
-        assert_eq!(result.get("version").and_then(Value::text), Some("1.0.0-1"));
+        assert_eq!(
+            result.get("version").and_then(RockspecValue::text),
+            Some("1.0.0-1")
+        );
         let modules = result.get("build").and_then(|b| b.get("modules")).unwrap();
-        let first = (Key::Index(1), Value::Text("listed".into()));
+        let first = (Key::Index(1), RockspecValue::Text("listed".into()));
         assert_eq!(modules.table().unwrap()[0], first);
         assert_eq!(
-            modules.get("kong.plugins.x.handler").and_then(Value::text),
+            modules
+                .get("kong.plugins.x.handler")
+                .and_then(RockspecValue::text),
             Some("h.lua")
         );
         assert_eq!(result.undefined, [""; 0]);

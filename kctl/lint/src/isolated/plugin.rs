@@ -24,8 +24,8 @@ use self::host::{create_host, create_sender, load_builtin};
 use super::LineSink;
 use super::vm;
 use crate::job::{ChildMessage, PluginJob, RawFinding};
-use crate::scan::Sources;
-use crate::typos::{self, Facts};
+use crate::scan::PluginTexts;
+use crate::typos::{self, LoadFacts};
 
 /// Limit for each loaded module. Plugins need some thousands.
 const MAX_INSTRUCTIONS: u64 = 20_000_000;
@@ -50,7 +50,7 @@ struct LoadedVm {
 
 /// Reports all findings about the plugin.
 pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
-    let sources = Sources::new(job, &files);
+    let sources = PluginTexts::new(job, &files);
     let needed_files: BTreeSet<String> = sources
         .needed_files()
         .into_iter()
@@ -96,8 +96,8 @@ fn repeats_missing_module(finding: &RawFinding, missing_modules: &BTreeSet<Strin
         && missing_modules.contains(module)
 }
 
-fn read_facts(table: &Table) -> mlua::Result<Facts> {
-    Ok(Facts {
+fn read_facts(table: &Table) -> mlua::Result<LoadFacts> {
+    Ok(LoadFacts {
         valid_files: table.get("valid_files")?,
         globals: table.get("globals")?,
         fields: table.get("fields")?,
@@ -134,7 +134,7 @@ fn parse_lua_missing_module(message: &str) -> Option<String> {
 
 /// Describes the plugin with [`INSPECT`] or [`VALUES`].
 pub fn inspect(script: &str, job: &PluginJob, files: &[Vec<u8>], sink: &LineSink) {
-    if let Err(e) = run(script, &Sources::new(job, files), job, files, sink) {
+    if let Err(e) = run(script, &PluginTexts::new(job, files), job, files, sink) {
         sink(crash_message(&e));
     }
 }
@@ -142,7 +142,7 @@ pub fn inspect(script: &str, job: &PluginJob, files: &[Vec<u8>], sink: &LineSink
 /// Sets up the simulated Kong, and runs `script`, which loads the plugin.
 fn run(
     script: &str,
-    sources: &Sources<'_>,
+    sources: &PluginTexts<'_>,
     job: &PluginJob,
     files: &[Vec<u8>],
     sink: &LineSink,

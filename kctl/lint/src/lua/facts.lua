@@ -1,4 +1,4 @@
--- Collects the `Facts` with which typos.rs looks for misspelt names. judge.lua adds to them while it loads the plugin.
+-- Collects the `LoadFacts` with which typos.rs looks for misspelt names. judge.lua adds to them while it loads the plugin.
 local doubt = ...
 
 -- Limit for nested definitions; it also ends cycles.

@@ -13,7 +13,7 @@ use kctl_package::lua::{Require, Scan};
 use kctl_package::{KnownKong, module_name};
 use kctl_protocol::codes::Code;
 
-use super::{Sources, plugin_of};
+use super::{PluginTexts, plugin_of};
 use crate::job::RawFinding;
 
 /// How the plugin uses one of its files on this version of Kong.
@@ -25,7 +25,7 @@ struct FileUsage {
     has_run: bool,
 }
 
-impl Sources<'_> {
+impl PluginTexts<'_> {
     /// Whether the name belongs to Kong itself, but neither this version nor the plugin has such a
     /// module.
     pub(super) fn is_missing_in_kong(&self, module: &str) -> bool {

@@ -12,12 +12,12 @@ mod calls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_package::lua::{Kind, NodeId, Program};
+use kctl_package::lua::{NodeId, Program, SyntaxKind};
 
-use super::Facts;
+use super::LoadFacts;
 use super::pdk;
 
-/// Limit for the values of a slot, which bounds the work. Further ones become [`Value::Unknown`].
+/// Limit for the values of a slot, which bounds the work. Further ones become [`FlowValue::Unknown`].
 const MAX_VALUES: usize = 24;
 /// A made-up member that stands for all computed keys, as in `t[key]`. `lua/facts.lua` uses it too.
 pub const ELEMENT: &str = "*";
@@ -26,7 +26,7 @@ pub const ELEMENT: &str = "*";
 const DISPATCH: &str = "<dispatch>";
 /// A made-up member that holds a table's metatable.
 const METATABLE: &str = "<metatable>";
-/// The path of the configuration in [`Facts::fields`].
+/// The path of the configuration in [`LoadFacts::fields`].
 pub const CONFIG: &str = "config";
 
 /// The members of libraries that [`Flow::call_library`] knows, and the tables that lead to them.
@@ -39,7 +39,7 @@ const FOLLOWED_MEMBERS: [&str; 5] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Value<'a> {
+pub enum FlowValue<'a> {
     /// A global or a member of one, by its path: `kong.request`.
     Library(&'a str),
     /// The configuration or a part of it, by its path: `config.redis`.
@@ -54,7 +54,7 @@ pub enum Value<'a> {
     Unknown,
 }
 
-impl Value<'_> {
+impl FlowValue<'_> {
     pub const GLOBALS: Self = Self::Library("_G");
 }
 
@@ -62,42 +62,42 @@ impl Value<'_> {
 #[derive(Clone, Copy)]
 enum Slot<'a> {
     Node(NodeId),
-    Member(Value<'a>, &'a str),
+    Member(FlowValue<'a>, &'a str),
 }
 
 #[derive(Default)]
 struct Contents<'a> {
-    values: Vec<Value<'a>>,
+    values: Vec<FlowValue<'a>>,
     /// The nodes to evaluate again when a value is added.
     readers: BTreeSet<NodeId>,
     is_assigned: bool,
 }
 
 impl<'a> Contents<'a> {
-    fn add(&mut self, value: Value<'a>) {
+    fn add(&mut self, value: FlowValue<'a>) {
         if self.values.contains(&value) {
             return;
         }
         if self.values.len() < MAX_VALUES {
             self.values.push(value);
-        } else if !self.values.contains(&Value::Unknown) {
-            self.values.push(Value::Unknown);
+        } else if !self.values.contains(&FlowValue::Unknown) {
+            self.values.push(FlowValue::Unknown);
         }
     }
 }
 
 pub struct Flow<'a> {
     program: &'a Program<'a>,
-    /// By module name, the node for the value that its file returns: a [`Kind::Result`].
+    /// By module name, the node for the value that its file returns: a [`SyntaxKind::Result`].
     modules: BTreeMap<String, NodeId>,
     /// What the linter learned by loading the plugin, such as the fields of its schema.
-    facts: &'a Facts,
+    facts: &'a LoadFacts,
     /// `kong.plugins.NAME.`
     module_prefix: &'a str,
     /// The node for the value that handler.lua returns.
     handler: Option<NodeId>,
     nodes: Vec<Contents<'a>>,
-    members: BTreeMap<(Value<'a>, &'a str), Contents<'a>>,
+    members: BTreeMap<(FlowValue<'a>, &'a str), Contents<'a>>,
     /// The node that is being evaluated.
     current: NodeId,
     pending: BTreeSet<NodeId>,
@@ -107,7 +107,7 @@ impl<'a> Flow<'a> {
     pub fn solve(
         program: &'a Program<'a>,
         modules: BTreeMap<String, NodeId>,
-        facts: &'a Facts,
+        facts: &'a LoadFacts,
         module_prefix: &'a str,
     ) -> Self {
         let mut flow = Self {
@@ -127,7 +127,7 @@ impl<'a> Flow<'a> {
 
     /// Treats the handler's function `name`, a misspelling of `phase`, as if Kong called it in that
     /// phase. Its parameters then get their values, so its body can be checked too.
-    pub fn add_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
+    pub fn add_phase(&mut self, handler: FlowValue<'a>, name: &'a str, phase: &str) {
         self.call_phase(handler, name, phase);
         self.settle();
     }
@@ -143,12 +143,12 @@ impl<'a> Flow<'a> {
         }
     }
 
-    pub fn values(&self, node: NodeId) -> &[Value<'a>] {
+    pub fn values(&self, node: NodeId) -> &[FlowValue<'a>] {
         &self.nodes[find_holder(self.program, node)].values
     }
 
     /// Whether the plugin sets this member anywhere.
-    pub fn is_assigned(&self, table: Value<'a>, name: &'a str) -> bool {
+    pub fn is_assigned(&self, table: FlowValue<'a>, name: &'a str) -> bool {
         self.members
             .get(&(table, name))
             .is_some_and(|member| member.is_assigned)
@@ -156,7 +156,7 @@ impl<'a> Flow<'a> {
 
     /// The values that the plugin assigns to `table.name`. If it assigns none, the values of `name`
     /// in the table's class, which is the `__index` of its metatable.
-    pub fn list_assigned(&self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+    pub fn list_assigned(&self, table: FlowValue<'a>, name: &'a str) -> Vec<FlowValue<'a>> {
         if self.is_assigned(table, name) {
             return self.list_own(table, name);
         }
@@ -167,7 +167,7 @@ impl<'a> Flow<'a> {
             .collect()
     }
 
-    fn list_own(&self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+    fn list_own(&self, table: FlowValue<'a>, name: &'a str) -> Vec<FlowValue<'a>> {
         let member = self.members.get(&(table, name));
         member
             .map(|member| member.values.clone())
@@ -175,17 +175,17 @@ impl<'a> Flow<'a> {
     }
 
     /// The values that handler.lua may return.
-    pub fn list_handlers(&self) -> &[Value<'a>] {
+    pub fn list_handlers(&self) -> &[FlowValue<'a>] {
         self.handler.map_or(&[], |handler| self.values(handler))
     }
 
     /// The handler's table, if `node` may be that.
-    pub fn find_handler(&self, node: NodeId) -> Option<Value<'a>> {
+    pub fn find_handler(&self, node: NodeId) -> Option<FlowValue<'a>> {
         let handlers = self.list_handlers();
         self.values(node)
             .iter()
             .copied()
-            .find(|value| *value != Value::Unknown && handlers.contains(value))
+            .find(|value| *value != FlowValue::Unknown && handlers.contains(value))
     }
 
     fn contents_mut(&mut self, slot: Slot<'a>) -> &mut Contents<'a> {
@@ -196,16 +196,16 @@ impl<'a> Flow<'a> {
     }
 
     /// Returns the slot's values, and has the current node evaluated again when it gets more.
-    fn read(&mut self, slot: Slot<'a>) -> Vec<Value<'a>> {
+    fn read(&mut self, slot: Slot<'a>) -> Vec<FlowValue<'a>> {
         let reader = self.current;
         let contents = self.contents_mut(slot);
         contents.readers.insert(reader);
         contents.values.clone()
     }
 
-    fn write(&mut self, slot: Slot<'a>, values: &[Value<'a>]) {
+    fn write(&mut self, slot: Slot<'a>, values: &[FlowValue<'a>]) {
         // Unknown tables are different tables, so they share no members.
-        if matches!(slot, Slot::Member(Value::Unknown, _)) {
+        if matches!(slot, Slot::Member(FlowValue::Unknown, _)) {
             return;
         }
         let contents = self.contents_mut(slot);
@@ -229,8 +229,8 @@ impl<'a> Flow<'a> {
     fn follow(
         &mut self,
         slot: Slot<'a>,
-        step: impl Fn(&mut Self, Value<'a>) -> Vec<Value<'a>>,
-    ) -> Vec<Value<'a>> {
+        step: impl Fn(&mut Self, FlowValue<'a>) -> Vec<FlowValue<'a>>,
+    ) -> Vec<FlowValue<'a>> {
         let values = self.read(slot);
         values
             .into_iter()
@@ -238,17 +238,18 @@ impl<'a> Flow<'a> {
             .collect()
     }
 
-    fn evaluate(&mut self) -> Vec<Value<'a>> {
+    fn evaluate(&mut self) -> Vec<FlowValue<'a>> {
         let node = self.current;
         match *self.program.kind(node) {
-            Kind::Unknown => vec![Value::Unknown],
-            Kind::Table => vec![Value::Table(node)],
-            Kind::Function { .. } => vec![Value::Function(node)],
-            Kind::Global { name, .. } => self.read_member(Value::GLOBALS, name),
-            Kind::Member { table, name, .. } => self.follow(Slot::Node(table), |flow, table| {
-                flow.read_member(table, name)
-            }),
-            Kind::Element { table, .. } => self.follow(Slot::Node(table), |flow, table| {
+            SyntaxKind::Unknown => vec![FlowValue::Unknown],
+            SyntaxKind::Table => vec![FlowValue::Table(node)],
+            SyntaxKind::Function { .. } => vec![FlowValue::Function(node)],
+            SyntaxKind::Global { name, .. } => self.read_member(FlowValue::GLOBALS, name),
+            SyntaxKind::Member { table, name, .. } => self
+                .follow(Slot::Node(table), |flow, table| {
+                    flow.read_member(table, name)
+                }),
+            SyntaxKind::Element { table, .. } => self.follow(Slot::Node(table), |flow, table| {
                 [
                     flow.read_member(table, ELEMENT),
                     flow.read(Slot::Member(table, DISPATCH)),
@@ -256,53 +257,58 @@ impl<'a> Flow<'a> {
                 .concat()
             }),
             // `left or right`
-            Kind::Either(left, right) => [left, right]
+            SyntaxKind::Either(left, right) => [left, right]
                 .map(|side| self.read(Slot::Node(side)))
                 .concat(),
-            Kind::Call {
+            SyntaxKind::Call {
                 function,
                 ref arguments,
             } => self.evaluate_call(function, arguments),
-            Kind::Assignment { target, value, .. } => {
+            SyntaxKind::Assignment { target, value, .. } => {
                 self.assign(target, value);
                 Vec::new()
             }
             // Kong calls the phases of the table that handler.lua returns.
-            Kind::Result if self.handler == Some(node) => {
+            SyntaxKind::Result if self.handler == Some(node) => {
                 self.call_all_phases(node);
                 Vec::new()
             }
-            Kind::Result
-            | Kind::Local { .. }
-            | Kind::Other
-            | Kind::Text(_)
-            | Kind::Concat(_)
-            | Kind::Nil
-            | Kind::Varargs => Vec::new(),
+            SyntaxKind::Result
+            | SyntaxKind::Local { .. }
+            | SyntaxKind::Other
+            | SyntaxKind::Text(_)
+            | SyntaxKind::Concat(_)
+            | SyntaxKind::Nil
+            | SyntaxKind::Varargs => Vec::new(),
             // These share the slot of another node; see `find_holder`.
-            Kind::LocalUse { .. } | Kind::Parentheses(_) | Kind::Both(..) => Vec::new(),
+            SyntaxKind::LocalUse { .. } | SyntaxKind::Parentheses(_) | SyntaxKind::Both(..) => {
+                Vec::new()
+            }
         }
     }
 
     fn assign(&mut self, target: NodeId, value: NodeId) {
         match *self.program.kind(target) {
-            Kind::Global { name, .. } => self.copy(value, Slot::Member(Value::GLOBALS, name)),
-            Kind::Element { table, .. } => self.assign_member(table, ELEMENT, value),
-            Kind::Member { table, name, .. } => self.assign_member(table, name, value),
+            SyntaxKind::Global { name, .. } => {
+                self.copy(value, Slot::Member(FlowValue::GLOBALS, name))
+            }
+            SyntaxKind::Element { table, .. } => self.assign_member(table, ELEMENT, value),
+            SyntaxKind::Member { table, name, .. } => self.assign_member(table, name, value),
             _ => self.copy(value, Slot::Node(target)),
         }
     }
 
     fn assign_member(&mut self, table: NodeId, name: &'a str, value: NodeId) {
         let mut dispatch_targets = self.read(Slot::Node(value));
-        dispatch_targets.retain(|value| matches!(value, Value::Function(_) | Value::Table(_)));
+        dispatch_targets
+            .retain(|value| matches!(value, FlowValue::Function(_) | FlowValue::Table(_)));
         for table in self.read(Slot::Node(table)) {
             self.write(Slot::Member(table, DISPATCH), &dispatch_targets);
             self.copy(value, Slot::Member(table, name));
         }
     }
 
-    fn read_member(&mut self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+    fn read_member(&mut self, table: FlowValue<'a>, name: &'a str) -> Vec<FlowValue<'a>> {
         let mut values = self.read(Slot::Member(table, name));
         values.extend(self.read_inherited_member(table, name));
         values.extend(self.find_predefined_member(table, name));
@@ -310,7 +316,7 @@ impl<'a> Flow<'a> {
     }
 
     /// A table inherits from the `__index` of its metatable.
-    fn read_inherited_member(&mut self, table: Value<'a>, name: &'a str) -> Vec<Value<'a>> {
+    fn read_inherited_member(&mut self, table: FlowValue<'a>, name: &'a str) -> Vec<FlowValue<'a>> {
         let mut values = Vec::new();
         for metatable in self.read(Slot::Member(table, METATABLE)) {
             for class in self.read(Slot::Member(metatable, "__index")) {
@@ -321,27 +327,27 @@ impl<'a> Flow<'a> {
     }
 
     /// The member's value if the plugin does not set it. The plugin's own tables have none.
-    fn find_predefined_member(&self, table: Value<'a>, name: &'a str) -> Option<Value<'a>> {
+    fn find_predefined_member(&self, table: FlowValue<'a>, name: &'a str) -> Option<FlowValue<'a>> {
         match table {
-            Value::Table(_) | Value::Function(_) => None,
-            Value::GLOBALS => Some(Value::Library(name)),
-            Value::Library(path) => Some(find_library_member(path, name)),
-            Value::Config(path) => Some(self.find_config_member(path, name)),
-            Value::ConfigList => Some(Value::Config(CONFIG)),
-            Value::Foreign(_) | Value::Unknown => Some(Value::Unknown),
+            FlowValue::Table(_) | FlowValue::Function(_) => None,
+            FlowValue::GLOBALS => Some(FlowValue::Library(name)),
+            FlowValue::Library(path) => Some(find_library_member(path, name)),
+            FlowValue::Config(path) => Some(self.find_config_member(path, name)),
+            FlowValue::ConfigList => Some(FlowValue::Config(CONFIG)),
+            FlowValue::Foreign(_) | FlowValue::Unknown => Some(FlowValue::Unknown),
         }
     }
 
     /// The schema's field `name` below `path`, else the element of an array or map at `path`.
-    fn find_config_member(&self, path: &str, name: &str) -> Value<'a> {
-        let facts: &'a Facts = self.facts;
+    fn find_config_member(&self, path: &str, name: &str) -> FlowValue<'a> {
+        let facts: &'a LoadFacts = self.facts;
         for member in [name, ELEMENT] {
             let member_path = format!("{path}.{member}");
             if let Some((member_path, _)) = facts.fields.get_key_value(&member_path) {
-                return Value::Config(member_path);
+                return FlowValue::Config(member_path);
             }
         }
-        Value::Unknown
+        FlowValue::Unknown
     }
 }
 
@@ -349,20 +355,20 @@ impl<'a> Flow<'a> {
 fn find_holder(program: &Program<'_>, mut node: NodeId) -> NodeId {
     loop {
         node = match *program.kind(node) {
-            Kind::LocalUse { local, .. } => local,
-            Kind::Parentheses(inner) => inner,
+            SyntaxKind::LocalUse { local, .. } => local,
+            SyntaxKind::Parentheses(inner) => inner,
             // Only the last operand of `and` can be the result and have members.
-            Kind::Both(_, last) => last,
+            SyntaxKind::Both(_, last) => last,
             _ => return node,
         };
     }
 }
 
 /// Of the members of libraries, only the PDK's tables and the [`FOLLOWED_MEMBERS`] are tracked.
-fn find_library_member(path: &str, name: &str) -> Value<'static> {
+fn find_library_member(path: &str, name: &str) -> FlowValue<'static> {
     let member_path = format!("{path}.{name}");
     pdk::list_tables()
         .chain(FOLLOWED_MEMBERS)
         .find(|tracked_path| *tracked_path == member_path)
-        .map_or(Value::Unknown, Value::Library)
+        .map_or(FlowValue::Unknown, FlowValue::Library)
 }

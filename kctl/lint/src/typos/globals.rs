@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kctl_package::lua::{Access, Kind, Node, NodeId, Program};
+use kctl_package::lua::{NameUse, NodeId, Program, SyntaxKind, SyntaxNode};
 use kctl_protocol::codes::Code;
 
-use super::Facts;
-use super::flow::{Flow, Value};
+use super::LoadFacts;
+use super::flow::{Flow, FlowValue};
 use super::spelling::find_closest;
 use crate::job::RawFinding;
 
@@ -30,10 +30,10 @@ const USUAL_LOCALS: [&str; 8] = [
 
 /// How a file uses one global. All but `count` describe the first use.
 struct Usage<'n, 'a> {
-    node: &'n Node<'a>,
+    node: &'n SyntaxNode<'a>,
     /// The last local variable that is visible there.
     scope: Option<NodeId>,
-    access: Access,
+    access: NameUse,
     count: usize,
 }
 
@@ -41,8 +41,8 @@ struct Usage<'n, 'a> {
 pub fn check_file<'a>(
     program: &Program<'a>,
     flow: &Flow<'a>,
-    facts: &Facts,
-    nodes: &[Node<'a>],
+    facts: &LoadFacts,
+    nodes: &[SyntaxNode<'a>],
 ) -> Vec<RawFinding> {
     if nodes
         .iter()
@@ -57,7 +57,7 @@ pub fn check_file<'a>(
     for (name, usage) in collect_usages(nodes) {
         if facts.globals.contains(name)
             || MAY_BE_NIL.contains(&name)
-            || flow.is_assigned(Value::GLOBALS, name)
+            || flow.is_assigned(FlowValue::GLOBALS, name)
         {
             continue;
         }
@@ -90,10 +90,10 @@ pub fn check_file<'a>(
 }
 
 /// The globals that the nodes use, by name.
-fn collect_usages<'n, 'a>(nodes: &'n [Node<'a>]) -> BTreeMap<&'a str, Usage<'n, 'a>> {
+fn collect_usages<'n, 'a>(nodes: &'n [SyntaxNode<'a>]) -> BTreeMap<&'a str, Usage<'n, 'a>> {
     let mut usages = BTreeMap::new();
     for node in nodes {
-        if let Kind::Global {
+        if let SyntaxKind::Global {
             name,
             scope,
             access,
@@ -113,10 +113,10 @@ fn collect_usages<'n, 'a>(nodes: &'n [Node<'a>]) -> BTreeMap<&'a str, Usage<'n, 
 }
 
 /// The names of all local variables, in any scope.
-fn collect_locals<'a>(nodes: &[Node<'a>]) -> Vec<&'a str> {
+fn collect_locals<'a>(nodes: &[SyntaxNode<'a>]) -> Vec<&'a str> {
     let mut names = Vec::new();
     for node in nodes {
-        if let Kind::Local { name, .. } = node.kind {
+        if let SyntaxKind::Local { name, .. } = node.kind {
             names.push(name);
         }
     }
@@ -130,19 +130,19 @@ fn expects_nil(name: &str, usage: &Usage<'_, '_>, is_local_elsewhere: bool) -> b
     }
     match usage.access {
         // `type(x)` or `x = x or 1`.
-        Access::Probe => true,
+        NameUse::Probe => true,
         // A switch for tests, as in `if _UNIT_TEST then`.
-        Access::Test if name.starts_with('_') => true,
+        NameUse::Test if name.starts_with('_') => true,
         // `if tracer then tracer.start() end`: a test, and then a use. With a local of that name,
         // the code more likely means that local.
-        Access::Test => usage.count > 1 && !is_local_elsewhere,
-        Access::Read | Access::Write => false,
+        NameUse::Test => usage.count > 1 && !is_local_elsewhere,
+        NameUse::Read | NameUse::Write => false,
     }
 }
 
 /// Whether the node is a call after which the file has globals that the linter does not know.
-fn changes_environment(program: &Program<'_>, flow: &Flow<'_>, node: &Node<'_>) -> bool {
-    let Kind::Call {
+fn changes_environment(program: &Program<'_>, flow: &Flow<'_>, node: &SyntaxNode<'_>) -> bool {
+    let SyntaxKind::Call {
         function,
         arguments,
     } = &node.kind
@@ -150,9 +150,9 @@ fn changes_environment(program: &Program<'_>, flow: &Flow<'_>, node: &Node<'_>) 
         return false;
     };
     match (flow.values(*function), &arguments[..]) {
-        ([Value::Library("module" | "setfenv")], _) => true,
+        ([FlowValue::Library("module" | "setfenv")], _) => true,
         // Penlight's main module defines globals.
-        ([Value::Library("require")], &[name]) => program.text(name) == Some("pl"),
+        ([FlowValue::Library("require")], &[name]) => program.text(name) == Some("pl"),
         _ => false,
     }
 }

@@ -3,11 +3,11 @@
 //! Kong calls `handler:access(conf)`. So in `function Handler.access(conf)`, `conf` is the handler,
 //! and in `function Handler:access(self, conf)` it is nil.
 
-use kctl_package::lua::{Access, Kind, NodeId, Program};
+use kctl_package::lua::{NameUse, NodeId, Program, SyntaxKind};
 use kctl_protocol::codes::Code;
 
-use super::Facts;
-use super::flow::{CONFIG, ELEMENT, Flow, Value};
+use super::LoadFacts;
+use super::flow::{CONFIG, ELEMENT, Flow, FlowValue};
 use super::pdk::PHASES;
 use crate::job::RawFinding;
 
@@ -25,7 +25,11 @@ const CONFIG_NAMES: [&str; 9] = [
 ];
 const HANDLER_NAMES: [&str; 4] = ["self", "this", "handler", "plugin"];
 
-pub fn check_phases<'a>(program: &Program<'a>, flow: &Flow<'a>, facts: &Facts) -> Vec<RawFinding> {
+pub fn check_phases<'a>(
+    program: &Program<'a>,
+    flow: &Flow<'a>,
+    facts: &LoadFacts,
+) -> Vec<RawFinding> {
     let mut findings = Vec::new();
     for &handler in flow.list_handlers() {
         // With computed keys, a loop may wrap each phase.
@@ -47,8 +51,8 @@ pub fn check_phases<'a>(program: &Program<'a>, flow: &Flow<'a>, facts: &Facts) -
 struct Check<'a, 'b> {
     program: &'b Program<'a>,
     flow: &'b Flow<'a>,
-    facts: &'b Facts,
-    handler: Value<'a>,
+    facts: &'b LoadFacts,
+    handler: FlowValue<'a>,
 }
 
 impl<'a> Check<'a, '_> {
@@ -62,7 +66,7 @@ impl<'a> Check<'a, '_> {
         findings?.pop()
     }
 
-    fn check_function(&self, phase: &str, function: Value<'a>) -> Option<RawFinding> {
+    fn check_function(&self, phase: &str, function: FlowValue<'a>) -> Option<RawFinding> {
         let (parameters, _) = self.flow.find_signature(function)?;
         let (parameter, message) = match *parameters {
             [_, second, ..] if self.has_config_name(second) => return None,
@@ -123,14 +127,15 @@ impl<'a> Check<'a, '_> {
     fn is_read_as_config(&self, parameter: NodeId) -> bool {
         let kinds = || self.program.nodes.iter().map(|node| &node.kind);
         !HANDLER_NAMES.contains(&self.name(parameter))
-            && kinds()
-                .any(|kind| matches!(kind, Kind::LocalUse { local, .. } if *local == parameter))
+            && kinds().any(
+                |kind| matches!(kind, SyntaxKind::LocalUse { local, .. } if *local == parameter),
+            )
             && kinds().any(|kind| self.reads_field_of_handler(kind))
     }
 
     /// Whether the node reads a field of the schema from the handler, which lacks it.
-    fn reads_field_of_handler(&self, kind: &Kind<'a>) -> bool {
-        let Kind::Member {
+    fn reads_field_of_handler(&self, kind: &SyntaxKind<'a>) -> bool {
+        let SyntaxKind::Member {
             table,
             name,
             access,
@@ -140,7 +145,7 @@ impl<'a> Check<'a, '_> {
             return false;
         };
         let fields = self.facts.fields.get(CONFIG);
-        access != Access::Write
+        access != NameUse::Write
             && fields.is_some_and(|fields| fields.contains(name))
             && self.flow.values(table).contains(&self.handler)
             && !HANDLER_NAMES.contains(&self.name(table))

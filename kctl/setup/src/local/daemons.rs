@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use kctl_client::client::{Api as _, ClusterApi, Connection, NodeApi};
-use kctl_client::command_effect::Effect;
+use kctl_client::client::{ClusterApi, ClusterConnection, NodeApi, ServiceClient as _};
+use kctl_client::command_effect::CommandEffect;
 use kctl_client::{Client, plain_note};
-use kctl_control_plane::config::{Config as MemberConfig, Listen};
+use kctl_control_plane::config::{Listen, MemberConfig};
 use kctl_control_plane::{ports, server};
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong::scratch;
 use kctl_kong_adapter::Kong;
 use kctl_net::in_process::InProcess;
-use kctl_node_agent::config::Config;
+use kctl_node_agent::config::NodeAgentConfig;
 use kctl_node_agent::entry;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1::{ClusterRequest, GetNodeRequest};
 use kctl_protocol::spec::KongFacts;
@@ -36,8 +36,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::Response;
 
-use super::directory::Directory;
-use super::{Request, settle};
+use super::directory::LocalDirectory;
+use super::{LocalRequest, settle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit for the start. It includes Kong's first commands, which have limits of their own.
@@ -74,7 +74,7 @@ fn address(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-fn member_config(directory: &Directory) -> MemberConfig {
+fn member_config(directory: &LocalDirectory) -> MemberConfig {
     // No socket is opened, so the ports only have to differ.
     let [grpc, http, raft] = [1, 2, 3].map(address);
     let url = |address| format!("http://{address}");
@@ -106,9 +106,9 @@ fn member_config(directory: &Directory) -> MemberConfig {
 impl Daemons {
     /// Starts both threads. `config` is the agent's, and `lock` keeps other agents away from Kong.
     pub fn start(
-        directory: &Directory,
-        (config, lock): (Config, DirectoryLock),
-        request: &Request,
+        directory: &LocalDirectory,
+        (config, lock): (NodeAgentConfig, DirectoryLock),
+        request: &LocalRequest,
     ) -> Result<Self, Fault> {
         kctl_control_plane::DAEMON.log_to_file(directory.open_log()?);
         let member = member_config(directory);
@@ -120,9 +120,9 @@ impl Daemons {
         spawn_member(member, network.clone(), failure_sender.clone())?;
 
         // The agent may repair Kong only in a command that changes it anyway.
-        let config = Config {
+        let config = NodeAgentConfig {
             control_plane: vec![url],
-            is_passive: request.effect != Effect::Changes,
+            is_passive: request.effect != CommandEffect::Changes,
             ends_with_command: true,
             ..config
         };
@@ -202,9 +202,9 @@ fn spawn_member(
     network: Arc<InProcess>,
     failure_sender: watch::Sender<Option<Fault>>,
 ) -> Result<(), Fault> {
-    let ports = ports::Ports {
+    let ports = ports::MemberPorts {
         network,
-        ..ports::Ports::default()
+        ..ports::MemberPorts::default()
     };
     spawn(failure_sender, async move || {
         server::run(config, ports, CancellationToken::new())
@@ -216,7 +216,7 @@ fn spawn_member(
 
 /// What the agent's thread needs.
 struct EmbeddedAgent {
-    config: Config,
+    config: NodeAgentConfig,
     client: Client,
     gateway: Arc<Kong>,
     network: Arc<InProcess>,
@@ -240,7 +240,7 @@ impl EmbeddedAgent {
 
             let facts = self.gateway.observe().await.facts;
             self.facts_sender.send_replace(Some(facts));
-            let ports = entry::Ports {
+            let ports = entry::AgentPorts {
                 gateway: self.gateway.clone(),
                 network: self.network,
                 rejection: rejection_sender,
@@ -318,20 +318,20 @@ fn crash_error() -> Fault {
 
 /// Whether the member leads and has raised its feature level. Below the newest level, operations
 /// would run without the checks on traffic.
-async fn is_leader_ready(connection: Connection) -> bool {
+async fn is_leader_ready(connection: ClusterConnection) -> bool {
     let cluster = ClusterApi::over(connection)
         .cluster(ClusterRequest {})
         .await
         .map(Response::into_inner);
     cluster.is_ok_and(|cluster| {
-        cluster.leader.is_some() && cluster.feature_level >= Level::SUPPORTED.0
+        cluster.leader.is_some() && cluster.feature_level >= FeatureLevel::SUPPORTED.0
     })
 }
 
 /// Polls `condition` more often than the client's retries would, to start the command sooner.
 async fn wait_for_start(
     client: &Client,
-    condition: impl AsyncFn(Connection) -> bool,
+    condition: impl AsyncFn(ClusterConnection) -> bool,
 ) -> Result<(), Fault> {
     let connection = client.connect_any().await?;
     // Unlike a `Poller`, the timeout also ends a request that hangs.

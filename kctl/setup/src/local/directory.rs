@@ -18,7 +18,7 @@ use std::time::Duration;
 use kctl_client::plain_note;
 use kctl_client::request::new_request_id;
 use kctl_conf_editor::kong_conf::ensure_usable_lua_dir;
-use kctl_host::directory_lock::{LOCK_FILE, LockFile};
+use kctl_host::directory_lock::{DirectoryLockFile, LOCK_FILE};
 use kctl_host::durable::{make_directories, sorted_entries};
 use kctl_host::guarded::{self, find_exposure};
 use kctl_net::tls::write_private;
@@ -39,9 +39,9 @@ const EXIT_POLL: Duration = Duration::from_millis(10);
 
 /// The directory, locked against other commands.
 #[derive(Debug)]
-pub struct Directory {
+pub struct LocalDirectory {
     root: PathBuf,
-    _lock: LockFile,
+    _lock: DirectoryLockFile,
 }
 
 /// The directory of `--local` that has this Lua directory, unless an agent has taken it over.
@@ -123,7 +123,7 @@ fn other_owner_error(root: &Path, owner: u32) -> Fault {
         .hint("run the command as that user")
 }
 
-impl Directory {
+impl LocalDirectory {
     /// Creates the user's directory if it is missing.
     ///
     /// # Errors
@@ -145,11 +145,11 @@ impl Directory {
     /// # Errors
     /// `STATE_DIR`.
     pub fn lock(root: &Path) -> Result<Self, Fault> {
-        let mut attempt = LockFile::try_take(root);
+        let mut attempt = DirectoryLockFile::try_take(root);
         if let Err(TryLockError::WouldBlock) = attempt {
             plain_note!("… waiting for another command that uses {}", root.display());
             let keep_waiting = || true;
-            attempt = LockFile::take(root, keep_waiting);
+            attempt = DirectoryLockFile::take(root, keep_waiting);
         }
         let lock = attempt.map_err(|error| directory_error(root, io::Error::from(error)))?;
         let directory = Self {

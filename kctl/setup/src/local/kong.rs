@@ -4,19 +4,19 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::paths::{AGENT_CONFIG, find_lua_dirs};
-use kctl_doctor::discovery::{self, Installation};
+use kctl_doctor::discovery::{self, DiscoveredKong};
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong::process::{self, ProcessTree};
-use kctl_node_agent::config::{Config, KongSection};
+use kctl_node_agent::config::{KongSection, NodeAgentConfig};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use toml_edit::{DocumentMut, value};
 
-use super::Request;
-use super::directory::{self, Directory};
+use super::LocalRequest;
+use super::directory::{self, LocalDirectory};
 
 const NEW_CONFIG: &str = "\
 # Written by `kctl --local`, which keeps your changes. It takes the keys of an agent's configuration.
@@ -28,16 +28,16 @@ node = \"local\"
 /// Finds Kong and writes its paths to local.toml. Returns the configuration for the embedded agent,
 /// and the lock that keeps other agents away from this Kong.
 pub(crate) async fn find(
-    directory: &Directory,
-    request: &Request,
-) -> Outcome<(Config, DirectoryLock)> {
+    directory: &LocalDirectory,
+    request: &LocalRequest,
+) -> CommandOutcome<(NodeAgentConfig, DirectoryLock)> {
     let path = directory.config();
     let text = if path.exists() {
         kctl_net::file::read_settings(&path)?
     } else {
         NEW_CONFIG.to_owned()
     };
-    let stored = Config::parse(&text, &path)?.kong;
+    let stored = NodeAgentConfig::parse(&text, &path)?.kong;
 
     let kong = discover(&stored, request).await?;
     ensure_same_kong(directory, &stored, &kong)?;
@@ -60,16 +60,16 @@ pub(crate) async fn find(
     let text = document.to_string();
     directory.prepare(&text)?;
 
-    let config = Config {
+    let config = NodeAgentConfig {
         state_dir: directory.agent(),
         lua_dir: directory.lua(),
-        ..Config::parse(&text, &path)?
+        ..NodeAgentConfig::parse(&text, &path)?
     };
     Ok((config, lock))
 }
 
 /// Finds Kong from the options and the stored paths; the options win.
-async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installation> {
+async fn discover(stored: &KongSection, request: &LocalRequest) -> CommandOutcome<DiscoveredKong> {
     let hints = merge_paths(stored, request)?;
     let result = match discovery::find_kong(&hints).await {
         // Fall back on the stored executable, because `sudo` has a PATH of its own.
@@ -93,7 +93,7 @@ async fn discover(stored: &KongSection, request: &Request) -> Outcome<Installati
     })
 }
 
-fn merge_paths(stored: &KongSection, request: &Request) -> Outcome<KongSection> {
+fn merge_paths(stored: &KongSection, request: &LocalRequest) -> CommandOutcome<KongSection> {
     let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
     let conf = absolute(&request.conf)?;
     let prefix = absolute(&request.prefix)?;
@@ -117,9 +117,9 @@ fn merge_paths(stored: &KongSection, request: &Request) -> Outcome<KongSection> 
 /// Fails if the directory has the plugins of another Kong. A directory that manages nothing yet may
 /// switch to another Kong, so that the user can correct a wrong `--conf`.
 fn ensure_same_kong(
-    directory: &Directory,
+    directory: &LocalDirectory,
     stored: &KongSection,
-    kong: &Installation,
+    kong: &DiscoveredKong,
 ) -> Result<(), Fault> {
     let Some(conf) = &stored.conf else {
         return Ok(());
@@ -141,7 +141,7 @@ fn ensure_same_kong(
 }
 
 /// Whether the agent's state file (the ledger) lists plugins or configurations to manage.
-fn manages_anything(directory: &Directory) -> bool {
+fn manages_anything(directory: &LocalDirectory) -> bool {
     let state = Ledger::peek(&directory.agent()).ok();
     match state.and_then(|state| state.spec) {
         Some(spec) => !spec.plugins.is_empty() || spec.configs.is_some(),
@@ -150,8 +150,8 @@ fn manages_anything(directory: &Directory) -> bool {
 }
 
 /// Fails if this Kong has an agent, even a stopped one.
-fn ensure_no_agent(kong: &Installation) -> Result<(), Fault> {
-    if let Ok(agent) = Config::load(Path::new(AGENT_CONFIG))
+fn ensure_no_agent(kong: &DiscoveredKong) -> Result<(), Fault> {
+    if let Ok(agent) = NodeAgentConfig::load(Path::new(AGENT_CONFIG))
         && let Ok(agent_kong) = agent.kong()
         && process::is_same_path(&agent_kong.prefix, &kong.prefix)
     {
@@ -161,9 +161,9 @@ fn ensure_no_agent(kong: &Installation) -> Result<(), Fault> {
 }
 
 /// Fails if kong.conf loads plugins from the directory of an agent, or of another `--local`.
-fn ensure_no_other_lua_dir(directory: &Directory, kong: &Installation) -> Result<(), Fault> {
+fn ensure_no_other_lua_dir(directory: &LocalDirectory, kong: &DiscoveredKong) -> Result<(), Fault> {
     // An empty configuration has the agent's defaults.
-    let default_lua_dir = Config::parse("", Path::new(""))?.lua_dir;
+    let default_lua_dir = NodeAgentConfig::parse("", Path::new(""))?.lua_dir;
     let is_allowed = |dir: &PathBuf| {
         // A machine that has left its cluster has no agent, but keeps that agent's plugins.
         let is_from_former_agent = *dir == default_lua_dir && !Path::new(AGENT_CONFIG).exists();
@@ -191,7 +191,7 @@ fn ensure_no_other_lua_dir(directory: &Directory, kong: &Installation) -> Result
     )))
 }
 
-fn agent_error(kong: &Installation) -> Fault {
+fn agent_error(kong: &DiscoveredKong) -> Fault {
     let message = format!(
         "the Kong in {} has an agent, so a cluster manages it",
         kong.prefix.display()
@@ -201,7 +201,7 @@ fn agent_error(kong: &Installation) -> Fault {
 }
 
 /// Fails if Kong runs as another user, unless kctl runs as root.
-fn ensure_user_may_control(kong: &Installation) -> Result<(), Fault> {
+fn ensure_user_may_control(kong: &DiscoveredKong) -> Result<(), Fault> {
     let own_user = rustix::process::geteuid();
     match ProcessTree::of(&kong.prefix).map(|tree| tree.rights.user) {
         Some(user) if user != own_user.as_raw() && !own_user.is_root() => {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use kctl_client::client::OperationApi;
-use kctl_client::command_effect::Effect;
+use kctl_client::command_effect::CommandEffect;
 use kctl_client::output::warn;
 use kctl_client::progress::outcome::describe_remainder;
 use kctl_client::progress::{self, verdict};
@@ -27,7 +27,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::word::{Tone, mark};
 use tokio::time::Instant;
 
-use super::Request;
+use super::LocalRequest;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long work must be blocked until kctl leaves it to a later command. A Kong may just be
@@ -49,7 +49,10 @@ const OLD_SERVERS_TIMEOUT: Duration = Duration::from_secs(5);
 const MIGRATIONS_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finishes what a killed command has left, and tells how it ended.
-pub(crate) async fn finish_earlier_work(client: &Client, request: &Request) -> Result<(), Fault> {
+pub(crate) async fn finish_earlier_work(
+    client: &Client,
+    request: &LocalRequest,
+) -> Result<(), Fault> {
     let view = client.status().await?;
     let unfinished: Vec<_> = view
         .operations
@@ -143,12 +146,12 @@ pub(crate) async fn report_repairs(client: &Client, start: Timestamp) -> Result<
 
 /// Waits while operations advance or the agent acts. `effect` says whether the user's command
 /// changes anything; only then does the agent also repair the node.
-pub(crate) async fn wait_until_idle(client: &Client, effect: Effect) -> Result<(), Fault> {
+pub(crate) async fn wait_until_idle(client: &Client, effect: CommandEffect) -> Result<(), Fault> {
     let start = Instant::now();
     let mut last_activity = start;
     loop {
         let view = client.status().await?;
-        let will_repair = effect == Effect::Changes && view.nodes.iter().any(needs_repair);
+        let will_repair = effect == CommandEffect::Changes && view.nodes.iter().any(needs_repair);
         let is_comparing = view.groups.iter().any(|group| group.configs_comparing)
             && start.elapsed() < COMPARISON_TIMEOUT;
         let has_work_left = is_unfinished(&view) || will_repair;
@@ -192,8 +195,8 @@ pub(crate) async fn wait_for_migrations(gateway: &Kong) {
 
 /// Waits briefly until the agent has stopped the plugin servers that only old workers use. It does
 /// so once the last old worker has exited. Warns if such a server still runs.
-pub(crate) async fn wait_for_old_servers(gateway: &Kong, effect: Effect) {
-    let limit = if effect == Effect::Changes {
+pub(crate) async fn wait_for_old_servers(gateway: &Kong, effect: CommandEffect) {
+    let limit = if effect == CommandEffect::Changes {
         OLD_SERVERS_TIMEOUT
     } else {
         Duration::ZERO

@@ -7,7 +7,7 @@ use crate::files::{Service, USER};
 
 /// The user that a member runs as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Account {
+pub enum SystemAccount {
     /// The members' system user.
     SystemUser,
     /// The owner of the data of an existing member. Its other files may be readable for that user
@@ -15,7 +15,7 @@ pub enum Account {
     Owner { uid: u32, gid: u32 },
 }
 
-impl fmt::Display for Account {
+impl fmt::Display for SystemAccount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SystemUser => f.write_str(USER),
@@ -29,12 +29,12 @@ impl fmt::Display for Account {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readers {
     Everyone,
-    Member(Account),
+    Member(SystemAccount),
     RootOnly,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum SetupStep {
     /// Gets a certificate for the join token.
     Join,
     CreateUser,
@@ -62,14 +62,14 @@ pub enum Step {
     Spawn {
         service: Service,
         program: PathBuf,
-        account: Option<Account>,
+        account: Option<SystemAccount>,
     },
     /// Waits until the member votes, or the node is live.
     Await(Service),
     LogIn,
 }
 
-impl Step {
+impl SetupStep {
     /// The stable word for it in JSON.
     pub fn action(&self) -> &'static str {
         match self {
@@ -90,7 +90,7 @@ impl Step {
     }
 }
 
-impl fmt::Display for Step {
+impl fmt::Display for SetupStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Join => write!(f, "join the cluster"),

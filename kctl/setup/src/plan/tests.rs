@@ -6,7 +6,7 @@ use super::*;
 /// A machine with systemd and these enabled units, each with its `User=`.
 fn machine_with_units(units: &[(Service, &str)]) -> Machine {
     let unit = |(service, user): &(Service, &str)| {
-        let unit = Unit {
+        let unit = UnitFacts {
             is_enabled: true,
             user: (*user).into(),
         };
@@ -25,7 +25,7 @@ fn new_member() -> MemberFacts {
         new_config: Some("id = 2".into()),
         data_dir: "/data".into(),
         has_raft_data: false,
-        account: Account::SystemUser,
+        account: SystemAccount::SystemUser,
         user_exists: false,
         needs_certificate: true,
         is_first: false,
@@ -35,21 +35,21 @@ fn new_member() -> MemberFacts {
 }
 
 /// A member that was set up earlier, and runs.
-fn old_member(account: Account) -> MemberFacts {
+fn old_member(account: SystemAccount) -> MemberFacts {
     MemberFacts {
         new_config: None,
         has_raft_data: true,
         needs_certificate: false,
         account,
-        user_exists: account == Account::SystemUser,
+        user_exists: account == SystemAccount::SystemUser,
         is_running: true,
         ..new_member()
     }
 }
 
-fn new_node(kong_unit: &str) -> NodeFacts {
+fn new_node(kong_unit: &str) -> NodeSetupFacts {
     let config = AgentConfig::Missing(String::new());
-    NodeFacts {
+    NodeSetupFacts {
         config,
         is_running: false,
         is_kong_running: true,
@@ -59,13 +59,13 @@ fn new_node(kong_unit: &str) -> NodeFacts {
     }
 }
 
-fn describe_steps(plan: &Plan) -> Vec<String> {
-    plan.steps.iter().map(Step::to_string).collect()
+fn describe_steps(plan: &SetupPlan) -> Vec<String> {
+    plan.steps.iter().map(SetupStep::to_string).collect()
 }
 
-fn text_written_to<'a>(plan: &'a Plan, path_suffix: &str) -> Option<&'a str> {
+fn text_written_to<'a>(plan: &'a SetupPlan, path_suffix: &str) -> Option<&'a str> {
     plan.steps.iter().find_map(|step| match step {
-        Step::Write { path, text, .. } if path.ends_with(path_suffix) => Some(text.as_str()),
+        SetupStep::Write { path, text, .. } if path.ends_with(path_suffix) => Some(text.as_str()),
         _ => None,
     })
 }
@@ -107,7 +107,7 @@ fn a_member_from_cargo_install_gets_all_that_a_package_has() {
 
 #[test]
 fn a_new_member_runs_as_its_own_user_and_an_old_one_as_the_owner_of_its_data() {
-    let root_member = old_member(Account::Owner { uid: 0, gid: 0 });
+    let root_member = old_member(SystemAccount::Owner { uid: 0, gid: 0 });
     // The installed units with their `User=`, the member, and the drop-in that the plan must write.
     for (units, facts, drop_in) in [
         (
@@ -142,11 +142,11 @@ fn a_machine_that_is_set_up_only_waits() {
         (Service::Gate, ""),
     ]);
     assert_eq!(
-        plan_member(&machine, &old_member(Account::SystemUser)).steps,
-        [Step::Await(Service::Member)]
+        plan_member(&machine, &old_member(SystemAccount::SystemUser)).steps,
+        [SetupStep::Await(Service::Member)]
     );
 
-    let facts = NodeFacts {
+    let facts = NodeSetupFacts {
         config: AgentConfig::Current,
         is_running: true,
         has_gate: true,
@@ -154,7 +154,7 @@ fn a_machine_that_is_set_up_only_waits() {
     };
     assert_eq!(
         plan_node(&machine, &facts).steps,
-        [Step::Await(Service::Agent)]
+        [SetupStep::Await(Service::Agent)]
     );
 }
 

@@ -10,15 +10,15 @@ use std::path::Path;
 use kctl_package::{LoadedPackage, rock};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_rocks::{Provider, Requirement, RockVersion, Root};
+use kctl_rocks::{Provider, Requirement, RockVersion, RootPlugin};
 
-use crate::{FetchedSources, Source, rocks};
+use crate::{FetchedSources, PluginSource, rocks};
 
 /// What the sources of a command need, and what they bring themselves.
 #[derive(Default)]
 pub(super) struct SolverInput {
     /// One for each plugin.
-    pub roots: Vec<Root>,
+    pub roots: Vec<RootPlugin>,
     /// The rocks that the command itself brings, by name.
     pub command_rocks: Vec<(String, Provider)>,
     /// The version that the command packs of each plugin, by the name that it will have in Kong.
@@ -40,7 +40,7 @@ struct Declaration {
 
 impl FetchedSources {
     /// Adds one plugin as a root: the dependencies of its rockspec and of the libraries beside it.
-    pub(super) fn add_root(&self, plugin: &Source, input: &mut SolverInput) {
+    pub(super) fn add_root(&self, plugin: &PluginSource, input: &mut SolverInput) {
         let loaded = plugin
             .load_options()
             .and_then(|options| plugin.load(&options));
@@ -79,7 +79,7 @@ impl FetchedSources {
 
         let mut requirements = input.parse_or_record_error(&root.label, &root.required_rocks);
         requirements.extend(self.list_named_libraries(plugin));
-        input.roots.push(Root {
+        input.roots.push(RootPlugin {
             label: root.label,
             requirements,
         });
@@ -87,7 +87,7 @@ impl FetchedSources {
 
     /// Whether to take the dependencies straight from the source's rockspec. By default they come
     /// from the loaded plugin, because a directory may have the rockspecs of other plugins too.
-    fn prefers_own_rockspec(&self, plugin: &Source, needs_build: bool) -> bool {
+    fn prefers_own_rockspec(&self, plugin: &PluginSource, needs_build: bool) -> bool {
         if self.options.load.ignore_rockspec {
             return false;
         }
@@ -121,7 +121,7 @@ impl FetchedSources {
 
     /// The plugin's libraries that the command line gives by a rock's name instead of a path. The
     /// `owner` of such a library is the path that it follows there.
-    fn list_named_libraries(&self, plugin: &Source) -> Vec<Requirement> {
+    fn list_named_libraries(&self, plugin: &PluginSource) -> Vec<Requirement> {
         let belongs_to_plugin = |path: &Path| {
             path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
         };
@@ -146,7 +146,7 @@ impl SolverInput {
     }
 
     /// Records the release of a plugin, which also satisfies a dependency on its own rock.
-    fn add_package(&mut self, source: &Source, loaded: LoadedPackage) -> Declaration {
+    fn add_package(&mut self, source: &PluginSource, loaded: LoadedPackage) -> Declaration {
         let package = loaded.package;
         let label = format!("{} {}", package.plugin, package.version);
         self.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();

@@ -8,7 +8,8 @@ use kctl_package::RockContents;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{
-    Knowledge, Need, NoSolution, Provided, Requirement, RockVersion, Root, Solution, Step, solve,
+    Knowledge, NeededRock, NoSolution, Provided, Requirement, RockVersion, RootPlugin, Solution,
+    SolverStep, solve,
 };
 
 use super::without_namespace;
@@ -32,7 +33,7 @@ impl FetchedSources {
     /// solution, and each of its rocks with its modules.
     pub(super) async fn solve(
         &mut self,
-        roots: &[Root],
+        roots: &[RootPlugin],
         provided: &Provided,
         releases: &mut ClusterReleases,
     ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
@@ -52,8 +53,8 @@ impl FetchedSources {
             let step = solve(roots, &knowledge)
                 .map_err(|error| self.explain_solver_error(error, &knowledge))?;
             let solution = match step {
-                Step::Done(solution) => solution,
-                Step::Fetch(Need { name, version }) => {
+                SolverStep::Done(solution) => solution,
+                SolverStep::Fetch(NeededRock { name, version }) => {
                     let requirements = self.catalog.fetch(&name, &version).await?.requirements()?;
                     self.learn_versions(&requirements, &mut knowledge).await?;
                     knowledge.rocks.insert((name, version), Ok(requirements));

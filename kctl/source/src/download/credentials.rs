@@ -12,9 +12,9 @@ use reqwest::header::HeaderValue;
 
 /// The entries of `[rocks.credentials]`: the URL of a server, and the file with its secret.
 #[derive(Debug, Default)]
-pub struct Credentials(pub Vec<(Url, PathBuf)>);
+pub struct RocksCredentials(pub Vec<(Url, PathBuf)>);
 
-impl Credentials {
+impl RocksCredentials {
     /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still
     /// marks the server as private.
     pub fn has_entry_for(&self, url: &Url) -> bool {

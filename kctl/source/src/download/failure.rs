@@ -5,7 +5,7 @@ use kctl_protocol::fault::Fault;
 
 /// Why a server gave no file.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct DownloadFailure {
     pub kind: FailureKind,
     pub fault: Fault,
 }
@@ -25,18 +25,18 @@ pub enum FailureKind {
 }
 
 impl FailureKind {
-    pub fn of(self, fault: Fault) -> Failure {
-        Failure { kind: self, fault }
+    pub fn of(self, fault: Fault) -> DownloadFailure {
+        DownloadFailure { kind: self, fault }
     }
 }
 
-impl From<Failure> for Fault {
-    fn from(failure: Failure) -> Self {
+impl From<DownloadFailure> for Fault {
+    fn from(failure: DownloadFailure) -> Self {
         failure.fault
     }
 }
 
-impl From<Fault> for Failure {
+impl From<Fault> for DownloadFailure {
     fn from(fault: Fault) -> Self {
         FailureKind::Refused.of(fault)
     }

@@ -17,8 +17,8 @@ use reqwest::Url;
 
 use super::locks::{ensure_download_matches_lock, parse_lock};
 use super::{FetchError, FetchedSources, RockRole};
-use crate::rocks::{self, LockFile, Offer, PublishedRock, Server, WantedBy};
-use crate::{Source, download};
+use crate::rocks::{self, Offer, PublishedRock, RockLockFile, RocksServer, WantedBy};
+use crate::{PluginSource, download};
 
 impl FetchedSources {
     /// Downloads a file, checks it against the lock, and adds it.
@@ -49,14 +49,15 @@ impl FetchedSources {
         let path = self
             .catalog
             .store(name.as_deref().unwrap_or("plugin"), &answer.body)?;
-        self.add_file(path, Some(Server::from_file_url(url))).await
+        self.add_file(path, Some(RocksServer::from_file_url(url)))
+            .await
     }
 
     /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
     pub(super) async fn add_file(
         &mut self,
         path: PathBuf,
-        server: Option<Server>,
+        server: Option<RocksServer>,
     ) -> Result<(), FetchError> {
         if let Some(wanted) = self.required_digest() {
             download::check_file_digest(&path, wanted)?;
@@ -66,7 +67,8 @@ impl FetchedSources {
         source.is_download = server.is_some();
         if self.is_rockspec_without_sources(&source) {
             // The directory of a local rockspec acts as its server.
-            let server = server.unwrap_or_else(|| Server::directory(&path.with_file_name(".")));
+            let server =
+                server.unwrap_or_else(|| RocksServer::directory(&path.with_file_name(".")));
             return Ok(self.add_rockspec(&path, server).await?);
         }
         match read_bundle(&path)? {
@@ -76,7 +78,7 @@ impl FetchedSources {
         Ok(())
     }
 
-    fn is_rockspec_without_sources(&self, source: &Source) -> bool {
+    fn is_rockspec_without_sources(&self, source: &PluginSource) -> bool {
         if !kctl_package::is_rockspec(&source.path) {
             return false;
         }
@@ -86,7 +88,7 @@ impl FetchedSources {
 
     /// Whether none of the files that a rockspec lists is beside it. If only some are missing, that
     /// is an error of packing.
-    fn lacks_sources(&self, source: &Source) -> bool {
+    fn lacks_sources(&self, source: &PluginSource) -> bool {
         let rockspec = &source.path;
         let lua = self.catalog.lua();
         let (Ok(info), Ok(sources_dir)) =
@@ -110,7 +112,7 @@ impl FetchedSources {
     }
 
     /// Fetches the sources that a rockspec names, and adds them as a rock.
-    async fn add_rockspec(&mut self, path: &Path, server: Server) -> Result<(), Fault> {
+    async fn add_rockspec(&mut self, path: &Path, server: RocksServer) -> Result<(), Fault> {
         let info = rocks::describe(path, self.catalog.lua())?;
         let file = RockFile::parse(&format!("{}-{}.rockspec", info.name, info.version))
             .ok_or_else(|| {
@@ -152,7 +154,7 @@ impl FetchedSources {
     async fn add_bundle(
         &mut self,
         path: &Path,
-        mut files: bundle::Files,
+        mut files: bundle::BundleFiles,
     ) -> Result<(), FetchError> {
         let name = path
             .file_name()
@@ -192,24 +194,31 @@ impl FetchedSources {
         Ok(self.begin_with_plugin().await?)
     }
 
-    fn unpack_as_only_server(&mut self, name: String, files: &bundle::Files) -> Result<(), Fault> {
+    fn unpack_as_only_server(
+        &mut self,
+        name: String,
+        files: &bundle::BundleFiles,
+    ) -> Result<(), Fault> {
         let directory = self.catalog.new_directory()?;
         for (file, bytes) in files {
             std::fs::write(directory.join(file), bytes).map_err(io_error)?;
         }
         self.catalog
             .servers
-            .replace(vec![Server::bundle(name, directory)]);
+            .replace(vec![RocksServer::bundle(name, directory)]);
         Ok(())
     }
 }
 
 /// Removes the lock from a bundle's files, and parses it.
-fn take_bundled_lock(bundle_name: &str, files: &mut bundle::Files) -> Result<LockFile, Fault> {
+fn take_bundled_lock(
+    bundle_name: &str,
+    files: &mut bundle::BundleFiles,
+) -> Result<RockLockFile, Fault> {
     let label = format!("the lock in {bundle_name}");
     let read_result = Ok(files.remove(bundle::LOCK).unwrap_or_default());
     let lock = parse_lock(&label, read_result)?;
-    Ok(LockFile {
+    Ok(RockLockFile {
         label,
         lock,
         is_bundled: true,
@@ -217,7 +226,7 @@ fn take_bundled_lock(bundle_name: &str, files: &mut bundle::Files) -> Result<Loc
 }
 
 /// `None` if the path is not a bundle, or cannot be opened; packing reports the latter.
-fn read_bundle(path: &Path) -> Result<Option<bundle::Files>, Fault> {
+fn read_bundle(path: &Path) -> Result<Option<bundle::BundleFiles>, Fault> {
     if !path.is_file() {
         return Ok(None);
     }

@@ -11,15 +11,15 @@ use kctl_protocol::fault::Fault;
 use kctl_rocks::Lock;
 
 use super::FetchedSources;
-use crate::rocks::{self, LockFile, Server};
-use crate::{PluginChoice, Reference};
+use crate::rocks::{self, RockLockFile, RocksServer};
+use crate::{PluginChoice, SourceReference};
 
 impl FetchedSources {
     /// Reads the file of `--lock`, if it exists. An upgrade chooses new versions from its servers.
     /// Any other command takes its versions.
     pub(super) fn use_existing_lock(
         &mut self,
-        references: &[(Reference, Vec<PluginChoice>)],
+        references: &[(SourceReference, Vec<PluginChoice>)],
     ) -> Result<(), Fault> {
         let Some(file) = read_lock_file(self.lock_path.as_deref())? else {
             return Ok(());
@@ -46,14 +46,14 @@ impl FetchedSources {
     }
 
     /// Lets the lock decide the version of every rock. Its file is then not written again.
-    fn follow_lock(&mut self, file: LockFile) -> Result<(), Fault> {
+    fn follow_lock(&mut self, file: RockLockFile) -> Result<(), Fault> {
         let locked_rocks = &file.lock.rocks;
         // Unless the user chose servers, use those that the lock was made with.
         if !self.catalog.servers.is_chosen_by_user() && !locked_rocks.is_empty() {
             let current_dir = Path::new("");
             let servers = locked_rocks
                 .iter()
-                .map(|rock| Server::parse(&rock.server, current_dir))
+                .map(|rock| RocksServer::parse(&rock.server, current_dir))
                 .collect::<Result<Vec<_>, Fault>>()?;
             self.catalog.servers.replace(servers);
         }
@@ -76,14 +76,14 @@ impl FetchedSources {
 
 /// Reads the file of `--lock`. Returns `None` without that option, or if the file is yet to be
 /// written.
-fn read_lock_file(path: Option<&Path>) -> Result<Option<LockFile>, Fault> {
+fn read_lock_file(path: Option<&Path>) -> Result<Option<RockLockFile>, Fault> {
     let Some(path) = path.filter(|path| path.exists()) else {
         return Ok(None);
     };
     let label = format!("the lock {}", path.display());
     let bytes = kctl_net::file::read(path, kctl_net::file::MAX_SETTINGS_BYTES);
     let lock = parse_lock(&label, bytes.map_err(|e| e.to_string()))?;
-    Ok(Some(LockFile {
+    Ok(Some(RockLockFile {
         label,
         lock,
         is_bundled: false,
@@ -104,7 +104,7 @@ pub(super) fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<
 
 /// Fails unless the lock lists this URL with this digest.
 pub(super) fn ensure_download_matches_lock(
-    file: &LockFile,
+    file: &RockLockFile,
     url: &str,
     sha256: Digest,
 ) -> Result<(), Fault> {
@@ -118,13 +118,13 @@ pub(super) fn ensure_download_matches_lock(
 /// Fails unless the command names every rock that the lock was made for. The new lock would lose
 /// the others.
 fn ensure_command_covers_lock(
-    references: &[(Reference, Vec<PluginChoice>)],
-    file: &LockFile,
+    references: &[(SourceReference, Vec<PluginChoice>)],
+    file: &RockLockFile,
 ) -> Result<(), Fault> {
     for name in &file.lock.requested {
-        let is_named = references
-            .iter()
-            .any(|(reference, _)| matches!(reference, Reference::Rock(rock) if rock.name == *name));
+        let is_named = references.iter().any(
+            |(reference, _)| matches!(reference, SourceReference::Rock(rock) if rock.name == *name),
+        );
         if !is_named {
             return Err(file.mismatch_error(&format!("its command also named {name}")));
         }

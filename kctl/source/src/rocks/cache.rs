@@ -8,7 +8,7 @@ use kctl_protocol::digest::Digest;
 use reqwest::Url;
 use reqwest::header::{DATE, ETAG, HeaderMap, IF_MODIFIED_SINCE, IF_NONE_MATCH, LAST_MODIFIED};
 
-use crate::download::Answer;
+use crate::download::DownloadResponse;
 
 /// A copy of a file. On disk it is a line with the ETag, a line with the time of the last change,
 /// and the content.
@@ -48,7 +48,7 @@ pub fn read(url: &Url) -> Option<CachedFile> {
 
 /// Stores the answer, or deletes the old copy if the server could not confirm the new one later.
 /// Returns `None` after an I/O error, which callers may ignore.
-pub fn write(url: &Url, answer: &Answer) -> Option<()> {
+pub fn write(url: &Url, answer: &DownloadResponse) -> Option<()> {
     let header = |name| {
         answer
             .headers

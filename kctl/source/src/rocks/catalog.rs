@@ -1,8 +1,8 @@
 //! The rocks of one command: downloads each once, and compares it with the lock.
 //!
 //! A server may have only the rockspec of a version. That is enough for the solver
-//! ([`Catalog::fetch`]); the sources are fetched once it is chosen
-//! ([`Catalog::fetch_with_sources`]).
+//! ([`RockCatalog::fetch`]); the sources are fetched once it is chosen
+//! ([`RockCatalog::fetch_with_sources`]).
 
 mod locked;
 mod rock;
@@ -19,16 +19,16 @@ use kctl_rocks::{LockedRock, Requirement, RockFile, RockVersion};
 use tempfile::TempDir;
 
 pub use self::rock::{PublishedRock, Rock, describe, origin, parse_requirements};
-use super::lock_file::LockFile;
+use super::lock_file::RockLockFile;
 use super::rockspec::Rockspec;
-use super::server::Server;
+use super::server::RocksServer;
 use super::servers::{Offer, Servers};
 
 #[derive(Debug)]
-pub struct Catalog {
+pub struct RockCatalog {
     pub servers: Servers,
     /// With a lock, only its rocks can be fetched.
-    pub lock: Option<LockFile>,
+    pub lock: Option<RockLockFile>,
     /// `--allow-native`: rocks with C modules are accepted, if they are already compiled.
     pub allows_native: bool,
     /// By the name that was asked for: `NAME` or `USER/NAME`.
@@ -48,7 +48,7 @@ pub enum WantedBy<'a> {
     Dependencies(&'a str),
 }
 
-impl Catalog {
+impl RockCatalog {
     pub fn new(servers: Servers) -> Self {
         Self {
             servers,
@@ -196,7 +196,7 @@ impl Catalog {
         &self,
         path: &Path,
         file: &RockFile,
-        server: &Server,
+        server: &RocksServer,
     ) -> Result<RockspecInfo, Fault> {
         let mut info = describe(path, self.lua())?;
         if info.name != file.name || !info.version.eq_ignore_ascii_case(file.version.as_str()) {

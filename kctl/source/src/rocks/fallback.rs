@@ -6,21 +6,21 @@
 
 use kctl_protocol::fault::Fault;
 
-use super::server::Server;
-use crate::download::{Downloader, Failure, FailureKind};
+use super::server::RocksServer;
+use crate::download::{DownloadFailure, Downloader, FailureKind};
 
-impl Failure {
+impl DownloadFailure {
     /// Returns an error unless kctl may skip the `failed` server. `next` is `None` after the last
     /// one.
     pub fn forbid_fallback(
         &self,
         http: &Downloader,
-        failed: &Server,
-        next: Option<&Server>,
+        failed: &RocksServer,
+        next: Option<&RocksServer>,
     ) -> Option<Fault> {
         let is_dead_mirror = matches!(self.kind, FailureKind::Down | FailureKind::Missing)
             && !failed.has_credentials(http);
-        if is_dead_mirror && !next.is_some_and(Server::is_public) {
+        if is_dead_mirror && !next.is_some_and(RocksServer::is_public) {
             return None;
         }
 

@@ -7,7 +7,7 @@ use kctl_package::limits::MAX_COMPRESSED;
 use tokio::process::Command;
 
 use crate::download;
-use crate::host::Host;
+use crate::host::SourceHost;
 
 /// Prefixes of `source.url`, and what git gets in their place. GitHub no longer answers `git://`.
 const SCHEMES: [(&str, &str); 6] = [
@@ -63,7 +63,7 @@ impl Repository {
         &self,
         reference: Option<&str>,
         locked: Option<&str>,
-        host: &dyn Host,
+        host: &dyn SourceHost,
     ) -> Result<(String, Files), String> {
         let folder = tempfile::tempdir().map_err(|e| e.to_string())?;
         let git = async |args: &[&str]| self.git(folder.path(), args).await;

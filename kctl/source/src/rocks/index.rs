@@ -1,5 +1,5 @@
 //! Remembers, for the length of one command, which rocks a server has. [`super::servers`] keeps one
-//! [`Index`] for each server, or for each user's namespace on it.
+//! [`RockIndex`] for each server, or for each user's namespace on it.
 //!
 //! kctl looks for a rock in three places:
 //!
@@ -8,28 +8,28 @@
 //! 3. The file names that the rock would have. Archived rocks are in no manifest.
 
 use kctl_package::limits::MAX_COMPRESSED;
-use kctl_rocks::{MANIFESTS, Manifest, Requirement, RockFile};
+use kctl_rocks::{MANIFESTS, Requirement, RockFile, ServerManifest};
 
-use super::server::Server;
-use crate::download::{Downloader, Failure, FailureKind};
-use crate::host::Host;
+use super::server::RocksServer;
+use crate::download::{DownloadFailure, Downloader, FailureKind};
+use crate::host::SourceHost;
 
 #[derive(Debug, Default)]
-pub struct Index {
+pub struct RockIndex {
     /// The manifest for Lua 5.1, and the files that were found beyond it. `None` if it could not be
     /// read.
-    pub manifest: Option<Manifest>,
+    pub manifest: Option<ServerManifest>,
     /// The manifest for all versions of Lua, once it was needed.
-    full_manifest: Option<Manifest>,
+    full_manifest: Option<ServerManifest>,
     /// Why a request failed. The server may then have more rocks than `manifest` lists.
-    pub failure: Option<Failure>,
+    pub failure: Option<DownloadFailure>,
     has_warned: bool,
 }
 
-impl Index {
+impl RockIndex {
     /// Downloads the manifest for Lua 5.1. A failure is stored in the index, because the caller may
     /// be allowed to skip this server.
-    pub async fn read(server: &Server, http: &Downloader) -> Self {
+    pub async fn read(server: &RocksServer, http: &Downloader) -> Self {
         match fetch_lua51_manifest(server, http).await {
             Ok(manifest) => Self {
                 manifest: Some(manifest),
@@ -59,7 +59,7 @@ impl Index {
     }
 
     /// Warns of the failure, once.
-    pub fn warn_of_failure(&mut self, host: &dyn Host) {
+    pub fn warn_of_failure(&mut self, host: &dyn SourceHost) {
         if !self.has_warned
             && let Some(failure) = &self.failure
         {
@@ -69,7 +69,12 @@ impl Index {
     }
 
     /// Looks for a rock beyond the manifest for Lua 5.1, and adds its files to the index.
-    pub async fn add_unlisted(&mut self, server: &Server, http: &Downloader, wanted: &Requirement) {
+    pub async fn add_unlisted(
+        &mut self,
+        server: &RocksServer,
+        http: &Downloader,
+        wanted: &Requirement,
+    ) {
         if self.failure.is_some() {
             return;
         }
@@ -85,10 +90,10 @@ impl Index {
 
     async fn find_unlisted(
         &mut self,
-        server: &Server,
+        server: &RocksServer,
         http: &Downloader,
         wanted: &Requirement,
-    ) -> Result<Vec<RockFile>, Failure> {
+    ) -> Result<Vec<RockFile>, DownloadFailure> {
         if self.full_manifest.is_none() {
             self.full_manifest = Some(fetch_full_manifest(server, http).await?);
         }
@@ -107,7 +112,7 @@ impl Index {
 
 /// Decides whether callers may skip a server that lacks a manifest. They may skip a server that is
 /// `Down`, but never one that has `Refused`.
-fn classify_missing_manifest(server: &Server) -> FailureKind {
+fn classify_missing_manifest(server: &RocksServer) -> FailureKind {
     if server.is_missing_directory() {
         // A local directory that does not exist is like a server that does not answer.
         FailureKind::Down
@@ -117,7 +122,10 @@ fn classify_missing_manifest(server: &Server) -> FailureKind {
     }
 }
 
-async fn fetch_lua51_manifest(server: &Server, http: &Downloader) -> Result<Manifest, Failure> {
+async fn fetch_lua51_manifest(
+    server: &RocksServer,
+    http: &Downloader,
+) -> Result<ServerManifest, DownloadFailure> {
     let result = server.fetch_manifest(http, &MANIFESTS).await;
     // A missing namespace is usual, and counts as empty. But the server may also hide all its
     // files, so check that its main manifest can be read.
@@ -127,25 +135,30 @@ async fn fetch_lua51_manifest(server: &Server, http: &Downloader) -> Result<Mani
     {
         let whole_server = server.with_namespace(None);
         whole_server.fetch_manifest(http, &MANIFESTS).await?;
-        return Ok(Manifest::default());
+        return Ok(ServerManifest::default());
     }
     result
 }
 
 /// Downloads the manifest for all versions of Lua. A missing one counts as empty.
-async fn fetch_full_manifest(server: &Server, http: &Downloader) -> Result<Manifest, Failure> {
+async fn fetch_full_manifest(
+    server: &RocksServer,
+    http: &Downloader,
+) -> Result<ServerManifest, DownloadFailure> {
     match server.fetch_manifest(http, &["manifest"]).await {
-        Err(failure) if server.is_missing_file(http, &failure).await => Ok(Manifest::default()),
+        Err(failure) if server.is_missing_file(http, &failure).await => {
+            Ok(ServerManifest::default())
+        }
         result => result,
     }
 }
 
 /// Requests each file name that the rock may have, and returns the first that exists.
 async fn probe_file_names(
-    server: &Server,
+    server: &RocksServer,
     http: &Downloader,
     wanted: &Requirement,
-) -> Result<Vec<RockFile>, Failure> {
+) -> Result<Vec<RockFile>, DownloadFailure> {
     // A file name has the exact version with its revision, such as `1.0-1`.
     let Some(version) = wanted.version().filter(|v| v.revision().is_some()) else {
         return Ok(Vec::new());

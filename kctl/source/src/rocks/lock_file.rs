@@ -6,14 +6,14 @@ use kctl_protocol::fault::Fault;
 use kctl_rocks::{Lock, LockedRock, Requirement};
 
 #[derive(Debug)]
-pub struct LockFile {
+pub struct RockLockFile {
     /// How messages name it.
     pub label: String,
     pub lock: Lock,
     pub is_bundled: bool,
 }
 
-impl LockFile {
+impl RockLockFile {
     pub fn mismatch_error(&self, what: &str) -> Fault {
         let hint = if self.is_bundled {
             "write the bundle again, with --kong for the version of these nodes"

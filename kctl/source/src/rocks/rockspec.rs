@@ -14,9 +14,9 @@ use kctl_rocks::LockedSource;
 use reqwest::Url;
 
 use super::git::Repository;
-use super::server::{self, Server};
+use super::server::{self, RocksServer};
 use crate::download::{self, Downloader};
-use crate::host::Host;
+use crate::host::SourceHost;
 
 /// The endings by which LuaRocks and kctl recognize the sources in a rock.
 const ENDINGS: [&str; 5] = [".tar.gz", ".tgz", ".tar", ".zip", ".lua"];
@@ -32,8 +32,8 @@ pub struct Rockspec<'a> {
     pub text: &'a [u8],
     pub source: &'a RockSource,
     /// Where the rockspec came from.
-    pub server: &'a Server,
-    pub host: &'a dyn Host,
+    pub server: &'a RocksServer,
+    pub host: &'a dyn SourceHost,
 }
 
 impl Rockspec<'_> {

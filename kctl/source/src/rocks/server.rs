@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_rocks::{MAX_MANIFEST, Manifest};
+use kctl_rocks::{MAX_MANIFEST, ServerManifest};
 use reqwest::header::HeaderMap;
 use reqwest::{StatusCode, Url};
 
 use super::cache;
-use crate::download::{self, Answer, Downloader, Failure, FailureKind};
+use crate::download::{self, DownloadFailure, DownloadResponse, Downloader, FailureKind};
 
 /// A file that no server has.
 const NONEXISTENT_FILE: &str = "kctl-absent-0-0.rockspec";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct RocksServer {
     /// The URL without its last slash, as plans and locks name it; for a bundle, its file.
     pub label: String,
     /// Selects the rocks of one user, which are below `manifests/USER`.
@@ -38,7 +38,7 @@ enum Location {
     Http(Url),
 }
 
-impl Server {
+impl RocksServer {
     fn new(label: String, location: Location) -> Self {
         Self {
             label,
@@ -177,7 +177,7 @@ impl Server {
         &self,
         http: &Downloader,
         names: &[&str],
-    ) -> Result<Manifest, Failure> {
+    ) -> Result<ServerManifest, DownloadFailure> {
         let mut worst = FailureKind::Missing.of(self.manifest_error(http, "it has no manifest"));
         for name in names {
             let failure = match self.read_manifest(http, name).await {
@@ -194,7 +194,11 @@ impl Server {
         Err(worst)
     }
 
-    async fn read_manifest(&self, http: &Downloader, name: &str) -> Result<Manifest, Failure> {
+    async fn read_manifest(
+        &self,
+        http: &Downloader,
+        name: &str,
+    ) -> Result<ServerManifest, DownloadFailure> {
         let relative_path = self.relative_path(name);
         match &self.location {
             Location::Http(base) => {
@@ -203,7 +207,7 @@ impl Server {
             }
             Location::Directory(path) | Location::Bundle(path) => {
                 let bytes = read_local_file(&path.join(relative_path), MAX_MANIFEST)?;
-                Manifest::parse(&bytes).map_err(|why| {
+                ServerManifest::parse(&bytes).map_err(|why| {
                     FailureKind::Refused.of(self.not_a_manifest_error(http, name, &why))
                 })
             }
@@ -216,7 +220,7 @@ impl Server {
         http: &Downloader,
         name: &str,
         url: Url,
-    ) -> Result<Manifest, Failure> {
+    ) -> Result<ServerManifest, DownloadFailure> {
         let cached = cache::read(&url);
         let conditions = cached
             .as_ref()
@@ -228,7 +232,7 @@ impl Server {
             // login page.
             if answer.url == url
                 && let Some(cached) = cached
-                && let Ok(manifest) = Manifest::parse(&cached.body)
+                && let Ok(manifest) = ServerManifest::parse(&cached.body)
             {
                 return Ok(manifest);
             }
@@ -236,7 +240,7 @@ impl Server {
         }
 
         ensure_success(&url, &answer)?;
-        let manifest = Manifest::parse(&answer.body).map_err(|why| {
+        let manifest = ServerManifest::parse(&answer.body).map_err(|why| {
             if is_web_page(&answer) {
                 let fault =
                     self.not_a_manifest_error(http, name, &describe_web_page(&url, &answer));
@@ -254,7 +258,7 @@ impl Server {
         http: &Downloader,
         name: &str,
         limit: u64,
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<Vec<u8>, DownloadFailure> {
         let url = match &self.location {
             Location::Directory(path) | Location::Bundle(path) => {
                 return read_local_file(&path.join(self.relative_path(name)), limit);
@@ -274,7 +278,7 @@ impl Server {
 
     /// Whether the failure only means that the file does not exist. After a 403 or a web page, this
     /// requests a file that certainly does not exist, to see whether the server answers alike.
-    pub async fn is_missing_file(&self, http: &Downloader, failure: &Failure) -> bool {
+    pub async fn is_missing_file(&self, http: &Downloader, failure: &DownloadFailure) -> bool {
         match failure.kind {
             FailureKind::Missing => true,
             FailureKind::Down | FailureKind::Refused => false,
@@ -319,7 +323,10 @@ impl Server {
 ///
 /// The caller may skip a server that is down. It must not skip a server that has first withheld a
 /// manifest, for example with a 403, so such a server counts as `Refused`.
-fn choose_failure_of_down_server(earlier: Failure, down: Failure) -> Failure {
+fn choose_failure_of_down_server(
+    earlier: DownloadFailure,
+    down: DownloadFailure,
+) -> DownloadFailure {
     match earlier.kind {
         FailureKind::Missing => down,
         _ => FailureKind::Refused.of(earlier.fault),
@@ -333,7 +340,7 @@ fn join(base: &Url, name: &str) -> Url {
     url
 }
 
-pub(super) fn read_local_file(path: &Path, limit: u64) -> Result<Vec<u8>, Failure> {
+pub(super) fn read_local_file(path: &Path, limit: u64) -> Result<Vec<u8>, DownloadFailure> {
     match kctl_net::file::read(path, limit) {
         Err(e) if e.kind() == std::io::ErrorKind::FileTooLarge => {
             Err(FailureKind::Refused.of(download::too_large_error(&path.to_string_lossy(), limit)))
@@ -351,7 +358,7 @@ pub(super) fn read_local_file(path: &Path, limit: u64) -> Result<Vec<u8>, Failur
     }
 }
 
-fn ensure_success(url: &Url, answer: &Answer) -> Result<(), Failure> {
+fn ensure_success(url: &Url, answer: &DownloadResponse) -> Result<(), DownloadFailure> {
     let kind = match answer.status {
         status if status.is_success() => return Ok(()),
         StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::BAD_REQUEST => FailureKind::Missing,
@@ -364,7 +371,7 @@ fn ensure_success(url: &Url, answer: &Answer) -> Result<(), Failure> {
 }
 
 /// Whether the answer looks like HTML. No rock, rockspec or manifest begins with `<`.
-pub(super) fn is_web_page(answer: &Answer) -> bool {
+pub(super) fn is_web_page(answer: &DownloadResponse) -> bool {
     let body = answer
         .body
         .strip_prefix("\u{feff}".as_bytes())
@@ -374,7 +381,7 @@ pub(super) fn is_web_page(answer: &Answer) -> bool {
 
 /// Classifies a web page that came in place of a file. After a redirect, kctl takes it for a login
 /// page. Without a redirect, it may also be the server's page for missing files.
-fn classify_web_page(url: &Url, answer: &Answer) -> FailureKind {
+fn classify_web_page(url: &Url, answer: &DownloadResponse) -> FailureKind {
     if answer.url == *url {
         FailureKind::Unclear
     } else {
@@ -382,7 +389,7 @@ fn classify_web_page(url: &Url, answer: &Answer) -> FailureKind {
     }
 }
 
-pub(super) fn describe_web_page(url: &Url, answer: &Answer) -> String {
+pub(super) fn describe_web_page(url: &Url, answer: &DownloadResponse) -> String {
     if answer.url == *url {
         "the server answers with a web page".into()
     } else {

@@ -19,27 +19,27 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::RockOrigin;
 use kctl_rocks::{Requirement, RockFile, full_name};
 
-use super::index::Index;
-use super::server::Server;
-use crate::download::{self, Credentials, Downloader};
-use crate::host::{Config, Host};
+use super::index::RockIndex;
+use super::server::RocksServer;
+use crate::download::{self, Downloader, RocksCredentials};
+use crate::host::{RocksSettings, SourceHost};
 
 pub const PUBLIC_SERVER: &str = "https://luarocks.org";
 
 /// The rocks servers of one command, and what it has read from them so far.
 #[derive(Debug)]
 pub struct Servers {
-    pub(crate) host: &'static dyn Host,
+    pub(crate) host: &'static dyn SourceHost,
     pub(crate) http: Downloader,
     /// Why kctl's configuration file could not be read.
     config_error: Option<Fault>,
     /// The servers, in the order in which they are asked.
-    list: Vec<Server>,
+    list: Vec<RocksServer>,
     list_source: ListSource,
     /// The origins of installed rocks, by the rock's name without its namespace.
     origins: BTreeMap<String, PinnedOrigin>,
-    /// The servers that were read already, by [`Server::address`].
-    indexes: BTreeMap<String, Index>,
+    /// The servers that were read already, by [`RocksServer::address`].
+    indexes: BTreeMap<String, RockIndex>,
 }
 
 /// Where the list of servers comes from.
@@ -56,13 +56,13 @@ enum ListSource {
 struct PinnedOrigin {
     namespace: Option<String>,
     /// `None` allows any server of the list, as when the command line names the servers.
-    server: Option<Server>,
+    server: Option<RocksServer>,
 }
 
 /// A file that a server lists.
 #[derive(Clone, Debug)]
 pub struct Offer {
-    pub server: Server,
+    pub server: RocksServer,
     pub file: RockFile,
 }
 
@@ -79,8 +79,8 @@ impl Servers {
     ///
     /// # Errors
     /// `CONFIG_INVALID`, `ADDRESS_INVALID`.
-    pub fn open(named: &[String], host: &'static dyn Host) -> Result<Self, Fault> {
-        let Config {
+    pub fn open(named: &[String], host: &'static dyn SourceHost) -> Result<Self, Fault> {
+        let RocksSettings {
             servers,
             credentials,
             directory,
@@ -91,7 +91,7 @@ impl Servers {
         let (list_source, list) = match (named, &servers[..]) {
             ([], []) => (
                 ListSource::Default,
-                vec![Server::parse(PUBLIC_SERVER, &directory)?],
+                vec![RocksServer::parse(PUBLIC_SERVER, &directory)?],
             ),
             ([], configured) => (ListSource::Recorded, parse_all(configured, &directory)?),
             // Paths on the command line are relative to the working directory.
@@ -121,12 +121,12 @@ impl Servers {
     }
 
     /// Replaces the list with the servers of a lock, a bundle or an installed release.
-    pub fn replace(&mut self, servers: Vec<Server>) {
+    pub fn replace(&mut self, servers: Vec<RocksServer>) {
         self.list = deduplicate(servers);
         self.list_source = ListSource::Recorded;
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &Server> {
+    pub fn all(&self) -> impl Iterator<Item = &RocksServer> {
         self.list.iter()
     }
 
@@ -179,14 +179,14 @@ impl Servers {
             origin_servers.push(server_of(origin)?);
         }
         let (public, private): (Vec<_>, Vec<_>) =
-            origin_servers.into_iter().partition(Server::is_public);
+            origin_servers.into_iter().partition(RocksServer::is_public);
         self.replace([preferred, private, public].concat());
         Ok(())
     }
 
     /// The servers that the user chose. If the plugin came from a private server, this makes sure
     /// that it is among them, and is asked before the public one.
-    fn list_preferred_servers(&self, plugin_server: Server) -> Vec<Server> {
+    fn list_preferred_servers(&self, plugin_server: RocksServer) -> Vec<RocksServer> {
         let mut list = if self.is_chosen_by_user() {
             self.list.clone()
         } else {
@@ -210,7 +210,7 @@ impl Servers {
 fn parse_credentials(
     files_by_server: &BTreeMap<String, PathBuf>,
     directory: &Path,
-) -> Result<Credentials, Fault> {
+) -> Result<RocksCredentials, Fault> {
     let mut entries = Vec::new();
     for (server, file) in files_by_server {
         let url = download::parse_url(server)
@@ -223,17 +223,17 @@ fn parse_credentials(
         })?;
         entries.push((url, directory.join(file)));
     }
-    Ok(Credentials(entries))
+    Ok(RocksCredentials(entries))
 }
 
-fn server_of(origin: &RockOrigin) -> Result<Server, Fault> {
-    Server::parse(&origin.server, Path::new("")).map_err(|fault| {
+fn server_of(origin: &RockOrigin) -> Result<RocksServer, Fault> {
+    RocksServer::parse(&origin.server, Path::new("")).map_err(|fault| {
         let message = format!("the origin of {}: {}", origin.rock, fault.message);
         Fault::new(fault.code, message).hint("name the rock's server with --rocks-server")
     })
 }
 
-fn deduplicate(servers: Vec<Server>) -> Vec<Server> {
+fn deduplicate(servers: Vec<RocksServer>) -> Vec<RocksServer> {
     let mut labels = BTreeSet::new();
     servers
         .into_iter()
@@ -241,9 +241,9 @@ fn deduplicate(servers: Vec<Server>) -> Vec<Server> {
         .collect()
 }
 
-fn parse_all(texts: &[String], directory: &Path) -> Result<Vec<Server>, Fault> {
+fn parse_all(texts: &[String], directory: &Path) -> Result<Vec<RocksServer>, Fault> {
     texts
         .iter()
-        .map(|text| Server::parse(text, directory))
+        .map(|text| RocksServer::parse(text, directory))
         .collect()
 }

@@ -2,7 +2,7 @@
 
 use kctl_client::client::AuthApi;
 use kctl_client::output::{Table, build_table, format_time};
-use kctl_client::{Client, CommandContext, Outcome};
+use kctl_client::{Client, CommandContext, CommandOutcome};
 use kctl_protocol::certificate::JoinRole;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
@@ -16,7 +16,7 @@ use crate::cli::{JoinTokenArgs, TokenCommand};
 /// `uses` limits how many machines may join with a token. Other tokens have this value.
 const NOT_FOR_JOINING: u32 = 0;
 
-pub(crate) async fn run(ctx: &CommandContext, command: TokenCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: TokenCommand) -> CommandOutcome {
     match command {
         TokenCommand::Create(args) => {
             let request = CreateTokenRequest {
@@ -102,7 +102,7 @@ pub(crate) async fn create_join_token(
     ctx: &CommandContext,
     role: JoinRole,
     args: JoinTokenArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let request = CreateTokenRequest {
         role: role.into(),
         group: args.group.clone(),

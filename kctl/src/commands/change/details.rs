@@ -5,7 +5,7 @@ use kctl_apply::inline_json::inline_json;
 use kctl_client::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
 use kctl_client::progress::description::describe;
 use kctl_client::query::fetch_config_history;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{
     AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange,
 };
@@ -34,7 +34,7 @@ pub(super) async fn print(
     details: ChangeDetails,
     plugin: Option<&str>,
     problems: &[AttentionView],
-) -> Outcome {
+) -> CommandOutcome {
     let change = details.change.unwrap_or_default();
     let mut steps = Vec::new();
     for (view, step) in change.steps.iter().zip(details.steps) {

@@ -10,7 +10,7 @@ use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::steps::{wait_for_end, wait_for_step};
 use kctl_client::progress::{outcome, verdict};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::operation::follow_operations;
 use kctl_install::summary::add_operations;
 use kctl_protocol::proto::v1::{ChangeView, OperationView};
@@ -33,7 +33,7 @@ pub(crate) async fn follow(
     ctx: &CommandContext,
     change: &ChangeView,
     flow: &FlowArgs,
-) -> Outcome<Followed> {
+) -> CommandOutcome<Followed> {
     let mut followed = Followed {
         change: change.clone(),
         ..Followed::default()
@@ -45,7 +45,11 @@ pub(crate) async fn follow(
     result.map(|()| followed)
 }
 
-async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &FlowArgs) -> Outcome {
+async fn follow_steps(
+    ctx: &CommandContext,
+    followed: &mut Followed,
+    flow: &FlowArgs,
+) -> CommandOutcome {
     for index in 0..followed.change.steps.len() {
         let Some(step) = wait_for_step(ctx, &mut followed.change, index, flow).await? else {
             break;
@@ -65,7 +69,7 @@ async fn follow_steps(ctx: &CommandContext, followed: &mut Followed, flow: &Flow
 }
 
 /// Fails unless the whole change is in effect, after explaining that on standard error.
-pub fn ensure_succeeded(ctx: &CommandContext, followed: &Followed) -> Outcome {
+pub fn ensure_succeeded(ctx: &CommandContext, followed: &Followed) -> CommandOutcome {
     let mut result = verdict::ensure_all_succeeded(&ctx.client, &followed.operations);
     for revision in &followed.revisions {
         result = result.and(revision.ensure_succeeded());

@@ -5,7 +5,7 @@ use kctl_apply::masking::{mask_change, mask_details};
 use kctl_client::client::ChangeApi;
 use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Table, build_table, format_age, format_time, or_dash};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{AttentionView, ChangeView, GetChangeRequest, ListChangesRequest};
@@ -16,14 +16,14 @@ use super::text::{build_rows, describe_outcome};
 use super::{details, explain_old_members};
 use crate::cli::HistoryArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: HistoryArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: HistoryArgs) -> CommandOutcome {
     match args.id {
         Some(id) => show(ctx, id, &args).await,
         None => list(ctx, &args).await,
     }
 }
 
-async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> Outcome {
+async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> CommandOutcome {
     let request = GetChangeRequest {
         group: args.group.clone(),
         id,
@@ -55,7 +55,7 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> Outcome {
     .await
 }
 
-async fn list(ctx: &CommandContext, args: &HistoryArgs) -> Outcome {
+async fn list(ctx: &CommandContext, args: &HistoryArgs) -> CommandOutcome {
     let request = ListChangesRequest {
         group: args.group.clone(),
         plugin: args.plugin.clone().unwrap_or_default(),

@@ -8,7 +8,7 @@ use kctl_install::konnect::adapt_answer;
 use kctl_install::operation::plan_to_json;
 use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepDetails, ChangeView, OperationView};
 use kctl_protocol::report::plan::{describe_step, title_undo};
-use kctl_protocol::report::{Line, Mark, Report};
+use kctl_protocol::report::{Mark, Report, ReportLine};
 use serde_json::{Value, json};
 
 pub(super) struct Plan {
@@ -45,7 +45,7 @@ impl Plan {
         let title = self
             .undone
             .iter()
-            .map(|undone| Line::new(Mark::Remark, title_undo(&self.change, undone)));
+            .map(|undone| ReportLine::new(Mark::Remark, title_undo(&self.change, undone)));
         Vec::from_iter(title.chain(steps.flat_map(|(view, step)| describe_step(view, step)))).into()
     }
 

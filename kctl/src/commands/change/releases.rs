@@ -2,10 +2,10 @@
 //! releases.
 
 use kctl_client::release::download;
-use kctl_client::{Client, Outcome};
-use kctl_install::release_diff::{FieldChange, compare};
+use kctl_client::{Client, CommandOutcome};
+use kctl_install::release_diff::{SchemaFieldDiff, compare};
 use kctl_package::Package;
-use kctl_package::diff::{self, Change, FileChange};
+use kctl_package::diff::{self, FileChange, FileChangeKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::ReleaseChangeView;
 use serde::Serialize;
@@ -24,18 +24,18 @@ pub(super) struct ReleaseDifferences {
 struct ChangedFile {
     plugin: String,
     path: String,
-    change: Change,
+    change: FileChangeKind,
 }
 
 #[derive(Serialize)]
 struct ChangedField {
     plugin: String,
     #[serde(flatten)]
-    field: FieldChange,
+    field: SchemaFieldDiff,
 }
 
 impl ReleaseDifferences {
-    pub async fn add(&mut self, client: &Client, release: &ReleaseChangeView) -> Outcome {
+    pub async fn add(&mut self, client: &Client, release: &ReleaseChangeView) -> CommandOutcome {
         let plugin = &release.plugin;
         match download_both(client, release).await {
             Ok((Some(old), Some(new))) => self.add_replacement(plugin, old, new)?,
@@ -53,7 +53,7 @@ impl ReleaseDifferences {
         Ok(())
     }
 
-    fn add_replacement(&mut self, plugin: &str, old: Package, new: Package) -> Outcome {
+    fn add_replacement(&mut self, plugin: &str, old: Package, new: Package) -> CommandOutcome {
         let difference = compare(&old.into(), &new.into())?;
         self.add_files(plugin, difference.files);
         for field in difference.fields {

@@ -9,9 +9,9 @@ use kctl_client::options::FlowArgs;
 use kctl_client::output::{adapt_for_people, adapt_suggestions, detail, render};
 use kctl_client::progress::{read_clock, show_news, show_plan, show_warnings};
 use kctl_client::request::choose_request_id;
-use kctl_client::{CliError, CommandContext, Outcome, confirmation, note};
+use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, note};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{ChangeDetails, UndoChangeRequest};
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -24,11 +24,11 @@ use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
 /// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOutcome {
     let flow = &args.flow;
     if args.overwrite {
         ctx.client
-            .require_level(Level::SEVEN, "--overwrite")
+            .require_level(FeatureLevel::SEVEN, "--overwrite")
             .await?;
     }
     let mut request = UndoChangeRequest {
@@ -74,7 +74,7 @@ async fn confirm(
     ctx: &CommandContext,
     request: &UndoChangeRequest,
     flow: &FlowArgs,
-) -> Outcome<u32> {
+) -> CommandOutcome<u32> {
     confirmation::ensure_terminal("an undo without an id")?;
     let dry_run = UndoChangeRequest {
         dry_run: true,
@@ -95,7 +95,7 @@ async fn send(
     ctx: &CommandContext,
     request: UndoChangeRequest,
     flow: &FlowArgs,
-) -> Outcome<ChangeDetails> {
+) -> CommandOutcome<ChangeDetails> {
     let group = &request.group;
     let alternative = format!(
         "{}; or {}",
@@ -129,7 +129,7 @@ pub(crate) async fn show_and_finish(
     ctx: &CommandContext,
     details: ChangeDetails,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let plan = Plan::new(details);
     if !flow.dry_run {
         show_plan(flow.progress, plan.to_report());
@@ -138,7 +138,7 @@ pub(crate) async fn show_and_finish(
 }
 
 /// Prints the plan of a dry run, the id with `--detach`, or follows the undo to its end.
-async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> Outcome {
+async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> CommandOutcome {
     show_warnings(flow.progress, &plan.warnings);
     let id = plan.change.id.to_string();
     if flow.dry_run || flow.detach {

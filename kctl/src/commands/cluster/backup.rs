@@ -6,17 +6,17 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use kctl_client::client::ClusterApi;
-use kctl_client::file::Target;
+use kctl_client::file::PathTarget;
 use kctl_client::output::Printer;
-use kctl_client::{CommandContext, Outcome};
-use kctl_control_plane::config::Config;
+use kctl_client::{CommandContext, CommandOutcome};
+use kctl_control_plane::config::MemberConfig;
 use kctl_net::file;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::BackupRequest;
 use kctl_storage::backup::restore::{self, RestoreOptions};
-use kctl_storage::backup::{Manifest, read};
+use kctl_storage::backup::{BackupManifest, read};
 use serde::Serialize;
 
 use crate::cli::RestoreArgs;
@@ -26,7 +26,7 @@ use crate::cli::RestoreArgs;
 struct BackupOutput<'a> {
     file: String,
     bytes: u64,
-    manifest: &'a Manifest,
+    manifest: &'a BackupManifest,
 }
 
 fn write_error(path: &Path, e: impl std::fmt::Display) -> Fault {
@@ -35,7 +35,7 @@ fn write_error(path: &Path, e: impl std::fmt::Display) -> Fault {
 
 /// Writes the backup to a temporary file, verifies it, then renames it. So a file at `path` is
 /// always complete.
-pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Outcome {
+pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> CommandOutcome {
     if path.exists() && !force {
         return Err(Fault::new(
             Code::BACKUP_EXISTS,
@@ -45,11 +45,11 @@ pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Out
         .into());
     }
 
-    let target = Target::of(path).map_err(|e| write_error(path, e))?;
+    let target = PathTarget::of(path).map_err(|e| write_error(path, e))?;
     // A stream is a device or a pipe. A rename would destroy it, so it gets a copy instead.
     let temporary = match &target {
-        Target::File(file) => file::create_temp_beside(file, 0o600),
-        Target::Stream => tempfile::NamedTempFile::new(),
+        PathTarget::File(file) => file::create_temp_beside(file, 0o600),
+        PathTarget::Stream => tempfile::NamedTempFile::new(),
     };
     let mut temporary = temporary.map_err(|e| write_error(path, e))?;
     let mut stream = ctx
@@ -68,8 +68,8 @@ pub(crate) async fn write(ctx: &CommandContext, path: &Path, force: bool) -> Out
 
     let backup = read::inspect(temporary.path())?;
     let written = match &target {
-        Target::File(file) => file::commit(temporary, file),
-        Target::Stream => copy_to_stream(temporary.path(), path),
+        PathTarget::File(file) => file::commit(temporary, file),
+        PathTarget::Stream => copy_to_stream(temporary.path(), path),
     };
     written.map_err(|e| write_error(path, e))?;
     print_backup(&ctx.printer, path, &backup.manifest)
@@ -91,12 +91,12 @@ fn copy_to_stream(file: &Path, stream: &Path) -> io::Result<()> {
     io::copy(&mut File::open(file)?, &mut File::create(stream)?).map(drop)
 }
 
-pub fn inspect(printer: &Printer, path: &Path) -> Outcome {
+pub fn inspect(printer: &Printer, path: &Path) -> CommandOutcome {
     let backup = read::inspect(path)?;
     print_backup(printer, path, &backup.manifest)
 }
 
-fn print_backup(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome {
+fn print_backup(printer: &Printer, path: &Path, manifest: &BackupManifest) -> CommandOutcome {
     let bytes = std::fs::metadata(path)?.len();
     let output = BackupOutput {
         file: path.display().to_string(),
@@ -108,7 +108,7 @@ fn print_backup(printer: &Printer, path: &Path, manifest: &Manifest) -> Outcome 
     })
 }
 
-fn describe_backup(path: &Path, bytes: u64, manifest: &Manifest) -> String {
+fn describe_backup(path: &Path, bytes: u64, manifest: &BackupManifest) -> String {
     let mut out = format!(
         "✔ {} is complete: {bytes} bytes, written {} by kctl {}\n  \
          epoch {}, log index {}, {}, {}\n",
@@ -134,8 +134,8 @@ fn describe_backup(path: &Path, bytes: u64, manifest: &Manifest) -> String {
     out
 }
 
-pub fn restore(printer: &Printer, args: &RestoreArgs) -> Outcome {
-    let config = Config::load(&args.config)?;
+pub fn restore(printer: &Printer, args: &RestoreArgs) -> CommandOutcome {
+    let config = MemberConfig::load(&args.config)?;
     let options = RestoreOptions {
         id: config.id,
         data_dir: args

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use kctl_client::client::AuthApi;
 use kctl_client::query::who_am_i;
-use kctl_client::{CommandContext, Outcome, file};
+use kctl_client::{CommandContext, CommandOutcome, file};
 use kctl_net::tls::Authority;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::RotateAuthorityRequest;
 
 use crate::cli::{CaCommand, RotateArgs};
 
-pub(crate) async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, command: CaCommand) -> CommandOutcome {
     match command {
         CaCommand::Show => ctx
             .printer
@@ -20,7 +20,7 @@ pub(crate) async fn run(ctx: &CommandContext, command: CaCommand) -> Outcome {
     }
 }
 
-async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
+async fn rotate(ctx: &CommandContext, args: RotateArgs) -> CommandOutcome {
     let RotateArgs {
         retire,
         ca_file,
@@ -38,7 +38,9 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> Outcome {
     if ca_file.is_some() {
         // Check the files here, before the key is sent.
         Authority::from_pem(&certificate, key.clone())?;
-        ctx.client.require_level(Level::THREE, "--ca-file").await?;
+        ctx.client
+            .require_level(FeatureLevel::THREE, "--ca-file")
+            .await?;
     }
 
     let request = RotateAuthorityRequest {

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use kctl_client::client::AuthApi;
-use kctl_client::context::{self, Context};
+use kctl_client::context::{self, ClusterContext};
 use kctl_client::context_choice::choose_name;
 use kctl_client::global_flags::Global;
-use kctl_client::{CliError, CommandContext, Outcome, plain_note};
+use kctl_client::{CliError, CommandContext, CommandOutcome, plain_note};
 use kctl_protocol::proto::v1::EncryptRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
 use serde_json::json;
@@ -22,7 +22,7 @@ pub(crate) async fn run(
     reason: String,
     force: bool,
     timeout: Duration,
-) -> Outcome {
+) -> CommandOutcome {
     let name = choose_name(global)?;
     let poller = Poller::every(POLL_INTERVAL).for_at_most(timeout);
     let mut last_printed = Vec::new();
@@ -37,7 +37,7 @@ pub(crate) async fn run(
         // Save the token at once: later responses do not repeat it.
         if !response.token.is_empty() {
             let to_https = |url: &String| url.replacen("http://", "https://", 1);
-            let context = Context {
+            let context = ClusterContext {
                 endpoints: ctx.client.context.endpoints.iter().map(to_https).collect(),
                 ca: Some(response.trusted.clone()),
                 token: Some(response.token.clone()),

@@ -19,23 +19,23 @@ use kctl_client::client::ClusterApi;
 use kctl_client::global_flags::Global;
 use kctl_client::output::Printer;
 use kctl_client::paths::MEMBER_CONFIG;
-use kctl_client::{Client, Outcome, context, plain_note};
+use kctl_client::{Client, CommandOutcome, context, plain_note};
 use kctl_control_plane::access::{CertificateNames, identity};
-use kctl_control_plane::config::Config;
+use kctl_control_plane::config::MemberConfig;
 use kctl_net::endpoint::host_of;
 use kctl_net::network::Tcp;
 use kctl_net::tls::{self, Material};
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::member_state::MemberRole;
 use kctl_protocol::proto::v1::{ClusterView, IdentifyRequest, MemberView};
-use kctl_setup::address::Host;
-use kctl_setup::execute::{self, Role, create_directory};
+use kctl_setup::address::HostAddress;
+use kctl_setup::execute::{self, SetupRole, create_directory};
 use kctl_setup::files::Service;
 use kctl_setup::join::JoinToken;
 use kctl_setup::machine::{self, write_error};
-use kctl_setup::plan::{self, Account, MemberFacts};
+use kctl_setup::plan::{self, MemberFacts, SystemAccount};
 use kctl_setup::service::POLL_INTERVAL;
 use serde::Serialize;
 
@@ -58,15 +58,23 @@ struct InitializedMember {
 /// The member that this command sets up.
 struct Member<'a> {
     global: &'a Global,
-    config: Config,
+    config: MemberConfig,
     /// Its gRPC URL.
     url: String,
     /// `None` for the first member.
     token: Option<JoinToken>,
 }
 
-pub(crate) async fn run(global: &Global, printer: &Printer, args: MemberInitArgs) -> Outcome {
-    let host = args.address.as_deref().map(Host::parse).transpose()?;
+pub(crate) async fn run(
+    global: &Global,
+    printer: &Printer,
+    args: MemberInitArgs,
+) -> CommandOutcome {
+    let host = args
+        .address
+        .as_deref()
+        .map(HostAddress::parse)
+        .transpose()?;
     let token = args
         .join_token
         .as_deref()
@@ -128,7 +136,7 @@ fn conflict_error(message: String, hint: &str) -> Fault {
     .hint(hint)
 }
 
-fn start_over_hint(config: &Config) -> String {
+fn start_over_hint(config: &MemberConfig) -> String {
     let id = config.id;
     let data_dir = config.data_dir.display();
     format!(
@@ -139,13 +147,13 @@ fn start_over_hint(config: &Config) -> String {
 
 /// The account that owns existing Raft data. The member keeps running as that account, even if it
 /// is not kctl's system user.
-fn find_data_owner(data_dir: &Path, system_uid: Option<u32>) -> Account {
+fn find_data_owner(data_dir: &Path, system_uid: Option<u32>) -> SystemAccount {
     match data_dir.metadata() {
-        Ok(metadata) if Some(metadata.uid()) != system_uid => Account::Owner {
+        Ok(metadata) if Some(metadata.uid()) != system_uid => SystemAccount::Owner {
             uid: metadata.uid(),
             gid: metadata.gid(),
         },
-        _ => Account::SystemUser,
+        _ => SystemAccount::SystemUser,
     }
 }
 
@@ -160,7 +168,7 @@ impl Member<'_> {
     }
 
     /// Creates the commands with which other machines join. That needs the administrator's login.
-    async fn create_invitations(&self) -> Outcome<Invitations> {
+    async fn create_invitations(&self) -> CommandOutcome<Invitations> {
         let client = login::find_admin_client(&self.url, &self.certificates()?).await?;
         let client = client.ok_or_else(|| login::not_logged_in_error(&self.url))?;
         Ok(Invitations::create(&client).await?)
@@ -168,7 +176,7 @@ impl Member<'_> {
 
     /// Checks the join token, and collects what the plan depends on. `new_config` is the text of
     /// member.toml if that file has yet to be written.
-    async fn gather_facts(&self, new_config: Option<String>) -> Outcome<MemberFacts> {
+    async fn gather_facts(&self, new_config: Option<String>) -> CommandOutcome<MemberFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
         let has_raft_data = identity::has_store(config);
@@ -193,7 +201,7 @@ impl Member<'_> {
         let account = if has_raft_data {
             find_data_owner(&config.data_dir, user.map(|(uid, _gid)| uid))
         } else {
-            Account::SystemUser
+            SystemAccount::SystemUser
         };
 
         let is_configured = new_config.is_none();
@@ -206,12 +214,16 @@ impl Member<'_> {
             user_exists: user.is_some(),
             needs_certificate: self.token.is_some() && !is_certified,
             is_first: self.token.is_none(),
-            is_on_loopback: Host::parse(host_of(&self.url)?)?.is_loopback(),
+            is_on_loopback: HostAddress::parse(host_of(&self.url)?)?.is_loopback(),
         })
     }
 
     /// Rejects a token of another cluster than the one that issued this member's certificate.
-    async fn ensure_same_cluster(&self, token: &JoinToken, certificates: &Material) -> Outcome {
+    async fn ensure_same_cluster(
+        &self,
+        token: &JoinToken,
+        certificates: &Material,
+    ) -> CommandOutcome {
         if token.is_from_cluster_of(certificates).await? {
             return Ok(());
         }
@@ -278,14 +290,14 @@ impl Member<'_> {
 }
 
 /// The steps of the plan that are specific to a member. [`execute::run`] calls them.
-impl Role for Member<'_> {
+impl SetupRole for Member<'_> {
     async fn join(&self) -> Result<(), Fault> {
         // The first member has no cluster to join.
         let Some(token) = &self.token else {
             return Ok(());
         };
         let names = CertificateNames::from_config(&self.config)?;
-        let subject = Subject::Member(self.config.id);
+        let subject = CertificateSubject::Member(self.config.id);
         // Only agents identify their installation with a nonce.
         let nonce = String::new();
 
@@ -314,7 +326,7 @@ impl Role for Member<'_> {
         }
     }
 
-    async fn log_in(&self) -> Outcome {
+    async fn log_in(&self) -> CommandOutcome {
         if login::find_admin_client(&self.url, &self.certificates()?)
             .await?
             .is_some()

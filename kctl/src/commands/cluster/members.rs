@@ -6,7 +6,7 @@ use std::time::Duration;
 use kctl_client::client::ClusterApi;
 use kctl_client::options::ProgressStyle;
 use kctl_client::progress::WaitThrottle;
-use kctl_client::{CliError, CommandContext, Outcome, confirmation, plain_note};
+use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, plain_note};
 use kctl_protocol::member_state::MemberRole;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{
@@ -57,7 +57,7 @@ impl Goal {
     }
 }
 
-pub(crate) async fn list(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn list(ctx: &CommandContext) -> CommandOutcome {
     let view = ctx.client.cluster().await?;
     ctx.printer.print_list(
         &view.members,
@@ -66,7 +66,11 @@ pub(crate) async fn list(ctx: &CommandContext) -> Outcome {
     )
 }
 
-pub(crate) async fn join(ctx: &CommandContext, address: String, args: MemberArgs) -> Outcome {
+pub(crate) async fn join(
+    ctx: &CommandContext,
+    address: String,
+    args: MemberArgs,
+) -> CommandOutcome {
     let request = JoinRequest {
         address,
         reason: args.reason.text.clone(),
@@ -76,7 +80,12 @@ pub(crate) async fn join(ctx: &CommandContext, address: String, args: MemberArgs
     wait_for_change(ctx, &change, &args, Goal::Voter).await
 }
 
-pub(crate) async fn remove(ctx: &CommandContext, id: u64, args: MemberArgs, yes: bool) -> Outcome {
+pub(crate) async fn remove(
+    ctx: &CommandContext,
+    id: u64,
+    args: MemberArgs,
+    yes: bool,
+) -> CommandOutcome {
     if !yes && !args.dry_run {
         confirmation::ensure_terminal("removing a member")?;
         plain_note!(
@@ -99,7 +108,7 @@ async fn wait_for_change(
     change: &MemberChange,
     args: &MemberArgs,
     goal: Goal,
-) -> Outcome {
+) -> CommandOutcome {
     let id = change.id;
     let print_result = |text: &str| {
         ctx.printer
@@ -134,7 +143,7 @@ async fn wait_for_change(
     print_result(&format!(" {}", goal.describe_result()))
 }
 
-pub(crate) async fn transfer(ctx: &CommandContext, id: Option<u64>) -> Outcome {
+pub(crate) async fn transfer(ctx: &CommandContext, id: Option<u64>) -> CommandOutcome {
     let request = TransferLeaderRequest { id };
     let response = ctx
         .client

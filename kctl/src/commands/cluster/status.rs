@@ -2,10 +2,10 @@
 
 use kctl_client::output::{Table, build_table, with_symbol};
 use kctl_client::query::get_cluster;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::ClusterView;
 
-pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext) -> CommandOutcome {
     let view = get_cluster(&ctx.client).await?;
     ctx.printer.print_value(&view, "cluster", || {
         ctx.printer.render_table(&member_table(&view))

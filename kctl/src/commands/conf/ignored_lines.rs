@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_conf_editor::kong_conf::{KongConf, intended_names, names_without_custom_plugins};
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_protocol::codes::Code;
@@ -18,7 +18,7 @@ use crate::cli::ConfFileArgs;
 const CUSTOM_PLUGINS: &str = "custom_plugins";
 
 /// Fails if Kong ignores or misreads the list of plugins, which is the setting `key`.
-pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> Outcome {
+pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> CommandOutcome {
     let Some(kong_conf) = conf.as_conf() else {
         return Ok(());
     };
@@ -47,7 +47,7 @@ pub fn ensure_list_is_read(args: &ConfFileArgs, conf: &NodeConf, key: &str) -> O
 
 /// Fails if the file has its plugins in `custom_plugins`, and `--kong` is missing. Only a Kong
 /// before 1.0 reads that setting, so kctl cannot tell which list to edit.
-fn ensure_version_is_clear(args: &ConfFileArgs, kong_conf: &KongConf, key: &str) -> Outcome {
+fn ensure_version_is_clear(args: &ConfFileArgs, kong_conf: &KongConf, key: &str) -> CommandOutcome {
     if args.kong.is_some() {
         return Ok(());
     }

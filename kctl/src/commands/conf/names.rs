@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_conf_editor::dialect::{Dialect, KongVersion};
 use kctl_conf_editor::kong_conf::intended_names;
 use kctl_conf_editor::node_conf::NodeConf;
@@ -16,7 +16,7 @@ use super::format_file_options;
 use crate::cli::{ConfEditArgs, ConfFileArgs};
 
 /// Validates the names on the command line. `verb` is the subcommand, for the hint.
-pub fn validate(verb: &str, args: &ConfEditArgs) -> Outcome<BTreeSet<String>> {
+pub fn validate(verb: &str, args: &ConfEditArgs) -> CommandOutcome<BTreeSet<String>> {
     for name in &args.names {
         check_name(name).map_err(|error| add_hint(error, verb, args))?;
     }
@@ -65,7 +65,7 @@ pub fn ensure_not_only_bundled(
     args: &ConfFileArgs,
     conf: &NodeConf,
     remove: &BTreeSet<String>,
-) -> Outcome {
+) -> CommandOutcome {
     let listed = conf.plugins().unwrap_or_default();
     let Some(name) = remove
         .iter()

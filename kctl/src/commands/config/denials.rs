@@ -1,13 +1,13 @@
 //! `kctl config accept`: accepts that a change denies requests which used to succeed.
 
 use kctl_client::client::ConfigApi;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{AcceptConfigsRequest, DenialsView};
 
 use crate::cli::ConfigAcceptArgs;
 
-pub(crate) async fn accept(ctx: &CommandContext, args: ConfigAcceptArgs) -> Outcome {
+pub(crate) async fn accept(ctx: &CommandContext, args: ConfigAcceptArgs) -> CommandOutcome {
     let dry_run = args.change.dry_run;
     let request = AcceptConfigsRequest {
         group: args.group.group,

@@ -1,25 +1,25 @@
 //! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
 
-use kctl_apply::files::Files;
+use kctl_apply::files::MergedDeckFiles;
 use kctl_apply::plan::releases::Timing;
-use kctl_apply::plan::{self, Plan};
+use kctl_apply::plan::{self, ApplyPlan};
 use kctl_apply::plugins::PluginChanges;
 use kctl_apply::report::{print_error_for_scripts, read_files_or_report};
 use kctl_apply::saved_plan;
 use kctl_client::options::FlowArgs;
 use kctl_client::output::warn;
-use kctl_client::{CliError, CommandContext, Outcome};
-use kctl_install::rehearse::Rehearsals;
+use kctl_client::{CliError, CommandContext, CommandOutcome};
+use kctl_install::rehearse::RehearsalResults;
 use kctl_protocol::codes::Code;
 use kctl_state::state::batch::MAX_BATCH;
 
 use crate::cli::DiffArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: DiffArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: DiffArgs) -> CommandOutcome {
     print_error_for_scripts(ctx, show_differences(ctx, args).await)
 }
 
-async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
+async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> CommandOutcome {
     if args.files.files.is_empty() {
         return Err(CliError::usage(
             Code::TARGET_REQUIRED,
@@ -29,7 +29,7 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
     }
 
     // A diff never changes anything, so its errors need not say what it has changed.
-    let mut files = Files {
+    let mut files = MergedDeckFiles {
         failure_note: "",
         ..read_files_or_report(ctx, &args.files)?
     };
@@ -70,7 +70,11 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> Outcome {
 }
 
 /// Adds the rehearsals of the whole change and of its upgrades to the plan.
-async fn rehearse(ctx: &CommandContext, changes: &PluginChanges, plan: &mut Plan) -> Outcome {
+async fn rehearse(
+    ctx: &CommandContext,
+    changes: &PluginChanges,
+    plan: &mut ApplyPlan,
+) -> CommandOutcome {
     let whole = plan.rehearse(ctx, changes).await;
     let mut upgrades = Vec::new();
     for (plugin, install) in changes.installs.iter().zip(&plan.report.installs) {
@@ -83,7 +87,7 @@ async fn rehearse(ctx: &CommandContext, changes: &PluginChanges, plan: &mut Plan
     }
 
     let outcome = whole.rehearsal.clone().unwrap_or_default().differences;
-    let mut rehearsals = Rehearsals::default();
+    let mut rehearsals = RehearsalResults::default();
     for batch in upgrades.chunks(MAX_BATCH) {
         // Each batch needs a new request id, or the leader would take it for a retry.
         let mut options = changes.fresh_options();

@@ -9,14 +9,14 @@ use kctl_client::options::FlowArgs;
 use kctl_client::output::replace_controls;
 use kctl_client::progress::show_warnings;
 use kctl_client::request::read_max_watch;
-use kctl_client::{CliError, CommandContext, Outcome, confirmation};
+use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation};
 use kctl_kong_config::message::{parse_entry, parse_patch, to_message};
 use kctl_kong_config::patch::parse_value;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigState;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, Assignment, ConfigPatch, ConfigScope, ConfigView, ConfigsRequest,
     ListConfigsRequest, PluginConfig,
@@ -30,7 +30,7 @@ use super::show::{
 use crate::cli::{ConfigIdsArgs, ConfigSetArgs, ConfigWatchArgs, ScopeArgs};
 
 /// Updates the plugin's configuration with this scope, or creates one.
-pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcome {
+pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> CommandOutcome {
     let group = &args.group.group;
     if args.enabled == Some(false)
         && find_in_scope(ctx, group, &args.plugin, &args.scope)
@@ -40,7 +40,9 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Outcom
         warn_of_enabled_configs(ctx, &args).await?;
     }
     if args.restore {
-        ctx.client.require_level(Level::SEVEN, "--restore").await?;
+        ctx.client
+            .require_level(FeatureLevel::SEVEN, "--restore")
+            .await?;
         // The fix from the status must run as printed.
         args.flow.yes |= !confirmation::has_terminal();
     }
@@ -87,8 +89,8 @@ async fn try_patches(
     patches: Vec<ConfigPatch>,
     flow: &FlowArgs,
     watch: &ConfigWatchArgs,
-) -> Outcome<bool> {
-    if ctx.client.level().await? < Level::SEVEN {
+) -> CommandOutcome<bool> {
+    if ctx.client.level().await? < FeatureLevel::SEVEN {
         return Ok(false);
     }
     let may_fall_back = patches.iter().all(|patch| !patch.restore);
@@ -105,7 +107,7 @@ async fn try_patches(
 }
 
 /// A new, disabled configuration turns nothing off, because Kong ignores it.
-async fn warn_of_enabled_configs(ctx: &CommandContext, args: &ConfigSetArgs) -> Outcome {
+async fn warn_of_enabled_configs(ctx: &CommandContext, args: &ConfigSetArgs) -> CommandOutcome {
     let plugin = &args.plugin;
     let group = &args.group.group;
     let scopes: Vec<_> = fetch_configs(ctx, group)
@@ -135,7 +137,7 @@ async fn apply_request(
     request: ConfigsRequest,
     flow: &FlowArgs,
     watch: &ConfigWatchArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let apply = ApplyConfigsRequest {
         configs: Some(request),
         no_traffic_check: watch.check.no_traffic_check,
@@ -152,7 +154,7 @@ async fn find_in_scope(
     group: &str,
     plugin: &str,
     scope: &ScopeArgs,
-) -> Outcome<Option<ConfigView>> {
+) -> CommandOutcome<Option<ConfigView>> {
     let wanted = build_empty_config(plugin, scope);
     let listing = ListConfigsRequest {
         group: group.to_owned(),
@@ -193,7 +195,7 @@ fn has_same_plugin_and_scope(view: &ConfigView, wanted: &PluginConfig) -> bool {
 async fn find_named_configs(
     ctx: &CommandContext,
     args: &ConfigIdsArgs,
-) -> Outcome<Vec<ConfigView>> {
+) -> CommandOutcome<Vec<ConfigView>> {
     let existing = fetch_configs(ctx, &args.group.group).await?;
     let mut views = Vec::new();
     for name in &args.ids {
@@ -243,7 +245,7 @@ fn explain_missing_config(name: &str, args: &ConfigIdsArgs, existing: &[ConfigVi
     Fault::new(Code::CONFIG_NOT_FOUND, message).hint(list)
 }
 
-pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
+pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> CommandOutcome {
     let views = find_named_configs(ctx, &args).await?;
     if let Some(unmanaged) = views.iter().find(|view| !view.managed) {
         let id = unmanaged
@@ -277,7 +279,7 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome
 }
 
 /// Makes kctl manage configurations that were created without it.
-pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> Outcome {
+pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> CommandOutcome {
     let views = find_named_configs(ctx, &args).await?;
     let configs: Vec<_> = views.into_iter().filter_map(|view| view.config).collect();
     let request = ConfigsRequest {

@@ -1,17 +1,17 @@
 //! `kctl config history`: lists the revisions of a group's plugin configurations.
 
 use kctl_apply::environment::EnvValues;
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_client::output::{
     Table, adapt_suggestions, build_table, format_time, or_dash, prefix_lines, replace_controls,
 };
 use kctl_client::query::fetch_config_history;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::ConfigRevisionView;
 
 use crate::commands::change::text::build_rows;
 
-pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, group: &str) -> CommandOutcome {
     let mut history = fetch_config_history(&ctx.client, group).await?;
     let values = EnvValues::without_files();
     for line in history
@@ -21,7 +21,7 @@ pub(crate) async fn run(ctx: &CommandContext, group: &str) -> Outcome {
     {
         *line = values.mask_text(line);
     }
-    let wide = ctx.printer.format == Format::Wide;
+    let wide = ctx.printer.format == OutputFormat::Wide;
     ctx.printer.print_data(&history, "config", || {
         let mut text = ctx.printer.render_table(&table(&history.revisions, wide));
         text += &prefix_lines("", history.revisions.iter().filter_map(explain_state));

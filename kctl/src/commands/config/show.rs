@@ -12,7 +12,7 @@ use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Table, build_table, warn, with_symbol};
 use kctl_client::query::group_plugins;
 use kctl_client::request::group_name;
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_kong_config::deck;
 use kctl_kong_config::message::parse_entry;
 use kctl_protocol::codes::Code;
@@ -55,7 +55,7 @@ async fn request_configs(
     Ok(ctx.client.unary(ConfigApi::list, request).await?.configs)
 }
 
-pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome {
+pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> CommandOutcome {
     let mut views = fetch_configs(ctx, &args.group.group).await?;
     warn_of_ordering(ctx, &args.group.group, &views).await;
     if args.managed {
@@ -70,7 +70,11 @@ pub(crate) async fn list(ctx: &CommandContext, args: ConfigListArgs) -> Outcome 
     print(ctx, &views, || table(&views))
 }
 
-fn print(ctx: &CommandContext, views: &[ConfigView], table: impl FnOnce() -> Table) -> Outcome {
+fn print(
+    ctx: &CommandContext,
+    views: &[ConfigView],
+    table: impl FnOnce() -> Table,
+) -> CommandOutcome {
     let output: Vec<_> = views.iter().map(inline_json).collect();
     let name = |view: &Value| {
         format!(
@@ -200,7 +204,7 @@ pub fn matches_scope(config: &PluginConfig, args: &ScopeArgs) -> bool {
         .all(|(filter, part)| filter.as_ref().is_none_or(|name| name == part))
 }
 
-pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> Outcome {
+pub(crate) async fn get(ctx: &CommandContext, args: ConfigGetArgs) -> CommandOutcome {
     let request_scope = args.effective.then(|| parse_scope(&args.scope));
     let is_scope_missing = request_scope == Some(ConfigScope::default());
     if is_scope_missing {
@@ -287,7 +291,7 @@ fn effective_table(views: &[ConfigView]) -> Table {
     )
 }
 
-pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> Outcome {
+pub(crate) async fn export(ctx: &CommandContext, args: ConfigExportArgs) -> CommandOutcome {
     let mut views = request_configs(ctx, &args.group.group, args.with_secrets, None).await?;
     let unmanaged = views.iter().filter(|view| !view.managed).count();
     if unmanaged > 0 {
@@ -317,7 +321,7 @@ fn describe_unmanaged(count: usize, args: &ConfigExportArgs) -> String {
 }
 
 /// The section of a decK file that asks for the group's plugins in their installed versions.
-async fn describe_installed_plugins(ctx: &CommandContext, group: &str) -> Outcome<String> {
+async fn describe_installed_plugins(ctx: &CommandContext, group: &str) -> CommandOutcome<String> {
     let installed = group_plugins(ctx, group_name(group)).await?;
     let requirements = installed.into_iter().map(|plugin| deck::PluginRequirement {
         name: plugin.name,
@@ -329,7 +333,7 @@ async fn describe_installed_plugins(ctx: &CommandContext, group: &str) -> Outcom
 }
 
 /// Prints the YAML unchanged in the default format, `table`, and converts it for any other.
-fn print_deck_file(ctx: &CommandContext, yaml: &str) -> Outcome {
+fn print_deck_file(ctx: &CommandContext, yaml: &str) -> CommandOutcome {
     if ctx.printer.is_table() {
         return ctx.printer.print_text(yaml);
     }

@@ -5,16 +5,16 @@ use kctl_apply::report::DiffOutput;
 use kctl_client::client::ConfigApi;
 use kctl_client::progress::show_plan;
 use kctl_client::request::{choose_request_id, read_max_watch};
-use kctl_client::{CommandContext, Outcome};
-use kctl_protocol::level::Level;
+use kctl_client::{CommandContext, CommandOutcome};
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::UndoConfigsRequest;
 
 use crate::cli::ConfigUndoArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> CommandOutcome {
     if args.overwrite {
         ctx.client
-            .require_level(Level::SEVEN, "--overwrite")
+            .require_level(FeatureLevel::SEVEN, "--overwrite")
             .await?;
     }
     let request = UndoConfigsRequest {

@@ -35,14 +35,14 @@ const HOP_BY_HOP: [HeaderName; 7] = [
     header::UPGRADE,
 ];
 
-pub struct Members {
+pub struct DashboardMembers {
     client: Client,
     credentials: HeaderMap,
     /// URLs of the members' HTTP endpoints. The member that answered last comes first.
     urls: Mutex<Vec<String>>,
 }
 
-impl Members {
+impl DashboardMembers {
     /// Asks the cluster for its members, and checks that one of them serves the dashboard.
     pub async fn find(client: Client) -> Result<Self, Fault> {
         let mut credentials = client.headers()?;

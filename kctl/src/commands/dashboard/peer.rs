@@ -14,12 +14,12 @@ const ESTABLISHED: &str = "01";
 const UID_COLUMN: usize = 7;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct LocalPeer {
     /// Absent if the kernel does not list the socket, as for a Windows browser in front of WSL.
     pub uid: Option<u32>,
 }
 
-impl Connected<IncomingStream<'_, TcpListener>> for Peer {
+impl Connected<IncomingStream<'_, TcpListener>> for LocalPeer {
     fn connect_info(stream: IncomingStream<'_, TcpListener>) -> Self {
         let (&SocketAddr::V4(from), Ok(SocketAddr::V4(to))) =
             (stream.remote_addr(), stream.io().local_addr())

@@ -14,17 +14,17 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use tokio::net::TcpListener;
 
-use super::members::Members;
-use super::peer::Peer;
-use super::session::{LOGIN_PATH, Login, Session};
+use super::members::DashboardMembers;
+use super::peer::LocalPeer;
+use super::session::{DashboardSession, LOGIN_PATH, Login};
 
 /// The largest form to forward. Members accept less.
 const MAX_FORM_BYTES: usize = 1 << 20;
 const FORM_CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 
 struct Proxy {
-    session: Session,
-    members: Members,
+    session: DashboardSession,
+    members: DashboardMembers,
 }
 
 /// An answer of the proxy itself.
@@ -62,22 +62,22 @@ impl IntoResponse for Rejection {
 
 pub(crate) async fn serve(
     listener: TcpListener,
-    session: Session,
-    members: Members,
+    session: DashboardSession,
+    members: DashboardMembers,
 ) -> std::io::Result<()> {
     let router = Router::new()
         .fallback(handle_request)
         .with_state(Arc::new(Proxy { session, members }));
     axum::serve(
         listener,
-        router.into_make_service_with_connect_info::<Peer>(),
+        router.into_make_service_with_connect_info::<LocalPeer>(),
     )
     .await
 }
 
 async fn handle_request(
     State(proxy): State<Arc<Proxy>>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
+    ConnectInfo(peer): ConnectInfo<LocalPeer>,
     request: Request,
 ) -> Result<Response, Rejection> {
     let (head, body) = request.into_parts();
@@ -115,7 +115,11 @@ async fn handle_request(
         .map_err(|fault| Rejection(StatusCode::BAD_GATEWAY, fault))
 }
 
-fn log_in(session: &Session, secret: &str, peer: Peer) -> Result<Response, Rejection> {
+fn log_in(
+    session: &DashboardSession,
+    secret: &str,
+    peer: LocalPeer,
+) -> Result<Response, Rejection> {
     match session.log_in(secret, peer) {
         Login::Accepted(cookie) => {
             Ok(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response())

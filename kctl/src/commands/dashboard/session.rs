@@ -10,19 +10,19 @@ use axum::http::HeaderMap;
 use kctl_net::cookies;
 use kctl_protocol::digest::Digest;
 
-use super::peer::Peer;
+use super::peer::LocalPeer;
 
 /// The path of the link, before its secret.
 pub const LOGIN_PATH: &str = "/kctl-login/";
 
-pub struct Session {
+pub struct DashboardSession {
     link_secret: String,
     /// Has the port in it, so that the proxies of two clusters do not overwrite each other's
     /// cookie.
     cookie_name: String,
     cookie_secret: String,
     /// Who opened the link.
-    owner: OnceLock<Peer>,
+    owner: OnceLock<LocalPeer>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ fn is_same(given: &str, secret: &str) -> bool {
     Digest::of(given.as_bytes()) == Digest::of(secret.as_bytes())
 }
 
-impl Session {
+impl DashboardSession {
     pub fn new(port: u16) -> Self {
         Self {
             link_secret: generate_secret(),
@@ -58,7 +58,7 @@ impl Session {
         format!("{LOGIN_PATH}{}", self.link_secret)
     }
 
-    pub fn log_in(&self, secret: &str, peer: Peer) -> Login {
+    pub fn log_in(&self, secret: &str, peer: LocalPeer) -> Login {
         if !is_same(secret, &self.link_secret) {
             return Login::Unknown;
         }
@@ -73,7 +73,7 @@ impl Session {
         ))
     }
 
-    pub fn is_logged_in(&self, headers: &HeaderMap, peer: Peer) -> bool {
+    pub fn is_logged_in(&self, headers: &HeaderMap, peer: LocalPeer) -> bool {
         let has_cookie = cookies::find_all(headers, &self.cookie_name)
             .any(|value| is_same(value, &self.cookie_secret));
         has_cookie && self.owner.get() == Some(&peer)
@@ -88,8 +88,8 @@ mod tests {
 
     #[test]
     fn the_cookie_counts_only_for_the_user_who_opened_the_link() {
-        let session = Session::new(4000);
-        let owner = Peer { uid: Some(1000) };
+        let session = DashboardSession::new(4000);
+        let owner = LocalPeer { uid: Some(1000) };
         let Login::Accepted(cookie) = session.log_in(&session.link_secret, owner) else {
             panic!("no login")
         };
@@ -97,7 +97,7 @@ mod tests {
         let headers = HeaderMap::from_iter([(header::COOKIE, cookies.parse().unwrap())]);
 
         assert!(session.is_logged_in(&headers, owner));
-        assert!(!session.is_logged_in(&headers, Peer { uid: Some(1001) }));
-        assert!(!session.is_logged_in(&headers, Peer { uid: None }));
+        assert!(!session.is_logged_in(&headers, LocalPeer { uid: Some(1001) }));
+        assert!(!session.is_logged_in(&headers, LocalPeer { uid: None }));
     }
 }

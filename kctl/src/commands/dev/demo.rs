@@ -7,8 +7,8 @@ mod gateway;
 mod sample;
 mod transcript;
 
-use kctl_client::{CliError, Outcome, plain_note};
-use kctl_stand_in::dev::{Plan, health};
+use kctl_client::{CliError, CommandOutcome, plain_note};
+use kctl_stand_in::dev::{DevPlan, health};
 
 use super::{START_TIMEOUT, print_hints, print_size};
 use clients::Clients;
@@ -19,7 +19,7 @@ use transcript::{Shell, narrate};
 pub(super) use gateway::extend_access_logs;
 
 /// Without `once`, this never returns after the install, so that the user can take over.
-pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
+pub(crate) async fn run_demo(plan: &DevPlan, once: bool) -> CommandOutcome {
     let shell = Shell::new(&plan.dir)?;
     health::wait_until_ready(plan, START_TIMEOUT).await?;
     print_size(plan);
@@ -38,7 +38,7 @@ pub(crate) async fn run_demo(plan: &Plan, once: bool) -> Outcome {
     std::future::pending().await
 }
 
-async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
+async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> CommandOutcome {
     gateway.create_route().await?;
 
     narrate("1. Install a plugin.")?;
@@ -64,7 +64,7 @@ async fn run_all_steps(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
     narrate(&format!("kctl stopped the bad upgrade.\n# {answers}"))
 }
 
-async fn install(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
+async fn install(shell: &Shell<'_>, gateway: &Gateway<'_>) -> CommandOutcome {
     let source = GOOD.write_into(shell.dir)?;
     let command = format!("plugin install {source} --all-nodes");
     shell.run_kctl(&command).await?;
@@ -73,7 +73,7 @@ async fn install(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
 
 /// The rehearsal stops the release. Where none can run, as before Kong 3.0, the first node's
 /// traffic shows the error, and kctl rolls back.
-async fn try_faulty_upgrade(shell: &Shell<'_>, gateway: &Gateway<'_>) -> Outcome {
+async fn try_faulty_upgrade(shell: &Shell<'_>, gateway: &Gateway<'_>) -> CommandOutcome {
     let source = FAULTY.write_into(shell.dir)?;
     let status = shell
         .try_kctl(&format!("plugin install {source} --all-nodes"))

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use kctl_client::output::{prefix_lines, warn};
-use kctl_client::{CommandContext, Outcome, query};
+use kctl_client::{CommandContext, CommandOutcome, query};
 use kctl_doctor::bug_report::BugReport;
-use kctl_doctor::{Finding, Note};
+use kctl_doctor::{DoctorFinding, DoctorNote};
 use kctl_protocol::attention::{self, AttentionItem};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -24,14 +24,14 @@ const LOCAL_REPORT: &str = "kctl doctor --local --report";
 struct Report {
     /// `ok`, `warnings` or `errors`.
     status: &'static str,
-    findings: Vec<Finding>,
+    findings: Vec<DoctorFinding>,
     /// They change neither `status` nor the exit code.
-    notes: Vec<Note>,
+    notes: Vec<DoctorNote>,
     /// What was checked and is fine.
     passed: Vec<String>,
 }
 
-pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> CommandOutcome {
     if args.report {
         return print_bug_report(ctx, &args.node).await;
     }
@@ -75,7 +75,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> Outcome {
     fail_on_findings(&report.findings)
 }
 
-async fn print_bug_report(ctx: &CommandContext, selected_nodes: &[String]) -> Outcome {
+async fn print_bug_report(ctx: &CommandContext, selected_nodes: &[String]) -> CommandOutcome {
     let mut view = ctx
         .client
         .status()
@@ -129,8 +129,8 @@ fn check_cluster(view: &StatusView, selected_nodes: &[String]) -> Result<Report,
 }
 
 /// Nodes with the same causes share a note.
-fn list_notes(nodes: &[&NodeView]) -> Vec<Note> {
-    let mut notes: Vec<Note> = Vec::new();
+fn list_notes(nodes: &[&NodeView]) -> Vec<DoctorNote> {
+    let mut notes: Vec<DoctorNote> = Vec::new();
     for node in nodes {
         for mut note in list_notes_of(node) {
             match notes.iter_mut().find(|other| other.message == note.message) {
@@ -146,25 +146,25 @@ fn list_notes(nodes: &[&NodeView]) -> Vec<Note> {
 }
 
 /// What the agent cannot observe of Kong's traffic, and whether it cannot rehearse.
-fn list_notes_of(node: &NodeView) -> Vec<Note> {
+fn list_notes_of(node: &NodeView) -> Vec<DoctorNote> {
     let mut notes = Vec::new();
     if let Some(item) = attention::find_blind_spots(node) {
-        notes.push(Note {
+        notes.push(DoctorNote {
             details: item.details,
             fix: item.remedy.text,
-            ..Note::of(item.code, &item.message)
+            ..DoctorNote::of(item.code, &item.message)
         });
     }
     let mut conditions = node.conditions.iter();
     if let Some(condition) = conditions.find(|condition| condition.code == Code::NO_SEAL) {
-        notes.push(Note::of(Code::NO_SEAL, &condition.message));
+        notes.push(DoctorNote::of(Code::NO_SEAL, &condition.message));
     }
     notes
 }
 
 /// Findings without a leader. Every member reports the membership, even without a quorum.
-async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<Finding> {
-    let no_leader = Finding::error(fault.code.clone(), &fault.message)
+async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<DoctorFinding> {
+    let no_leader = DoctorFinding::error(fault.code.clone(), &fault.message)
         .detail("no change can be made; agents and Kong keep running unchanged")
         .fix("start members until a majority runs: systemctl start kctl-control-plane");
     let mut findings = vec![no_leader];
@@ -177,8 +177,8 @@ async fn diagnose_without_leader(ctx: &CommandContext, fault: &Fault) -> Vec<Fin
 }
 
 /// All problems in the status of the cluster, errors before warnings.
-pub fn list_findings(view: &StatusView) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = attention::find_problems(view)
+pub fn list_findings(view: &StatusView) -> Vec<DoctorFinding> {
+    let mut findings: Vec<DoctorFinding> = attention::find_problems(view)
         .into_iter()
         .map(to_finding)
         .collect();
@@ -186,7 +186,7 @@ pub fn list_findings(view: &StatusView) -> Vec<Finding> {
     findings
 }
 
-fn to_finding(item: AttentionItem) -> Finding {
+fn to_finding(item: AttentionItem) -> DoctorFinding {
     let AttentionItem {
         is_error,
         code,
@@ -197,12 +197,12 @@ fn to_finding(item: AttentionItem) -> Finding {
         remedy,
     } = item;
     let constructor = if is_error {
-        Finding::error
+        DoctorFinding::error
     } else {
-        Finding::warning
+        DoctorFinding::warning
     };
     let fix = remedy.text_for(node.as_deref());
-    Finding {
+    DoctorFinding {
         node,
         subject,
         details,
@@ -211,8 +211,8 @@ fn to_finding(item: AttentionItem) -> Finding {
 }
 
 /// Merges equal findings of several nodes, for people. Programs get each finding separately.
-fn merge_across_nodes(findings: &[Finding]) -> Vec<Finding> {
-    let mut groups: Vec<Vec<&Finding>> = Vec::new();
+fn merge_across_nodes(findings: &[DoctorFinding]) -> Vec<DoctorFinding> {
+    let mut groups: Vec<Vec<&DoctorFinding>> = Vec::new();
     for finding in findings {
         match groups
             .iter_mut()
@@ -236,8 +236,8 @@ fn merge_across_nodes(findings: &[Finding]) -> Vec<Finding> {
     merged
 }
 
-fn differs_only_in_node(first: &Finding, second: &Finding) -> bool {
-    let on_same_node = Finding {
+fn differs_only_in_node(first: &DoctorFinding, second: &DoctorFinding) -> bool {
+    let on_same_node = DoctorFinding {
         node: first.node.clone(),
         ..second.clone()
     };

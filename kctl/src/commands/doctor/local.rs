@@ -8,13 +8,15 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::{Printer, prefix_lines};
 use kctl_doctor::bug_report::BugReport;
 use kctl_doctor::gather::{KongLocation, gather, try_abilities};
 use kctl_doctor::repair::repair;
-use kctl_doctor::{Facts, Finding, Note, Repair, diagnose, list_notes, list_passed_checks};
-use kctl_kong::admin_api::Credentials;
+use kctl_doctor::{
+    DoctorFacts, DoctorFinding, DoctorNote, Repair, diagnose, list_notes, list_passed_checks,
+};
+use kctl_kong::admin_api::AdminCredentials;
 use kctl_protocol::codes::Code;
 use serde::Serialize;
 
@@ -39,9 +41,9 @@ struct Report {
     status: &'static str,
     conf: PathBuf,
     prefix: PathBuf,
-    findings: Vec<Finding>,
+    findings: Vec<DoctorFinding>,
     /// They change neither `status` nor the exit code.
-    notes: Vec<Note>,
+    notes: Vec<DoctorNote>,
     /// What was checked and is fine.
     passed: Vec<String>,
     /// Codes of the problems that `--fix` solved.
@@ -52,8 +54,8 @@ struct Report {
 
 /// What one examination of Kong has found.
 struct Diagnosis {
-    facts: Facts,
-    findings: Vec<Finding>,
+    facts: DoctorFacts,
+    findings: Vec<DoctorFinding>,
 }
 
 /// What happened during `--fix`, besides the change in the diagnosis.
@@ -66,7 +68,7 @@ struct RepairOutcome {
     failure: Option<String>,
 }
 
-pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> CommandOutcome {
     let location = locate_kong(args);
 
     let mut diagnosis = examine(&location).await;
@@ -119,7 +121,7 @@ async fn repair_in_rounds(
     location: &KongLocation,
     args: &DoctorArgs,
     diagnosis: &mut Diagnosis,
-) -> Outcome<RepairOutcome> {
+) -> CommandOutcome<RepairOutcome> {
     let mut outcome = RepairOutcome::default();
     for round in 0..MAX_REPAIR_ROUNDS {
         let repairable = select_repairable(&diagnosis.findings, args.migrations);
@@ -163,7 +165,7 @@ fn locate_kong(args: &DoctorArgs) -> KongLocation {
         path.clone()
             .map(|path| std::path::absolute(&path).unwrap_or(path))
     };
-    let credentials = Credentials::new(
+    let credentials = AdminCredentials::new(
         args.admin_token_file.clone(),
         args.admin_cert_file.clone(),
         args.admin_key_file.clone(),
@@ -189,12 +191,12 @@ async fn examine(location: &KongLocation) -> Diagnosis {
 }
 
 /// Selects the findings that kctl can repair. Migrations run only with `--migrations`.
-fn select_repairable(findings: &[Finding], migrations: bool) -> Vec<Finding> {
+fn select_repairable(findings: &[DoctorFinding], migrations: bool) -> Vec<DoctorFinding> {
     let mut repairable = Vec::new();
     for finding in findings {
         match &finding.repair {
             // With `--migrations` the user has consented, so kctl does not ask again.
-            Some(Repair::Migrate) if migrations => repairable.push(Finding {
+            Some(Repair::Migrate) if migrations => repairable.push(DoctorFinding {
                 asks: false,
                 ..finding.clone()
             }),

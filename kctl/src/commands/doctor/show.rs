@@ -1,21 +1,21 @@
 //! Formats the findings of `kctl doctor` as text: each with its code, its details and its fix.
 
 use kctl_client::output::prefix_lines;
-use kctl_doctor::{Finding, Note, Repair, Severity};
+use kctl_doctor::{DoctorFinding, DoctorNote, Repair, Severity};
 use kctl_protocol::attention::join_names;
 
 /// Column of the code; a longer message moves it to the right.
 const CODE_COLUMN: usize = 72;
 
-pub fn render_findings(findings: &[Finding]) -> String {
+pub fn render_findings(findings: &[DoctorFinding]) -> String {
     findings.iter().map(render_finding).collect()
 }
 
-pub fn render_notes(notes: &[Note]) -> String {
+pub fn render_notes(notes: &[DoctorNote]) -> String {
     notes.iter().map(render_note).collect()
 }
 
-fn render_note(note: &Note) -> String {
+fn render_note(note: &DoctorNote) -> String {
     let headline = if note.nodes.is_empty() {
         note.message.clone()
     } else {
@@ -30,7 +30,7 @@ fn render_note(note: &Note) -> String {
     )
 }
 
-fn render_finding(finding: &Finding) -> String {
+fn render_finding(finding: &DoctorFinding) -> String {
     let mark = match finding.severity {
         Severity::Error => "×",
         Severity::Warning => "⚠",

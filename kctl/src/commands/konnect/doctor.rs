@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kctl_client::Client;
 use kctl_client::options::ProgressStyle;
 use kctl_client::release::download;
-use kctl_doctor::{Facts, Finding};
+use kctl_doctor::{DoctorFacts, DoctorFinding};
 use kctl_konnect::release::schema_text;
 use kctl_konnect::settings;
 use kctl_protocol::codes::Code;
@@ -18,23 +18,23 @@ use kctl_protocol::suggestion::SuggestedCommand;
 type Schemas = BTreeMap<String, Option<String>>;
 
 #[derive(Default)]
-pub struct Comparison {
-    pub findings: Vec<Finding>,
+pub struct KonnectChecks {
+    pub findings: Vec<DoctorFinding>,
     pub passed: Option<String>,
 }
 
-impl From<Fault> for Comparison {
+impl From<Fault> for KonnectChecks {
     fn from(fault: Fault) -> Self {
         Self {
-            findings: vec![Finding::error(fault.code, fault.message).fix(fault.hint)],
+            findings: vec![DoctorFinding::error(fault.code, fault.message).fix(fault.hint)],
             passed: None,
         }
     }
 }
 
-pub(crate) async fn compare_cluster(client: &Client, status: &StatusView) -> Comparison {
+pub(crate) async fn compare_cluster(client: &Client, status: &StatusView) -> KonnectChecks {
     let Some(group) = settings::find_group() else {
-        return Comparison::default();
+        return KonnectChecks::default();
     };
     if status.groups.iter().all(|view| view.name != group) {
         let message = format!("there is no group {group} for the data planes of Konnect");
@@ -60,13 +60,13 @@ pub(crate) async fn compare_cluster(client: &Client, status: &StatusView) -> Com
     let add_target = |command: SuggestedCommand| command.all_nodes().group(&group);
     compare(&schemas, add_target)
         .await
-        .unwrap_or_else(Comparison::from)
+        .unwrap_or_else(KonnectChecks::from)
 }
 
 /// Compares the files that this machine's Kong loads. Other checks report unreadable ones.
-pub(crate) async fn compare_local(facts: &Facts) -> Comparison {
+pub(crate) async fn compare_local(facts: &DoctorFacts) -> KonnectChecks {
     if settings::find_group().is_none() {
-        return Comparison::default();
+        return KonnectChecks::default();
     }
     let mut schemas = Schemas::new();
     for (plugin, files) in &facts.plugins {
@@ -79,23 +79,23 @@ pub(crate) async fn compare_local(facts: &Facts) -> Comparison {
     }
     compare(&schemas, SuggestedCommand::local)
         .await
-        .unwrap_or_else(Comparison::from)
+        .unwrap_or_else(KonnectChecks::from)
 }
 
 async fn compare(
     schemas: &Schemas,
     add_target: impl Fn(SuggestedCommand) -> SuggestedCommand,
-) -> Result<Comparison, Fault> {
+) -> Result<KonnectChecks, Fault> {
     let konnect = settings::connect(ProgressStyle::Plain).await?;
     let mut findings = Vec::new();
     for (plugin, text) in schemas {
         let finding = match konnect.find_schema(plugin).await? {
             Some(stored) if text.as_ref().is_none_or(|text| stored.equals(text)) => continue,
-            Some(_) => Finding::error(
+            Some(_) => DoctorFinding::error(
                 Code::KONNECT_SCHEMA_DIFFERS,
                 format!("Konnect's schema of {plugin} differs from that of the release"),
             ),
-            None => Finding::warning(
+            None => DoctorFinding::warning(
                 Code::KONNECT_SCHEMA_DIFFERS,
                 format!("Konnect has no schema of {plugin}, so it cannot be configured"),
             ),
@@ -104,7 +104,7 @@ async fn compare(
             Some(_) => add_target(SuggestedCommand::new("plugin enable").arg(plugin)).to_string(),
             None => "write a schema.lua with the plugin's fields, and upload it".to_owned(),
         };
-        findings.push(Finding {
+        findings.push(DoctorFinding {
             subject: Some(plugin.clone()),
             ..finding.fix(fix)
         });
@@ -113,5 +113,5 @@ async fn compare(
     let passed = findings
         .is_empty()
         .then(|| format!("Konnect has the release's schema for {plugins}"));
-    Ok(Comparison { findings, passed })
+    Ok(KonnectChecks { findings, passed })
 }

@@ -9,7 +9,7 @@ use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::query::fetch_operation;
 use kctl_client::release::download;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::konnect::list_installed;
 use kctl_konnect::execute::CommandWork;
 use kctl_konnect::plan::{KonnectGoal, KonnectPlan, ReleaseChecks, download_running};
@@ -18,7 +18,7 @@ use kctl_konnect::session::KonnectSession;
 use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
     ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, UndoChangeRequest,
@@ -42,7 +42,7 @@ pub(crate) async fn around_plugin_undo(
     args: &UndoArgs,
     dry_run: impl Future<Output = Result<Vec<OperationAccepted>, Fault>>,
     work: CommandWork<'_>,
-) -> Outcome {
+) -> CommandOutcome {
     let Some(session) = KonnectSession::open(ctx, group, &args.flow).await? else {
         return work.await;
     };
@@ -75,7 +75,7 @@ pub(crate) async fn plan_change_undo<'a>(
     ctx: &'a CommandContext,
     request: &mut UndoChangeRequest,
     flow: &'a FlowArgs,
-) -> Outcome<UndoPlan<'a>> {
+) -> CommandOutcome<UndoPlan<'a>> {
     let Some(session) = KonnectSession::open(ctx, &request.group, flow).await? else {
         return Ok(UndoPlan::Start(Box::default()));
     };
@@ -146,7 +146,7 @@ async fn wait_until_installs_are_removable(
     session: &KonnectSession<'_>,
     undone: &ChangeView,
     request: &UndoChangeRequest,
-) -> Outcome {
+) -> CommandOutcome {
     for release in undone.steps.iter().flat_map(|step| &step.releases) {
         let is_selected = request.plugins.is_empty() || request.plugins.contains(&release.plugin);
         if is_selected && release.from_digest.is_empty() {
@@ -161,7 +161,7 @@ async fn plan_operations<'a>(
     mut goals: BTreeMap<String, KonnectGoal>,
     operations: Vec<OperationAccepted>,
     force_config: bool,
-) -> Outcome<KonnectPlan<'a>> {
+) -> CommandOutcome<KonnectPlan<'a>> {
     // An abort has no planned operation, so its plugin keeps the given goal.
     for view in operations.into_iter().filter_map(|answer| answer.operation) {
         let plugin = view.plugins.join(" ");
@@ -189,10 +189,10 @@ async fn plan_operations<'a>(
 }
 
 /// Newest first.
-async fn list_changes(session: &KonnectSession<'_>) -> Outcome<Vec<ChangeView>> {
+async fn list_changes(session: &KonnectSession<'_>) -> CommandOutcome<Vec<ChangeView>> {
     let client = &session.ctx.client;
     // Older members record no changes.
-    if client.level().await? < Level::SIX {
+    if client.level().await? < FeatureLevel::SIX {
         return Ok(Vec::new());
     }
     let request = ListChangesRequest {
@@ -211,7 +211,11 @@ fn list_plugins(change: &ChangeView) -> Vec<String> {
 }
 
 /// Whether the undo restores the revision of `--to`, if that is given.
-async fn returns_to(ctx: &CommandContext, undo: &ChangeView, to: Option<u32>) -> Outcome<bool> {
+async fn returns_to(
+    ctx: &CommandContext,
+    undo: &ChangeView,
+    to: Option<u32>,
+) -> CommandOutcome<bool> {
     let release = undo.steps.iter().flat_map(|step| &step.releases).next();
     Ok(match (to, release) {
         (None, _) => true,
@@ -220,7 +224,10 @@ async fn returns_to(ctx: &CommandContext, undo: &ChangeView, to: Option<u32>) ->
     })
 }
 
-async fn is_unfinished_undo(session: &KonnectSession<'_>, change: &ChangeView) -> Outcome<bool> {
+async fn is_unfinished_undo(
+    session: &KonnectSession<'_>,
+    change: &ChangeView,
+) -> CommandOutcome<bool> {
     if change.kind != ChangeKind::Undo {
         return Ok(false);
     }
@@ -262,7 +269,7 @@ async fn is_unfinished_undo(session: &KonnectSession<'_>, change: &ChangeView) -
     Ok(false)
 }
 
-async fn finish(session: KonnectSession<'_>, undo: &ChangeView) -> Outcome {
+async fn finish(session: KonnectSession<'_>, undo: &ChangeView) -> CommandOutcome {
     session.warn(format!(
         "change {} is an unfinished undo; this command only finishes it. To take it back: {}",
         undo.id,

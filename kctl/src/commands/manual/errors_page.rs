@@ -1,6 +1,6 @@
 //! Generates `docs/reference/errors.md`: every stable code, with the texts of `kctl explain`.
 
-use kctl_protocol::codes::{self, Entry};
+use kctl_protocol::codes::{self, CodeEntry};
 use kctl_protocol::plural;
 
 use super::{anchor, escape_cell};
@@ -96,7 +96,7 @@ pub fn render() -> String {
 }
 
 /// The codes of a family in alphabetical order.
-fn list_codes(family: &str) -> impl Iterator<Item = &'static Entry> {
+fn list_codes(family: &str) -> impl Iterator<Item = &'static CodeEntry> {
     let mut entries: Vec<_> = codes::all()
         .filter(|entry| entry.family == family)
         .collect();
@@ -104,7 +104,7 @@ fn list_codes(family: &str) -> impl Iterator<Item = &'static Entry> {
     entries.into_iter()
 }
 
-fn render_row(entry: &Entry) -> String {
+fn render_row(entry: &CodeEntry) -> String {
     // Only the linter's codes have a level, and only their table has that column.
     let level = kctl_lint::default_level(&entry.code)
         .map(|level| format!(" {level} |"))

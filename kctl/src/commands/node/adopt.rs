@@ -4,7 +4,7 @@ use kctl_client::client::{NodeApi, PluginApi};
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_detail;
 use kctl_client::query::get_node;
-use kctl_client::{Client, CommandContext, Outcome, note};
+use kctl_client::{Client, CommandContext, CommandOutcome, note};
 use kctl_install::operation::finish;
 use kctl_install::options::build_install_request;
 use kctl_install::summary::Wording;
@@ -18,7 +18,7 @@ use kctl_protocol::proto::v1::{
 
 use crate::cli::AdoptArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> CommandOutcome {
     let id = args.node.clone();
     let node = get_node(&ctx.client, &id).await?;
     let mut plugins = args.plugins.clone();
@@ -75,7 +75,7 @@ async fn collect(client: &Client, node: &str, plugin: &str) -> Result<CollectRes
     client.unary(NodeApi::collect, request).await
 }
 
-async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Outcome {
+async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> CommandOutcome {
     let (response, accepted) = start(&ctx.client, &args.node, &plugin, &args.flow).await?;
 
     let count = plural::count(response.nodes.len(), "node");
@@ -102,7 +102,7 @@ pub(crate) async fn start(
     node: &str,
     plugin: &str,
     flow: &FlowArgs,
-) -> Outcome<(CollectResponse, OperationAccepted)> {
+) -> CommandOutcome<(CollectResponse, OperationAccepted)> {
     let response = collect(client, node, plugin).await?;
 
     let count = plural::count(response.nodes.len(), "node");
@@ -124,7 +124,7 @@ fn build_adoption(
     plugin: &str,
     response: CollectResponse,
     flow: &FlowArgs,
-) -> Outcome<InstallRequest> {
+) -> CommandOutcome<InstallRequest> {
     let CollectResponse {
         digest,
         version,

@@ -2,14 +2,14 @@
 //! from a backup.
 
 use kctl_client::client::NodeApi;
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::ApproveRequest;
 
 use crate::cli::ApproveArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> CommandOutcome {
     // The command needs either names or --all-nodes.
     if args.nodes.is_empty() != args.all_nodes {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")

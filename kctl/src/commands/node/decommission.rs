@@ -7,10 +7,10 @@ use kctl_client::client::NodeApi;
 use kctl_client::options::ProgressStyle;
 use kctl_client::progress::WaitThrottle;
 use kctl_client::query::get_node;
-use kctl_client::{CliError, CommandContext, Outcome, confirmation, plain_note};
+use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1::DecommissionRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
@@ -23,7 +23,7 @@ const RESULT_WITH_PLUGINS_KEPT: &str = "is decommissioned and keeps its plugins;
     if it shares a database with other nodes, \
     it needs every plugin that they configure from now on";
 
-pub(crate) async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: DecommissionArgs) -> CommandOutcome {
     let dry_run = args.change.dry_run;
     let is_harmless = dry_run || args.cancel;
     if !is_harmless && !args.yes {
@@ -31,10 +31,12 @@ pub(crate) async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Outcome
     }
     // An older leader would ignore these options, so check the cluster's feature level first.
     if args.cancel {
-        ctx.client.require_level(Level::THREE, "--cancel").await?;
+        ctx.client
+            .require_level(FeatureLevel::THREE, "--cancel")
+            .await?;
     } else if args.keep_plugins {
         ctx.client
-            .require_level(Level::THREE, "--keep-plugins")
+            .require_level(FeatureLevel::THREE, "--keep-plugins")
             .await?;
     }
 
@@ -79,7 +81,7 @@ fn describe_immediate_result(args: &DecommissionArgs) -> Option<&'static str> {
     }
 }
 
-fn confirm(args: &DecommissionArgs) -> Outcome {
+fn confirm(args: &DecommissionArgs) -> CommandOutcome {
     confirmation::ensure_terminal("decommissioning a node")?;
     let consequence = if args.attest {
         "will be forgotten at once"
@@ -96,7 +98,7 @@ fn confirm(args: &DecommissionArgs) -> Outcome {
 }
 
 /// Waits until the node is decommissioned, and prints what it waits for.
-async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> Outcome {
+async fn wait_until_gone(ctx: &CommandContext, args: &DecommissionArgs) -> CommandOutcome {
     let poller = Poller::every(POLL_INTERVAL).for_at_most(args.timeout);
     let mut throttle = WaitThrottle::new(ProgressStyle::Auto, args.timeout);
     loop {

@@ -2,13 +2,13 @@
 
 use kctl_client::output::symbol;
 use kctl_client::query::get_node;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{FoundPluginView, NodeView};
 use kctl_protocol::reach::state_on;
 
 use super::list::node_table;
 
-pub(crate) async fn run(ctx: &CommandContext, id: String) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, id: String) -> CommandOutcome {
     let view = get_node(&ctx.client, &id).await?;
     let resource_name = format!("node/{}", view.id);
     ctx.printer.print_value(&view, &resource_name, || {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kctl_client::client::NodeApi;
 use kctl_client::query::get_node;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::HoldChange;
@@ -18,12 +18,12 @@ use crate::cli::NodesArgs;
 /// How long to wait for the result of a drain command.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn hold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn hold(ctx: &CommandContext, args: NodesArgs) -> CommandOutcome {
     let result = "held: kctl changes nothing on it";
     send_and_print(ctx, args, HoldChange::Hold, result).await
 }
 
-pub(crate) async fn unhold(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn unhold(ctx: &CommandContext, args: NodesArgs) -> CommandOutcome {
     let result = "released: kctl may change it again";
     send_and_print(ctx, args, HoldChange::Unhold, result).await
 }
@@ -33,13 +33,13 @@ async fn send_and_print(
     args: NodesArgs,
     what: HoldChange,
     result: &str,
-) -> Outcome {
+) -> CommandOutcome {
     let dry_run = args.change.dry_run;
     print_result(ctx, &send(ctx, args, what).await?, dry_run, result)
 }
 
 /// Holds nodes and prints the results of their agents' drain commands.
-pub(crate) async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
+pub(crate) async fn drain(ctx: &CommandContext, args: NodesArgs) -> CommandOutcome {
     if args.change.dry_run {
         let result = "held, and drained by its agent's command";
         return send_and_print(ctx, args, HoldChange::Drain, result).await;
@@ -53,7 +53,7 @@ pub(crate) async fn drain(ctx: &CommandContext, args: NodesArgs) -> Outcome {
 }
 
 /// Waits for the agent's report about its drain command, and returns the line to print.
-async fn wait_for_drain(ctx: &CommandContext, node: &str) -> Outcome<String> {
+async fn wait_for_drain(ctx: &CommandContext, node: &str) -> CommandOutcome<String> {
     let poller = Poller::every(POLL_INTERVAL).for_at_most(DRAIN_TIMEOUT);
     loop {
         let view = get_node(&ctx.client, node).await?;

@@ -16,19 +16,19 @@ use std::path::Path;
 
 use kctl_client::output::{Printer, report_error};
 use kctl_client::paths::AGENT_CONFIG;
-use kctl_client::{CommandContext, Outcome, plain_note};
-use kctl_doctor::discovery::Installation;
+use kctl_client::{CommandContext, CommandOutcome, plain_note};
+use kctl_doctor::discovery::DiscoveredKong;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Material;
 use kctl_node_agent::certificates::Certificates;
-use kctl_node_agent::config::Config;
+use kctl_node_agent::config::NodeAgentConfig;
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_setup::files::Service;
 use kctl_setup::join::JoinToken;
-use kctl_setup::plan::{self, AgentConfig, NodeFacts};
+use kctl_setup::plan::{self, AgentConfig, NodeSetupFacts};
 use kctl_setup::{execute, machine};
 use serde::Serialize;
 
@@ -42,13 +42,13 @@ struct NodeReport<'a> {
     group: &'a GroupName,
     ephemeral: bool,
     config: &'static str,
-    kong: &'a Installation,
+    kong: &'a DiscoveredKong,
 }
 
 /// The node that this command sets up.
 struct Node {
     /// As in agent.toml, but with the token.
-    config: Config,
+    config: NodeAgentConfig,
     token: JoinToken,
     /// The machine had no agent.toml when this command began.
     lacked_agent_toml: bool,
@@ -59,9 +59,9 @@ struct Node {
 /// `ctx` has the user's own credentials, if they are logged in. Adopting plugins needs them.
 pub(crate) async fn run(
     printer: &Printer,
-    ctx: impl Fn() -> Outcome<CommandContext>,
+    ctx: impl Fn() -> CommandOutcome<CommandContext>,
     args: NodeInitArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let options = NodeOptions::of(&args)?;
     let token = JoinToken::parse(&args.join_token, "kctl node token create")?;
     let _lock = machine::lock_as_root(args.run.dry_run)?;
@@ -80,7 +80,7 @@ pub(crate) async fn run(
     let lacked_agent_toml = matches!(toml_state, AgentConfig::Missing(_));
     let local = find_plugins_to_take_over(&config, &kong)?;
     let node = Node {
-        config: Config {
+        config: NodeAgentConfig {
             join_token: Some(secret),
             ..config
         },
@@ -135,8 +135,8 @@ pub(crate) async fn run(
 /// they are in `former_lua_dir`, from which it copies releases. If agent.toml does not set that,
 /// they must be in `lua_dir`, the agent's own directory.
 fn find_plugins_to_take_over(
-    config: &Config,
-    kong: &Installation,
+    config: &NodeAgentConfig,
+    kong: &DiscoveredKong,
 ) -> Result<Option<LocalPlugins>, Fault> {
     let configured_dir = config.former_lua_dir.as_ref().unwrap_or(&config.lua_dir);
     let local = LocalPlugins::find(&kong.conf)?;
@@ -145,7 +145,11 @@ fn find_plugins_to_take_over(
 
 /// Returns whether the cluster has adopted the plugins, which needs a user who is logged in. An
 /// error is only printed, because the node itself is set up.
-async fn try_to_adopt(ctx: Outcome<CommandContext>, local: &LocalPlugins, node: &NodeId) -> bool {
+async fn try_to_adopt(
+    ctx: CommandOutcome<CommandContext>,
+    local: &LocalPlugins,
+    node: &NodeId,
+) -> bool {
     let Ok(CommandContext { client, .. }) = ctx else {
         return false;
     };
@@ -168,7 +172,7 @@ fn requires_boot_gate(kong_unit: &str) -> Result<bool, Fault> {
         .any(|unit| unit == Service::Gate.unit()))
 }
 
-fn conflict_error(message: String, config: &Config) -> Fault {
+fn conflict_error(message: String, config: &NodeAgentConfig) -> Fault {
     Fault::new(
         Code::ALREADY_SET_UP,
         format!("{message}; nothing was changed"),
@@ -189,8 +193,8 @@ impl Node {
     async fn gather_facts(
         &self,
         toml_state: AgentConfig,
-        kong: &Installation,
-    ) -> Outcome<NodeFacts> {
+        kong: &DiscoveredKong,
+    ) -> CommandOutcome<NodeSetupFacts> {
         let config = &self.config;
         let certificates = self.certificates()?;
         // A running agent holds the lock of its state file.
@@ -217,7 +221,7 @@ impl Node {
             Some(unit) => requires_boot_gate(unit)?,
             None => false,
         };
-        Ok(NodeFacts {
+        Ok(NodeSetupFacts {
             config: toml_state,
             is_running: is_agent_running,
             is_kong_running: kong.is_running,
@@ -231,7 +235,7 @@ impl Node {
     }
 
     /// Fails if this machine is already a node of another cluster than the token's.
-    async fn ensure_same_cluster(&self, certificates: &Material) -> Outcome {
+    async fn ensure_same_cluster(&self, certificates: &Material) -> CommandOutcome {
         let config = &self.config;
         let is_certified = !certificates.chain.is_empty();
         let is_in_other_cluster = if is_certified {

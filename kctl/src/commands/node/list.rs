@@ -4,12 +4,12 @@ use kctl_client::output::{
     Table, build_table, count_states, is_many, or_dash, sort_naturally, symbol, with_symbol,
 };
 use kctl_client::query::all_nodes;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::attention::would_restart;
 use kctl_protocol::proto::v1::NodeView;
 use kctl_protocol::reach::state_on;
 
-pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext) -> CommandOutcome {
     let nodes = all_nodes(ctx).await?;
     ctx.printer.print_list(
         &nodes,

@@ -4,7 +4,7 @@
 use kctl_client::output::remember_changes;
 use kctl_client::progress::description::describe;
 use kctl_client::query::{fetch_operation, fetch_operations};
-use kctl_client::{CliError, CommandContext, Outcome};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
 use serde_json::json;
@@ -16,7 +16,7 @@ const LIMIT: u32 = 100;
 ///
 /// # Errors
 /// `OPERATION_NOT_FOUND`.
-pub(crate) async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<OperationView>> {
+pub(crate) async fn find(ctx: &CommandContext, id: &str) -> CommandOutcome<Vec<OperationView>> {
     match fetch_operation(ctx, id).await {
         Err(CliError::Fault(fault)) if fault.code == Code::OPERATION_NOT_FOUND => {
             let operations = fetch_batch(ctx, id).await?;
@@ -31,7 +31,10 @@ pub(crate) async fn find(ctx: &CommandContext, id: &str) -> Outcome<Vec<Operatio
 }
 
 /// The operations of a batch; empty if the batch does not exist.
-pub(crate) async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Vec<OperationView>> {
+pub(crate) async fn fetch_batch(
+    ctx: &CommandContext,
+    batch: &str,
+) -> CommandOutcome<Vec<OperationView>> {
     let request = ListOperationsRequest {
         limit: LIMIT,
         // Include the operations that have ended.
@@ -42,7 +45,7 @@ pub(crate) async fn fetch_batch(ctx: &CommandContext, batch: &str) -> Outcome<Ve
 }
 
 /// Prints the operations, for people or as JSON.
-pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> Outcome {
+pub fn show(ctx: &CommandContext, id: &str, views: &[OperationView]) -> CommandOutcome {
     show_as(ctx, id, views, || {
         let texts = views.iter().map(|view| describe(&ctx.printer, view));
         texts.collect::<Vec<_>>().join("\n")
@@ -55,7 +58,7 @@ pub fn show_as(
     id: &str,
     views: &[OperationView],
     text: impl FnOnce() -> String,
-) -> Outcome {
+) -> CommandOutcome {
     remember_changes(views);
     match views {
         [view] => ctx.printer.print_value(view, &view.id, text),

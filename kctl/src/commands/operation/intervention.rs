@@ -7,7 +7,7 @@ use kctl_client::output::{prefix_lines, remember_changes, warn};
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{self, verdict};
 use kctl_client::request::choose_request_id;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::summary::{Wording, describe_operations};
 use kctl_protocol::evidence::describe_rollback;
 use kctl_protocol::operation::{NodeResult, Phase, StepKind};
@@ -18,14 +18,14 @@ use crate::cli::{FollowArgs, InterventionArgs};
 
 /// An intervention after which kctl follows the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum FollowedIntervention {
     Resume,
     Promote,
     Retry { failed_only: bool },
     Abort,
 }
 
-fn build_request(args: &InterventionArgs) -> Outcome<StepInRequest> {
+fn build_request(args: &InterventionArgs) -> CommandOutcome<StepInRequest> {
     Ok(StepInRequest {
         request_id: choose_request_id(&args.request_id)?,
         id: args.name.id.clone(),
@@ -34,7 +34,7 @@ fn build_request(args: &InterventionArgs) -> Outcome<StepInRequest> {
     })
 }
 
-pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outcome {
+pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> CommandOutcome {
     let view = ctx
         .client
         .unary(OperationApi::pause, build_request(&args)?)
@@ -47,7 +47,11 @@ pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Outco
     )
 }
 
-pub(crate) async fn excuse(ctx: &CommandContext, args: InterventionArgs, node: String) -> Outcome {
+pub(crate) async fn excuse(
+    ctx: &CommandContext,
+    args: InterventionArgs,
+    node: String,
+) -> CommandOutcome {
     let message = ExcuseRequest {
         step_in: Some(build_request(&args)?),
         node: node.clone(),
@@ -98,7 +102,7 @@ fn print_effect(
     view: &OperationView,
     args: &InterventionArgs,
     effect: &str,
-) -> Outcome {
+) -> CommandOutcome {
     remember_changes([view]);
     ctx.printer
         .print_value(view, &view.id, || match view.change {
@@ -110,27 +114,31 @@ fn print_effect(
 
 /// Sends the intervention and follows the operation. An abort succeeds if the operation ends as
 /// `Aborted`, and no configuration was lost.
-pub(crate) async fn follow(ctx: &CommandContext, args: FollowArgs, action: Action) -> Outcome {
+pub(crate) async fn follow(
+    ctx: &CommandContext,
+    args: FollowArgs,
+    action: FollowedIntervention,
+) -> CommandOutcome {
     let step_in = build_request(&args.intervention)?;
     let client = &ctx.client;
     let view = match action {
-        Action::Resume => client.unary(OperationApi::resume, step_in).await?,
-        Action::Promote => client.unary(OperationApi::promote, step_in).await?,
-        Action::Retry { failed_only } => {
+        FollowedIntervention::Resume => client.unary(OperationApi::resume, step_in).await?,
+        FollowedIntervention::Promote => client.unary(OperationApi::promote, step_in).await?,
+        FollowedIntervention::Retry { failed_only } => {
             let request = RetryRequest {
                 step_in: Some(step_in),
                 failed_only,
             };
             client.unary(OperationApi::retry, request).await?
         }
-        Action::Abort => client.unary(OperationApi::abort, step_in).await?,
+        FollowedIntervention::Abort => client.unary(OperationApi::abort, step_in).await?,
     };
     if args.detach || args.intervention.change.dry_run {
         let effect = match action {
-            Action::Resume => "continues",
-            Action::Promote => "promoted",
-            Action::Retry { .. } => "is retried",
-            Action::Abort => "called off",
+            FollowedIntervention::Resume => "continues",
+            FollowedIntervention::Promote => "promoted",
+            FollowedIntervention::Retry { .. } => "is retried",
+            FollowedIntervention::Abort => "called off",
         };
         return print_effect(ctx, &view, &args.intervention, effect);
     }
@@ -153,7 +161,7 @@ pub(crate) async fn follow(ctx: &CommandContext, args: FollowArgs, action: Actio
     let is_restored = views
         .iter()
         .all(|view| view.phase == Phase::Aborted && view.refused.is_empty());
-    let is_called_off = action == Action::Abort && is_restored;
+    let is_called_off = action == FollowedIntervention::Abort && is_restored;
     if is_called_off {
         text = prefix_lines(
             "↺ ",

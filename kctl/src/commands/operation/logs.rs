@@ -2,12 +2,12 @@
 
 use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Table, build_table, format_time, or_dash};
-use kctl_client::{CommandContext, Outcome};
-use kctl_protocol::operation_log::{self, Line};
+use kctl_client::{CommandContext, CommandOutcome};
+use kctl_protocol::operation_log::{self, EventLine};
 
 use super::batches;
 
-pub(crate) async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> CommandOutcome {
     let views = batches::find(ctx, id).await?;
     let mut lines = operation_log::collect_lines(&views);
     lines.retain(|line| node.is_none_or(|n| line.node == n));
@@ -20,8 +20,8 @@ pub(crate) async fn run(ctx: &CommandContext, id: &str, node: Option<&str>) -> O
         .print_list(&lines, |line| line.what.clone(), |_| table(&lines))
 }
 
-fn table(lines: &[Line]) -> Table {
-    let row = |line: &Line| {
+fn table(lines: &[EventLine]) -> Table {
+    let row = |line: &EventLine| {
         let why = format!("{} {}", line.code, line.message);
         vec![
             format_time(line.at.as_ref()),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use kctl_client::output::remember_changes;
 use kctl_client::query::fetch_operations;
 use kctl_client::request::group_name;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
@@ -35,7 +35,7 @@ pub(crate) async fn resolve(
     ctx: &CommandContext,
     name: &OperationName,
     purpose: Purpose,
-) -> Outcome<String> {
+) -> CommandOutcome<String> {
     let argument = name.id.as_str();
     if let Ok(id) = uuid::Uuid::parse_str(argument) {
         return Ok(id.to_string());

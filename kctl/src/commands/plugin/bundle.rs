@@ -4,14 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use kctl_client::output::Printer;
-use kctl_client::{Outcome, file};
-use kctl_install::source::{self, Destination, Terminal};
+use kctl_client::{CommandOutcome, file};
+use kctl_install::source::{self, InstallDestination, Terminal};
 use kctl_package::LoadOptions;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedRock, bundle};
-use kctl_source::{FetchedSources, Reference, Request, Source};
+use kctl_source::{FetchRequest, FetchedSources, PluginSource, SourceReference};
 use serde::Serialize;
 
 use crate::cli::BundleArgs;
@@ -24,14 +24,15 @@ struct BundleOutput {
     rocks: Vec<LockedRock>,
 }
 
-pub(crate) async fn run(printer: &Printer, args: BundleArgs) -> Outcome {
-    let references = Reference::parse_all(args.names.iter().map(Path::new), parse_rock_name)?;
+pub(crate) async fn run(printer: &Printer, args: BundleArgs) -> CommandOutcome {
+    let references = SourceReference::parse_all(args.names.iter().map(Path::new), parse_rock_name)?;
     let mut options = args.rocks.options();
     options.load.allow_native = args.allow_native;
-    let mut fetched = FetchedSources::new(Request::new(options, references), &Terminal).await?;
+    let mut fetched =
+        FetchedSources::new(FetchRequest::new(options, references), &Terminal).await?;
 
     let mut plugins = fetched.each_plugin()?;
-    let destination = Destination {
+    let destination = InstallDestination {
         cluster: None,
         kong: args.kong,
         may_ask: false,
@@ -79,8 +80,11 @@ fn has_gzip_extension(path: &Path) -> bool {
 
 /// Reads the downloaded rocks, and updates their file names and digests in `entries`. These change
 /// where a rockspec and its sources have become one source rock.
-fn read_rock_files(fetched: &FetchedSources, entries: &mut [LockedRock]) -> Outcome<bundle::Files> {
-    let mut files = bundle::Files::new();
+fn read_rock_files(
+    fetched: &FetchedSources,
+    entries: &mut [LockedRock],
+) -> CommandOutcome<bundle::BundleFiles> {
+    let mut files = bundle::BundleFiles::new();
     for entry in entries {
         let Some(rock) = fetched
             .rocks
@@ -98,11 +102,11 @@ fn read_rock_files(fetched: &FetchedSources, entries: &mut [LockedRock]) -> Outc
     Ok(files)
 }
 
-fn parse_rock_name(argument: &Path) -> Result<Reference, Fault> {
-    if let Some(rock) = Reference::rock(&argument.to_string_lossy())?
+fn parse_rock_name(argument: &Path) -> Result<SourceReference, Fault> {
+    if let Some(rock) = SourceReference::rock(&argument.to_string_lossy())?
         && !argument.is_file()
     {
-        return Ok(Reference::Rock(rock));
+        return Ok(SourceReference::Rock(rock));
     }
     let message = format!("{} is not the name of a rock", argument.display());
     let hint = "for local sources, `kctl plugin pack PATH --rocks-server URL` writes one file \
@@ -112,7 +116,7 @@ fn parse_rock_name(argument: &Path) -> Result<Reference, Fault> {
 
 /// Packs the plugin once, so that errors show here and not on the machine without a network.
 /// Ignores the errors that an option of the later install can avoid.
-fn ensure_packable(plugin: &Source) -> Result<(), Fault> {
+fn ensure_packable(plugin: &PluginSource) -> Result<(), Fault> {
     match plugin.pack(&LoadOptions {
         allow_native: true,
         allow_shadow: true,

@@ -1,26 +1,26 @@
 //! `kctl plugin diff`: compares a source with a release of the cluster.
 
 use kctl_client::request::group_name;
-use kctl_client::{CliError, CommandContext, Outcome, release};
+use kctl_client::{CliError, CommandContext, CommandOutcome, release};
 use kctl_install::catalogue;
 use kctl_install::instances::keep_priority;
 use kctl_install::release_diff::compare;
 use kctl_install::resolve::resolve;
-use kctl_install::source::Destination;
+use kctl_install::source::InstallDestination;
 use kctl_install::source::args::SourceArgs;
-use kctl_lint::instance::Changes;
+use kctl_lint::instance::InstanceEdits;
 use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use crate::cli::{ClusterReleaseArgs, PluginDiffArgs};
 
-pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> CommandOutcome {
     let ClusterReleaseArgs { release, group } = &args.installed;
     let release = catalogue::find(ctx, release, group.as_deref()).await?;
     let old = release::download(&ctx.client, &release.digest, &release.version).await?;
     let group = group_name(group.as_deref().unwrap_or_default());
-    let destination = Destination {
+    let destination = InstallDestination {
         cluster: Some((ctx, group)),
         kong: None,
         may_ask: false,
@@ -46,12 +46,12 @@ pub(crate) async fn run(ctx: &CommandContext, args: PluginDiffArgs) -> Outcome {
 /// Packs the source as an upgrade of `old` would.
 async fn pack_as_upgrade(
     mut source: SourceArgs,
-    destination: &Destination<'_>,
+    destination: &InstallDestination<'_>,
     old: &Package,
-) -> Outcome<LoadedPackage> {
+) -> CommandOutcome<LoadedPackage> {
     let name = old.plugin.as_str();
     // An instance is a renamed copy of another plugin, made with `--as`.
-    let hint = match Changes::of(old).original {
+    let hint = match InstanceEdits::of(old).original {
         Some(original) => format!("{name} is an instance of {original}: add --as {name}"),
         None => format!("give the sources of {name}"),
     };

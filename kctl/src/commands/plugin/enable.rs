@@ -10,7 +10,7 @@ use kctl_client::options::FlowArgs;
 use kctl_client::progress::description::describe;
 use kctl_client::query::{self, fetch_operation, get_plugin};
 use kctl_client::request::choose_request_id;
-use kctl_client::{CommandContext, Outcome, progress};
+use kctl_client::{CommandContext, CommandOutcome, progress};
 use kctl_install::konnect::{adapt_answer, around_installed};
 use kctl_install::operation::{finish, follow_rollback};
 use kctl_install::options::build_install_request;
@@ -23,12 +23,12 @@ use kctl_protocol::proto::v1::{InstallRequest, OperationView, PluginView, StepIn
 
 use crate::cli::EnableArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> CommandOutcome {
     let work = Box::pin(enable(ctx, args.clone()));
     around_installed(ctx, &args.group, [&args.name], &args.flow, work).await
 }
 
-async fn enable(ctx: &CommandContext, args: EnableArgs) -> Outcome {
+async fn enable(ctx: &CommandContext, args: EnableArgs) -> CommandOutcome {
     let EnableArgs {
         name,
         group,
@@ -49,7 +49,7 @@ async fn enable(ctx: &CommandContext, args: EnableArgs) -> Outcome {
     print_nothing_to_do(ctx, &name, &format!("{name} is not disabled"))
 }
 
-fn print_nothing_to_do(ctx: &CommandContext, plugin: &str, reason: &str) -> Outcome {
+fn print_nothing_to_do(ctx: &CommandContext, plugin: &str, reason: &str) -> CommandOutcome {
     let resource_name = format!("plugin/{plugin}");
     let output = serde_json::json!({"started": false});
     ctx.printer.print_value(&output, &resource_name, || {
@@ -63,7 +63,7 @@ async fn abort_removal(
     name: &str,
     removal: OperationView,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     let resource_name = format!("plugin/{name}");
 
     let request = StepInRequest {
@@ -101,7 +101,7 @@ async fn install_on_more_nodes(
     all_nodes: bool,
     mut nodes: Vec<String>,
     flow: &FlowArgs,
-) -> Outcome {
+) -> CommandOutcome {
     if !all_nodes {
         let mut target_nodes = find_nodes_with_release(ctx, &plugin).await?;
         if nodes.iter().all(|node| target_nodes.contains(node)) {
@@ -140,14 +140,14 @@ async fn install_on_more_nodes(
 async fn find_nodes_with_release(
     ctx: &CommandContext,
     plugin: &PluginView,
-) -> Outcome<BTreeSet<String>> {
+) -> CommandOutcome<BTreeSet<String>> {
     let mut nodes = query::group_nodes(ctx, &plugin.group).await?;
     nodes.retain(|node| node.plugins.iter().any(|p| p.digest == plugin.digest));
     Ok(nodes.into_iter().map(|node| node.id).collect())
 }
 
 /// Checks that `view` is a paused removal, as `disable` leaves it, and is not part of a batch.
-fn ensure_single_paused_removal(view: &OperationView) -> Outcome<()> {
+fn ensure_single_paused_removal(view: &OperationView) -> CommandOutcome<()> {
     let id = &view.id;
     let plugins = view.plugins.join(" ");
     if view.kind != OperationKind::Remove || !progress::has_stopped(view) {

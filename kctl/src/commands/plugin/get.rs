@@ -1,13 +1,13 @@
 //! `kctl plugin get`: shows one installed plugin with its origin, files and nginx settings.
 
 use kctl_client::query::get_plugin;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 
 use super::list::{nodes_for_table, plugin_table};
 
-pub(crate) async fn run(ctx: &CommandContext, name: String, group: String) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, name: String, group: String) -> CommandOutcome {
     let view = get_plugin(ctx, &name, &group).await?;
     let nodes = nodes_for_table(ctx).await?;
     let resource_name = format!("plugin/{}", view.name);

@@ -2,12 +2,12 @@
 
 use kctl_client::client::PluginApi;
 use kctl_client::output::{Table, build_wide_table, format_time};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{HistoryRequest, RevisionView};
 
 use crate::cli::GroupPluginArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> CommandOutcome {
     let request = HistoryRequest {
         name: args.name,
         group: args.group,

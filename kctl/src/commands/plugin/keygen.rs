@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_client::output::Printer;
-use kctl_client::{Outcome, file};
+use kctl_client::{CommandOutcome, file};
 use kctl_install::signature::{signing_error, with_suffix};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
@@ -39,7 +39,7 @@ fn create_key_file(path: &Path, mode: u32, key: &str) -> Result<(), Fault> {
         .map_err(|e| signing_error(path.display(), e).hint("choose another name with --file"))
 }
 
-pub fn run(printer: &Printer, args: &KeygenArgs) -> Outcome {
+pub fn run(printer: &Printer, args: &KeygenArgs) -> CommandOutcome {
     let (secret, public) =
         generate_key_pair().map_err(|e| signing_error("cannot make a key", e))?;
     let secret_key = with_suffix(&args.file, ".key");

@@ -4,19 +4,19 @@
 
 pub mod installed;
 
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_client::output::Printer;
 use kctl_client::query::all_plugins;
-use kctl_client::{CliError, Client, Outcome};
+use kctl_client::{CliError, Client, CommandOutcome};
 use kctl_install::source::pack;
-use kctl_lint::{KongTarget, LintReport, Policy};
+use kctl_lint::{KongTarget, LintReport, RuleOverride};
 use kctl_package::{
     LoadOptions, LoadedPackage, OtherRelease, Package, find_clashes, parse_plugin_name,
 };
 use kctl_protocol::codes::{Code, Topic};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
-use kctl_source::Source;
+use kctl_source::PluginSource;
 
 use crate::cli::LintArgs;
 
@@ -31,8 +31,8 @@ pub(crate) async fn run(
     printer: &Printer,
     client: Option<&Client>,
     args: &LintArgs,
-    source: &Source,
-) -> Outcome {
+    source: &PluginSource,
+) -> CommandOutcome {
     let linter = SourceLinter {
         source,
         options: source.load_options()?,
@@ -65,15 +65,15 @@ pub(crate) async fn run(
 }
 
 /// Prints the reports, and fails if one has an error.
-fn print_reports(printer: &Printer, args: &LintArgs, reports: &[LintReport]) -> Outcome {
+fn print_reports(printer: &Printer, args: &LintArgs, reports: &[LintReport]) -> CommandOutcome {
     match printer.format {
-        Format::Sarif => {
+        OutputFormat::Sarif => {
             printer.print_text(&format!("{:#}\n", kctl_lint::render_sarif(reports)))?
         }
-        Format::Table | Format::Wide => {
+        OutputFormat::Table | OutputFormat::Wide => {
             printer.print_text(&kctl_lint::render_text(
                 reports,
-                args.notes || printer.format == Format::Wide,
+                args.notes || printer.format == OutputFormat::Wide,
             ))?;
         }
         // The formats with a table are handled above, so this one stays empty.
@@ -87,16 +87,16 @@ fn print_reports(printer: &Printer, args: &LintArgs, reports: &[LintReport]) -> 
 }
 
 struct SourceLinter<'a> {
-    source: &'a Source,
+    source: &'a PluginSource,
     options: LoadOptions,
     kong: KongTarget,
-    policy: &'a [Policy],
+    policy: &'a [RuleOverride],
     is_for_konnect: bool,
 }
 
 impl SourceLinter<'_> {
     /// Lints every plugin of the source. An error in packing becomes a finding.
-    fn lint_all(&self) -> Outcome<Vec<LintedPlugin>> {
+    fn lint_all(&self) -> CommandOutcome<Vec<LintedPlugin>> {
         let choice = &self.source.options.choice;
         let is_renamed = choice.instance.is_some();
         let plugin = match pack(self.source, &self.options) {
@@ -113,7 +113,7 @@ impl SourceLinter<'_> {
         Ok(vec![plugin])
     }
 
-    fn lint_by_name(&self, name: &str) -> Outcome<LintedPlugin> {
+    fn lint_by_name(&self, name: &str) -> CommandOutcome<LintedPlugin> {
         let result = parse_plugin_name(name).and_then(|name| {
             let options = LoadOptions {
                 name: Some(name),
@@ -129,7 +129,7 @@ impl SourceLinter<'_> {
 
     /// Lints a packed plugin. Having the name of one of Kong's bundled plugins counts as an error
     /// in packing.
-    fn lint_package(&self, loaded: LoadedPackage) -> Outcome<LintedPlugin> {
+    fn lint_package(&self, loaded: LoadedPackage) -> CommandOutcome<LintedPlugin> {
         let mut report = kctl_lint::check_package(&loaded, &self.kong.into(), self.policy)?;
         if self.is_for_konnect {
             report = report.with_konnect_rules(&loaded, self.policy)?;
@@ -157,7 +157,7 @@ impl SourceLinter<'_> {
     }
 
     /// Turns an error in packing into a report. `name` is the plugin's name, if it is known.
-    fn report_pack_error(&self, fault: &Fault, name: Option<&str>) -> Outcome<LintedPlugin> {
+    fn report_pack_error(&self, fault: &Fault, name: Option<&str>) -> CommandOutcome<LintedPlugin> {
         let report = match self.pack_without_rockspec(name) {
             // Only the rockspec is broken. Kong does not read it, so lint the files too.
             Ok(loaded) if fault.code.is_about(Topic::Rockspec) => {

@@ -2,12 +2,12 @@
 
 use kctl_client::output::{Table, build_wide_table, with_symbol};
 use kctl_client::query::{all_nodes, all_plugins};
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{NodeView, PluginView};
-use kctl_protocol::reach::Reach;
+use kctl_protocol::reach::NodeReach;
 
-pub(crate) async fn run(ctx: &CommandContext) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext) -> CommandOutcome {
     let plugins = all_plugins(&ctx.client).await?;
     let nodes = nodes_for_table(ctx).await?;
     ctx.printer.print_list(
@@ -27,7 +27,7 @@ pub(crate) async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView
 }
 
 pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> Table {
-    let row = |reach: Reach<'_>| {
+    let row = |reach: NodeReach<'_>| {
         let plugin = reach.plugin;
         vec![
             plugin.name.clone(),
@@ -45,6 +45,6 @@ pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> T
         &["NAME", "VERSION", "GROUP", "STAGE", "NODES"],
         &["OPERATION", "DIGEST"],
         wide,
-        Reach::all(plugins, nodes).into_iter().map(row),
+        NodeReach::all(plugins, nodes).into_iter().map(row),
     )
 }

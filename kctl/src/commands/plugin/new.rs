@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::{Printer, prefix_lines};
 use kctl_lint::KongTarget;
 use kctl_package::{Package, rock};
@@ -50,7 +50,7 @@ struct NewPluginOutput {
     files: Vec<String>,
 }
 
-pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
+pub fn run(printer: &Printer, args: &NewArgs) -> CommandOutcome {
     let name = PluginName::parse(&args.name)?;
     KongTarget::default()
         .ensure_not_bundled(&name)
@@ -92,7 +92,7 @@ pub fn run(printer: &Printer, args: &NewArgs) -> Outcome {
 }
 
 /// The path and the text of each file: the rockspec, the handler and the schema.
-fn render_files(name: &PluginName) -> Outcome<Vec<(String, String)>> {
+fn render_files(name: &PluginName) -> CommandOutcome<Vec<(String, String)>> {
     let sources = [
         ("handler.lua", HANDLER.to_owned()),
         ("schema.lua", SCHEMA.replace("NAME", name.as_str())),

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Table, build_table};
 use kctl_client::query::all_plugins;
-use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_client::{CommandContext, CommandOutcome, plain_note};
 use kctl_install::source::Terminal;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -29,7 +29,7 @@ struct OutdatedPlugin {
     pinned: String,
 }
 
-pub(crate) async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: &OutdatedArgs) -> CommandOutcome {
     let mut plugins = all_plugins(&ctx.client).await?;
     if let Some(group) = &args.group {
         plugins.retain(|plugin| *group == plugin.group);

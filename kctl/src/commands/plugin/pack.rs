@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use kctl_client::output::{Printer, prefix_lines};
-use kctl_client::{Outcome, file};
+use kctl_client::{CommandOutcome, file};
 use kctl_install::source;
 use kctl_package::{Package, go, rock};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::spec::Runtime;
-use kctl_source::Source;
+use kctl_source::PluginSource;
 use serde::Serialize;
 
 use crate::cli::{PackArgs, PackFormat};
@@ -32,7 +32,7 @@ struct PackOutput {
     nginx: Vec<String>,
 }
 
-pub fn run(printer: &Printer, args: &PackArgs, source: &Source) -> Outcome {
+pub fn run(printer: &Printer, args: &PackArgs, source: &PluginSource) -> CommandOutcome {
     let loaded = source::pack_chosen_plugin(source)?;
     source::lint_for_kongs(
         &loaded,

@@ -1,12 +1,16 @@
 //! `kctl plugin pin | unpin`: fixes the version of a plugin in a group, or frees it again.
 
 use kctl_client::client::PluginApi;
-use kctl_client::{CommandContext, Outcome};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::PinRequest;
 
 use crate::cli::PinArgs;
 
-pub(crate) async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<String>) -> Outcome {
+pub(crate) async fn pin(
+    ctx: &CommandContext,
+    args: PinArgs,
+    version: Option<String>,
+) -> CommandOutcome {
     let request = PinRequest {
         version: version.unwrap_or_default(),
         ..build_request(args)
@@ -14,7 +18,7 @@ pub(crate) async fn pin(ctx: &CommandContext, args: PinArgs, version: Option<Str
     send(ctx, request).await
 }
 
-pub(crate) async fn unpin(ctx: &CommandContext, args: PinArgs) -> Outcome {
+pub(crate) async fn unpin(ctx: &CommandContext, args: PinArgs) -> CommandOutcome {
     let request = PinRequest {
         unpin: true,
         ..build_request(args)
@@ -31,7 +35,7 @@ fn build_request(args: PinArgs) -> PinRequest {
     }
 }
 
-async fn send(ctx: &CommandContext, request: PinRequest) -> Outcome {
+async fn send(ctx: &CommandContext, request: PinRequest) -> CommandOutcome {
     let verb = if request.dry_run { "would be" } else { "is" };
     let view = ctx.client.unary(PluginApi::pin, request).await?;
     ctx.printer

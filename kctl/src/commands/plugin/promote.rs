@@ -9,8 +9,8 @@ use kctl_client::output::warn;
 use kctl_client::query::{fetch_operations, get_plugin, group_kongs, group_nodes, group_plugins};
 use kctl_client::release::{self, ensure_settled};
 use kctl_client::request::{build_policy, group_name, parse_target};
-use kctl_client::{CliError, CommandContext, Outcome};
-use kctl_install::check::{Candidate, check_for_group, print_contents};
+use kctl_client::{CliError, CommandContext, CommandOutcome};
+use kctl_install::check::{PackedPlugin, check_for_group, print_contents};
 use kctl_install::go_server::ensure_options_are_kept;
 use kctl_install::install::{follow, start, upload};
 use kctl_install::konnect::around_install;
@@ -27,7 +27,7 @@ use kctl_protocol::proto::v1::{InstallRequest, ListOperationsRequest, OperationV
 
 use crate::cli::PromoteArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> CommandOutcome {
     let wanted: Vec<_> = args
         .releases
         .iter()
@@ -82,7 +82,7 @@ async fn prepare_candidate(
     name: &str,
     source: &PluginView,
     options: &mut InstallOptions,
-) -> Outcome<Candidate> {
+) -> CommandOutcome<PackedPlugin> {
     let package = release::download(&ctx.client, &source.digest, &source.version).await?;
     print_contents("found", &package);
     // A plugin in Go must not lose the options that its server has in the target group.
@@ -105,7 +105,7 @@ async fn prepare_candidate(
         Some(file) => read_signature(file, &package)?,
         None => String::new(),
     };
-    Ok(Candidate {
+    Ok(PackedPlugin {
         loaded: package.into(),
         signature,
     })
@@ -128,7 +128,7 @@ async fn inherits_set_nginx(
     ctx: &CommandContext,
     source: &PluginView,
     target_group: &str,
-) -> Outcome<bool> {
+) -> CommandOutcome<bool> {
     let needs_nginx_settings = !source.nginx.is_empty();
     if !needs_nginx_settings {
         return Ok(false);
@@ -141,7 +141,7 @@ async fn inherits_set_nginx(
     Ok(!has_chosen)
 }
 
-async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<InstallOptions> {
+async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> CommandOutcome<InstallOptions> {
     let from = group_name(&args.from);
     let example = format!(
         "kctl plugin promote {} --from {from} --group GROUP",
@@ -190,7 +190,7 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> Outcome<Inst
 async fn collect_source_warnings(
     ctx: &CommandContext,
     source: &PluginView,
-) -> Outcome<Vec<String>> {
+) -> CommandOutcome<Vec<String>> {
     let PluginView {
         name,
         group,
@@ -232,7 +232,7 @@ async fn collect_source_warnings(
 async fn find_failed_rollout(
     ctx: &CommandContext,
     source: &PluginView,
-) -> Outcome<Option<OperationView>> {
+) -> CommandOutcome<Option<OperationView>> {
     let request = ListOperationsRequest {
         limit: u32::MAX,
         ..ListOperationsRequest::default()
@@ -250,7 +250,7 @@ async fn collect_shadow_warnings(
     ctx: &CommandContext,
     group: &str,
     package: &Package,
-) -> Outcome<Vec<String>> {
+) -> CommandOutcome<Vec<String>> {
     let kongs = group_kongs(ctx, group).await?;
     let mut warnings = Vec::new();
     for library_file in &package.extras {

@@ -8,17 +8,17 @@ use std::collections::BTreeSet;
 use kctl_client::client::PluginApi;
 use kctl_client::output::{Printer, build_table, print_to_stderr};
 use kctl_client::request::choose_request_id;
-use kctl_client::{CliError, Client, CommandContext, Outcome, confirmation};
+use kctl_client::{CliError, Client, CommandContext, CommandOutcome, confirmation};
 use kctl_install::catalogue::split_reference;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
 use kctl_protocol::size::format_size;
 
 use crate::cli::PruneArgs;
 
-pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> CommandOutcome {
     let (name, version) = split_reference(args.release.as_deref().unwrap_or_default())?;
     let has_both_or_neither = version.is_some() == args.keep.is_some();
     if has_both_or_neither {
@@ -31,11 +31,11 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     let request_id = choose_request_id(&args.request_id)?;
     if args.request_id.is_some() {
         ctx.client
-            .require_level(Level::SIX, "pruning with --request-id")
+            .require_level(FeatureLevel::SIX, "pruning with --request-id")
             .await?;
     }
     ctx.client
-        .require_level(Level::FIVE, "pruning releases")
+        .require_level(FeatureLevel::FIVE, "pruning releases")
         .await?;
 
     let request = PruneRequest {
@@ -64,7 +64,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> Outcome {
     })
 }
 
-fn confirm(printer: &Printer, plan: &PruneResponse) -> Outcome {
+fn confirm(printer: &Printer, plan: &PruneResponse) -> CommandOutcome {
     confirmation::ensure_terminal("deleting releases")?;
     let dry_run = true;
     print_to_stderr(&render(printer, plan, dry_run));
@@ -76,7 +76,7 @@ async fn delete(
     client: &Client,
     mut request: PruneRequest,
     plan: PruneResponse,
-) -> Outcome<PruneResponse> {
+) -> CommandOutcome<PruneResponse> {
     request.dry_run = false;
     request.only_digests = plan
         .pruned
@@ -105,7 +105,10 @@ async fn delete(
 }
 
 /// Those of `releases` that the cluster no longer has.
-async fn select_gone(client: &Client, mut releases: Vec<ReleaseView>) -> Outcome<Vec<ReleaseView>> {
+async fn select_gone(
+    client: &Client,
+    mut releases: Vec<ReleaseView>,
+) -> CommandOutcome<Vec<ReleaseView>> {
     // A dry run with `keep: 0` lists every stored release, either as `pruned` or as `needed`.
     let listing = PruneRequest {
         keep: Some(0),

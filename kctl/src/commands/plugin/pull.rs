@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use kctl_client::{CommandContext, Outcome, file, plain_note, release};
+use kctl_client::{CommandContext, CommandOutcome, file, plain_note, release};
 use kctl_install::catalogue;
 use kctl_install::signature::{read_signature, with_suffix};
 use kctl_lint::SandboxEvaluator;
@@ -29,7 +29,7 @@ struct PullOutput {
     install_options: Vec<String>,
 }
 
-pub(crate) async fn run(ctx: &CommandContext, args: PullArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: PullArgs) -> CommandOutcome {
     let ClusterReleaseArgs { release, group } = &args.installed;
     let release = catalogue::find(ctx, release, group.as_deref()).await?;
     let package = release::download(&ctx.client, &release.digest, &release.version).await?;
@@ -69,7 +69,7 @@ fn describe(output: &PullOutput) -> String {
 }
 
 /// The options with which an install of the written file gives the same digest and version.
-fn find_install_options(package: &Package, file_content: &[u8]) -> Outcome<Vec<String>> {
+fn find_install_options(package: &Package, file_content: &[u8]) -> CommandOutcome<Vec<String>> {
     // Only a plugin in Go has a dump: its executable's description of itself, with its version.
     // Such a plugin needs an option only if the release was given another version.
     if let Some(dump) = Dump::of(package) {
@@ -83,7 +83,7 @@ fn find_install_options(package: &Package, file_content: &[u8]) -> Outcome<Vec<S
 }
 
 /// Reads the rock back as an install would, and returns the options that this took.
-fn find_options_for_rock(package: &Package, rock: &[u8]) -> Outcome<Vec<String>> {
+fn find_options_for_rock(package: &Package, rock: &[u8]) -> CommandOutcome<Vec<String>> {
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
 
@@ -128,7 +128,7 @@ fn write_signatures(
     rock: &Path,
     signatures: &[String],
     package: &Package,
-) -> Outcome<Vec<PathBuf>> {
+) -> CommandOutcome<Vec<PathBuf>> {
     // There is no place for them beside `/dev/null` or a pipe.
     if !rock.is_file() {
         return Ok(Vec::new());

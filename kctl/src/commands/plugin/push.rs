@@ -4,14 +4,14 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use kctl_client::output::Printer;
-use kctl_client::{Outcome, file};
+use kctl_client::{CommandOutcome, file};
 use kctl_lint::SandboxEvaluator;
 use kctl_package::is_rockspec;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_rocks::{MANIFESTS, Manifest, RockFile};
-use kctl_source::{Server, describe};
+use kctl_rocks::{MANIFESTS, RockFile, ServerManifest};
+use kctl_source::{RocksServer, describe};
 use serde::Serialize;
 
 use crate::cli::PushArgs;
@@ -28,7 +28,7 @@ struct PushedRock {
     server: String,
 }
 
-pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
+pub fn run(printer: &Printer, args: &PushArgs) -> CommandOutcome {
     let directory = parse_directory(&args.to)?;
     let rocks: Vec<(RockFile, Vec<u8>)> = args
         .files
@@ -58,7 +58,7 @@ pub fn run(printer: &Printer, args: &PushArgs) -> Outcome {
         let bytes = manifest.write(name)?;
         file::replace(&directory.join(&name), &bytes, option_named_in_errors)?;
     }
-    print(printer, &rocks, &Server::directory(directory).label)
+    print(printer, &rocks, &RocksServer::directory(directory).label)
 }
 
 /// Fails if the directory or the command has a file of the same name with other content.
@@ -129,8 +129,8 @@ fn read_rock(path: &Path) -> Result<(RockFile, Vec<u8>), Fault> {
 
 /// The manifests to update, with their present entries. A new one lists the rocks that are in the
 /// directory.
-fn load_manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
-    let mut new_manifest = Manifest::default();
+fn load_manifests(directory: &Path) -> CommandOutcome<Vec<(&'static str, ServerManifest)>> {
+    let mut new_manifest = ServerManifest::default();
     let names = fs::read_dir(directory)?
         .flatten()
         .map(|entry| entry.file_name());
@@ -142,17 +142,18 @@ fn load_manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
     for name in MANIFESTS {
         let path = directory.join(name);
         if path.exists() {
-            let manifest = Manifest::parse(&kctl_net::file::read(&path, kctl_rocks::MAX_MANIFEST)?)
-                .map_err(|why| {
-                    Fault::new(
-                        Code::NOT_WRITTEN,
-                        format!(
-                            "{} is no manifest: {why}; nothing was changed",
-                            path.display()
-                        ),
-                    )
-                    .hint("delete it, and kctl lists the directory's rocks again")
-                })?;
+            let manifest =
+                ServerManifest::parse(&kctl_net::file::read(&path, kctl_rocks::MAX_MANIFEST)?)
+                    .map_err(|why| {
+                        Fault::new(
+                            Code::NOT_WRITTEN,
+                            format!(
+                                "{} is no manifest: {why}; nothing was changed",
+                                path.display()
+                            ),
+                        )
+                        .hint("delete it, and kctl lists the directory's rocks again")
+                    })?;
             manifests.push((name, manifest));
         } else if REQUIRED_MANIFESTS.contains(&name) {
             manifests.push((name, new_manifest.clone()));
@@ -161,7 +162,7 @@ fn load_manifests(directory: &Path) -> Outcome<Vec<(&'static str, Manifest)>> {
     Ok(manifests)
 }
 
-fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> Outcome {
+fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> CommandOutcome {
     let pushed = rocks.iter().map(|(file, bytes)| PushedRock {
         rock: file.name.clone(),
         version: file.version.to_string(),

@@ -12,24 +12,28 @@ use kctl_client::output::{detail, print_to_stderr, render};
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{show_news, show_remarks, show_warnings};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
-use kctl_client::{CommandContext, Outcome, confirmation};
+use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_install::operation::{finish, plan_to_json};
 use kctl_install::removal::{follow_batch, follow_started, word_result};
 use kctl_install::{batch, konnect, summary};
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::StepKind;
 use kctl_protocol::preview;
 use kctl_protocol::proto::v1::{
     BatchAccepted, OperationAccepted, RemoveBatchRequest, RemovePreview, RemoveRequest,
 };
-use kctl_protocol::report::Detail;
+use kctl_protocol::report::ReportDetail;
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::cli::{RemovalArgs, RemoveStep};
 use rehearsal::RemovalEffect;
 
 /// Removes the plugins up to and including `step`.
-pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveStep) -> Outcome {
+pub(crate) async fn run(
+    ctx: &CommandContext,
+    args: RemovalArgs,
+    step: RemoveStep,
+) -> CommandOutcome {
     let example = suggest_command(&args, step);
     let (target, group) = parse_target(&args.target, &example)?;
 
@@ -44,7 +48,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: RemovalArgs, step: RemoveSte
     // An older leader would ignore the option.
     if configs_gone {
         ctx.client
-            .require_level(Level::FOUR, "--configs-gone")
+            .require_level(FeatureLevel::FOUR, "--configs-gone")
             .await?;
     }
 
@@ -86,7 +90,7 @@ async fn remove_all(
     args: &RemovalArgs,
     id: String,
     requests: Vec<RemoveRequest>,
-) -> Outcome {
+) -> CommandOutcome {
     if let [request] = &requests[..] {
         return remove_one(ctx, args, request).await;
     }
@@ -119,7 +123,11 @@ fn suggest_command(args: &RemovalArgs, step: RemoveStep) -> String {
         .to_string()
 }
 
-async fn remove_one(ctx: &CommandContext, args: &RemovalArgs, request: &RemoveRequest) -> Outcome {
+async fn remove_one(
+    ctx: &CommandContext,
+    args: &RemovalArgs,
+    request: &RemoveRequest,
+) -> CommandOutcome {
     let mut accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
     konnect::adapt_answer(&mut accepted);
 
@@ -147,7 +155,7 @@ async fn print_dry_run(
     args: &RemovalArgs,
     preview: &RemovePreview,
     plan: &OperationAccepted,
-) -> Outcome {
+) -> CommandOutcome {
     let operation = plan.operation.as_ref();
     let mut output = plan_to_json(plan);
     // Include the preview even if there is nothing to do.
@@ -159,7 +167,7 @@ async fn print_dry_run(
             let steps = operation.map(|view| describe(&ctx.printer, view));
             let last_step = operation.map(summary::find_last_step).unwrap_or_default();
             preview::describe_removal_until(preview, last_step)
-                + &render(&effect.list_findings(Detail::Full).into())
+                + &render(&effect.list_findings(ReportDetail::Full).into())
                 + &steps.unwrap_or_default()
         })
 }
@@ -168,7 +176,7 @@ async fn print_batch_dry_run(
     ctx: &CommandContext,
     args: &RemovalArgs,
     plan: &BatchAccepted,
-) -> Outcome {
+) -> CommandOutcome {
     show_remarks(args.flow.progress, &plan.operations);
     let previews: Vec<_> = plan
         .operations
@@ -181,16 +189,20 @@ async fn print_batch_dry_run(
     let steps = batch::describe_plan(ctx, plan, &args.names);
     ctx.printer
         .print_value(&output, &batch::resource_names(&args.names), || {
-            steps + &render(&effect.list_findings(Detail::Full).into())
+            steps + &render(&effect.list_findings(ReportDetail::Full).into())
         })
 }
 
 /// Shows what the removals would do, and asks the user to type the names of the plugins.
-async fn confirm(ctx: &CommandContext, args: &RemovalArgs, requests: &[RemoveRequest]) -> Outcome {
+async fn confirm(
+    ctx: &CommandContext,
+    args: &RemovalArgs,
+    requests: &[RemoveRequest],
+) -> CommandOutcome {
     let mut previews = Vec::new();
     for request in requests {
         let preview = fetch_preview(ctx, request, args.flow.progress).await?;
-        if detail() == Detail::Full || request.step != StepKind::Purge.as_str() {
+        if detail() == ReportDetail::Full || request.step != StepKind::Purge.as_str() {
             print_to_stderr(&preview::describe_removal_until(&preview, &request.step));
         } else {
             show_news(vec![preview::summarize_removal(&preview)].into());
@@ -207,7 +219,7 @@ async fn fetch_preview(
     ctx: &CommandContext,
     request: &RemoveRequest,
     style: ProgressStyle,
-) -> Outcome<RemovePreview> {
+) -> CommandOutcome<RemovePreview> {
     let dry_run = RemoveRequest {
         dry_run: true,
         ..request.clone()

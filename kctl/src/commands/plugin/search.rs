@@ -1,9 +1,9 @@
 //! `kctl plugin search`: lists the rocks whose name contains a word, each with its newest version.
 
 use kctl_client::output::{Printer, Table, build_table};
-use kctl_client::{Outcome, plain_note};
+use kctl_client::{CommandOutcome, plain_note};
 use kctl_install::source::Terminal;
-use kctl_rocks::{Manifest, Requirement};
+use kctl_rocks::{Requirement, ServerManifest};
 use kctl_source::{Offer, Servers};
 use serde::Serialize;
 
@@ -19,7 +19,7 @@ pub struct ListedRock {
     server: String,
 }
 
-pub(crate) async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
+pub(crate) async fn run(printer: &Printer, args: &SearchArgs) -> CommandOutcome {
     let mut servers = Servers::open(&args.servers.rocks_servers, &Terminal)?;
     let pattern = Requirement::any(&args.word);
     let mut rocks = servers.search(&pattern).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn run(printer: &Printer, args: &SearchArgs) -> Outcome {
     if matches.is_empty() && printer.is_table() {
         let word = pattern.full_name();
         let suggestions =
-            Manifest::suggest_names(servers.names(&pattern).into_iter(), &pattern.name);
+            ServerManifest::suggest_names(servers.names(&pattern).into_iter(), &pattern.name);
         let suggestions = if suggestions.is_empty() {
             String::new()
         } else {

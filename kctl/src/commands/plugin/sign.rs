@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::Printer;
 use kctl_install::signature::{default_signature_path, signing_error};
 use kctl_install::source;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
-use kctl_source::Source;
+use kctl_source::PluginSource;
 use minisign::{SecretKey, SecretKeyBox};
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ struct SignOutput {
     signature: PathBuf,
 }
 
-pub fn run(printer: &Printer, args: &SignArgs, source: &Source) -> Outcome {
+pub fn run(printer: &Printer, args: &SignArgs, source: &PluginSource) -> CommandOutcome {
     let package = source::pack_chosen_plugin(source)?.package;
     let key = read_secret_key(&args.key)?;
 

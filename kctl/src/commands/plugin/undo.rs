@@ -2,13 +2,13 @@
 
 use kctl_client::client::{ChangeApi, PluginApi};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
-use kctl_client::{CommandContext, Outcome, plain_note};
+use kctl_client::{CommandContext, CommandOutcome, plain_note};
 use kctl_install::konnect::adapt_answer;
 use kctl_install::operation::{finish, follow_rollback};
 use kctl_install::summary::Wording;
 use kctl_protocol::evidence::describe_migrations_left;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ChangeStepRequest, OperationAccepted, OperationView, StartChangeRequest, UndoRequest,
 };
@@ -19,7 +19,7 @@ use crate::commands::change::explain_old_members;
 use crate::commands::change::undo::show_and_finish;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 
-pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome {
     let (target, group) = parse_target(
         &args.target,
         &SuggestedCommand::new("plugin undo")
@@ -29,7 +29,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> Outcome {
     )?;
     if args.force_config {
         ctx.client
-            .require_level(Level::FIVE, "--force-config for an undo")
+            .require_level(FeatureLevel::FIVE, "--force-config for an undo")
             .await?;
     }
     let request = UndoRequest {
@@ -66,7 +66,7 @@ async fn request_dry_run(
     ))
 }
 
-async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Outcome {
+async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> CommandOutcome {
     if !args.more_names.is_empty() {
         return undo_several(ctx, args, request).await;
     }
@@ -110,7 +110,11 @@ fn build_change(args: &UndoArgs, request: UndoRequest) -> StartChangeRequest {
     }
 }
 
-async fn undo_several(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Outcome {
+async fn undo_several(
+    ctx: &CommandContext,
+    args: &UndoArgs,
+    request: UndoRequest,
+) -> CommandOutcome {
     let start = build_change(args, request);
     let first = SuggestedCommand::new("plugin undo").arg(&args.name);
     let alternative = format!("{}, and then the next plugin", args.target.add_to(first));
@@ -128,7 +132,11 @@ fn find_aborted_operation(accepted: &OperationAccepted) -> Option<&OperationView
     if is_undo { None } else { Some(operation) }
 }
 
-async fn follow_abort(ctx: &CommandContext, args: &UndoArgs, aborted: &OperationView) -> Outcome {
+async fn follow_abort(
+    ctx: &CommandContext,
+    args: &UndoArgs,
+    aborted: &OperationView,
+) -> CommandOutcome {
     let name = &args.name;
     plain_note!("… aborting   {} {name}, which harms clients", aborted.kind);
     let describe_success = |view: &OperationView| match describe_migrations_left(view) {

@@ -11,23 +11,25 @@ use std::path::Path;
 use kctl_apply::apply;
 use kctl_client::query::{get_plugin, group_plugins};
 use kctl_client::request::group_name;
-use kctl_client::{CliError, CommandContext, Outcome, release};
+use kctl_client::{CliError, CommandContext, CommandOutcome, release};
 use kctl_install::args::{InstallArgs, KeptPermissions};
 use kctl_install::konnect::around_installed;
 use kctl_install::source::Terminal;
 use kctl_install::source::args::SourceArgs;
-use kctl_lint::instance::Changes;
+use kctl_lint::instance::InstanceEdits;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rocks::{Requirement, RockVersion};
-use kctl_source::{Offer, Options, PluginChoice, Reference, Request, Servers, find_installed};
+use kctl_source::{
+    FetchRequest, Offer, PluginChoice, Servers, SourceOptions, SourceReference, find_installed,
+};
 
 use super::outdated::{compare_with_installed, find_origin, release_version};
 
-pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> CommandOutcome {
     if args.source.instance.is_some() || args.source.name.is_some() {
         let message = "an upgrade keeps the plugin's name, so it takes neither --as nor --name";
         return Err(CliError::usage(
@@ -42,7 +44,7 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
     let mut plugins = Vec::new();
     for argument in parse_arguments(&args.source, &installed)? {
         match argument {
-            (Reference::Rock(requirement), Some(plugin)) => {
+            (SourceReference::Rock(requirement), Some(plugin)) => {
                 plugins.push(plugin);
                 upgrade
                     .add_plugin(ctx, &args.source, plugin, &requirement)
@@ -77,22 +79,22 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> Outcome 
 /// Collects the rocks to install.
 struct Upgrade {
     servers: Servers,
-    request: Request,
+    request: FetchRequest,
     kept: KeptPermissions,
     /// The plugins that have no newer version, each as a sentence for the user.
     up_to_date: Vec<String>,
 }
 
 impl Upgrade {
-    fn new(args: &SourceArgs) -> Outcome<Self> {
+    fn new(args: &SourceArgs) -> CommandOutcome<Self> {
         let servers = Servers::open(&args.rocks.servers.rocks_servers, &Terminal)?;
-        let options = Options {
+        let options = SourceOptions {
             renews_lock: true,
             ..args.options()
         };
         Ok(Self {
             servers,
-            request: Request::new(options, Vec::new()),
+            request: FetchRequest::new(options, Vec::new()),
             kept: KeptPermissions::default(),
             up_to_date: Vec::new(),
         })
@@ -105,7 +107,7 @@ impl Upgrade {
         args: &SourceArgs,
         plugin: &PluginView,
         requirement: &Requirement,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let origin = find_origin(plugin, &mut self.servers).await?;
         if let Some(version) = requirement.version() {
             return self
@@ -135,7 +137,7 @@ impl Upgrade {
         plugin: &PluginView,
         origin: RockOrigin,
         version: RockVersion,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let installed = release::download(&ctx.client, &plugin.digest, &plugin.version).await?;
         if installed.has_native_library() {
             self.kept.native.insert(plugin.name.clone());
@@ -145,13 +147,17 @@ impl Upgrade {
         }
         let choice = inherit_options(&installed, args, plugin, &version);
         let rock = Requirement::exactly(&origin.rock, version);
-        self.request.add(Reference::Rock(rock), Some(choice));
+        self.request.add(SourceReference::Rock(rock), Some(choice));
         self.request.add_origin(origin);
         Ok(())
     }
 }
 
-fn print_up_to_date(ctx: &CommandContext, plugins: &[&PluginView], lines: &[String]) -> Outcome {
+fn print_up_to_date(
+    ctx: &CommandContext,
+    plugins: &[&PluginView],
+    lines: &[String],
+) -> CommandOutcome {
     let names: Vec<String> = plugins
         .iter()
         .map(|plugin| format!("plugin/{}", plugin.name))
@@ -175,7 +181,10 @@ fn installed_rock_version(plugin: &PluginView) -> Option<RockVersion> {
 }
 
 /// Lists the plugins of the target group. Fails unless the first argument names one of them.
-async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec<PluginView>> {
+async fn list_installed(
+    ctx: &CommandContext,
+    args: &InstallArgs,
+) -> CommandOutcome<Vec<PluginView>> {
     let name = parse_plugin_name(&args.source.reference)?;
     let group = group_name(args.target.group.as_deref().unwrap_or_default());
     let mut installed = group_plugins(ctx, group).await?;
@@ -204,7 +213,7 @@ async fn list_installed(ctx: &CommandContext, args: &InstallArgs) -> Outcome<Vec
 }
 
 fn parse_plugin_name(argument: &Path) -> Result<String, Fault> {
-    if Reference::rock(&argument.to_string_lossy())?.is_some() {
+    if SourceReference::rock(&argument.to_string_lossy())?.is_some() {
         return Ok(without_version(argument));
     }
     let message = format!("{} is not the name of a plugin", argument.display());
@@ -227,20 +236,20 @@ fn without_version(argument: &Path) -> String {
 fn parse_arguments<'a>(
     source: &SourceArgs,
     installed: &'a [PluginView],
-) -> Result<Vec<(Reference, Option<&'a PluginView>)>, Fault> {
+) -> Result<Vec<(SourceReference, Option<&'a PluginView>)>, Fault> {
     // `parse_all` calls the closure once for each reference that it returns, so the lists line up.
     let mut plugins = Vec::new();
-    let references = Reference::parse_all(source.words(), |argument| {
+    let references = SourceReference::parse_all(source.words(), |argument| {
         let plugin = find_installed(installed, &without_version(argument));
         plugins.push(plugin);
         // The name of an installed plugin means its rock, even if a directory has that name too.
         if plugin.is_some()
-            && let Some(rock) = Reference::rock(&argument.to_string_lossy())?
+            && let Some(rock) = SourceReference::rock(&argument.to_string_lossy())?
         {
-            return Ok(Reference::Rock(rock));
+            return Ok(SourceReference::Rock(rock));
         }
         let current_dir = Path::new("");
-        Reference::parse(argument, current_dir)
+        SourceReference::parse(argument, current_dir)
     })?;
     Ok(references.into_iter().zip(plugins).collect())
 }
@@ -253,7 +262,7 @@ fn inherit_options(
     version: &RockVersion,
 ) -> PluginChoice {
     // The installed release records whether the user renamed the plugin or changed its priority.
-    let changes = Changes::of(installed);
+    let changes = InstanceEdits::of(installed);
     let version_override = choose_version_override(plugin, version);
     let (name_in_rock, instance) = match changes.original {
         // The user has renamed the plugin with `--as`. Pack the original, and rename it again.
@@ -288,7 +297,7 @@ fn choose_version_override(plugin: &PluginView, rock_version: &RockVersion) -> O
 
 /// The nodes on which the plugins are installed; an empty list stands for all nodes of the group.
 /// Fails unless that is the same for every plugin.
-fn common_nodes(plugins: &[&PluginView]) -> Outcome<Vec<String>> {
+fn common_nodes(plugins: &[&PluginView]) -> CommandOutcome<Vec<String>> {
     for pair in plugins.windows(2) {
         if pair[0].target_nodes != pair[1].target_nodes {
             let message = format!(

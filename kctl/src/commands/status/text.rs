@@ -15,9 +15,9 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{AttentionView, ChangeView, NodeView, StatusView};
-use kctl_protocol::reach::Reach;
+use kctl_protocol::reach::NodeReach;
 use kctl_protocol::report::change::describe_pause;
-use kctl_protocol::report::status::{Cause, count_healthy, keep_foremost, list_causes};
+use kctl_protocol::report::status::{RootProblem, count_healthy, keep_foremost, list_causes};
 use kctl_protocol::report::{Mark, Report};
 use kctl_protocol::spec::KongState;
 use kctl_protocol::suggestion::{SuggestedCommand, before_commands, find_commands};
@@ -105,7 +105,7 @@ fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
     if nodes.len() > printer.limit() {
         out += "all nodes: kctl node list\n";
     }
-    let reaches = Reach::all(&view.plugins, &view.nodes);
+    let reaches = NodeReach::all(&view.plugins, &view.nodes);
     let lacking = reaches
         .iter()
         .filter(|reach| reach.plugin.operation.is_empty() && !reach.is_running_everywhere());
@@ -197,7 +197,7 @@ fn describe_problems(view: &StatusView, limit: usize) -> String {
     }
 }
 
-fn describe_problem(cause: &Cause<'_>, limit: usize) -> String {
+fn describe_problem(cause: &RootProblem<'_>, limit: usize) -> String {
     let mut report = cause.to_report();
     // If the fix lists too many nodes, show a placeholder. A shortened list would look like the
     // complete command.
@@ -294,7 +294,7 @@ fn describe_versions_and_nodes(plugin: &UnmanagedPlugin<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_client::global_flags::Format;
+    use kctl_client::global_flags::OutputFormat;
     use kctl_protocol::proto::v1::{
         Condition, NodePluginView, NodeStepView, OperationView, PluginView, StepView, WaitingOn,
     };
@@ -318,7 +318,7 @@ mod tests {
         }
     }
 
-    fn render(mut view: StatusView, format: Format) -> String {
+    fn render(mut view: StatusView, format: OutputFormat) -> String {
         view.attention = attention::list(&view);
         describe(
             &Printer {
@@ -339,7 +339,10 @@ mod tests {
     #[test]
     fn the_wide_format_lists_nodes_in_natural_order() {
         let expected: Vec<_> = (1..=12).map(|number| format!("kong-{number}")).collect();
-        assert_eq!(listed_nodes(&render(fleet(12), Format::Wide)), expected);
+        assert_eq!(
+            listed_nodes(&render(fleet(12), OutputFormat::Wide)),
+            expected
+        );
     }
 
     #[test]
@@ -365,12 +368,12 @@ mod tests {
             nodes_total: 2,
             ..PluginView::default()
         });
-        let healthy = render(view.clone(), Format::Wide);
+        let healthy = render(view.clone(), OutputFormat::Wide);
         assert!(healthy.contains("✔ Enabled  2/2"), "{healthy}");
         assert!(!healthy.contains('✖'), "{healthy}");
 
         view.nodes[1].kong_state = "down".into();
-        let shown = render(view, Format::Table);
+        let shown = render(view, OutputFormat::Table);
         for part in ["✖ guard 1.0.0", "▲ degraded  1/2"] {
             assert!(shown.contains(part), "{part} is not in {shown}");
         }
@@ -387,12 +390,15 @@ mod tests {
             node.state = "Lost".into();
         }
 
-        let summary = render(view.clone(), Format::Table);
+        let summary = render(view.clone(), OutputFormat::Table);
         assert!(summary.contains("9998/10000 nodes\n"), "{summary}");
         assert!(summary.contains("kong-9, kong-10: "), "{summary}");
 
         assert_eq!(listed_nodes(&summary), ["kong-9", "kong-10"]);
-        assert_eq!(listed_nodes(&render(view, Format::Wide)).len(), 10_000);
+        assert_eq!(
+            listed_nodes(&render(view, OutputFormat::Wide)).len(),
+            10_000
+        );
     }
 
     #[test]
@@ -431,7 +437,7 @@ mod tests {
             ..OperationView::default()
         });
 
-        let summary = render(view, Format::Table);
+        let summary = render(view, OutputFormat::Table);
         assert!(summary.lines().count() < 80, "{summary}");
         assert!(summary.lines().all(|line| line.len() < 250), "{summary}");
         for part in ["KONG_DOWN", "kctl node unhold NODE…", "0/10000 nodes"] {

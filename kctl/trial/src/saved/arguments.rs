@@ -5,14 +5,14 @@ use std::path::{Component, Path, PathBuf};
 
 use kctl_client::options::ProbeArgs;
 use kctl_kong_config::secret::MASK;
-use kctl_rehearsal::behaviour::Secrets;
+use kctl_rehearsal::behaviour::BehaviourSecrets;
 use kctl_rehearsal::behaviour::format::Arguments;
 use serde_json::Value;
 
 use crate::args::TryArgs;
 use crate::input::parse_assignment;
 
-pub fn save(args: &TryArgs, secrets: &Secrets) -> Arguments {
+pub fn save(args: &TryArgs, secrets: &BehaviourSecrets) -> Arguments {
     let mask_all = |texts: &[String]| Vec::from_iter(texts.iter().map(|text| secrets.mask(text)));
     let fields = list_assignments(args)
         .map(|(field, value)| format!("{}={}", secrets.mask(&field), secrets.mask(&value)));

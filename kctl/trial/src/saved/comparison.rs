@@ -7,8 +7,8 @@ use kctl_protocol::plural;
 use kctl_protocol::rehearsal::{IntendedEffects, Severity};
 use kctl_protocol::rehearsal_text::accepting_word;
 use kctl_protocol::text::abbreviate;
-use kctl_rehearsal::behaviour::format::Kong;
-use kctl_rehearsal::behaviour::{ChangedValues, Comparison};
+use kctl_rehearsal::behaviour::format::SavedKong;
+use kctl_rehearsal::behaviour::{BehaviourComparison, ChangedValues};
 use serde::Serialize;
 
 /// Limits for a list of values. `-o json` has none.
@@ -18,9 +18,9 @@ const MAX_VALUE_CHARS: usize = 80;
 #[derive(Serialize)]
 pub struct SavedComparison {
     pub file: String,
-    pub saved_on: Kong,
+    pub saved_on: SavedKong,
     #[serde(flatten)]
-    pub result: Comparison,
+    pub result: BehaviourComparison,
     pub warnings: Vec<String>,
     #[serde(skip)]
     pub intended: IntendedEffects,

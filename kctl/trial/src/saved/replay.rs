@@ -2,18 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::output::replace_controls;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::rehearsal::{IntendedEffects, Severity};
 use kctl_rehearsal::behaviour::format::Behaviour;
 use kctl_rehearsal::behaviour::{self, Missing, Recording};
-use kctl_rehearsal::plan::{Plan, Request};
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
 use kctl_rehearsal::run::Run;
 
 use super::comparison::SavedComparison;
-use super::{Session, arguments, storage};
+use super::{TrialSession, arguments, storage};
 use crate::args::TryArgs;
 
 pub struct SavedFile {
@@ -21,16 +21,16 @@ pub struct SavedFile {
     behaviour: Behaviour,
 }
 
-pub struct Replay {
+pub struct SavedReplay {
     /// With the saved requests and variants.
-    pub plan: Plan,
+    pub plan: RehearsalPlan,
     pub run: Run,
     pub comparison: SavedComparison,
 }
 
 impl SavedFile {
     /// Returns `None` if `against` names a release.
-    pub fn find(against: &Path) -> Outcome<Option<Self>> {
+    pub fn find(against: &Path) -> CommandOutcome<Option<Self>> {
         if !storage::is_meant(against) {
             return Ok(None);
         }
@@ -41,7 +41,7 @@ impl SavedFile {
     }
 
     /// Adds the saved fields, decK files and probes to `args`, and clears `against`.
-    pub fn complete(&self, args: &TryArgs) -> Outcome<TryArgs> {
+    pub fn complete(&self, args: &TryArgs) -> CommandOutcome<TryArgs> {
         let mut args = args.clone();
         args.against = None;
         let missing = arguments::restore(&self.behaviour.arguments, &self.path, &mut args);
@@ -60,10 +60,10 @@ impl SavedFile {
     /// Repeats the saved requests on the gateway of `present`. A failure must repeat in a second run.
     pub async fn compare(
         &self,
-        session: &Session<'_>,
-        present: &Plan,
+        session: &TrialSession<'_>,
+        present: &RehearsalPlan,
         intended: IntendedEffects,
-    ) -> Outcome<Replay> {
+    ) -> CommandOutcome<SavedReplay> {
         self.check_session(session)?;
         let kong = session.describe_kong();
         let plugins = session.list_plugins();
@@ -108,14 +108,14 @@ impl SavedFile {
             warnings,
             intended,
         };
-        Ok(Replay {
+        Ok(SavedReplay {
             plan: restored.plan,
             run,
             comparison,
         })
     }
 
-    fn check_session(&self, session: &Session<'_>) -> Result<(), Fault> {
+    fn check_session(&self, session: &TrialSession<'_>) -> Result<(), Fault> {
         let saved_kong = &self.behaviour.kong;
         // A pass would look like a statement about the next Kong.
         if session.kong.is_stand_in && !saved_kong.stand_in {
@@ -139,7 +139,12 @@ impl SavedFile {
         }
     }
 
-    fn list_warnings(&self, session: &Session<'_>, present: &Plan, saved: &Plan) -> Vec<String> {
+    fn list_warnings(
+        &self,
+        session: &TrialSession<'_>,
+        present: &RehearsalPlan,
+        saved: &RehearsalPlan,
+    ) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.behaviour.kong.stand_in && !session.kong.is_stand_in {
             warnings.push(
@@ -148,7 +153,7 @@ impl SavedFile {
                     .into(),
             );
         }
-        let is_saved = |request: &Request| {
+        let is_saved = |request: &PlannedRequest| {
             saved
                 .requests
                 .iter()
@@ -181,7 +186,7 @@ impl SavedFile {
     }
 }
 
-fn has_same_target(one: &Request, other: &Request) -> bool {
+fn has_same_target(one: &PlannedRequest, other: &PlannedRequest) -> bool {
     one.plugin == other.plugin
         && one.origin == other.origin
         && one.head.method == other.head.method

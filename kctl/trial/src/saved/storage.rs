@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use kctl_client::output::replace_controls;
-use kctl_client::{Outcome, file};
+use kctl_client::{CommandOutcome, file};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_rehearsal::behaviour::format::{Behaviour, VERSION};
@@ -66,7 +66,7 @@ pub fn read(path: &Path) -> Result<Behaviour, Fault> {
 }
 
 /// Fails if `--save` could not write `path`, or would destroy a file of another kind.
-pub fn check_target(path: &Path) -> Outcome {
+pub fn check_target(path: &Path) -> CommandOutcome {
     let is_replaceable = |head: String| head.is_empty() || is_behaviour_file(&head);
     if path.is_dir() || (path.is_file() && !read_head(path).is_ok_and(is_replaceable)) {
         let message = format!("{} exists, and is not a file of --save", path.display());
@@ -77,7 +77,7 @@ pub fn check_target(path: &Path) -> Outcome {
     file::ensure_writable(path, OPTION)
 }
 
-pub fn write(path: &Path, behaviour: &Behaviour) -> Outcome {
+pub fn write(path: &Path, behaviour: &Behaviour) -> CommandOutcome {
     let text = behaviour
         .to_yaml()
         .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?;

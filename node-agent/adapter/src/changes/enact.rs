@@ -24,7 +24,7 @@ use std::sync::Arc;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Purpose, StepWord};
 use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
-use kctl_reconcile::gateway::{Intent, Progress};
+use kctl_reconcile::gateway::{Intent, ProgressCallback};
 use kctl_reconcile::migrated_releases::MigratedReleases;
 use kctl_reconcile::wanted::WantedPlugins;
 use parking_lot::Mutex;
@@ -94,7 +94,7 @@ impl Changer {
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         intent: &Intent,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
         data_planes: &DataPlanes,
     ) -> Result<(), EnactError> {
         self.node.detect_version().await.map_err(Refused)?;
@@ -126,7 +126,7 @@ impl Changer {
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         purpose: Purpose,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), EnactError> {
         let is_repair = wanted == before;
         if is_repair {
@@ -171,7 +171,7 @@ impl Changer {
     async fn reload_or_undo(
         &self,
         plan: &ChangePlan<'_>,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), EnactError> {
         // During the seconds of preparing, a Kong without a database may have received another
         // configuration through `POST /config`. Wait if that uses a plugin that the reload drops,
@@ -236,7 +236,7 @@ impl Changer {
     async fn reload_until_given_up(
         &self,
         plan: &ChangePlan<'_>,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), ReloadFailure> {
         let new_releases = plan.new_go_releases();
         let reload_once = || {
@@ -276,7 +276,7 @@ impl Changer {
         &self,
         failure: Failure,
         plan: &ChangePlan<'_>,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> EnactError {
         progress(StepWord::RollingBack);
         if let Err(obstacle) = self.roll_back(plan.before, progress).await {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong::admin_api::Root;
+use kctl_kong::admin_api::AdminRoot;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::conf::overrides;
@@ -140,7 +140,7 @@ pub(super) async fn check_used_plugins_are_listed(
 /// The plugins that have entities, and that Kong would not load with the list `names`.
 fn find_unlisted_in_use(
     node: &KongNode,
-    root: &Root,
+    root: &AdminRoot,
     prepared: &KongEnv,
     names: &[String],
 ) -> BTreeSet<String> {

@@ -13,11 +13,11 @@ use kctl_kong::logs::error_log::ErrorLog;
 use kctl_kong::logs::kong_messages;
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessTree};
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::spec::{ConfigHome, Failure, Purpose, StepWord};
-use kctl_reconcile::gateway::Progress;
+use kctl_reconcile::gateway::ProgressCallback;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use self::ReloadFailure::{NotSent, Sent};
@@ -56,7 +56,7 @@ impl Changer {
         new_releases: &[Digest],
         purpose: Purpose,
         command: &KongCommand,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), ReloadFailure> {
         let mut new_servers = self
             .servers
@@ -76,9 +76,9 @@ impl Changer {
 async fn signal_and_prove(
     node: &KongNode,
     wanted: &WantedPlugins,
-    new_servers: &[Server],
+    new_servers: &[ReleaseServer],
     command: &KongCommand,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<(), ReloadFailure> {
     let prepared = node.read_prepared().map_err(NotSent)?;
     let tree = node.running_processes().map_err(NotSent)?;
@@ -139,7 +139,7 @@ async fn signal_master(
 async fn record_state_before(
     node: &KongNode,
     wanted: &WantedPlugins,
-    new_servers: &[Server],
+    new_servers: &[ReleaseServer],
     command: &KongCommand,
     prepared: &KongEnv,
     tree: ProcessTree,

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use kctl_kong::admin_api::AdminApi;
-use kctl_kong::admin_api::listen::{Listener, Server};
+use kctl_kong::admin_api::listen::{KongListener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::{DeclarativePlugins, read_text};
 use kctl_protocol::codes::Code;
@@ -59,7 +59,7 @@ pub(super) fn read_declared_text(
     prepared: &KongEnv,
 ) -> Result<Option<DeclaredText>, Failure> {
     if let Some(file) = declarative_file_path(node, prepared) {
-        if let Ok(target) = Place::resolve(&file) {
+        if let Ok(target) = GuardedPath::resolve(&file) {
             // Remember where the path's symbolic links lead, so that a later edit notices if they
             // were redirected. A redirection is harmless here: the file is only read, with the
             // rights of Kong's user.
@@ -95,7 +95,7 @@ fn read_inline_text(node: &KongNode, prepared: &KongEnv) -> Result<Option<String
 /// Whether this Kong gets its configuration only through `POST /config`.
 pub(crate) fn is_posted(node: &KongNode, prepared: &KongEnv) -> bool {
     prepared.home() == ConfigHome::Posted
-        && prepared.listener(Server::Admin) != Listener::Off
+        && prepared.listener(Server::Admin) != KongListener::Off
         && declarative_file_path(node, prepared).is_none()
         && matches!(read_inline_text(node, prepared), Ok(None))
 }

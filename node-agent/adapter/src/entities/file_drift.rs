@@ -9,7 +9,9 @@ use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_file::DeclarativeFile;
 use kctl_kong::entities::declarative_plugins::invalid;
-use kctl_kong_config::declarative::{self, Difference, DifferenceKind, Edit, Entities, Schemas};
+use kctl_kong_config::declarative::{
+    self, DeclarativeEdit, DeclaredEntities, DifferenceKind, FileDifference, Schemas,
+};
 use kctl_protocol::attention::MAX_NAMED;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
@@ -72,7 +74,7 @@ pub(crate) async fn check_reload_keeps_entities(
     Ok(rewrites)
 }
 
-fn is_rewrite(difference: &Difference, rewrites: &Rewrites) -> bool {
+fn is_rewrite(difference: &FileDifference, rewrites: &Rewrites) -> bool {
     rewrites
         .values()
         .flatten()
@@ -80,7 +82,7 @@ fn is_rewrite(difference: &Difference, rewrites: &Rewrites) -> bool {
 }
 
 /// Whether loading the file would drop or change an entity that is not of a `removed` plugin.
-fn is_unintended_loss(difference: &Difference, removed: &BTreeSet<PluginName>) -> bool {
+fn is_unintended_loss(difference: &FileDifference, removed: &BTreeSet<PluginName>) -> bool {
     let plugin = difference.plugin.as_deref();
     if removed.iter().any(|name| Some(name.as_str()) == plugin) {
         return false;
@@ -98,7 +100,7 @@ fn is_unintended_loss(difference: &Difference, removed: &BTreeSet<PluginName>) -
 pub(super) async fn check_only_edit_takes_effect(
     node: &KongNode,
     file: &DeclarativeFile,
-    edit: &Edit,
+    edit: &DeclarativeEdit,
     edited: &str,
 ) -> Result<(), Failure> {
     let api = &api_with_load_timeout(node)?;
@@ -114,7 +116,7 @@ pub(super) async fn check_only_edit_takes_effect(
         // owner has changed and not loaded yet.
         let mut unloaded = find_differences(api, place, &file.text).await?;
         unloaded.retain(|former| {
-            let is_same_row = |other: &Difference| other.id == former.id;
+            let is_same_row = |other: &FileDifference| other.id == former.id;
             differences.iter().any(is_same_row) && !side_effects.iter().any(is_same_row)
         });
         side_effects.append(&mut unloaded);
@@ -126,7 +128,7 @@ async fn find_differences(
     api: &AdminApi,
     place: &str,
     text: &str,
-) -> Result<Vec<Difference>, Failure> {
+) -> Result<Vec<FileDifference>, Failure> {
     compare_with_kong(api, place, text, declarative::find_differences).await
 }
 
@@ -135,18 +137,18 @@ pub(super) async fn compare_with_kong<T>(
     api: &AdminApi,
     place: &str,
     text: &str,
-    compare: impl FnOnce(&Entities, &Entities, &Schemas) -> T,
+    compare: impl FnOnce(&DeclaredEntities, &DeclaredEntities, &Schemas) -> T,
 ) -> Result<T, Failure> {
     let file = declarative::read(text).map_err(|reason| invalid(place, reason))?;
     let running = api.export_config().await?;
-    let running = Entities::new(&running);
+    let running = DeclaredEntities::new(&running);
     let schemas = api.schemas_of(&running).await?;
-    Ok(compare(&Entities::new(&file), &running, &schemas))
+    Ok(compare(&DeclaredEntities::new(&file), &running, &schemas))
 }
 
 fn ensure_no_differences(
     place: &str,
-    differences: &[Difference],
+    differences: &[FileDifference],
     advice: &str,
 ) -> Result<(), Failure> {
     if differences.is_empty() {

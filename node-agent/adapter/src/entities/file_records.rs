@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_host::durable;
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::DeclarativeEdit;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::config_task::FileProgress;
 
@@ -18,7 +18,7 @@ pub(crate) fn managed_entries(node: &KongNode) -> BTreeSet<String> {
 }
 
 /// Updates [`managed_entries`] with the ids that `edit` writes and deletes.
-pub(super) fn record_entries(node: &KongNode, edit: &Edit) -> Result<(), Failure> {
+pub(super) fn record_entries(node: &KongNode, edit: &DeclarativeEdit) -> Result<(), Failure> {
     let recorded_ids = managed_entries(node);
     let mut ids = &recorded_ids - &edit.delete;
     ids.extend(edit.put.iter().filter_map(|entry| entry.id.clone()));

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kctl_kong::entities::declarative_file::DeclarativeFile;
 use kctl_kong::entities::declarative_plugins::invalid;
-use kctl_kong_config::declarative::{DeclarativeError, Edit};
+use kctl_kong_config::declarative::{DeclarativeEdit, DeclarativeError};
 use kctl_kong_config::secret::{KongText, Secrets};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
@@ -36,14 +36,18 @@ pub(crate) struct FileWriter {
 
 #[derive(Debug)]
 struct AppliedEdit {
-    edit: Edit,
+    edit: DeclarativeEdit,
     former: String,
     edited: String,
 }
 
 impl FileWriter {
     /// Takes only the first step.
-    pub(super) async fn check(&self, node: &KongNode, edit: &Edit) -> Result<(), Failure> {
+    pub(super) async fn check(
+        &self,
+        node: &KongNode,
+        edit: &DeclarativeEdit,
+    ) -> Result<(), Failure> {
         let file = open_file(node)?;
         let edited = self.apply(node, edit, &file.text);
         check_edited(node, &file, edit, edited).await.map(drop)
@@ -58,7 +62,7 @@ impl FileWriter {
         &self,
         node: &KongNode,
         listings: &Listings,
-        edit: &Edit,
+        edit: &DeclarativeEdit,
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
         rebuild::wait_for_event_broker(node).await;
@@ -99,7 +103,12 @@ impl FileWriter {
         Ok(BTreeMap::new())
     }
 
-    fn apply(&self, node: &KongNode, edit: &Edit, text: &str) -> Result<String, DeclarativeError> {
+    fn apply(
+        &self,
+        node: &KongNode,
+        edit: &DeclarativeEdit,
+        text: &str,
+    ) -> Result<String, DeclarativeError> {
         // Use the schemas of the running releases, which may have changed since `edit` was planned.
         let mut edit = edit.clone();
         let schemas = node.schemas().of(&node.running_plugins());
@@ -139,7 +148,7 @@ fn open_file(node: &KongNode) -> Result<DeclarativeFile, Failure> {
 async fn check_edited(
     node: &KongNode,
     file: &DeclarativeFile,
-    edit: &Edit,
+    edit: &DeclarativeEdit,
     edited: Result<String, DeclarativeError>,
 ) -> Result<String, Failure> {
     // Compare the file with Kong even if the edit failed. An edit fails if its route is in Kong but
@@ -152,7 +161,7 @@ async fn check_edited(
 /// Fails if Kong has rejected an entry that is not in `edit`.
 fn explain_rejections(
     file: &DeclarativeFile,
-    edit: &Edit,
+    edit: &DeclarativeEdit,
     rejections: BTreeMap<String, KongText>,
 ) -> Result<BTreeMap<String, Failure>, Failure> {
     let mut refused = BTreeMap::new();

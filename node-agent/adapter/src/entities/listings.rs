@@ -10,7 +10,7 @@ mod slow_root;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use kctl_conf_editor::dialect::KongVersion;
-use kctl_kong::admin_api::{AdminApi, Root};
+use kctl_kong::admin_api::{AdminApi, AdminRoot};
 use kctl_kong::process::{ProcessId, ProcessTree};
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_protocol::spec::{ConfigHome, Failure};
@@ -26,7 +26,7 @@ use crate::node::KongNode;
 pub(crate) struct Listings {
     last_listing: tokio::sync::Mutex<Option<Listing>>,
     /// The last answer to `GET /`, which names the plugins in use.
-    last_root: Mutex<Option<(LoadedVersion, Root)>>,
+    last_root: Mutex<Option<(LoadedVersion, AdminRoot)>>,
     /// The same, where the configuration has no version.
     slow_root: Mutex<SlowRoot>,
     file_names: Mutex<Option<FileNames>>,

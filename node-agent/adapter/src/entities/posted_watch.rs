@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kctl_kong::admin_api::{AdminApi, Readiness};
+use kctl_kong::admin_api::{AdminApi, KongReadiness};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_protocol::spec::PostedConfig;
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ impl PostedConfigWatch {
         &self,
         node: &KongNode,
         prepared: &KongEnv,
-        readiness: Option<&Readiness>,
+        readiness: Option<&KongReadiness>,
         in_use: &BTreeSet<String>,
     ) -> PostedConfig {
         let mut advice = BTreeMap::new();
@@ -56,16 +56,16 @@ impl PostedConfigWatch {
         PostedConfig { awaited, advice }
     }
 
-    pub fn record_readiness(&self, readiness: Option<&Readiness>) {
-        if readiness == Some(&Readiness::Ready) {
+    pub fn record_readiness(&self, readiness: Option<&KongReadiness>) {
+        if readiness == Some(&KongReadiness::Ready) {
             self.has_been_ready.store(true, Ordering::Relaxed);
         }
     }
 
     /// Whether Kong is unready only because it has never had a configuration.
-    pub fn awaits_config(&self, readiness: Option<&Readiness>) -> bool {
+    pub fn awaits_config(&self, readiness: Option<&KongReadiness>) -> bool {
         let was_ready = self.has_been_ready.load(Ordering::Relaxed);
-        !was_ready && readiness.is_some_and(Readiness::lacks_configuration)
+        !was_ready && readiness.is_some_and(KongReadiness::lacks_configuration)
     }
 }
 

@@ -3,12 +3,12 @@
 use async_trait::async_trait;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong_config::canonical::add_defaults;
-use kctl_kong_config::compare::Change;
+use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::ChangeRehearsal;
-use kctl_rehearsal::entities::{Kind, Query, Source, Store, Visitor};
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::entities::{EntityKind, EntitySource, EntityStore, Query, Visitor};
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::{self, GatewayChange, Tasks};
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ pub(crate) async fn plan_rehearsal(
     node: &KongNode,
     prepared: &KongEnv,
     tasks: &Tasks,
-) -> Result<Plan, Failure> {
+) -> Result<RehearsalPlan, Failure> {
     read_and_plan(node, prepared, tasks)
         .await
         .map_err(explain_failed_read)
@@ -34,7 +34,7 @@ pub(crate) async fn plan_rehearsal(
 pub(crate) async fn plan_change_rehearsal(
     node: &KongNode,
     change: &ChangeRehearsal,
-) -> Result<Plan, Failure> {
+) -> Result<RehearsalPlan, Failure> {
     let api = api_with_load_timeout(node)?;
     let others = api.open_default_workspace().await;
     let source = SnapshotSource {
@@ -49,7 +49,7 @@ async fn read_and_plan(
     node: &KongNode,
     prepared: &KongEnv,
     tasks: &Tasks,
-) -> Result<Plan, Failure> {
+) -> Result<RehearsalPlan, Failure> {
     if let Some(api) = node.admin_api(prepared) {
         // `GET /` is no shortcut for an unused plugin: Kong scans all plugins to answer it.
         return planner::plan(&api.open_workspaces().await?, tasks).await;
@@ -61,12 +61,12 @@ async fn read_and_plan(
     // The configurations of other plugins show that a data plane's cache is readable.
     let is_cache_readable = !configured.is_empty();
     if is_cache_readable && !is_used {
-        let no_workspaces: [Store; 0] = [];
+        let no_workspaces: [EntityStore; 0] = [];
         return planner::plan(&no_workspaces, tasks).await;
     }
 
     let has_probes = tasks.values().any(|task| !task.probes.is_empty());
-    let mut kinds = Kind::ALL.to_vec();
+    let mut kinds = EntityKind::ALL.to_vec();
     kinds.retain(|kind| has_probes || !kind.is_credential());
     planner::plan(&read_stored_entities(node, prepared, kinds).await?, tasks).await
 }
@@ -95,7 +95,7 @@ fn describe_for_planner(change: &ChangeRehearsal) -> GatewayChange {
 }
 
 /// The former rows have their defaults. If this one lacked them, each would count as changed.
-fn build_written_row(change: &ChangeRehearsal, config: &Change) -> Option<Value> {
+fn build_written_row(change: &ChangeRehearsal, config: &EntityChange) -> Option<Value> {
     let mut row = config.body.as_ref()?.to_value();
     let mut releases = change.request.releases.iter();
     let keeps_schema = releases.all(|coming| coming.plugin.as_str() != config.plugin);
@@ -115,9 +115,9 @@ struct SnapshotSource<'a, S> {
 }
 
 #[async_trait]
-impl<S: Source> Source for SnapshotSource<'_, S> {
+impl<S: EntitySource> EntitySource for SnapshotSource<'_, S> {
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
-        if !matches!(query, Query::All(Kind::Plugins)) {
+        if !matches!(query, Query::All(EntityKind::Plugins)) {
             return self.others.scan(query, visit).await;
         }
         for row in &self.plugins.rows {
@@ -130,7 +130,7 @@ impl<S: Source> Source for SnapshotSource<'_, S> {
         Ok(())
     }
 
-    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+    async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure> {
         self.others.get(kind, key).await
     }
 }

@@ -43,7 +43,7 @@ fn explain_still_declared(
     entities: &[Entity],
 ) -> String {
     // If Kong's ingress controller posts the configuration, name the Kubernetes objects to change.
-    if let Some(advice) = ingress::Objects::of(entities).advice()
+    if let Some(advice) = ingress::KubernetesObjects::of(entities).advice()
         && is_posted(node, prepared)
     {
         return format!("{POSTED_CONFIG_NAME} still configures {plugin}: {advice}");

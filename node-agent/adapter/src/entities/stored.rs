@@ -10,7 +10,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{ConfigHome, Entity, Failure};
 use kctl_reconcile::gateway::POSTED_CONFIG_NAME;
-use kctl_rehearsal::entities::{Kind, Store};
+use kctl_rehearsal::entities::{EntityKind, EntityStore};
 
 use super::declared::{DeclaredText, read_declared_plugins, read_declared_text};
 use crate::node::KongNode;
@@ -63,8 +63,8 @@ pub(super) fn name_declarative_source(node: &KongNode) -> Option<String> {
 pub(crate) async fn read_stored_entities(
     node: &KongNode,
     prepared: &KongEnv,
-    kinds: Vec<Kind>,
-) -> Result<Vec<Store>, Failure> {
+    kinds: Vec<EntityKind>,
+) -> Result<Vec<EntityStore>, Failure> {
     if prepared.home() == ConfigHome::DataPlane {
         let prefix = node.prefix().to_owned();
         let prepared = prepared.clone();
@@ -81,7 +81,7 @@ pub(crate) async fn read_stored_entities(
     run_blocking(move || {
         let root =
             declarative::read(&text).map_err(|why| declarative_plugins::invalid(&place, why))?;
-        Ok(vec![Store::from_declarative(&root)])
+        Ok(vec![EntityStore::from_declarative(&root)])
     })
     .await
 }

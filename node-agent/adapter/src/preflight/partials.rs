@@ -9,7 +9,7 @@ use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::ExistingConfigs;
 use kctl_protocol::spec::{Entity, Failure};
 use kctl_reconcile::wanted::WantedPlugins;
-use kctl_rehearsal::entities::{Kind, Partials};
+use kctl_rehearsal::entities::{EntityKind, Partials};
 use serde_json::Value;
 
 use crate::entities::find_coming_configs;
@@ -62,7 +62,7 @@ pub(super) async fn merge_partials(
             partials.read(&workspace).await;
         }
     } else {
-        let kinds = [Kind::Partials, Kind::PartialLinks];
+        let kinds = [EntityKind::Partials, EntityKind::PartialLinks];
         let Some(workspaces) = config_cache::read_workspaces(node.prefix(), prepared, &kinds)
         else {
             return Ok(());
@@ -116,7 +116,7 @@ fn replace_config(body: &str, config: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_rehearsal::entities::Store;
+    use kctl_rehearsal::entities::EntityStore;
     use serde_json::json;
 
     use super::*;
@@ -125,7 +125,7 @@ mod tests {
     async fn a_rewritten_configuration_keeps_its_partials() {
         let file = json!({"partials": [{"id": "q", "config": {"port": 1}}]});
         let mut partials = Partials::default();
-        partials.read(&Store::from_declarative(&file)).await;
+        partials.read(&EntityStore::from_declarative(&file)).await;
         let link = json!({"id": "q", "path": "config.redis"});
         let loaded = json!({"id": "p", "config": {"old": 1}, "partials": [link]});
 

@@ -8,9 +8,9 @@ use kctl_conf_editor::dialect::PreflightSupport;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::process::{ProcessTree, start_environment};
-use kctl_kong::scratch::preflight::{Checked, ExistingConfigs, PreflightRunner};
+use kctl_kong::scratch::preflight::{ExistingConfigs, PreflightDepth, PreflightRunner};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::Preflight;
@@ -97,7 +97,10 @@ impl ScratchTester {
             .await
     }
 
-    async fn conclude(&self, result: Result<Checked, Failure>) -> Result<PreflightCheck, Failure> {
+    async fn conclude(
+        &self,
+        result: Result<PreflightDepth, Failure>,
+    ) -> Result<PreflightCheck, Failure> {
         match result {
             Ok(checked) => Ok(self.record_skipped_checks(checked)),
             // If the running Kong reaches its database, the error is about another one that the
@@ -137,7 +140,7 @@ impl ScratchTester {
     /// the edit, or if the commands would render another configuration for nginx.
     async fn infer_checked_environment(
         &self,
-        cli: &Cli,
+        cli: &KongCli,
         edited: &[u8],
         prepared: &KongEnv,
         wanted: &WantedPlugins,
@@ -162,7 +165,7 @@ impl ScratchTester {
 
     /// Records what a passed preflight could not check, for the node's status.
     /// Returns the check that did run.
-    pub(crate) fn record_skipped_checks(&self, checked: Checked) -> PreflightCheck {
+    pub(crate) fn record_skipped_checks(&self, checked: PreflightDepth) -> PreflightCheck {
         let check = checked.check;
         self.notices.lock().skipped_checks = checked.into_warning();
         check

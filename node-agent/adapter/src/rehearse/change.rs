@@ -5,7 +5,7 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::kong_messages::find_quotation;
 use kctl_kong::logs::subject::find_plugin_name;
-use kctl_kong::scratch::rehearsal::{Rehearser, Side, StartError};
+use kctl_kong::scratch::rehearsal::{Rehearser, ScratchSide, StartError};
 use kctl_kong_config::exchange::RehearsalRequest;
 use kctl_protocol::codes::Code;
 use kctl_protocol::rehearsal::{
@@ -15,7 +15,7 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::ChangeRehearsal;
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins};
 use kctl_rehearsal::compare::{compare_change, report_unrun_change};
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use serde_json::json;
 
 use super::obstacle::{Obstacle, check_can_rehearse, explain_failed_start};
@@ -56,7 +56,7 @@ impl ScratchTester {
         match result {
             Ok(report) => Ok(report),
             // Other failures may come from the missing network or database.
-            Err((Side::New, StartError::Failed(failure)))
+            Err((ScratchSide::New, StartError::Failed(failure)))
                 if previewed.is_some() && failure.code == Code::MISSING_DEPENDENCY =>
             {
                 Ok(RehearsalReport {
@@ -87,8 +87,8 @@ fn may_break_other_plugins(
 async fn test_loading(
     rehearser: &Rehearser<'_>,
     mut sides: Sides,
-    plan: &Plan,
-) -> Result<RehearsalReport, (Side, StartError)> {
+    plan: &RehearsalPlan,
+) -> Result<RehearsalReport, (ScratchSide, StartError)> {
     for setup in [&mut sides.former, &mut sides.new] {
         setup.document = json!({"_format_version": "3.0"});
     }
@@ -99,8 +99,8 @@ async fn test_loading(
         return Ok(report_unrun_change(plan));
     }
     let former = rehearser.replay(&sides.former, plan).await;
-    let former = former.map_err(|error| (Side::Former, error))?;
-    let new = new.map_err(|error| (Side::New, error))?;
+    let former = former.map_err(|error| (ScratchSide::Former, error))?;
+    let new = new.map_err(|error| (ScratchSide::New, error))?;
     // A single run without configurations is too little evidence to stop a change.
     let only_warn = IntendedEffects {
         findings: true,

@@ -2,10 +2,10 @@
 
 use kctl_kong::logs::kong_messages::is_about_licence;
 use kctl_kong::scratch::memory;
-use kctl_kong::scratch::rehearsal::{Side, StartError};
+use kctl_kong::scratch::rehearsal::{ScratchSide, StartError};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::plan::{Plan, Subject};
+use kctl_rehearsal::plan::{RehearsalPlan, RehearsalSubject};
 
 use crate::node::KongNode;
 
@@ -28,7 +28,7 @@ pub(crate) enum Obstacle {
     #[error("{0}")]
     Seal(StartError),
     #[error("{1} does not start in a sealed Kong without a database: {2}")]
-    Start(Side, &'static str, String),
+    Start(ScratchSide, &'static str, String),
 }
 
 pub(super) fn check_can_rehearse(node: &KongNode) -> Result<(), Obstacle> {
@@ -42,7 +42,11 @@ pub(super) fn check_can_rehearse(node: &KongNode) -> Result<(), Obstacle> {
 }
 
 /// Says why a scratch Kong did not start.
-pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -> Obstacle {
+pub(super) fn explain_failed_start(
+    side: ScratchSide,
+    error: StartError,
+    plan: &RehearsalPlan,
+) -> Obstacle {
     let StartError::Failed(failure) = error else {
         return Obstacle::Seal(error);
     };
@@ -50,10 +54,15 @@ pub(super) fn explain_failed_start(side: Side, error: StartError, plan: &Plan) -
         return Obstacle::Unlicensed;
     }
     let subject = match (&plan.subject, side) {
-        (Subject::Releases | Subject::ReleasesAndValues(_), Side::Former) => "the former release",
-        (Subject::Releases | Subject::ReleasesAndValues(_), Side::New) => "the new release",
-        (Subject::Configurations(_), Side::Former) => "the present gateway",
-        (Subject::Configurations(_), Side::New) => "the changed gateway",
+        (
+            RehearsalSubject::Releases | RehearsalSubject::ReleasesAndValues(_),
+            ScratchSide::Former,
+        ) => "the former release",
+        (RehearsalSubject::Releases | RehearsalSubject::ReleasesAndValues(_), ScratchSide::New) => {
+            "the new release"
+        }
+        (RehearsalSubject::Configurations(_), ScratchSide::Former) => "the present gateway",
+        (RehearsalSubject::Configurations(_), ScratchSide::New) => "the changed gateway",
     };
     Obstacle::Start(side, subject, failure.message)
 }

@@ -8,13 +8,13 @@ use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::inheritance::is_for_plugins;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::scratch::rehearsal::{GoPlugin, name_lua_modules};
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_kong_config::ordering;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::DUMP_FILE;
 use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::compare::add_documents;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::list_needed_plugins;
 
 use super::proxy;
@@ -27,7 +27,11 @@ use crate::traffic::list_modules;
 const MIN_SECRET_BYTES: usize = 6;
 
 /// Adds the proxy's settings, and the values of Kong's variables, which reports must mask.
-pub(super) fn add_node_settings(node: &KongNode, plan: Plan, prepared: &KongEnv) -> Plan {
+pub(super) fn add_node_settings(
+    node: &KongNode,
+    plan: RehearsalPlan,
+    prepared: &KongEnv,
+) -> RehearsalPlan {
     let kong_variables = node.identity().likely_variables();
     let go_plugin_variables = node.config.server_env.values().flat_map(Clone::clone);
     let variables = kong_variables.into_iter().chain(go_plugin_variables);
@@ -36,7 +40,7 @@ pub(super) fn add_node_settings(node: &KongNode, plan: Plan, prepared: &KongEnv)
         .map(|(_, value)| value)
         .chain(plan.secrets)
         .collect();
-    let plan = Plan {
+    let plan = RehearsalPlan {
         secrets,
         proxy_ports: proxy::find_ports(prepared.get("proxy_listen").unwrap_or_default()),
         body_buffer_bytes: proxy::find_body_buffer_bytes(prepared),
@@ -58,7 +62,7 @@ pub(super) fn list_go_plugins(
         .into_iter()
         .filter(|server| plugins_in_use.contains(server.plugin.as_str()))
         .map(|server| {
-            let in_lua_dir = Server::new(lua_dir, &server.plugin, server.digest);
+            let in_lua_dir = ReleaseServer::new(lua_dir, &server.plugin, server.digest);
             GoPlugin {
                 executable: in_lua_dir.executable(),
                 // The file in which the plugin describes itself to Kong.
@@ -76,7 +80,7 @@ fn may_be_secret(name: &str, value: &str) -> bool {
 }
 
 /// The plugins without which Kong would reject the plan's document.
-pub(super) fn list_plugins_in_use(plan: &Plan, dialect: &Dialect) -> BTreeSet<String> {
+pub(super) fn list_plugins_in_use(plan: &RehearsalPlan, dialect: &Dialect) -> BTreeSet<String> {
     let routes = plan.routes.values();
     let mut plugins = BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
     let needed = list_needed_plugins(&plan.document);

@@ -13,7 +13,7 @@ use kctl_kong::scratch::rehearsal::Setup;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::ChangeRehearsal;
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use serde_json::Value;
 
 use super::document::fit_to_schemas;
@@ -50,7 +50,7 @@ pub(crate) fn read_proven_plugins(node: &KongNode) -> Option<ProvenPlugins> {
 
 pub(super) fn build_sides(
     node: &KongNode,
-    plan: &Plan,
+    plan: &RehearsalPlan,
     change: &ChangeRehearsal,
     proven: &ProvenPlugins,
     previewed: Option<&PreviewedPlugins>,
@@ -98,7 +98,7 @@ fn describe_previewed_code<'a>(
 
 fn set_up_side(
     node: &KongNode,
-    plan: &Plan,
+    plan: &RehearsalPlan,
     document: Value,
     code: &SideCode<'_>,
     other_side: &SideCode<'_>,

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::durable::{copy_access, fault_point, sorted_entries};
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::conf::rendered;
@@ -129,7 +129,7 @@ impl PathReplacement {
     /// Replaces the file, with its owner and mode. The prefix belongs to Kong's user, so links are
     /// not followed.
     fn apply_to(&self, path: &Path) -> io::Result<()> {
-        let place = Place::to_change(path)?;
+        let place = GuardedPath::to_change(path)?;
         let file = place.open()?;
         let metadata = file.metadata()?;
         let text = io::read_to_string(file)?;

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_kong::admin_api::listen::{Listener, Server};
+use kctl_kong::admin_api::listen::{KongListener, Server};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{ProcessTree, plugin_servers, private_memory, supervised};
 use kctl_kong::scratch::memory;
@@ -288,7 +288,7 @@ fn observe_prepared(node: &KongNode, prepared: &KongEnv, observation: &mut KongO
 
     let listener = prepared.listener(Server::Admin);
     let facts = &mut observation.facts;
-    facts.has_admin_api = listener != Listener::Off;
+    facts.has_admin_api = listener != KongListener::Off;
     facts.database = prepared.database().into();
     facts.datastore = prepared.datastore_hash();
     facts.propagation_ms = prepared.propagation_ms();

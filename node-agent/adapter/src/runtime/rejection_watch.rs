@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
-use kctl_kong::logs::rejections::{Rejection, RejectionLog};
+use kctl_kong::logs::rejections::{RejectedReload, RejectionLog};
 use kctl_kong::logs::{kong_messages, log_file};
-use kctl_kong::process::connections::{self, Connection};
+use kctl_kong::process::connections::{self, TcpConnection};
 use kctl_kong::process::{self, ProcessTree};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
@@ -29,7 +29,7 @@ const PARSE_TIME: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct RejectionWatch {
     log: Option<RejectionLog>,
-    standing: Option<(Rejection, Deliveries)>,
+    standing: Option<(RejectedReload, Deliveries)>,
 }
 
 impl RejectionWatch {
@@ -61,7 +61,7 @@ impl RejectionWatch {
         Some(describe(rejection))
     }
 
-    fn read_log(&mut self, path: &Path, tree: &ProcessTree) -> Option<Rejection> {
+    fn read_log(&mut self, path: &Path, tree: &ProcessTree) -> Option<RejectedReload> {
         let poll = |log: &mut RejectionLog| log.poll(|pid| is_current(pid, tree));
         if let Some(log) = &mut self.log
             && log.path() == path
@@ -80,12 +80,12 @@ fn is_current(pid: i32, tree: &ProcessTree) -> bool {
     process::is_child(pid, tree.master.pid) && tree.draining().all(|worker| worker.pid != pid)
 }
 
-fn find_connection(pid: i32, prepared: &KongEnv) -> Option<Connection> {
+fn find_connection(pid: i32, prepared: &KongEnv) -> Option<TcpConnection> {
     let (_host, port) = prepared.get("cluster_control_plane")?.rsplit_once(':')?;
     connections::find_only(pid, port.parse().ok()?)
 }
 
-fn describe(rejection: &Rejection) -> Failure {
+fn describe(rejection: &RejectedReload) -> Failure {
     let message = format!(
         "this data plane rejects its control plane's configuration, so changes of routes and \
          credentials do not reach it. {}",
@@ -97,12 +97,12 @@ fn describe(rejection: &Rejection) -> Failure {
 /// What has come from the control plane since a rejection.
 #[derive(Debug, Default)]
 struct Deliveries {
-    last_reading: Option<Connection>,
+    last_reading: Option<TcpConnection>,
     config_arrived_at: Option<Instant>,
 }
 
 impl Deliveries {
-    fn record(&mut self, reading: Option<Connection>, now: Instant) {
+    fn record(&mut self, reading: Option<TcpConnection>, now: Instant) {
         // A connection that does not last may have brought only a handshake.
         let Some(reading) = reading else {
             self.config_arrived_at = None;
@@ -136,7 +136,7 @@ mod tests {
         let mut now = Instant::now();
         for bytes in readings {
             now += PARSE_TIME;
-            let connection = bytes.map(|received_bytes| Connection {
+            let connection = bytes.map(|received_bytes| TcpConnection {
                 inode: 1,
                 peer_address: [0; 16],
                 received_bytes,
@@ -162,7 +162,7 @@ mod tests {
         let now = Instant::now();
         for (inode, received_bytes) in [(1, 3_000), (2, 4_000)] {
             deliveries.record(
-                Some(Connection {
+                Some(TcpConnection {
                     inode,
                     peer_address: [0; 16],
                     received_bytes,

@@ -13,10 +13,10 @@ use kctl_conf_editor::kong_conf::servers as settings;
 use kctl_conf_editor::node_conf::NodeConf;
 use kctl_host::blocking::run_blocking;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::installation::resolve;
 use kctl_kong::process::{self, ProcessTree, plugin_servers};
-use kctl_kong::servers::{self, Server, dump};
+use kctl_kong::servers::{self, ReleaseServer, dump};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, KongRole};
 use kctl_reconcile::wanted::WantedPlugins;
@@ -52,7 +52,11 @@ pub(crate) async fn test_servers(
 
 /// Checks that no server of the user has the same plugin, because Kong would use only one of
 /// them. `edited` is the kong.conf that Kong is about to load.
-async fn check_no_rival(node: &KongNode, server: &Server, edited: &[u8]) -> Result<(), Failure> {
+async fn check_no_rival(
+    node: &KongNode,
+    server: &ReleaseServer,
+    edited: &[u8],
+) -> Result<(), Failure> {
     let dialect = node.dialect();
     let plugin = server.plugin.as_str();
     let conf = NodeConf::parse(edited, dialect.grammar)?;
@@ -93,7 +97,7 @@ pub(super) async fn query_plugin(
         return Ok(None);
     };
     let args = Vec::from_iter(args.iter().map(String::as_str));
-    let cli = Cli {
+    let cli = KongCli {
         bin: program.into(),
         ..node.cli(tree)?
     };
@@ -104,7 +108,11 @@ pub(super) async fn query_plugin(
 }
 
 /// Checks that no Lua module has the plugin's name. Kong would prefer it to the plugin server.
-fn check_not_shadowed(node: &KongNode, server: &Server, lua_path: &str) -> Result<(), Failure> {
+fn check_not_shadowed(
+    node: &KongNode,
+    server: &ReleaseServer,
+    lua_path: &str,
+) -> Result<(), Failure> {
     let plugin = &server.plugin;
     // Search the Lua path without kctl's own entries.
     let path = node
@@ -126,7 +134,7 @@ fn check_not_shadowed(node: &KongNode, server: &Server, lua_path: &str) -> Resul
 /// Proves that the workers of `tree` get the release from `server`.
 pub(crate) fn prove_server(
     node: &KongNode,
-    server: &Server,
+    server: &ReleaseServer,
     prepared: &KongEnv,
     tree: &ProcessTree,
 ) -> Result<(), Failure> {
@@ -146,7 +154,7 @@ pub(crate) fn prove_server(
 
 /// Whether a serving worker started so long before the server listened that it may have stopped
 /// trying to connect; see [`WORKER_CONNECT_WINDOW`].
-fn may_worker_have_given_up(node: &KongNode, server: &Server, tree: &ProcessTree) -> bool {
+fn may_worker_have_given_up(node: &KongNode, server: &ReleaseServer, tree: &ProcessTree) -> bool {
     // Workers that passed the checks after a reload have reached the socket once, which is enough.
     let proof = node.state_file.snapshot().proof;
     let proven_workers = proof.map(|proof| proof.workers).unwrap_or_default();
@@ -164,7 +172,7 @@ fn may_worker_have_given_up(node: &KongNode, server: &Server, tree: &ProcessTree
 /// every observation.
 pub(super) fn check_usable(
     node: &KongNode,
-    server: &Server,
+    server: &ReleaseServer,
     prepared: &KongEnv,
     tree: &ProcessTree,
 ) -> Result<(), Failure> {

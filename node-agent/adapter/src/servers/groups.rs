@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_host::blocking::run_blocking;
 use kctl_kong::process::ProcessId;
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_protocol::spec::Failure;
 use parking_lot::Mutex;
 
@@ -20,7 +20,7 @@ pub(super) struct GroupMoves {
     /// The last move of each server, by the server's directory.
     last_moves: BTreeMap<PathBuf, Move>,
     /// The servers that the agent stopped before the last reload, for Kong's master to start.
-    stopped: Vec<Server>,
+    stopped: Vec<ReleaseServer>,
 }
 
 /// An attempt to move a server into the control groups of `master`.
@@ -32,7 +32,7 @@ struct Move {
 
 impl GroupMoves {
     /// Why the last move of `server` failed, if it did.
-    pub fn failure(&self, server: &Server) -> Option<Failure> {
+    pub fn failure(&self, server: &ReleaseServer) -> Option<Failure> {
         self.last_moves.get(&server.home())?.outcome.clone().err()
     }
 
@@ -43,7 +43,7 @@ impl GroupMoves {
 }
 
 /// Moves a running server. Tries only once for each master, because a move searches all processes.
-pub(super) async fn move_once(moves: &Mutex<GroupMoves>, server: Server, master: ProcessId) {
+pub(super) async fn move_once(moves: &Mutex<GroupMoves>, server: ReleaseServer, master: ProcessId) {
     let home = server.home();
     let last_master = moves.lock().last_moves.get(&home).map(|last| last.master);
     if last_master == Some(master) {
@@ -62,7 +62,7 @@ pub(super) async fn move_once(moves: &Mutex<GroupMoves>, server: Server, master:
 /// move. Kong's master starts it again during the reload, and thus inside its own groups.
 pub(super) async fn move_or_stop(
     moves: &Mutex<GroupMoves>,
-    mut servers: Vec<Server>,
+    mut servers: Vec<ReleaseServer>,
     master: ProcessId,
 ) -> Result<(), Failure> {
     // If a server that was stopped for the last reload is still down, the master has failed to
@@ -77,7 +77,7 @@ pub(super) async fn move_or_stop(
         if is_any_still_down {
             return Ok(Vec::new());
         }
-        servers.iter().for_each(Server::stop);
+        servers.iter().for_each(ReleaseServer::stop);
         Ok(servers)
     })
     .await?;

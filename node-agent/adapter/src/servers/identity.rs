@@ -9,9 +9,9 @@
 use kctl_kong::conf::inheritance::belongs_to_process;
 use kctl_kong::conf::nginx_conf::includes;
 use kctl_kong::environment::{Variables, variable};
-use kctl_kong::identity::Source;
+use kctl_kong::identity::IdentitySource;
 use kctl_kong::process::{ProcessTree, start_environment};
-use kctl_kong::servers::{Server, User};
+use kctl_kong::servers::{ReleaseServer, User};
 use kctl_protocol::name::PluginName;
 
 use crate::node::KongNode;
@@ -36,7 +36,11 @@ fn next_start_setting(node: &KongNode, key: &str) -> Option<String> {
 
 /// The user that `server` should run as: normally that of the workers. A running server keeps
 /// its user while the workers can reach its socket, because a restart harms requests.
-pub(super) fn server_user(node: &KongNode, server: &Server, tree: Option<&ProcessTree>) -> User {
+pub(super) fn server_user(
+    node: &KongNode,
+    server: &ReleaseServer,
+    tree: Option<&ProcessTree>,
+) -> User {
     let Some(workers) = tree.and_then(workers_user) else {
         return next_workers_user(node, server.user());
     };
@@ -55,7 +59,7 @@ fn next_workers_user(node: &KongNode, former: Option<User>) -> User {
     let is_master_root = identity.rights.user == 0;
     // Without a setting, a custom nginx template may name the user.
     let template_may_name_user = is_master_root && configured_user.is_none();
-    let is_master_unknown = identity.source == Source::Guess;
+    let is_master_unknown = identity.source == IdentitySource::Guess;
     match former {
         // In doubt, the former user is the best guess.
         Some(user) if is_master_unknown || template_may_name_user => user,
@@ -64,10 +68,10 @@ fn next_workers_user(node: &KongNode, former: Option<User>) -> User {
 }
 
 /// The variables that nginx's `env` directives name, and those of the agent's configuration.
-pub(crate) fn server_variables(node: &KongNode, server: &Server) -> Variables {
+pub(crate) fn server_variables(node: &KongNode, server: &ReleaseServer) -> Variables {
     let identity = node.identity();
     // If the master's variables are only inferred, the server's previous ones fill the gaps.
-    let mut master_variables = if identity.source == Source::Master {
+    let mut master_variables = if identity.source == IdentitySource::Master {
         Variables::new()
     } else {
         server.variables()

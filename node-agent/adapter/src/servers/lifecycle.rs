@@ -7,7 +7,7 @@
 
 use kctl_host::blocking::run_blocking;
 use kctl_kong::process::ProcessTree;
-use kctl_kong::servers::{self, Clients, Server};
+use kctl_kong::servers::{self, Clients, ReleaseServer};
 use kctl_protocol::runtime::spawn_blocking;
 
 use super::groups::move_once;
@@ -23,8 +23,8 @@ impl PluginServers {
 
         // `kctl doctor` replaces a server by adding a successor, and holds a lock until kong.conf
         // names it. Check the locks before reading kong.conf, or the successor could seem unused.
-        let homes = Server::homes(&self.node.config.lua_dir);
-        let mut existing_servers = homes.iter().filter_map(|home| Server::load(home));
+        let homes = ReleaseServer::homes(&self.node.config.lua_dir);
+        let mut existing_servers = homes.iter().filter_map(|home| ReleaseServer::load(home));
         if homes.is_empty() || existing_servers.any(|server| server.is_being_renewed()) {
             return;
         }
@@ -41,7 +41,7 @@ impl PluginServers {
         for home in homes {
             // While Kong is down (`tree` is `None`), the agent starts no server. Kong's next start
             // does that, which also puts the server into Kong's cgroup.
-            if let (Some(server), Some(tree)) = (Server::load(&home), &tree) {
+            if let (Some(server), Some(tree)) = (ReleaseServer::load(&home), &tree) {
                 let clients = update_clients(&server, tree, serving.as_deref());
                 if clients.may_any_run(tree) {
                     self.keep_server(&server, tree).await;
@@ -60,7 +60,7 @@ impl PluginServers {
 
     /// Starts the server's keeper, the process that restarts it, if that is missing. If the server
     /// stays down, the next observation reports that.
-    async fn keep_server(&self, server: &Server, tree: &ProcessTree) {
+    async fn keep_server(&self, server: &ReleaseServer, tree: &ProcessTree) {
         // Replace the program of an outdated keeper and end it. `keep_running` starts the new one.
         let server_copy = server.clone();
         let _panicked = spawn_blocking(move || server_copy.renew_keeper()).await;
@@ -87,8 +87,8 @@ async fn stop_former_servers(node: &KongNode) {
     let Some(former_dir) = &node.config.former_lua_dir else {
         return;
     };
-    let homes = Server::homes(former_dir);
-    for server in homes.iter().filter_map(|home| Server::load(home)) {
+    let homes = ReleaseServer::homes(former_dir);
+    for server in homes.iter().filter_map(|home| ReleaseServer::load(home)) {
         if server.listens_since().is_none() || configured_homes(node).contains(&server.home()) {
             continue;
         }
@@ -112,7 +112,7 @@ fn has_only_verified_workers(state: &AdapterState, tree: &ProcessTree) -> bool {
 ///
 /// It must not read the processes again. `kctl doctor` may have reloaded Kong since `tree` was
 /// read, and the server of its workers would then seem to have no clients.
-fn serving_servers(node: &KongNode, tree: &ProcessTree) -> Option<Vec<Server>> {
+fn serving_servers(node: &KongNode, tree: &ProcessTree) -> Option<Vec<ReleaseServer>> {
     if !tree.is_settled() {
         return None;
     }
@@ -127,7 +127,11 @@ fn serving_servers(node: &KongNode, tree: &ProcessTree) -> Option<Vec<Server>> {
 
 /// Updates and returns the record of the workers that may use `server`. `serving` lists the servers
 /// of the workers that take new connections; with `None` (unknown), the record stays unchanged.
-fn update_clients(server: &Server, tree: &ProcessTree, serving: Option<&[Server]>) -> Clients {
+fn update_clients(
+    server: &ReleaseServer,
+    tree: &ProcessTree,
+    serving: Option<&[ReleaseServer]>,
+) -> Clients {
     let recorded = server.clients();
     let Some(serving) = serving else {
         return recorded;
@@ -153,7 +157,7 @@ mod tests {
     use std::path::Path;
 
     use kctl_host::rights::Rights;
-    use kctl_kong::admin_api::Credentials;
+    use kctl_kong::admin_api::AdminCredentials;
     use kctl_kong::config::{Apply, KongConfig};
     use kctl_kong::process::{ProcessId, Worker};
     use kctl_protocol::digest::Digest;
@@ -176,7 +180,7 @@ mod tests {
             starts_kong: false,
             preflight: Preflight::Parse,
             apply: Apply::Reload,
-            credentials: Credentials::default(),
+            credentials: AdminCredentials::default(),
             server_env: BTreeMap::new(),
         };
         KongNode::open(config, Limits::default())
@@ -208,7 +212,7 @@ mod tests {
         wanted.change(&plugin, Some(&release));
 
         // The release has two servers, each with one worker. None of these processes runs.
-        let first = Server::new(directory.path(), &plugin, release.digest);
+        let first = ReleaseServer::new(directory.path(), &plugin, release.digest);
         let servers = [2, 3].map(|pid| {
             let worker = ProcessId { pid, started: 0 };
             let server = first.successor();

@@ -17,7 +17,7 @@ use kctl_conf_editor::kong_conf::ConfChange;
 use kctl_host::blocking::run_blocking;
 use kctl_host::guarded;
 use kctl_kong::process::ProcessTree;
-use kctl_kong::servers::{self, Clients, Server};
+use kctl_kong::servers::{self, Clients, ReleaseServer};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Purpose};
 
@@ -38,12 +38,12 @@ impl PluginServers {
     /// one, and any other change fails.
     ///
     /// # Errors
-    /// Those of [`Server::set_up`] and [`Server::start`], and of editing and preparing kong.conf.
+    /// Those of [`ReleaseServer::set_up`] and [`ReleaseServer::start`], and of editing and preparing kong.conf.
     pub(crate) async fn renew(
         &self,
         purpose: Purpose,
         command: &KongCommand,
-    ) -> Result<Vec<Server>, Failure> {
+    ) -> Result<Vec<ReleaseServer>, Failure> {
         let prepared = self.node.read_prepared()?;
         let current = prepared_servers(&prepared);
         if current.is_empty() {
@@ -52,7 +52,10 @@ impl PluginServers {
         check_in_lua_dir(&self.node.config.lua_dir, &current)?;
         let tree = self.node.running_processes()?;
         // The locks tell other processes that successors are being set up.
-        let _locks: Vec<_> = current.iter().map(Server::lock_for_renewal).collect();
+        let _locks: Vec<_> = current
+            .iter()
+            .map(ReleaseServer::lock_for_renewal)
+            .collect();
 
         let renewals = current.iter().cloned().map(|server| {
             let tree = tree.clone();
@@ -90,7 +93,7 @@ impl PluginServers {
     }
 }
 
-fn write_servers_to_conf(node: &KongNode, servers: &[Server]) -> Result<(), Failure> {
+fn write_servers_to_conf(node: &KongNode, servers: &[ReleaseServer]) -> Result<(), Failure> {
     // Repeat the present value, because `None` would remove kctl's entry from the Lua path.
     let link_dir = node.read_conf()?.conf.link_dir(&node.managed_path);
     write_conf(
@@ -106,8 +109,8 @@ fn write_servers_to_conf(node: &KongNode, servers: &[Server]) -> Result<(), Fail
 /// Checks that all `servers` are in the agent's own directory.
 ///
 /// Kong's user can write the prepared files, and must not choose the programs that root runs.
-fn check_in_lua_dir(lua_dir: &Path, servers: &[Server]) -> Result<(), Failure> {
-    let homes = Server::homes(lua_dir);
+fn check_in_lua_dir(lua_dir: &Path, servers: &[ReleaseServer]) -> Result<(), Failure> {
+    let homes = ReleaseServer::homes(lua_dir);
     let Some(foreign) = servers
         .iter()
         .find(|server| !homes.contains(&server.home()))
@@ -125,7 +128,7 @@ fn check_in_lua_dir(lua_dir: &Path, servers: &[Server]) -> Result<(), Failure> {
 /// Checks that this process runs as the owner of the existing servers. Otherwise `kctl doctor`
 /// would add servers which that owner cannot remove.
 pub(crate) fn check_owns_servers(lua_dir: &Path) -> Result<(), Failure> {
-    let mut owners = Server::homes(lua_dir)
+    let mut owners = ReleaseServer::homes(lua_dir)
         .into_iter()
         .filter_map(|home| find_owner(&home));
     let Some(owner) = owners.find(|owner| *owner != rustix::process::geteuid().as_raw()) else {
@@ -142,11 +145,11 @@ pub(crate) fn check_owns_servers(lua_dir: &Path) -> Result<(), Failure> {
 /// Returns the server for the next workers: a newly started successor if workers already use
 /// `current`, and otherwise `current` itself. Blocks while the successor starts.
 fn renew_one(
-    current: Server,
+    current: ReleaseServer,
     tree: &ProcessTree,
     prefix: &Path,
     purpose: Purpose,
-) -> Result<Server, Failure> {
+) -> Result<ReleaseServer, Failure> {
     // Kong's control plane in hybrid mode runs no server, so no Unix user is set for it there.
     let Some(user) = current.user() else {
         return Ok(current);
@@ -179,11 +182,11 @@ fn renew_one(
 /// Handles the `failure` to start a successor. A return to a former release goes on, and lets old
 /// and new workers share `current`. Any other change fails.
 fn share_or_fail(
-    current: Server,
+    current: ReleaseServer,
     tree: &ProcessTree,
     purpose: Purpose,
     failure: Failure,
-) -> Result<Server, Failure> {
+) -> Result<ReleaseServer, Failure> {
     if !purpose.goes_back() {
         let message = format!(
             "each reload needs a new server beside the running one, but {}",
@@ -201,7 +204,7 @@ fn share_or_fail(
 
 /// Warns if a rollback has let old and new workers share `server`. A wrong configuration may
 /// outlast the old workers, so the warning stays until Kong restarts with another master.
-pub(super) fn shared_server_warning(server: &Server, tree: &ProcessTree) -> Option<Failure> {
+pub(super) fn shared_server_warning(server: &ReleaseServer, tree: &ProcessTree) -> Option<Failure> {
     let Clients::Shared { master, why } = server.clients() else {
         return None;
     };

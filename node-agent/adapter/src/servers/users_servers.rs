@@ -12,7 +12,7 @@ use std::time::Duration;
 use kctl_conf_editor::kong_conf::servers::is_own;
 use kctl_kong::conf::inheritance::belongs_to_process;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::identity::Source;
+use kctl_kong::identity::IdentitySource;
 use kctl_kong::process::plugin_servers::{self, PluginServer};
 use kctl_kong::process::{ProcessTree, supervised, utf8_variables};
 use kctl_protocol::name::PluginName;
@@ -129,7 +129,7 @@ async fn describe_priority(
 /// The agent knows Kong's environment if it has read it from the running master process, or if
 /// `kctl node-agent run` has started both the agent and Kong.
 fn knows_kongs_variables(node: &KongNode) -> bool {
-    node.identity().source == Source::Master || supervised::is_supervised()
+    node.identity().source == IdentitySource::Master || supervised::is_supervised()
 }
 
 /// Adds the server's arguments to `report`, and warnings about its directory and variables.

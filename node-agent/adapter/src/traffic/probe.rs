@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kctl_kong::admin_api::listen::{Endpoint, Listener, Server};
+use kctl_kong::admin_api::listen::{Endpoint, KongListener, Server};
 use kctl_net::http;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::time::Timestamp;
@@ -37,11 +37,11 @@ pub(super) async fn send(
     }
 
     let status = match settings.listener(Server::Proxy) {
-        Listener::Off => return ProbeOutcome::NotSent,
-        Listener::Unusable => Err(
+        KongListener::Off => return ProbeOutcome::NotSent,
+        KongListener::Unusable => Err(
             "proxy_listen has no IP address without proxy_protocol; add one on 127.0.0.1".into(),
         ),
-        Listener::Open(proxy) => request_status(probe, proxy, node.limits.http, sampler).await,
+        KongListener::Open(proxy) => request_status(probe, proxy, node.limits.http, sampler).await,
     };
     let verdict = match status {
         Ok(status) => probe.check(status),

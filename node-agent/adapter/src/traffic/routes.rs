@@ -15,7 +15,7 @@ use kctl_router::route_table::{LoggedRequest, Miss, RouteTable};
 use self::affected::AffectedRoutes;
 use self::reading::ConfigVersion;
 pub(super) use self::reading::{read_if_due, read_if_log_is_recent};
-use self::schedule::{Reason, Schedule};
+use self::schedule::{ReadingReason, ReadingSchedule};
 use super::sources::RouteLookup;
 
 /// Kong's status for a request that matches no route.
@@ -27,8 +27,8 @@ pub(super) struct Routes {
     /// The configuration from which `table` was read, on a node without a database.
     version: Option<ConfigVersion>,
     /// The most urgent reason to read the routes again that requests have given.
-    reason_to_read: Reason,
-    schedule: Schedule,
+    reason_to_read: ReadingReason,
+    schedule: ReadingSchedule,
     /// Which routes each change in progress affects.
     affected: AffectedRoutes,
 }
@@ -65,7 +65,7 @@ impl Routes {
     /// of clients from those to the Admin API, which may log to the same file.
     pub fn names_segment(&mut self, target: &[u8], segment: &str) -> bool {
         // The route that names it may not have been read yet.
-        self.add_reason_to_read(Reason::Traffic);
+        self.add_reason_to_read(ReadingReason::Traffic);
         self.table.names_segment(target, segment)
     }
 
@@ -76,13 +76,13 @@ impl Routes {
 
     fn note_request(&mut self, fits_known_route: bool) {
         self.add_reason_to_read(if fits_known_route {
-            Reason::Traffic
+            ReadingReason::Traffic
         } else {
-            Reason::UnknownRoute
+            ReadingReason::UnknownRoute
         });
     }
 
-    fn add_reason_to_read(&mut self, reason: Reason) {
+    fn add_reason_to_read(&mut self, reason: ReadingReason) {
         self.reason_to_read = self.reason_to_read.max(reason);
     }
 }
@@ -93,9 +93,9 @@ impl RouteLookup for Routes {
         // Requests without a route have an empty label.
         let is_known = key.is_some() || name_or_id.is_empty();
         self.add_reason_to_read(if is_known {
-            Reason::Traffic
+            ReadingReason::Traffic
         } else {
-            Reason::UnknownLabel
+            ReadingReason::UnknownLabel
         });
         key
     }

@@ -11,11 +11,11 @@ mod lua_files;
 mod memory;
 mod server_exits;
 
-use kctl_kong::admin_api::listen::{self, Listener};
+use kctl_kong::admin_api::listen::{self, KongListener};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::uncaught::RawError;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::BlindSpots;
 use kctl_reconcile::gateway::{ServerExit, TrafficSample};
@@ -55,7 +55,7 @@ pub(super) struct RawErrors {
     pub logged: Vec<RawError>,
     /// From before the agent's start.
     pub past: Vec<(Timestamp, RawError)>,
-    pub exited: Vec<Server>,
+    pub exited: Vec<ReleaseServer>,
 }
 
 impl RawErrors {
@@ -184,7 +184,7 @@ impl Sampler {
         // complete.
         sample.is_counted |= !has_proxy(prepared);
         // The blind spots so far are about HTTP requests, which need an HTTP proxy.
-        if prepared.listener(listen::Server::Proxy) == Listener::Off {
+        if prepared.listener(listen::Server::Proxy) == KongListener::Off {
             sample.blind_spots = BlindSpots::default();
         }
         if let Some(proxy) = &self.logs.stream_proxy {

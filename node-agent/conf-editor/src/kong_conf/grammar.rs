@@ -1,7 +1,7 @@
 //! Parses kong.conf as Kong's own reader (Penlight's `config.read`, `smart = false`) does. Keeps
 //! the place of every byte, so that an edit changes exactly the bytes that it should.
 //!
-//! [`parse`] first groups the file into logical [`Line`]s, and then reads each one as a section
+//! [`parse`] first groups the file into logical [`ConfLine`]s, and then reads each one as a section
 //! header or as an [`Entry`], `key = value`. A line that ends with `\` continues in the next one;
 //! the *joined* line is the text of both as one.
 //!
@@ -25,7 +25,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 pub(super) use documentation::after_comment;
-pub(super) use line::{Line, lines};
+pub(super) use line::{ConfLine, lines};
 pub(super) use value::{comment_start, escape, unescape};
 
 use super::Comments;
@@ -61,7 +61,7 @@ pub(super) struct Entry {
     pub value: Vec<u8>,
     /// The range of the value in the joined line, without blanks around it and without a comment.
     pub value_range: Range<usize>,
-    pub line: Line,
+    pub line: ConfLine,
     /// Kong reads something other than the written text (a number, a list, half a name before a
     /// `#`).
     pub is_converted_by_kong: bool,
@@ -159,7 +159,7 @@ fn locate_value(joined: &[u8], after_equals: usize, comments: Comments) -> Range
 }
 
 /// Parses `key = value # comment`; `None` for a line without `=`, which Kong ignores.
-fn parse_entry(line: Line, joined: &[u8], comments: Comments) -> Option<Entry> {
+fn parse_entry(line: ConfLine, joined: &[u8], comments: Comments) -> Option<Entry> {
     let equals = joined.iter().position(|b| *b == b'=')?;
     let key = normalize_key(trimmed(&joined[..equals]));
 

@@ -14,7 +14,7 @@ use kctl_protocol::spec::Failure;
 pub use scan::check;
 
 use super::{MARK, unsafe_yaml};
-use scan::{Line, split_lines, without_comment};
+use scan::{YamlLine, split_lines, without_comment};
 
 /// A name in the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,8 +96,8 @@ pub fn find(text: &str, key: &str) -> Result<ListNotation, Failure> {
 
 /// Parses the `- name` lines below the line with the key.
 fn parse_block_list(
-    key_line: &Line<'_>,
-    lines_below: &[Line<'_>],
+    key_line: &YamlLine<'_>,
+    lines_below: &[YamlLine<'_>],
 ) -> Result<ListNotation, Failure> {
     let mut items: Vec<Item> = Vec::new();
     // The first item sets it, so it stays `None` for a list without items.
@@ -194,7 +194,7 @@ fn parse_name(text: &str) -> Option<String> {
 /// Where to insert a missing key. The best place is below a comment that documents the key, and the
 /// next best is the end of the file. If the file ends in a block scalar or without a line break,
 /// appending could change its last value, so the key goes to the beginning.
-fn insert_position(text: &str, lines: &[Line<'_>], key: &str) -> usize {
+fn insert_position(text: &str, lines: &[YamlLine<'_>], key: &str) -> usize {
     if let Some(position) = end_of_commented_list(lines, key) {
         return position;
     }
@@ -207,7 +207,7 @@ fn insert_position(text: &str, lines: &[Line<'_>], key: &str) -> usize {
 }
 
 /// The position after the `---` that opens the document, or the start of a file without one.
-fn start_of_document(lines: &[Line<'_>]) -> usize {
+fn start_of_document(lines: &[YamlLine<'_>]) -> usize {
     lines
         .iter()
         .take_while(|line| line.text.trim_end() == "---" || line.text.starts_with('#'))
@@ -217,7 +217,7 @@ fn start_of_document(lines: &[Line<'_>]) -> usize {
 }
 
 /// The position after a comment `# key:` and the `# - item` lines below it.
-fn end_of_commented_list(lines: &[Line<'_>], key: &str) -> Option<usize> {
+fn end_of_commented_list(lines: &[YamlLine<'_>], key: &str) -> Option<usize> {
     let mut yaml_lines = lines.iter().filter(|line| line.is_yaml);
     let key_line = yaml_lines.find(|line| {
         line.comment_text()

@@ -3,11 +3,11 @@
 use kctl_protocol::attention::find_blind_spots;
 use kctl_protocol::proto::v1::{NodeView, StatusView};
 
-use super::{BugReport, Cause, Check, NodeReport, Version, list_findings, require};
-use crate::Finding;
+use super::{BugReport, Check, DoctorCause, NodeReport, Version, list_findings, require};
+use crate::DoctorFinding;
 
 impl BugReport {
-    pub fn of_cluster(kernel_release: &str, view: &StatusView, findings: &[Finding]) -> Self {
+    pub fn of_cluster(kernel_release: &str, view: &StatusView, findings: &[DoctorFinding]) -> Self {
         let nodes = view.nodes.iter().map(|node| describe_node(node, findings));
         let members = view.cluster.iter().flat_map(|cluster| &cluster.members);
         Self {
@@ -20,9 +20,10 @@ impl BugReport {
     }
 }
 
-fn describe_node(node: &NodeView, findings: &[Finding]) -> NodeReport {
+fn describe_node(node: &NodeView, findings: &[DoctorFinding]) -> NodeReport {
     let readiness = require(node.ready, "Kong is not ready, or its agent is silent.");
-    let traffic = find_blind_spots(node).map_or(readiness, |item| Err(Cause::of_code(&item.code)));
+    let traffic =
+        find_blind_spots(node).map_or(readiness, |item| Err(DoctorCause::of_code(&item.code)));
     let checks = vec![
         Check::new("running Kong", readiness),
         Check::new(
@@ -59,8 +60,8 @@ mod tests {
             nodes: vec![node],
             ..StatusView::default()
         };
-        let findings =
-            [Code::NO_QUORUM, Code::parse("PLANTED")].map(|code| Finding::error(code, "PLANTED"));
+        let findings = [Code::NO_QUORUM, Code::parse("PLANTED")]
+            .map(|code| DoctorFinding::error(code, "PLANTED"));
         let report = BugReport::of_cluster("6.1.0-PLANTED", &view, &findings);
         let text = format!("{report}{}", serde_json::json!(report));
         assert!(!text.contains("PLANTED"), "{text}");

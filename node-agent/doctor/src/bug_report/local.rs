@@ -3,18 +3,19 @@
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
 use kctl_protocol::spec::{ConfigHome, Failure};
 
-use super::{BugReport, Cause, Check, NodeReport, Verdict, list_findings, require};
-use crate::{Facts, Finding};
+use super::{BugReport, Check, DoctorCause, DoctorVerdict, NodeReport, list_findings, require};
+use crate::{DoctorFacts, DoctorFinding};
 
-const NOT_TRIED: Cause = Cause::new("Not tried: an earlier check failed, or this Kong is too old.");
+const NOT_TRIED: DoctorCause =
+    DoctorCause::new("Not tried: an earlier check failed, or this Kong is too old.");
 
 /// What the doctor tries only for a report.
 #[derive(Clone, Copy, Debug)]
 pub struct Abilities {
     pub(crate) home: Option<ConfigHome>,
     pub(crate) has_shell: bool,
-    pub(crate) entities: Verdict,
-    pub(crate) rehearsal: Verdict,
+    pub(crate) entities: DoctorVerdict,
+    pub(crate) rehearsal: DoctorVerdict,
 }
 
 impl Abilities {
@@ -31,9 +32,9 @@ impl Abilities {
 impl BugReport {
     pub fn of_node(
         kernel_release: &str,
-        facts: &Facts,
+        facts: &DoctorFacts,
         abilities: &Abilities,
-        findings: &[Finding],
+        findings: &[DoctorFinding],
     ) -> Self {
         let running = require(facts.is_running(), "Kong does not run.");
         let has_admin_api = require(
@@ -84,12 +85,12 @@ fn name_mode(home: ConfigHome) -> &'static str {
     }
 }
 
-fn judge<T>(fact: Option<&Result<T, Failure>>) -> Verdict {
+fn judge<T>(fact: Option<&Result<T, Failure>>) -> DoctorVerdict {
     fact.ok_or(NOT_TRIED)?.as_ref()?;
     Ok(())
 }
 
-fn judge_status_api(facts: &Facts) -> Verdict {
+fn judge_status_api(facts: &DoctorFacts) -> DoctorVerdict {
     match &facts.api.status_failure {
         Some(failure) => Err(failure.into()),
         None => require(
@@ -99,17 +100,17 @@ fn judge_status_api(facts: &Facts) -> Verdict {
     }
 }
 
-fn judge_preflight(facts: &Facts) -> Verdict {
+fn judge_preflight(facts: &DoctorFacts) -> DoctorVerdict {
     if let Some(failure) = &facts.untested_reason {
         return Err(failure.into());
     }
     let failures = facts.load_failures.as_ref().ok_or(NOT_TRIED)?;
     failures
         .first()
-        .map_or(Ok(()), |first| Err(Cause::from(&first.failure)))
+        .map_or(Ok(()), |first| Err(DoctorCause::from(&first.failure)))
 }
 
-fn list_traffic_checks(facts: &Facts) -> Vec<Check> {
+fn list_traffic_checks(facts: &DoctorFacts) -> Vec<Check> {
     let log = find_readable_log(facts);
     let mut checks = vec![Check::new("statuses of traffic", log.map(|_| ()))];
     if let Ok(ChosenLog { fields, .. }) = log {
@@ -127,7 +128,7 @@ fn list_traffic_checks(facts: &Facts) -> Vec<Check> {
     checks
 }
 
-fn find_readable_log(facts: &Facts) -> Result<&ChosenLog, Cause> {
+fn find_readable_log(facts: &DoctorFacts) -> Result<&ChosenLog, DoctorCause> {
     let chosen = &facts.access_log.as_ref().ok_or(NOT_TRIED)?.chosen;
     let log = chosen.as_ref().map_err(explain_log)?;
     log.format_problem
@@ -136,8 +137,8 @@ fn find_readable_log(facts: &Facts) -> Result<&ChosenLog, Cause> {
 }
 
 /// The messages of [`NoLog`] quote settings.
-fn explain_log(problem: &NoLog) -> Cause {
-    Cause::new(match problem {
+fn explain_log(problem: &NoLog) -> DoctorCause {
+    DoctorCause::new(match problem {
         NoLog::NoProxy => "The node has no HTTP proxy.",
         NoLog::Off { .. } => "The access log is off.",
         NoLog::Syslog => "The access log goes to syslog.",

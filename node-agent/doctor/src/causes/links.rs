@@ -11,10 +11,10 @@ use super::groups::{
     CONF_LINES, DAMAGED_FILES, GENERAL_SYMPTOMS, LOAD_ERRORS, MISSING_FILES, PLUGIN_NOT_FOUND,
 };
 use super::rules::is_linked_by_rule;
-use crate::{Finding, Repair};
+use crate::{DoctorFinding, Repair};
 
 /// Whether `cause` explains `effect`.
-pub(super) fn explains(cause: &Finding, effect: &Finding) -> bool {
+pub(super) fn explains(cause: &DoctorFinding, effect: &DoctorFinding) -> bool {
     // The plugin's files are outside the Lua path, and the cause's repair corrects that path.
     if effect.code == Code::PLUGIN_ELSEWHERE && repairs_lua_path(cause) {
         return true;
@@ -31,26 +31,26 @@ pub(super) fn explains(cause: &Finding, effect: &Finding) -> bool {
 }
 
 /// Whether the finding is about a key that kong.conf sets twice, other than `plugins`.
-fn repeats_key_other_than_plugins(finding: &Finding) -> bool {
+fn repeats_key_other_than_plugins(finding: &DoctorFinding) -> bool {
     // The finding about a repeated `plugins` has no subject.
     finding.code == Code::CONF_KEY_TWICE && finding.subject.is_some()
 }
 
 /// A second `lua_package_path` line overrides the first, so Kong misses the plugins on the first
 /// path. `cause` lists those plugins. Returns whether `effect` says that one of them is missing.
-fn is_hidden_by_repeated_key(cause: &Finding, effect: &Finding) -> bool {
+fn is_hidden_by_repeated_key(cause: &DoctorFinding, effect: &DoctorFinding) -> bool {
     let names_missing_plugin = MISSING_FILES.contains(&effect.code) && effect.subject.is_some();
     names_missing_plugin && mentions_subject(cause, effect)
 }
 
 /// Kong cuts a value off at a `#`, which may be part of a password. The doctor offers a repair for
 /// a cut value only if it is a `pg_` setting and the database has rejected the login.
-fn has_broken_database_login(cut_value: &Finding) -> bool {
+fn has_broken_database_login(cut_value: &DoctorFinding) -> bool {
     cut_value.repair.is_some()
 }
 
 /// Whether `cause` is a wrong value in kong.conf, and the error in `effect` points to that value.
-fn is_linked_by_error_text(cause: &Finding, effect: &Finding) -> bool {
+fn is_linked_by_error_text(cause: &DoctorFinding, effect: &DoctorFinding) -> bool {
     let is_load_error = LOAD_ERRORS.contains(&effect.code);
     match (&cause.code, &effect.code) {
         (Code::CONF_VALUE_CUT, Code::DATABASE_UNREACHABLE) => has_broken_database_login(cause),
@@ -76,7 +76,7 @@ fn is_linked_by_error_text(cause: &Finding, effect: &Finding) -> bool {
 }
 
 /// Whether `cause` affects only certain plugins, and `effect` is an error of one of them.
-fn is_linked_by_subject(cause: &Finding, effect: &Finding) -> bool {
+fn is_linked_by_subject(cause: &DoctorFinding, effect: &DoctorFinding) -> bool {
     let is_load_error = LOAD_ERRORS.contains(&effect.code);
     // A finding without a subject may be about any plugin.
     let may_share_subject =
@@ -106,7 +106,7 @@ fn is_linked_by_subject(cause: &Finding, effect: &Finding) -> bool {
 
 /// Whether the text of `cause` names the subject of `effect`. Findings about lines of kong.conf
 /// list the affected plugins in their details.
-fn mentions_subject(cause: &Finding, effect: &Finding) -> bool {
+fn mentions_subject(cause: &DoctorFinding, effect: &DoctorFinding) -> bool {
     let Some(name) = effect.subject.as_deref() else {
         // An effect without a subject may be about any plugin, so it matches every cause.
         return true;
@@ -115,7 +115,7 @@ fn mentions_subject(cause: &Finding, effect: &Finding) -> bool {
 }
 
 /// Whether Kong's own message in the finding contains `phrase`.
-fn kong_error_contains(finding: &Finding, phrase: &str) -> bool {
+fn kong_error_contains(finding: &DoctorFinding, phrase: &str) -> bool {
     finding
         .kong_says
         .as_ref()
@@ -123,7 +123,7 @@ fn kong_error_contains(finding: &Finding, phrase: &str) -> bool {
 }
 
 /// Whether the finding's repair writes a `lua_package_path` line.
-fn repairs_lua_path(finding: &Finding) -> bool {
+fn repairs_lua_path(finding: &DoctorFinding) -> bool {
     let Some(Repair::Lines(edits)) = &finding.repair else {
         return false;
     };

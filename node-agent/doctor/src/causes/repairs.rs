@@ -6,11 +6,11 @@
 use kctl_protocol::codes::Code;
 
 use super::groups::{CONF_FILE, DATABASE, EXECUTABLE, LOAD_ERRORS, PREFIX};
-use crate::{Finding, Repair, Severity};
+use crate::{DoctorFinding, Repair, Severity};
 
 /// Drops the repairs of consequences whose cause has a repair. For example, it would be wrong to
 /// remove a plugin because its files are unreadable.
-pub(super) fn drop_needless_repairs(findings: &mut [Finding]) {
+pub(super) fn drop_needless_repairs(findings: &mut [DoctorFinding]) {
     let repairable_codes: Vec<Code> = findings
         .iter()
         .filter(|finding| finding.can_fix)
@@ -45,7 +45,7 @@ pub(super) fn drop_needless_repairs(findings: &mut [Finding]) {
 
 /// Drops the repairs that load kong.conf, if an error that `--fix` leaves would make Kong reject
 /// it.
-pub(super) fn drop_blocked_repairs(findings: &mut [Finding]) {
+pub(super) fn drop_blocked_repairs(findings: &mut [DoctorFinding]) {
     let Some(blocker) = findings
         .iter()
         .find(|finding| blocks_repairs(finding))
@@ -67,7 +67,7 @@ pub(super) fn drop_blocked_repairs(findings: &mut [Finding]) {
 }
 
 /// Whether the finding is a root cause that `--fix` leaves, and that keeps Kong from loading.
-fn blocks_repairs(finding: &Finding) -> bool {
+fn blocks_repairs(finding: &DoctorFinding) -> bool {
     let is_root_cause = finding.severity == Severity::Error && finding.follows.is_none();
     // Migrations run only with `--migrations`, so `--fix` alone does not repair them.
     let remains_after_fix = !finding.can_fix || finding.repair == Some(Repair::Migrate);

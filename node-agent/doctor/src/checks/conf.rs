@@ -13,16 +13,16 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use strsim::damerau_levenshtein as distance;
 
-use crate::facts::Conf;
-use crate::lines::Line;
-use crate::{Facts, Finding, LineEdit, Repair};
+use crate::facts::ConfFacts;
+use crate::lines::SettingLine;
+use crate::{DoctorFacts, DoctorFinding, LineEdit, Repair};
 
 /// A key may be a misspelling of another if at most so many characters differ.
 const MAX_TYPOS: usize = 2;
 /// Each typo needs so many characters in the key, because short keys all resemble each other.
 const CHARS_PER_TYPO: usize = 3;
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let conf = match &facts.conf {
         // An earlier failure has kept the doctor from reading the file.
         None => return Vec::new(),
@@ -33,7 +33,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(failure) = &conf.plugin_list_error {
         findings.push(
-            Finding::warning(failure.code.clone(), &failure.message)
+            DoctorFinding::warning(failure.code.clone(), &failure.message)
                 .detail("the doctor did not resolve or check its value")
                 .fix("change the value where it is defined"),
         );
@@ -47,7 +47,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn report_unusable_file(facts: &Facts, failure: &Failure) -> Finding {
+fn report_unusable_file(facts: &DoctorFacts, failure: &Failure) -> DoctorFinding {
     let path = facts.conf_path.display();
     let fix = match failure.code {
         Code::CONF_MISSING | Code::CONF_NOT_A_FILE | Code::CONF_IS_NGINX => {
@@ -63,18 +63,18 @@ fn report_unusable_file(facts: &Facts, failure: &Failure) -> Finding {
         Code::CONF_UTF16 => format!("save {path} as UTF-8, then run the doctor again"),
         _ => format!("correct {path} as the message says"),
     };
-    Finding::of(failure).fix(fix)
+    DoctorFinding::of(failure).fix(fix)
 }
 
 /// Keys below a `[section]`, which Kong does not see.
-fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
-    let headers: Vec<&Line> = conf
+fn check_sections(facts: &DoctorFacts, conf: &ConfFacts) -> Option<DoctorFinding> {
+    let headers: Vec<&SettingLine> = conf
         .lines
         .iter()
         .filter(|line| line.is_section_header())
         .collect();
     let first = headers.first()?;
-    let hidden_lines: Vec<&Line> = conf
+    let hidden_lines: Vec<&SettingLine> = conf
         .lines
         .iter()
         .filter(|line| line.is_setting_in_section())
@@ -94,7 +94,7 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
         first.number,
         first.section.as_deref().unwrap_or_default()
     );
-    let mut finding = Finding::warning(Code::CONF_SECTION, message)
+    let mut finding = DoctorFinding::warning(Code::CONF_SECTION, message)
         .fix(facts.then_load(&format!("delete line {} of {path}", first.number)))
         .repair_with_consent(Repair::Lines(
             headers
@@ -117,7 +117,7 @@ fn check_sections(facts: &Facts, conf: &Conf) -> Option<Finding> {
 }
 
 /// Keys that Kong does not know.
-fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+fn check_unknown_keys(facts: &DoctorFacts, conf: &ConfFacts) -> Vec<DoctorFinding> {
     // `ignored_lines` has reported these already.
     let reported_lines = list_malformed_lines(conf);
     let lines = conf
@@ -136,7 +136,7 @@ fn check_unknown_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 }
 
 /// The numbers of the lines that look like settings, but that Kong does not read as such.
-fn list_malformed_lines(conf: &Conf) -> Vec<usize> {
+fn list_malformed_lines(conf: &ConfFacts) -> Vec<usize> {
     conf.text
         .iter()
         .flat_map(KongConf::ignored_settings)
@@ -145,11 +145,11 @@ fn list_malformed_lines(conf: &Conf) -> Vec<usize> {
 }
 
 fn check_key_is_known(
-    facts: &Facts,
-    conf: &Conf,
-    line: &Line,
+    facts: &DoctorFacts,
+    conf: &ConfFacts,
+    line: &SettingLine,
     known_keys: &BTreeSet<String>,
-) -> Option<Finding> {
+) -> Option<DoctorFinding> {
     let sets_nothing = line.key.is_empty() || line.value.is_empty();
     if sets_nothing || is_accepted_by_kong(&line.key, known_keys) {
         return None;
@@ -159,7 +159,11 @@ fn check_key_is_known(
 }
 
 /// Reports a key that is one typo away from the key of the plugin list.
-fn check_misspelt_plugins_key(facts: &Facts, conf: &Conf, line: &Line) -> Option<Finding> {
+fn check_misspelt_plugins_key(
+    facts: &DoctorFacts,
+    conf: &ConfFacts,
+    line: &SettingLine,
+) -> Option<DoctorFinding> {
     let plugins_key = facts.plugins_key();
     if distance(&line.key, plugins_key) != 1 {
         return None;
@@ -174,7 +178,7 @@ fn check_misspelt_plugins_key(facts: &Facts, conf: &Conf, line: &Line) -> Option
 
 /// The known key that is closest to `written`, if the two differ only by typos.
 fn guess_intended_key(
-    facts: &Facts,
+    facts: &DoctorFacts,
     written: &str,
     known_keys: &BTreeSet<String>,
 ) -> Option<String> {
@@ -201,11 +205,11 @@ fn is_accepted_by_kong(key: &str, known_keys: &BTreeSet<String>) -> bool {
 }
 
 fn report_unknown_key(
-    facts: &Facts,
-    conf: &Conf,
-    line: &Line,
+    facts: &DoctorFacts,
+    conf: &ConfFacts,
+    line: &SettingLine,
     intended_key: Option<String>,
-) -> Finding {
+) -> DoctorFinding {
     let path = facts.conf_path.display();
     let message = format!(
         "Kong does not know the key `{}` (line {} of {path}) and ignores it",
@@ -217,7 +221,7 @@ fn report_unknown_key(
     } else {
         "…"
     };
-    let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
+    let finding = DoctorFinding::warning(Code::CONF_KEY_UNKNOWN, message)
         .about(&line.key)
         .detail(format!("`{} = {shown_value}` has no effect", line.key));
     let Some(intended_key) = intended_key else {
@@ -241,7 +245,7 @@ fn report_unknown_key(
 }
 
 /// Checks the effective value of the plugin list.
-fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
+fn check_plugin_list(facts: &DoctorFacts, conf: &ConfFacts) -> Option<DoctorFinding> {
     if conf.plugin_list_error.is_some() {
         return None;
     }
@@ -266,12 +270,12 @@ fn check_plugin_list(facts: &Facts, conf: &Conf) -> Option<Finding> {
     }
     let message = format!("`plugins` in {place} begins with `off`, so Kong loads no plugins");
     Some(
-        Finding::warning(Code::PLUGINS_OFF, message)
+        DoctorFinding::warning(Code::PLUGINS_OFF, message)
             .fix(facts.then_load("remove `off` to load plugins")),
     )
 }
 
-fn report_empty_list(facts: &Facts, line: &Line, place: &str) -> Finding {
+fn report_empty_list(facts: &DoctorFacts, line: &SettingLine, place: &str) -> DoctorFinding {
     // Suggest the bundled plugins, and all others that are in use.
     let mut names: Vec<String> = vec!["bundled".into()];
     names.extend(
@@ -284,7 +288,7 @@ fn report_empty_list(facts: &Facts, line: &Line, place: &str) -> Finding {
     );
     let text = format!("plugins = {}", names.join(","));
     let message = format!("`plugins =` in {place} disables all plugins, even the bundled ones");
-    Finding::error(Code::PLUGINS_EMPTY, message)
+    DoctorFinding::error(Code::PLUGINS_EMPTY, message)
         .fix(facts.then_load(&format!("change it to `{text}`")))
         .repair_with_consent(Repair::replace_line(line.number, text))
 }

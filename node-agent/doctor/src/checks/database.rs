@@ -2,16 +2,16 @@
 
 use kctl_protocol::codes::Code;
 
-use crate::{Facts, Finding, Repair};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let Some(failure) = &facts.database.trouble else {
         return Vec::new();
     };
     let conf = facts.conf_flag();
-    let error = |message: &str| Finding::error(failure.code.clone(), message);
+    let error = |message: &str| DoctorFinding::error(failure.code.clone(), message);
     let finding = match failure.code {
-        Code::MIGRATIONS_UNFINISHED => Finding::warning(
+        Code::MIGRATIONS_UNFINISHED => DoctorFinding::warning(
             failure.code.clone(),
             "the database migrations were started but not finished",
         )

@@ -15,20 +15,22 @@ use kctl_kong::phrases;
 use kctl_protocol::codes::Code;
 
 use crate::facts::PreparedConf;
-use crate::origin::{Difference, Origin, difference, origin};
-use crate::{Facts, Finding, Repair};
+use crate::origin::{ConfDifference, ConfOrigin, difference, origin};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     findings.extend(check_conf_is_accepted(facts));
     findings.extend(check_prepared_is_accepted(facts));
     // How the prepared settings differ from kong.conf, and where they came from.
     let difference = difference(facts);
     findings.extend(match origin(facts) {
-        Origin::Conf => None,
-        Origin::OtherConf(other) => Some(report_wrong_conf(facts, &difference, other.as_deref())),
-        Origin::EditedConf => Some(report_unprepared_changes(facts, &difference)),
-        Origin::Environment => report_overrides(facts, &difference),
+        ConfOrigin::Conf => None,
+        ConfOrigin::OtherConf(other) => {
+            Some(report_wrong_conf(facts, &difference, other.as_deref()))
+        }
+        ConfOrigin::EditedConf => Some(report_unprepared_changes(facts, &difference)),
+        ConfOrigin::Environment => report_overrides(facts, &difference),
     });
     findings.extend(leaked_lua_path::check_leaked_lua_path(facts));
     findings.extend(check_reloaded(facts));
@@ -36,7 +38,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Finds a kong.conf that `kong prepare` rejects.
-fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
+fn check_conf_is_accepted(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let (Some(_readable_conf), Some(Err(failure))) = (facts.conf(), &facts.rendered) else {
         // Either Kong has not rejected the file, or it is unreadable and has its own finding.
         return None;
@@ -50,14 +52,14 @@ fn check_conf_is_accepted(facts: &Facts) -> Option<Finding> {
         _ => failure.code.clone(),
     };
     Some(
-        Finding::error(code, format!("Kong rejects {}", facts.conf_name()))
+        DoctorFinding::error(code, format!("Kong rejects {}", facts.conf_name()))
             .because(failure)
             .fix(facts.then_load("correct the file")),
     )
 }
 
 /// Finds an invalid setting that was corrected in kong.conf, but is still prepared.
-fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
+fn check_prepared_is_accepted(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let is_conf_accepted = facts.rendered().is_some();
     if !is_conf_accepted {
         return None;
@@ -68,7 +70,7 @@ fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
     let detail =
         "`kong reload` keeps the setting, with or without `-c`, until `kong prepare` runs again";
     Some(
-        Finding::error(Code::NGINX_DIRECTIVE_INVALID, message)
+        DoctorFinding::error(Code::NGINX_DIRECTIVE_INVALID, message)
             .says(error)
             .detail(detail)
             .fix(facts.load_command())
@@ -78,10 +80,10 @@ fn check_prepared_is_accepted(facts: &Facts) -> Option<Finding> {
 
 /// Reports a Kong that was started with another file: `other`, if that is known.
 fn report_wrong_conf(
-    facts: &Facts,
-    difference: &Difference,
+    facts: &DoctorFacts,
+    difference: &ConfDifference,
     other: Option<&std::path::Path>,
-) -> Finding {
+) -> DoctorFinding {
     let path = facts.conf_name();
     let message = match other {
         Some(other) => {
@@ -96,7 +98,7 @@ fn report_wrong_conf(
             facts.prefix.display()
         ),
     };
-    let finding = Finding::error(Code::WRONG_CONF, message);
+    let finding = DoctorFinding::error(Code::WRONG_CONF, message);
     let finding = match difference.keys() {
         keys if keys.is_empty() => finding.detail("the file sets another `prefix`"),
         keys => finding.detail(format!(
@@ -117,13 +119,13 @@ fn report_wrong_conf(
 }
 
 /// Reports a kong.conf that was edited after the last `kong prepare`.
-fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding {
+fn report_unprepared_changes(facts: &DoctorFacts, difference: &ConfDifference) -> DoctorFinding {
     let message = format!(
         "{} has changes that Kong has not read yet: {}",
         facts.conf_name(),
         difference.keys().join(", ")
     );
-    let mut finding = Finding::warning(Code::CONF_NOT_PREPARED, message)
+    let mut finding = DoctorFinding::warning(Code::CONF_NOT_PREPARED, message)
         .detail("`kong reload` without `-c` does not read the file; the next restart does")
         .fix(facts.load_command());
     if let Some(conf) = facts.conf()
@@ -141,7 +143,12 @@ fn report_unprepared_changes(facts: &Facts, difference: &Difference) -> Finding 
 }
 
 /// Adds the `names` that `others` lacks as a detail.
-fn add_names_only_in(finding: Finding, what: &str, names: &[String], others: &[String]) -> Finding {
+fn add_names_only_in(
+    finding: DoctorFinding,
+    what: &str,
+    names: &[String],
+    others: &[String],
+) -> DoctorFinding {
     let names: BTreeSet<&str> = names
         .iter()
         .filter(|name| !others.contains(name))
@@ -154,7 +161,7 @@ fn add_names_only_in(finding: Finding, what: &str, names: &[String], others: &[S
 }
 
 /// Reports variables that override kong.conf. That is an error if they concern the plugins.
-fn report_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
+fn report_overrides(facts: &DoctorFacts, difference: &ConfDifference) -> Option<DoctorFinding> {
     if difference.plugins || difference.lua_path {
         report_plugin_override(facts, difference)
     } else {
@@ -163,7 +170,10 @@ fn report_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
 }
 
 /// Reports a variable that overrides the list of plugins or the Lua path.
-fn report_plugin_override(facts: &Facts, difference: &Difference) -> Option<Finding> {
+fn report_plugin_override(
+    facts: &DoctorFacts,
+    difference: &ConfDifference,
+) -> Option<DoctorFinding> {
     let key = if difference.plugins {
         "KONG_PLUGINS"
     } else {
@@ -171,7 +181,7 @@ fn report_plugin_override(facts: &Facts, difference: &Difference) -> Option<Find
     };
     let conf = facts.conf()?;
     let prepared = facts.prepared()?;
-    let mut finding = Finding::error(
+    let mut finding = DoctorFinding::error(
         Code::ENV_OVERRIDES_CONF,
         format!(
             "{key} in Kong's environment overrides {}",
@@ -204,7 +214,10 @@ fn report_plugin_override(facts: &Facts, difference: &Difference) -> Option<Find
     )
 }
 
-fn report_other_overrides(facts: &Facts, difference: &Difference) -> Option<Finding> {
+fn report_other_overrides(
+    facts: &DoctorFacts,
+    difference: &ConfDifference,
+) -> Option<DoctorFinding> {
     let keys = Vec::from_iter(difference.keys_in_file.clone()).join(", ");
     if keys.is_empty() {
         return None;
@@ -214,14 +227,14 @@ fn report_other_overrides(facts: &Facts, difference: &Difference) -> Option<Find
         facts.conf_name()
     );
     Some(
-        Finding::warning(Code::CONF_NOT_IN_EFFECT, message)
+        DoctorFinding::warning(Code::CONF_NOT_IN_EFFECT, message)
             .detail("environment variables override them where Kong is started")
             .fix("change the variables there, or remove the lines from the file"),
     )
 }
 
 /// Finds a configuration that was prepared but never reloaded.
-fn check_reloaded(facts: &Facts) -> Option<Finding> {
+fn check_reloaded(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let prepared = facts.prepared()?;
     // If the log has an error, a reload was tried and rejected, which is another finding.
     if !facts.is_running() || facts.log.reload_error.is_some() {
@@ -230,7 +243,7 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
     if !differs_from_running_kong(facts, prepared) {
         return None;
     }
-    let mut finding = Finding::warning(
+    let mut finding = DoctorFinding::warning(
         Code::PREPARED_NOT_RELOADED,
         "other plugins were prepared in the prefix, but Kong was not reloaded",
     );
@@ -245,7 +258,7 @@ fn check_reloaded(facts: &Facts) -> Option<Finding> {
 }
 
 /// Whether Kong runs with other plugins or another Lua path than the prepared ones.
-fn differs_from_running_kong(facts: &Facts, prepared: &PreparedConf) -> bool {
+fn differs_from_running_kong(facts: &DoctorFacts, prepared: &PreparedConf) -> bool {
     // Both come from the Admin API's answer to `GET /`.
     let running_path = facts.root().and_then(|root| root.lua_package_path.as_ref());
     let running_names = facts.running_plugin_list();

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use kctl_protocol::codes::Code;
 
 use crate::facts::PluginFiles;
-use crate::{Facts, Finding, Repair};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = facts
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
+    let mut findings: Vec<DoctorFinding> = facts
         .plugins
         .iter()
         .flat_map(|(name, files)| check_plugin(facts, name, files))
         .collect();
     for (name, copy) in &facts.shadowed_bundled_plugins {
         findings.push(
-            Finding::warning(
+            DoctorFinding::warning(
                 Code::FILES_SHADOWED,
                 format!(
                     "{} comes before Kong's own {name} on the Lua path and replaces it",
@@ -33,11 +33,11 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> {
+fn check_plugin(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     if let Some(link) = files.dangling_links.first() {
         findings.push(
-            Finding::error(
+            DoctorFinding::error(
                 Code::LINK_DANGLING,
                 format!("{} is a dangling symbolic link", link.display()),
             )
@@ -54,7 +54,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
     }
     if let Some(why) = &files.digest_mismatch {
         findings.push(
-            Finding::error(
+            DoctorFinding::error(
                 Code::FILES_CHANGED,
                 format!("the files of {name} differ from its release"),
             )
@@ -70,7 +70,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
     findings.extend(check_copies(name, files));
     if let Some(sign) = &files.old_style_sign {
         findings.push(
-            Finding::error(
+            DoctorFinding::error(
                 Code::OLD_STYLE_PLUGIN,
                 format!("{name} is written for Kong before 3.0: {sign}"),
             )
@@ -85,7 +85,7 @@ fn check_plugin(facts: &Facts, name: &str, files: &PluginFiles) -> Vec<Finding> 
 }
 
 /// Reports files that Kong's workers cannot read. Offers to change their modes where that is safe.
-fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding {
+fn report_unreadable(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> DoctorFinding {
     let paths = files
         .unreadable
         .iter()
@@ -95,7 +95,7 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
         "Kong's workers (user {}) cannot read the files of {name}",
         files.worker_uid
     );
-    let finding = Finding::error(Code::FILES_UNREADABLE, message)
+    let finding = DoctorFinding::error(Code::FILES_UNREADABLE, message)
         .about(name)
         .detail(format!("not readable for that user: {}", paths.join(", ")))
         .detail(
@@ -112,7 +112,7 @@ fn report_unreadable(facts: &Facts, name: &str, files: &PluginFiles) -> Finding 
 }
 
 /// Adds the repair that makes the unreadable files readable, unless it could expose other files.
-fn add_repair_if_safe(finding: Finding, name: &str, files: &PluginFiles) -> Finding {
+fn add_repair_if_safe(finding: DoctorFinding, name: &str, files: &PluginFiles) -> DoctorFinding {
     // Offer no repair unless each handler and schema is really in a `kong/plugins/NAME`. Kong's
     // user controls the Lua path, and could otherwise trick root into exposing any file.
     let mut kong_dirs = Vec::new();
@@ -157,7 +157,7 @@ fn find_kong_dir(file: &Path, name: &str) -> Option<PathBuf> {
 }
 
 /// Finds a plugin that is on the Lua path more than once, or in parts.
-fn check_copies(name: &str, files: &PluginFiles) -> Option<Finding> {
+fn check_copies(name: &str, files: &PluginFiles) -> Option<DoctorFinding> {
     let folders: Vec<PathBuf> = files.handlers.iter().map(|file| parent(file)).collect();
     let schema = files.schemas.first().map(|file| parent(file));
     if let Some(first) = folders.first()
@@ -170,7 +170,7 @@ fn check_copies(name: &str, files: &PluginFiles) -> Option<Finding> {
             schema.display()
         );
         return Some(
-            Finding::error(Code::FILES_SHADOWED, message)
+            DoctorFinding::error(Code::FILES_SHADOWED, message)
                 .about(name)
                 .fix(format!(
                     "keep one complete copy of {name} on lua_package_path, then reload"
@@ -188,7 +188,7 @@ fn check_copies(name: &str, files: &PluginFiles) -> Option<Finding> {
         .collect::<Vec<_>>()
         .join(", ");
     Some(
-        Finding::warning(
+        DoctorFinding::warning(
             Code::FILES_SHADOWED,
             format!(
                 "there are {} copies of {name}, and Lua uses the one in {}",

@@ -5,7 +5,7 @@
 //! that list. If none could run, the check only looks for missing files. A plugin is in use if one
 //! of Kong's plugin entities refers to it.
 //!
-//! The [`Origin`] says where the running Kong took its settings from: this kong.conf, another file,
+//! The [`ConfOrigin`] says where the running Kong took its settings from: this kong.conf, another file,
 //! or environment variables.
 
 mod in_use;
@@ -17,12 +17,12 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 use super::misplaced;
-use crate::facts::{Conf, LoadFailure, PluginFiles};
-use crate::origin::{Origin, origin};
-use crate::{Facts, Finding, Repair, Severity};
+use crate::facts::{ConfFacts, LoadFailure, PluginFiles};
+use crate::origin::{ConfOrigin, origin};
+use crate::{DoctorFacts, DoctorFinding, Repair, Severity};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = match &facts.load_failures {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
+    let mut findings: Vec<DoctorFinding> = match &facts.load_failures {
         Some(load_failures) => load_failures
             .iter()
             .map(|load_failure| report_load_failure(facts, load_failure))
@@ -39,7 +39,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
         .any(|finding| finding.severity == Severity::Error);
     if has_error && facts.is_running() {
         findings.push(
-            Finding::error(
+            DoctorFinding::error(
                 Code::RESTART_WOULD_FAIL,
                 "Kong runs, but will NOT start again after a restart of this node",
             )
@@ -54,17 +54,20 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 /// A check that could not finish says nothing about the node, so it is only a warning.
-fn report_untested(failure: &Failure) -> Finding {
+fn report_untested(failure: &Failure) -> DoctorFinding {
     let message = format!(
         "kctl could not fully test whether the plugins load: {}",
         failure.message
     );
-    Finding::warning(failure.code.clone(), message).fix(failure.code.todo())
+    DoctorFinding::warning(failure.code.clone(), message).fix(failure.code.todo())
 }
 
 /// The names that the next start loads.
-fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
-    let is_set_elsewhere = matches!(origin(facts), Origin::Environment | Origin::OtherConf(_));
+fn next_start_plugins(facts: &DoctorFacts) -> Option<BTreeSet<String>> {
+    let is_set_elsewhere = matches!(
+        origin(facts),
+        ConfOrigin::Environment | ConfOrigin::OtherConf(_)
+    );
     // `prepared` is the output of the last `kong prepare`, which has seen all sources of settings.
     let names = match (conf_with_readable_list(facts), facts.prepared()) {
         (Some(_), Some(prepared)) if is_set_elsewhere => &prepared.names,
@@ -76,12 +79,12 @@ fn next_start_plugins(facts: &Facts) -> Option<BTreeSet<String>> {
 }
 
 /// kong.conf, unless its text does not tell the plugins, as with a reference to a vault.
-fn conf_with_readable_list(facts: &Facts) -> Option<&Conf> {
+fn conf_with_readable_list(facts: &DoctorFacts) -> Option<&ConfFacts> {
     facts.conf().filter(|conf| conf.plugin_list_error.is_none())
 }
 
 /// Reports a plugin that the scratch Kong could not load.
-fn report_load_failure(facts: &Facts, load_failure: &LoadFailure) -> Finding {
+fn report_load_failure(facts: &DoctorFacts, load_failure: &LoadFailure) -> DoctorFinding {
     let failure = &load_failure.failure;
     let name = load_failure.plugin.as_deref();
     let files = name.and_then(|name| facts.plugins.get(name));
@@ -95,9 +98,10 @@ fn report_load_failure(facts: &Facts, load_failure: &LoadFailure) -> Finding {
         return finding.because(failure);
     }
 
-    let mut finding = Finding::error(failure.code.clone(), describe_load_failure(load_failure))
-        .because(failure)
-        .fix(suggest_fix(facts, load_failure));
+    let mut finding =
+        DoctorFinding::error(failure.code.clone(), describe_load_failure(load_failure))
+            .because(failure)
+            .fix(suggest_fix(facts, load_failure));
     finding.subject.clone_from(&load_failure.plugin);
     if let Some(files) = files {
         finding.details.extend(describe_files(files, &failure.code));
@@ -170,7 +174,7 @@ fn describe_files(files: &PluginFiles, code: &Code) -> Vec<String> {
     details
 }
 
-fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> String {
+fn suggest_fix(facts: &DoctorFacts, LoadFailure { plugin, failure }: &LoadFailure) -> String {
     let name = plugin.as_deref();
     match failure.code {
         Code::NO_HANDLER => facts.or_unlist("install it", name),
@@ -185,22 +189,22 @@ fn suggest_fix(facts: &Facts, LoadFailure { plugin, failure }: &LoadFailure) -> 
 
 /// Whether the running Kong loaded the plugin although the scratch Kong could not: `init_worker`
 /// may need the database, which a scratch Kong does not have.
-fn fails_only_in_scratch(facts: &Facts, code: &Code) -> bool {
+fn fails_only_in_scratch(facts: &DoctorFacts, code: &Code) -> bool {
     let may_need_database =
         matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN) && facts.database.is_used;
     let has_admin_api_answered = facts.root().is_some();
     let is_healthy = facts.is_running() && has_admin_api_answered && !has_worker_init_error(facts);
     // The running Kong is evidence only if it has the same settings as the scratch Kong.
-    may_need_database && is_healthy && origin(facts) == Origin::Conf
+    may_need_database && is_healthy && origin(facts) == ConfOrigin::Conf
 }
 
 /// Whether the log of the node's Kong shows an error in the `init_worker` phase.
-fn has_worker_init_error(facts: &Facts) -> bool {
+fn has_worker_init_error(facts: &DoctorFacts) -> bool {
     facts.log.worker_init.is_some()
 }
 
 /// Offers to remove the name from the list, unless the plugin is in use or that is unknown.
-fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
+fn offer_removal(facts: &DoctorFacts, finding: DoctorFinding, name: &str) -> DoctorFinding {
     if !facts.is_in_conf(name) {
         return finding;
     }
@@ -230,7 +234,7 @@ fn offer_removal(facts: &Facts, finding: Finding, name: &str) -> Finding {
 
 /// Whether healthy workers still run the plugin, it may be in use, or the node may have it after
 /// all, as Lua files or in a plugin server.
-fn needs_consent_to_remove(facts: &Facts, name: &str) -> bool {
+fn needs_consent_to_remove(facts: &DoctorFacts, name: &str) -> bool {
     let is_serving = facts.is_loaded(name) && !has_worker_init_error(facts);
     let is_use_unknown = facts.in_use().is_none() && facts.is_running();
     let may_be_installed =
@@ -239,7 +243,7 @@ fn needs_consent_to_remove(facts: &Facts, name: &str) -> bool {
 }
 
 /// Finds missing plugins from the files alone, for when no scratch Kong could run.
-fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
+fn find_missing_plugins(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let Some(listed) = next_start_plugins(facts) else {
         return Vec::new();
     };
@@ -251,7 +255,11 @@ fn find_missing_plugins(facts: &Facts) -> Vec<Finding> {
         .collect()
 }
 
-fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
+fn check_files_exist(
+    facts: &DoctorFacts,
+    name: &str,
+    files: &PluginFiles,
+) -> Option<DoctorFinding> {
     // `checks/files.rs` reports unreadable files and dangling links.
     if !files.unreadable.is_empty() || !files.dangling_links.is_empty() {
         return None;
@@ -267,7 +275,7 @@ fn check_files_exist(facts: &Facts, name: &str, files: &PluginFiles) -> Option<F
         ),
         _ => return None,
     };
-    let finding = Finding::error(code, message)
+    let finding = DoctorFinding::error(code, message)
         .about(name)
         .detail("its files are neither on lua_package_path nor in the default places")
         .fix(facts.or_unlist("install it", Some(name)));

@@ -5,9 +5,9 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::plural;
 
 use crate::origin::{is_lua_path_from_environment, lua_path};
-use crate::{Facts, Finding, Repair};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     check_malformed_entries(facts)
         .into_iter()
         .chain(check_relative_entries(facts))
@@ -15,7 +15,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Where the Lua path is set, for messages.
-pub fn describe_setting(facts: &Facts) -> String {
+pub fn describe_setting(facts: &DoctorFacts) -> String {
     if is_lua_path_from_environment(facts) {
         return "KONG_LUA_PACKAGE_PATH, where Kong is started".to_owned();
     }
@@ -23,7 +23,7 @@ pub fn describe_setting(facts: &Facts) -> String {
 }
 
 /// The advice to set the Lua path to `path` and load it.
-pub fn advise_new_path(facts: &Facts, path: &str) -> String {
+pub fn advise_new_path(facts: &DoctorFacts, path: &str) -> String {
     if is_lua_path_from_environment(facts) {
         return format!(
             "set KONG_LUA_PACKAGE_PATH={path} where Kong is started, then restart Kong"
@@ -32,7 +32,7 @@ pub fn advise_new_path(facts: &Facts, path: &str) -> String {
     facts.advise_setting("lua_package_path", path)
 }
 
-fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
+fn check_malformed_entries(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let path = lua_path(facts);
     // The real path is in a vault, which the doctor does not read.
     if is_in_vault(path) {
@@ -45,7 +45,7 @@ fn check_malformed_entries(facts: &Facts) -> Option<Finding> {
     let why = mistake.why;
     let corrected = correct_path(path);
     let message = format!("the entry `{entry}` of {} {why}", describe_setting(facts));
-    let finding = Finding::warning(Code::LUA_PATH_MISWRITTEN, message)
+    let finding = DoctorFinding::warning(Code::LUA_PATH_MISWRITTEN, message)
         .detail("Lua replaces `?` with the module's name; through this entry it finds no plugin")
         .fix(advise_new_path(facts, &corrected));
     // `--fix` replaces one line of kong.conf, so that line must have the whole path that Kong uses.
@@ -144,7 +144,7 @@ fn split_at_wrong_separators(entry: &str) -> Option<Vec<&str>> {
 }
 
 /// Describes the folder that relative entries start from, for messages.
-pub fn describe_working_dir(facts: &Facts) -> &'static str {
+pub fn describe_working_dir(facts: &DoctorFacts) -> &'static str {
     if facts.is_running() {
         "in which Kong runs"
     } else {
@@ -153,7 +153,7 @@ pub fn describe_working_dir(facts: &Facts) -> &'static str {
 }
 
 /// Finds plugins that Kong can load only if it is started in its current folder.
-fn check_relative_entries(facts: &Facts) -> Option<Finding> {
+fn check_relative_entries(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let relative_plugins = facts
         .plugins
         .iter()
@@ -175,7 +175,7 @@ fn check_relative_entries(facts: &Facts) -> Option<Finding> {
         describe_working_dir(facts)
     );
     Some(
-        Finding::warning(Code::LUA_PATH_RELATIVE, message)
+        DoctorFinding::warning(Code::LUA_PATH_RELATIVE, message)
             .detail("Kong does not start from any other folder, for example as a service")
             .fix(advise_new_path(facts, &format!("{absolute_path};;"))),
     )

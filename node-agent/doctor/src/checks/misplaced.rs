@@ -8,11 +8,11 @@ use kctl_protocol::codes::Code;
 use super::lua_path;
 use crate::facts::PluginFiles;
 use crate::spelling::is_folder_of;
-use crate::{Facts, Finding, Repair, origin};
+use crate::{DoctorFacts, DoctorFinding, Repair, origin};
 
 /// Explains why a plugin in kong.conf's list does not load although it is on the node. Returns
 /// `None` if its files are in order, or were found nowhere.
-pub fn diagnose_listed_plugin(facts: &Facts, name: &str) -> Option<Finding> {
+pub fn diagnose_listed_plugin(facts: &DoctorFacts, name: &str) -> Option<DoctorFinding> {
     let files = facts
         .plugins
         .get(name)
@@ -22,7 +22,7 @@ pub fn diagnose_listed_plugin(facts: &Facts, name: &str) -> Option<Finding> {
 
 /// Like [`diagnose_listed_plugin`], but without the check of the name, for a plugin that may not be
 /// listed.
-pub fn diagnose_files(facts: &Facts, name: &str) -> Option<Finding> {
+pub fn diagnose_files(facts: &DoctorFacts, name: &str) -> Option<DoctorFinding> {
     let files = facts
         .plugins
         .get(name)
@@ -39,7 +39,7 @@ fn are_complete(files: &PluginFiles) -> bool {
 }
 
 /// Reports folders that stand where Lua files should be.
-fn report_folders(name: &str, files: &PluginFiles) -> Finding {
+fn report_folders(name: &str, files: &PluginFiles) -> DoctorFinding {
     let paths: Vec<String> = files
         .folders_named_lua
         .iter()
@@ -52,7 +52,7 @@ fn report_folders(name: &str, files: &PluginFiles) -> Finding {
             all.join(", ")
         ),
     };
-    Finding::error(Code::FILE_IS_FOLDER, message)
+    DoctorFinding::error(Code::FILE_IS_FOLDER, message)
         .about(name)
         .detail("a bind mount of a file that is missing on the host leaves such a folder")
         .fix(format!(
@@ -63,7 +63,7 @@ fn report_folders(name: &str, files: &PluginFiles) -> Finding {
 }
 
 /// Finds a plugin that is installed under another spelling of `name`.
-fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding> {
+fn check_name(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> Option<DoctorFinding> {
     let similar_name = files
         .similar_name
         .as_ref()
@@ -73,7 +73,7 @@ fn check_name(facts: &Facts, name: &str, files: &PluginFiles) -> Option<Finding>
     let message = format!(
         "there is no plugin `{name}`, which `{key}` lists, but `{right_name}` is installed"
     );
-    let finding = Finding::error(Code::PLUGIN_MISNAMED, message)
+    let finding = DoctorFinding::error(Code::PLUGIN_MISNAMED, message)
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
 
@@ -128,7 +128,7 @@ fn replace_in_list(
 }
 
 /// Reports a plugin whose files are in `actual_dir`, where Lua does not look.
-fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> Finding {
+fn report_wrong_folder(facts: &DoctorFacts, listed_name: &str, actual_dir: &Path) -> DoctorFinding {
     let name = find_real_name(listed_name, actual_dir);
     let search_path = lua_path::correct_path(origin::lua_path(facts));
     let place = actual_dir.display();
@@ -163,7 +163,7 @@ fn report_wrong_folder(facts: &Facts, listed_name: &str, actual_dir: &Path) -> F
         );
     }
 
-    let finding = Finding::error(Code::PLUGIN_ELSEWHERE, message)
+    let finding = DoctorFinding::error(Code::PLUGIN_ELSEWHERE, message)
         .about(listed_name)
         .fix(fix);
     let has_relative_entry = search_path.split(';').any(|entry| entry.starts_with('.'));
@@ -242,7 +242,7 @@ fn count_shared_components(one: &Path, other: &Path) -> usize {
 /// Advises a new Lua path if the files have the layout that Lua needs, else the command that moves
 /// them.
 fn suggest_fix(
-    facts: &Facts,
+    facts: &DoctorFacts,
     search_path: &str,
     name: &str,
     actual_dir: &Path,

@@ -4,13 +4,13 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural;
 
-use crate::facts::{Processes, StalePidFile, State};
-use crate::{Facts, Finding, Repair};
+use crate::facts::{MasterState, Processes, StalePidFile};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
 /// Old workers are normal for this long after a reload.
 const TURNOVER_SECONDS: u64 = 10;
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let findings = [
         check_master(facts),
         check_pid_file(&facts.processes),
@@ -20,12 +20,12 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings.into_iter().flatten().collect()
 }
 
-fn check_master(facts: &Facts) -> Option<Finding> {
+fn check_master(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let master = facts.processes.master;
     match facts.processes.state {
-        State::Running => None,
-        State::Suspended => Some(
-            Finding::error(
+        MasterState::Running => None,
+        MasterState::Suspended => Some(
+            DoctorFinding::error(
                 Code::KONG_STOPPED,
                 format!("Kong's master (process {master}) is suspended"),
             )
@@ -33,11 +33,11 @@ fn check_master(facts: &Facts) -> Option<Finding> {
             .fix(format!("kill -CONT {master}"))
             .repair_with_consent(Repair::Continue(master)),
         ),
-        State::Down => Some(report_down(facts)),
+        MasterState::Down => Some(report_down(facts)),
     }
 }
 
-fn check_pid_file(processes: &Processes) -> Option<Finding> {
+fn check_pid_file(processes: &Processes) -> Option<DoctorFinding> {
     let StalePidFile {
         path,
         pid,
@@ -45,7 +45,7 @@ fn check_pid_file(processes: &Processes) -> Option<Finding> {
     } = processes.stale_pid.as_ref()?;
     let file = path.display();
     let finding = match other_process {
-        None => Finding::warning(
+        None => DoctorFinding::warning(
             Code::STALE_PID_FILE,
             format!("{file} names process {pid}, which does not exist"),
         ),
@@ -53,7 +53,7 @@ fn check_pid_file(processes: &Processes) -> Option<Finding> {
             let message = format!("{file} names process {pid}, which is {other}, not Kong");
             let detail = "because of it, `kong start` reports that Kong is already running, and \
                  `kong health` that it is healthy";
-            Finding::error(Code::STALE_PID_FILE, message).detail(detail)
+            DoctorFinding::error(Code::STALE_PID_FILE, message).detail(detail)
         }
     };
     Some(
@@ -63,7 +63,7 @@ fn check_pid_file(processes: &Processes) -> Option<Finding> {
     )
 }
 
-fn check_orphans(facts: &Facts) -> Option<Finding> {
+fn check_orphans(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let orphans = &facts.processes.orphans;
     if orphans.is_empty() {
         return None;
@@ -76,14 +76,14 @@ fn check_orphans(facts: &Facts) -> Option<Finding> {
         .join(" ");
     let message = format!("workers of {prefix} still run without their master: {pids}");
     Some(
-        Finding::error(Code::ORPHAN_WORKERS, message)
+        DoctorFinding::error(Code::ORPHAN_WORKERS, message)
             .detail("they hold the ports, so a new Kong cannot start")
             .fix(format!("kill {pids}"))
             .repair_with_consent(Repair::End(orphans.clone())),
     )
 }
 
-fn check_old_workers(processes: &Processes) -> Option<Finding> {
+fn check_old_workers(processes: &Processes) -> Option<DoctorFinding> {
     let has_just_reloaded = processes.youngest_worker_age < TURNOVER_SECONDS;
     if has_just_reloaded {
         return None;
@@ -96,14 +96,14 @@ fn check_old_workers(processes: &Processes) -> Option<Finding> {
         "{workers} of an earlier configuration still {serve} requests, the oldest for {oldest} s"
     );
     Some(
-        Finding::warning(Code::OLD_WORKERS, message)
+        DoctorFinding::warning(Code::OLD_WORKERS, message)
             .detail("they run the old code, so do not delete files that it may still read")
             .fix("wait, or set a limit with nginx_main_worker_shutdown_timeout in kong.conf"),
     )
 }
 
-fn report_down(facts: &Facts) -> Finding {
-    let finding = Finding::error(
+fn report_down(facts: &DoctorFacts) -> DoctorFinding {
+    let finding = DoctorFinding::error(
         Code::KONG_DOWN,
         format!("no Kong runs in {}", facts.prefix.display()),
     );

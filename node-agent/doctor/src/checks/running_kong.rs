@@ -5,7 +5,7 @@
 //! `kctl doctor --fix` does. `then_load` appends the advice to load kong.conf, and `root` is the
 //! Admin API's answer to `GET /`.
 
-use kctl_kong::admin_api::Readiness;
+use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::logs::kong_messages;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::phrases;
@@ -15,9 +15,9 @@ use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::UncaughtError;
 
 use crate::facts::RecentLuaErrors;
-use crate::{Facts, Finding, Repair};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     if !facts.is_running() {
         return findings;
@@ -30,7 +30,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     if let Some(outage) = find_database_outage(facts) {
         // `trouble` comes from `kong migrations list`, and `checks/database.rs` reports it already.
         if facts.database.trouble.is_none() {
-            findings.push(Finding::of(outage));
+            findings.push(DoctorFinding::of(outage));
         }
         return findings;
     }
@@ -48,7 +48,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Finds out whether the running Kong lacks its database. Its Admin API knows best, if it has one.
-fn find_database_outage(facts: &Facts) -> Option<&Failure> {
+fn find_database_outage(facts: &DoctorFacts) -> Option<&Failure> {
     let failure = match &facts.api.root {
         Some(answer) => answer.as_ref().err(),
         None => facts.database.trouble.as_ref(),
@@ -56,7 +56,7 @@ fn find_database_outage(facts: &Facts) -> Option<&Failure> {
     failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE)
 }
 
-fn check_last_reload(facts: &Facts) -> Option<Finding> {
+fn check_last_reload(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let logged_error = facts
         .log
         .reload_error
@@ -65,7 +65,7 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
     // `load_failure_code` returns this general code if it recognizes no more specific cause.
     const UNKNOWN_CAUSE: Code = Code::RELOAD_NOT_TAKEN;
     let code = kong_messages::load_failure_code(&logged_error.as_str().into(), UNKNOWN_CAUSE);
-    let mut finding = Finding::error(
+    let mut finding = DoctorFinding::error(
         Code::RELOAD_NOT_TAKEN,
         "Kong rejected the last reload and still runs the previous configuration",
     )
@@ -79,14 +79,14 @@ fn check_last_reload(facts: &Facts) -> Option<Finding> {
 }
 
 /// Finds workers that have started with an error.
-fn check_worker_init(facts: &Facts) -> Option<Finding> {
+fn check_worker_init(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let logged_error = facts.log.worker_init.as_ref()?;
     if logged_error.contains(phrases::IN_USE_NOT_ENABLED) {
         return Some(report_worker_without_plugin(facts, logged_error));
     }
 
     let plugin = find_plugin_name(logged_error);
-    let finding = Finding::error(
+    let finding = DoctorFinding::error(
         Code::INIT_WORKER_FAILED,
         "init_worker of a plugin failed, so all workers started with errors",
     )
@@ -96,7 +96,7 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
         plugin.as_deref(),
     ));
     let finding = offer_reload_if_plugins_load(facts, finding);
-    Some(Finding {
+    Some(DoctorFinding {
         subject: plugin,
         ..finding
     })
@@ -104,7 +104,7 @@ fn check_worker_init(facts: &Facts) -> Option<Finding> {
 
 /// A reload repairs an error of the running workers if the plugins on disk load by now. The doctor
 /// has tested that in a scratch Kong.
-fn offer_reload_if_plugins_load(facts: &Facts, finding: Finding) -> Finding {
+fn offer_reload_if_plugins_load(facts: &DoctorFacts, finding: DoctorFinding) -> DoctorFinding {
     if facts.has_passed_load_test() {
         finding.repair(Repair::Load)
     } else {
@@ -112,7 +112,7 @@ fn offer_reload_if_plugins_load(facts: &Facts, finding: Finding) -> Finding {
     }
 }
 
-fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
+fn report_worker_without_plugin(facts: &DoctorFacts, logged_error: &str) -> DoctorFinding {
     let name = find_plugin_name(logged_error);
     let repair = match &name {
         Some(name) => Repair::List {
@@ -122,11 +122,11 @@ fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
         None => Repair::Load,
     };
     let message = "a plugin is in use but not enabled, so all workers started with errors";
-    let finding = Finding::error(Code::IN_USE_NOT_ENABLED, message)
+    let finding = DoctorFinding::error(Code::IN_USE_NOT_ENABLED, message)
         .says(logged_error)
         .fix(facts.then_load(&format!("add it to {}", facts.setting(facts.plugins_key()))))
         .repair(repair);
-    Finding {
+    DoctorFinding {
         subject: name,
         ..finding
     }
@@ -134,7 +134,7 @@ fn report_worker_without_plugin(facts: &Facts, logged_error: &str) -> Finding {
 
 /// Finds a node that no longer applies changes of plugin configurations. Kong cannot rebuild its
 /// plugins iterator while a plugin is in use that it has not loaded.
-fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
+fn check_plugins_iterator(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let Some(root) = facts.root() else {
         // The logged error may be out of date, so it counts only if the Admin API gave no answer.
         let is_logged = facts.log.stale_iterator.is_some();
@@ -154,13 +154,13 @@ fn check_plugins_iterator(facts: &Facts) -> Option<Finding> {
 }
 
 /// `missing` has the plugins that are in use but not loaded, as far as their names are known.
-fn report_stale_iterator(facts: &Facts, missing: &[&str]) -> Finding {
+fn report_stale_iterator(facts: &DoctorFacts, missing: &[&str]) -> DoctorFinding {
     let plugins = if missing.is_empty() {
         "a plugin".to_owned()
     } else {
         missing.join(", ")
     };
-    let finding = Finding::error(
+    let finding = DoctorFinding::error(
         Code::STALE_ITERATOR,
         format!(
             "this node ignores all changes of plugin configurations: {plugins} is in use but \
@@ -186,9 +186,9 @@ fn report_stale_iterator(facts: &Facts, missing: &[&str]) -> Finding {
 }
 
 fn report_lua_errors(
-    facts: &Facts,
+    facts: &DoctorFacts,
     RecentLuaErrors { latest, count }: &RecentLuaErrors,
-) -> Finding {
+) -> DoctorFinding {
     let UncaughtError {
         plugin,
         file,
@@ -202,7 +202,7 @@ fn report_lua_errors(
     } else {
         format!("{file}:{line}: ")
     };
-    Finding::error(
+    DoctorFinding::error(
         Code::PLUGIN_THROWS,
         format!("{plugin} threw {errors} in the last minute"),
     )
@@ -214,10 +214,10 @@ fn report_lua_errors(
     )))
 }
 
-fn check_crashes(facts: &Facts) -> Option<Finding> {
+fn check_crashes(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let last = facts.crashes.last()?;
     let workers = plural::count(facts.crashes.len(), "worker");
-    let finding = Finding::error(
+    let finding = DoctorFinding::error(
         Code::WORKERS_CRASH,
         format!("{workers} crashed in the last minute"),
     );
@@ -228,7 +228,7 @@ fn check_crashes(facts: &Facts) -> Option<Finding> {
     )
 }
 
-fn check_admin_api(facts: &Facts) -> Option<Finding> {
+fn check_admin_api(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let failure = match &facts.api.root {
         Some(Err(failure)) => failure,
         // The Admin API is fine or absent, but the Status API may have failed.
@@ -241,27 +241,27 @@ fn check_admin_api(facts: &Facts) -> Option<Finding> {
             let message = "Kong's API requires credentials, so checks were skipped";
             let fix = "pass a token (--admin-token-file FILE) or a client certificate \
                  (--admin-cert-file FILE --admin-key-file FILE)";
-            Finding::warning(failure.code.clone(), message)
+            DoctorFinding::warning(failure.code.clone(), message)
                 .detail(&failure.message)
                 .fix(fix)
         }
-        Code::ADMIN_API_UNTRUSTED => Finding::of(failure)
+        Code::ADMIN_API_UNTRUSTED => DoctorFinding::of(failure)
             .fix(facts.then_load("check the certificate's file and who listens there (ss -ltnp)")),
         Code::CERTIFICATE_INVALID => {
-            Finding::of(failure).fix("pass a certificate and its key as PEM files")
+            DoctorFinding::of(failure).fix("pass a certificate and its key as PEM files")
         }
         Code::ADMIN_TOKEN_UNREADABLE => {
-            Finding::of(failure).fix("put the token, and nothing else, into that file")
+            DoctorFinding::of(failure).fix("put the token, and nothing else, into that file")
         }
-        _ => Finding::of(failure).fix("compare admin_listen with the open ports: ss -ltnp"),
+        _ => DoctorFinding::of(failure).fix("compare admin_listen with the open ports: ss -ltnp"),
     };
     Some(finding)
 }
 
 /// Reports an Admin API that the `api.lua` of a plugin has broken.
-fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
+fn report_broken_admin_api(facts: &DoctorFacts, failure: &Failure) -> DoctorFinding {
     let message = "every request to the Admin API fails with an internal error";
-    let finding = Finding::error(failure.code.clone(), message)
+    let finding = DoctorFinding::error(failure.code.clone(), message)
         .fix(facts.or_unlist("fix the api.lua that Kong names and reload", None));
     let mut finding = match &facts.log.runtime {
         Some(logged_error) => finding.says(logged_error),
@@ -279,13 +279,13 @@ fn report_broken_admin_api(facts: &Facts, failure: &Failure) -> Finding {
     offer_reload_if_plugins_load(facts, finding)
 }
 
-fn check_readiness(facts: &Facts) -> Option<Finding> {
-    let Some(Readiness::NotReady(reason)) = &facts.api.readiness else {
+fn check_readiness(facts: &DoctorFacts) -> Option<DoctorFinding> {
+    let Some(KongReadiness::NotReady(reason)) = &facts.api.readiness else {
         return None;
     };
     if reason.contains(phrases::DRAINING) {
         return Some(
-            Finding::warning(
+            DoctorFinding::warning(
                 Code::DRAINING,
                 "the node is draining: load balancers with health checks send it no requests",
             )
@@ -298,7 +298,7 @@ fn check_readiness(facts: &Facts) -> Option<Finding> {
         return None;
     }
     Some(
-        Finding::error(
+        DoctorFinding::error(
             Code::NOT_READY,
             "Kong reports that it is not ready, so load balancers with health checks send it \
              no requests",

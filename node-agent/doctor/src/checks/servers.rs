@@ -4,9 +4,9 @@ use kctl_kong::process::plugin_servers::Outage;
 use kctl_protocol::codes::Code;
 
 use crate::facts::BrokenPluginServer;
-use crate::{Facts, Finding};
+use crate::{DoctorFacts, DoctorFinding};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let servers = &facts.servers;
     let broken = servers
         .broken
@@ -19,10 +19,10 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     broken.chain(down).collect()
 }
 
-fn report_broken_command(facts: &Facts, server: &BrokenPluginServer) -> Finding {
+fn report_broken_command(facts: &DoctorFacts, server: &BrokenPluginServer) -> DoctorFinding {
     let BrokenPluginServer { name, key, why } = server;
     let message = format!("Kong cannot run the plugin server `{name}`: {why}");
-    Finding::warning(Code::PLUGIN_SERVER_MISSING, message)
+    DoctorFinding::warning(Code::PLUGIN_SERVER_MISSING, message)
         .about(name)
         .detail(format!(
             "`{key}` sets its command; without the server Kong does not know its plugins"
@@ -34,8 +34,8 @@ fn report_broken_command(facts: &Facts, server: &BrokenPluginServer) -> Finding 
 }
 
 /// Reports a server that does not listen. The advice depends on whether kctl runs it.
-fn report_outage(facts: &Facts, outage: &Outage) -> Finding {
-    let finding = Finding::of(&outage.failure).about(&outage.server);
+fn report_outage(facts: &DoctorFacts, outage: &Outage) -> DoctorFinding {
+    let finding = DoctorFinding::of(&outage.failure).about(&outage.server);
     if outage.is_own {
         return finding
             .fix("read its output; if the release is at fault: kctl history --plugin NAME");

@@ -3,9 +3,9 @@
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_protocol::codes::Code;
 
-use crate::{Facts, Finding, Repair};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let findings = [
         check_executable(facts),
         check_disk(facts),
@@ -15,7 +15,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings.into_iter().flatten().collect()
 }
 
-fn check_executable(facts: &Facts) -> Option<Finding> {
+fn check_executable(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let Some(Err(failure)) = &facts.version else {
         return None;
     };
@@ -32,32 +32,32 @@ fn check_executable(facts: &Facts) -> Option<Finding> {
     } else {
         "without it, kctl could not test whether the plugins load"
     };
-    Some(Finding::of(failure).detail(hint).fix(fix))
+    Some(DoctorFinding::of(failure).detail(hint).fix(fix))
 }
 
-fn check_disk(facts: &Facts) -> Option<Finding> {
+fn check_disk(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let shortage = facts.disk_shortage.as_ref()?;
     let finding = match shortage.code {
-        Code::DISK_LOW => Finding::warning(Code::DISK_LOW, &shortage.message),
-        _ => Finding::of(shortage),
+        Code::DISK_LOW => DoctorFinding::warning(Code::DISK_LOW, &shortage.message),
+        _ => DoctorFinding::of(shortage),
     };
     Some(finding.fix(format!("df -h {}", facts.prefix.display())))
 }
 
-fn check_prefix_is_writable(facts: &Facts) -> Option<Finding> {
+fn check_prefix_is_writable(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let message = facts.prefix_not_writable.as_ref()?;
     let prefix = facts.prefix.display();
     let fix = format!(
         "chown {prefix} to the user that Kong runs as, or remount its file system read-write"
     );
-    Some(Finding::error(Code::PREFIX_NOT_WRITABLE, message).fix(fix))
+    Some(DoctorFinding::error(Code::PREFIX_NOT_WRITABLE, message).fix(fix))
 }
 
 /// Checks that the prefix has the `.kong_env` of a `kong prepare`, and that Kong can read it.
-fn check_prepared_conf(facts: &Facts) -> Option<Finding> {
+fn check_prepared_conf(facts: &DoctorFacts) -> Option<DoctorFinding> {
     match facts.prepared.as_ref()? {
         Err(failure) if failure.code == Code::PREFIX_UNREADABLE => {
-            Some(Finding::of(failure).fix("run this as root or as Kong's user"))
+            Some(DoctorFinding::of(failure).fix("run this as root or as Kong's user"))
         }
         // The advice below needs a kong.conf that can be read.
         Err(failure) if facts.conf().is_some() => {
@@ -70,7 +70,7 @@ fn check_prepared_conf(facts: &Facts) -> Option<Finding> {
                 "pass the prefix that Kong runs with (--prefix DIR), or: kong {verb} {}",
                 facts.flags()
             );
-            Some(Finding::warning(failure.code.clone(), &failure.message).fix(fix))
+            Some(DoctorFinding::warning(failure.code.clone(), &failure.message).fix(fix))
         }
         Ok(prepared) if !prepared.readable => {
             let user = facts.processes.user;
@@ -81,7 +81,7 @@ fn check_prepared_conf(facts: &Facts) -> Option<Finding> {
                 user
             );
             Some(
-                Finding::error(Code::KONG_ENV_OWNER, message)
+                DoctorFinding::error(Code::KONG_ENV_OWNER, message)
                     .detail("Kong will reject the next reload")
                     .fix(format!("chown -R {user} {}", facts.prefix.display()))
                     .repair(Repair::Owner {

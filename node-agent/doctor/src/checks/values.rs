@@ -7,10 +7,10 @@ use kctl_kong::environment::variable;
 use kctl_kong::phrases;
 use kctl_protocol::codes::Code;
 
-use crate::lines::{Line, is_secret};
-use crate::{Facts, Finding, Repair};
+use crate::lines::{SettingLine, is_secret};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
-pub fn check(facts: &Facts) -> Vec<Finding> {
+pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let Some(conf) = facts.conf() else {
         return Vec::new();
     };
@@ -32,7 +32,7 @@ pub fn check(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn may_be_cut(facts: &Facts, line: &Line) -> bool {
+fn may_be_cut(facts: &DoctorFacts, line: &SettingLine) -> bool {
     let has_hash_inside_value = line.escaped_value.is_some();
     if has_hash_inside_value {
         return true;
@@ -44,7 +44,7 @@ fn may_be_cut(facts: &Facts, line: &Line) -> bool {
 
 /// Whether the database has rejected Kong's settings. A server that does not answer proves nothing
 /// about them.
-fn is_login_rejected(facts: &Facts) -> bool {
+fn is_login_rejected(facts: &DoctorFacts) -> bool {
     let trouble = facts
         .database
         .trouble
@@ -59,7 +59,7 @@ fn is_login_error(message: &str) -> bool {
         .any(|words| message.contains(words))
 }
 
-fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
+fn report_cut_value(facts: &DoctorFacts, line: &SettingLine, kongs_value: &str) -> DoctorFinding {
     let key = &line.key;
     let number = line.number;
     let path = facts.conf_path.display();
@@ -71,7 +71,7 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
     };
     let message =
         format!("Kong reads {portion} of `{key}` in line {number} of {path}: `#` starts a comment");
-    let finding = Finding::warning(Code::CONF_VALUE_CUT, message).about(key);
+    let finding = DoctorFinding::warning(Code::CONF_VALUE_CUT, message).about(key);
 
     if !can_escape_hash(facts) {
         return finding.fix(format!(
@@ -96,7 +96,7 @@ fn report_cut_value(facts: &Facts, line: &Line, kongs_value: &str) -> Finding {
 }
 
 /// Whether this version of Kong reads `\#` as a `#` that belongs to the value.
-fn can_escape_hash(facts: &Facts) -> bool {
+fn can_escape_hash(facts: &DoctorFacts) -> bool {
     match facts.dialect.grammar {
         Grammar::Conf(style) => matches!(
             style.comments,

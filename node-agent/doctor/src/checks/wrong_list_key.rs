@@ -2,15 +2,20 @@
 
 use kctl_conf_editor::kong_conf::names_without_custom_plugins;
 
-use crate::facts::Conf;
-use crate::lines::Line;
-use crate::{Facts, Finding, LineEdit, Repair};
+use crate::facts::ConfFacts;
+use crate::lines::SettingLine;
+use crate::{DoctorFacts, DoctorFinding, LineEdit, Repair};
 
 /// Completes a finding about `line`, whose key was meant to be the one that lists plugins.
 ///
 /// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled
 /// plugins, and with a misspelt `plugins` Kong loads the bundled ones.
-pub fn with_correction(facts: &Facts, conf: &Conf, line: &Line, finding: Finding) -> Finding {
+pub fn with_correction(
+    facts: &DoctorFacts,
+    conf: &ConfFacts,
+    line: &SettingLine,
+    finding: DoctorFinding,
+) -> DoctorFinding {
     let key = facts.plugins_key();
     let path = facts.conf_path.display();
     let ignored_names = line.names();

@@ -5,9 +5,9 @@
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_kong::environment;
 
-use super::{ConfSource, Facts, State};
+use super::{ConfSource, DoctorFacts, MasterState};
 
-impl Facts {
+impl DoctorFacts {
     /// Where Kong's settings are, for messages.
     pub fn conf_name(&self) -> String {
         match self.conf_source {
@@ -79,7 +79,7 @@ impl Facts {
 
     /// The command that makes Kong load kong.conf.
     pub fn load_command(&self) -> String {
-        if self.processes.state == State::Down {
+        if self.processes.state == MasterState::Down {
             return format!("kong start {}", self.flags());
         }
         if self.conf_source == ConfSource::Environment {

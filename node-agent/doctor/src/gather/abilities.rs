@@ -15,22 +15,22 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::{ConfigHome, Failure};
-use kctl_rehearsal::entities::{Kind, Query, Source as _, Store};
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::entities::{EntityKind, EntitySource as _, EntityStore, Query};
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::{self, Tasks};
 use serde_json::{Value, json};
 
 use super::trials::{Trials, build_launcher, scratch_tag};
 use super::{KongLocation, prepared_env};
-use crate::Facts;
-use crate::bug_report::{Abilities, Cause, Verdict, require};
+use crate::DoctorFacts;
+use crate::bug_report::{Abilities, DoctorCause, DoctorVerdict, require};
 
 /// Every Kong has it, and it needs no values.
 const SAMPLE_PLUGIN: &str = "correlation-id";
 
 pub async fn try_abilities(
     location: &KongLocation,
-    facts: &Facts,
+    facts: &DoctorFacts,
     progress: &(dyn Fn(&str) + Sync),
 ) -> Abilities {
     let mut abilities = Abilities::untried(has_shell());
@@ -63,8 +63,13 @@ pub async fn try_abilities(
     abilities
 }
 
-async fn read_entities(trials: &Trials<'_>, facts: &Facts, env: &KongEnv) -> Verdict {
-    let kinds = [Kind::Services, Kind::Routes, Kind::Plugins, Kind::Partials];
+async fn read_entities(trials: &Trials<'_>, facts: &DoctorFacts, env: &KongEnv) -> DoctorVerdict {
+    let kinds = [
+        EntityKind::Services,
+        EntityKind::Routes,
+        EntityKind::Plugins,
+        EntityKind::Partials,
+    ];
     if let Some(api) = trials.location.admin_api(env) {
         require(facts.is_running(), "Kong does not run.")?;
         let mut stop_at_first = |_: Value| ControlFlow::Break(());
@@ -88,7 +93,7 @@ async fn read_entities(trials: &Trials<'_>, facts: &Facts, env: &KongEnv) -> Ver
     }
 }
 
-async fn rehearse(trials: &Trials<'_>, facts: &Facts) -> Verdict {
+async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
     require(facts.dialect.is_3_or_later(), "It needs Kong 3.0 or later.")?;
     require(
         memory::available() > SCRATCH_KONG_MEMORY,
@@ -124,7 +129,7 @@ async fn rehearse(trials: &Trials<'_>, facts: &Facts) -> Verdict {
         .map_err(explain_failed_start)?;
     let mut exchanges = run.exchanges.values().flatten();
     let served = exchanges.find(|exchange| exchange.upstream.is_some());
-    let served = served.ok_or(Cause::new(
+    let served = served.ok_or(DoctorCause::new(
         "A sealed Kong starts, but passes no request on.",
     ))?;
     require(
@@ -133,8 +138,8 @@ async fn rehearse(trials: &Trials<'_>, facts: &Facts) -> Verdict {
     )
 }
 
-async fn plan_sample() -> Result<Plan, Failure> {
-    let gateway = Store::from_declarative(&json!({
+async fn plan_sample() -> Result<RehearsalPlan, Failure> {
+    let gateway = EntityStore::from_declarative(&json!({
         "services": [{"name": "sample", "host": "127.0.0.1", "routes": [{"paths": ["/"]}]}],
         "plugins": [{"name": SAMPLE_PLUGIN}],
     }));
@@ -146,14 +151,14 @@ async fn plan_sample() -> Result<Plan, Failure> {
     .await
 }
 
-fn explain_failed_start(error: StartError) -> Cause {
+fn explain_failed_start(error: StartError) -> DoctorCause {
     match error {
         StartError::Unsealed(_) => {
-            Cause::new("The kernel or the container lacks Landlock or seccomp.")
+            DoctorCause::new("The kernel or the container lacks Landlock or seccomp.")
         }
-        StartError::Needs(_) => Cause::new("Kong or a plugin needs the network to start."),
+        StartError::Needs(_) => DoctorCause::new("Kong or a plugin needs the network to start."),
         StartError::Failed(failure) if is_about_licence(&failure.message) => {
-            Cause::of_code(&Code::SCRATCH_UNLICENSED)
+            DoctorCause::of_code(&Code::SCRATCH_UNLICENSED)
         }
         StartError::Failed(failure) => failure.into(),
     }

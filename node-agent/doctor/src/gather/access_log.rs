@@ -8,7 +8,7 @@ use kctl_kong::logs::access_log::{self, NoLog};
 use kctl_kong::process::supervised;
 
 use super::{HTTP_TIMEOUT, KongLocation};
-use crate::facts::{AccessLog, Facts};
+use crate::facts::{AccessLog, DoctorFacts};
 use crate::notes::log_settings;
 
 pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLog {
@@ -37,7 +37,7 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
 }
 
 /// Finds out whether the log needs the statuses of gRPC calls.
-pub async fn look_for_grpc_routes(facts: &mut Facts, location: &KongLocation, env: &KongEnv) {
+pub async fn look_for_grpc_routes(facts: &mut DoctorFacts, location: &KongLocation, env: &KongEnv) {
     let admin = facts.root().and_then(|_| location.admin_api(env));
     let Some(log) = &mut facts.access_log else {
         return;

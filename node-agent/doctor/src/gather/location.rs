@@ -11,12 +11,12 @@ use std::time::Duration;
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::KongConf;
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_kong::admin_api::{AdminApi, Credentials};
+use kctl_kong::admin_api::{AdminApi, AdminCredentials};
 use kctl_kong::conf::file::ConfFile;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Variables;
-use kctl_kong::identity::{Identity, KongPaths, Source};
-use kctl_kong::installation::cli::{Cli, Template};
+use kctl_kong::identity::{IdentitySource, KongIdentity, KongPaths};
+use kctl_kong::installation::cli::{KongCli, Template};
 use kctl_kong::installation::locate;
 use kctl_kong::process::{ProcessTree, start_command, start_environment};
 use kctl_node_agent::config::default_state_dir;
@@ -36,7 +36,7 @@ pub struct KongLocation {
     pub bin: PathBuf,
     /// The custom nginx template; `None`: the one in Kong's unit or command line.
     pub nginx_conf: Option<PathBuf>,
-    pub credentials: Credentials,
+    pub credentials: AdminCredentials,
     /// Time limit for one `kong` command.
     pub limit: Duration,
     pub surroundings: Surroundings,
@@ -76,7 +76,7 @@ impl KongLocation {
     pub fn detect(
         conf: Option<PathBuf>,
         bin: PathBuf,
-        credentials: Credentials,
+        credentials: AdminCredentials,
         limit: Duration,
     ) -> Self {
         let (kong, stderr_copy) = match (container::find_running_kong(), &conf) {
@@ -118,7 +118,7 @@ impl KongLocation {
         &self,
         grammar: Grammar,
         is_running: bool,
-        cli: &Cli,
+        cli: &KongCli,
     ) -> Result<Settings, Failure> {
         let is_supervised = self.surroundings.is_supervised();
         let file = self.read_conf_or_empty(grammar)?;
@@ -149,7 +149,7 @@ impl KongLocation {
     }
 
     /// The variables of this process that Kong probably has too.
-    fn variables_of_kong(&self, file: &ConfFile, identity: &Identity) -> Variables {
+    fn variables_of_kong(&self, file: &ConfFile, identity: &KongIdentity) -> Variables {
         let variables = &self.surroundings.variables;
         if self.is_in_container(file, identity) {
             // All processes of a container have the same variables.
@@ -160,14 +160,14 @@ impl KongLocation {
         }
     }
 
-    fn is_in_container(&self, file: &ConfFile, identity: &Identity) -> bool {
+    fn is_in_container(&self, file: &ConfFile, identity: &KongIdentity) -> bool {
         if self.surroundings.is_supervised() {
             return true;
         }
         // Otherwise assume a container if there is no kong.conf, no master process and no systemd
         // unit. Without the last two, Kong's user had to be guessed.
         let is_file_missing = file.is_new;
-        is_file_missing && identity.source == Source::Guess
+        is_file_missing && identity.source == IdentitySource::Guess
     }
 
     /// Reads kong.conf. If Kong may be configured by variables alone, a missing file counts as one
@@ -220,18 +220,18 @@ impl KongLocation {
     }
 
     /// Finds the user that Kong's commands have to run as.
-    pub(crate) fn identity(&self, prefix: &Path) -> Arc<Identity> {
+    pub(crate) fn identity(&self, prefix: &Path) -> Arc<KongIdentity> {
         let clues = KongPaths {
             bin: &self.bin,
             conf: &self.conf,
             prefix,
             state_dir: &default_state_dir(),
         };
-        Identity::find(clues, ProcessTree::of(prefix).as_ref()).into()
+        KongIdentity::find(clues, ProcessTree::of(prefix).as_ref()).into()
     }
 
     /// Builds the runner for Kong's commands, with the node's user and nginx template.
-    pub(crate) fn cli(&self, prefix: &Path) -> Cli {
+    pub(crate) fn cli(&self, prefix: &Path) -> KongCli {
         let tree = ProcessTree::of(prefix);
         let path = self
             .nginx_conf
@@ -241,10 +241,10 @@ impl KongLocation {
             path,
             prefix: prefix.to_owned(),
         });
-        Cli {
+        KongCli {
             template,
             node_prefix: Some(prefix.to_owned()),
-            ..Cli::new(&self.bin, self.identity(prefix))
+            ..KongCli::new(&self.bin, self.identity(prefix))
         }
     }
 

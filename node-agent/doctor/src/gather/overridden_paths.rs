@@ -2,11 +2,11 @@
 
 use kctl_kong::installation::resolve::resolve;
 
-use crate::facts::Facts;
+use crate::facts::DoctorFacts;
 
 /// Records for each missing plugin the overridden line that leads to its files. Call it after the
 /// search for the plugins' files.
-pub fn gather(facts: &mut Facts) {
+pub fn gather(facts: &mut DoctorFacts) {
     let Some(Ok(conf)) = &mut facts.conf else {
         return;
     };

@@ -8,10 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kctl_host::durable::sorted_entries;
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use kctl_host::rights::Rights;
 use kctl_kong::conf::kong_env::KongEnv;
-use kctl_kong::identity::Identity;
+use kctl_kong::identity::KongIdentity;
 use kctl_kong::installation::resolve::{self, WorkerUser};
 use kctl_kong::process::ProcessTree;
 use kctl_kong::slot::read_extras;
@@ -20,7 +20,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
 
 use super::misplaced;
-use crate::facts::{Facts, PluginFiles};
+use crate::facts::{DoctorFacts, PluginFiles};
 use crate::origin::lua_path;
 use crate::spelling::find_similar;
 
@@ -36,8 +36,8 @@ const ENTER: u32 = 0o1;
 /// The user and groups that workers read files with.
 pub fn find_worker_user(
     tree: Option<&ProcessTree>,
-    identity: &Identity,
-    facts: &Facts,
+    identity: &KongIdentity,
+    facts: &DoctorFacts,
     env: Option<&KongEnv>,
 ) -> WorkerUser {
     if let Some(rights) = tree.and_then(ProcessTree::workers_rights) {
@@ -51,7 +51,7 @@ pub fn find_worker_user(
 }
 
 /// The value in kong.conf, or else the one from the last `kong prepare`.
-fn read_setting(facts: &Facts, prepared: Option<&KongEnv>, key: &str) -> Option<String> {
+fn read_setting(facts: &DoctorFacts, prepared: Option<&KongEnv>, key: &str) -> Option<String> {
     match facts.conf().and_then(|conf| conf.values.get(key)) {
         Some(value) => Some(value.clone()),
         None => prepared?.get(key).map(str::to_owned),
@@ -77,7 +77,7 @@ pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
 }
 
 /// Fills in the facts about files. `reader` is the workers' user.
-pub fn gather(facts: &mut Facts, reader: &WorkerUser) {
+pub fn gather(facts: &mut DoctorFacts, reader: &WorkerUser) {
     // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
     // shell, and then the default places.
     let configured_path = lua_path(facts).to_owned();
@@ -117,7 +117,7 @@ pub fn gather(facts: &mut Facts, reader: &WorkerUser) {
 }
 
 /// The plugins that are listed or in use, except those bundled with Kong.
-fn custom_plugin_names(facts: &Facts) -> BTreeSet<&String> {
+fn custom_plugin_names(facts: &DoctorFacts) -> BTreeSet<&String> {
     let mut names = BTreeSet::new();
     names.extend(facts.conf().into_iter().flat_map(|conf| &conf.names));
     names.extend(
@@ -139,7 +139,7 @@ fn is_missing(files: &PluginFiles) -> bool {
 }
 
 /// Whether the plugin has loaded, in the running Kong or in the doctor's temporary scratch Kong.
-fn is_known_to_load(facts: &Facts, name: &str) -> bool {
+fn is_known_to_load(facts: &DoctorFacts, name: &str) -> bool {
     let has_failed = facts
         .load_failures
         .iter()
@@ -156,7 +156,7 @@ fn is_known_to_load(facts: &Facts, name: &str) -> bool {
 /// Looks for each missing plugin under a similar name, and in folders off the Lua path.
 fn search_for_missing(
     plugins: &mut BTreeMap<String, PluginFiles>,
-    facts: &Facts,
+    facts: &DoctorFacts,
     configured_path: &str,
     full_path: &str,
 ) {
@@ -182,7 +182,7 @@ fn search_for_missing(
 
 /// Finds bundled plugins that have another handler on the user's own Lua path.
 fn find_shadowed_bundled_plugins(
-    facts: &Facts,
+    facts: &DoctorFacts,
     configured_path: &str,
 ) -> BTreeMap<String, PathBuf> {
     let absolute_entries: Vec<_> = configured_path
@@ -376,7 +376,7 @@ fn is_denied(path: &Path, reader: &WorkerUser) -> bool {
 /// `kctl doctor --fix` makes the reported files readable for all. Without this check, a user could
 /// plant a link to a private file, and so get root to publish it.
 fn resolve_trusted_links(path: &Path) -> Option<PathBuf> {
-    match Place::resolve(path) {
+    match GuardedPath::resolve(path) {
         Ok(place) => {
             let are_links_trusted = place.check_writable().is_ok();
             are_links_trusted.then(|| place.real_path())
@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn without_kong_conf_the_prepared_setting_counts() {
-        let facts = Facts::default();
+        let facts = DoctorFacts::default();
         let prefix = tempfile::tempdir().unwrap();
         let path = prefix.path().join(".kong_env");
         fs::write(&path, "prefix = /kong\nnginx_user = web\n").unwrap();

@@ -16,7 +16,7 @@ use kctl_kong::process::ProcessTree;
 use kctl_kong::process::plugin_servers::{self, DEFAULT_PROGRAM_DIR, PluginServer};
 use kctl_protocol::runtime::{Poller, TimedOut};
 
-use crate::facts::{BrokenPluginServer, Facts, PluginServers};
+use crate::facts::{BrokenPluginServer, DoctorFacts, PluginServers};
 
 /// Programs that run the command after them.
 const WRAPPERS: [&str; 4] = ["env", "exec", "nice", "nohup"];
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `prepared` has the settings of the last `kong prepare`, and `tree` has Kong's processes.
 pub async fn gather(
-    facts: &Facts,
+    facts: &DoctorFacts,
     prepared: Option<&KongEnv>,
     tree: Option<&ProcessTree>,
 ) -> PluginServers {

@@ -22,25 +22,25 @@ use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::entities::declarative_plugins::read_text;
 use kctl_kong::entities::licence::LicenceSearch;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::{Cli, CommandOutput};
+use kctl_kong::installation::cli::{CommandOutput, KongCli};
 use kctl_kong::installation::resolve;
 use kctl_kong::logs::kong_messages::{self, QUOTE_PREFIX};
 use kctl_kong::phrases;
 use kctl_kong::scratch::Scratch;
 use kctl_kong::scratch::launcher::Launcher;
-use kctl_kong::scratch::preflight::{self, Checked, PreflightRunner, Rigor};
+use kctl_kong::scratch::preflight::{self, PreflightDepth, PreflightRunner, Rigor};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 use super::KongLocation;
-use crate::facts::{Facts, RenderedKeys};
+use crate::facts::{DoctorFacts, RenderedKeys};
 use crate::origin::keys_from_environment;
 pub use plugin_list::remove_plugin;
 
 /// What the tests need to know about the node.
 pub struct Trials<'a> {
     pub location: &'a KongLocation,
-    pub cli: &'a Cli,
+    pub cli: &'a KongCli,
     pub file: &'a ConfFile,
     /// The node's prepared configuration.
     pub env: Option<&'a KongEnv>,
@@ -49,7 +49,7 @@ pub struct Trials<'a> {
 
 impl Trials<'_> {
     /// Runs the tests that this version of Kong supports, and stores their results in `facts`.
-    pub async fn run(&self, facts: &mut Facts) {
+    pub async fn run(&self, facts: &mut DoctorFacts) {
         if let Err(failure) = self.cli.check_can_read(&self.location.conf) {
             facts.untested_reason = Some(failure);
             return;
@@ -89,7 +89,7 @@ impl Trials<'_> {
     }
 
     /// Marks the node as untested if the failure of `kong prepare` may not be the file's fault.
-    fn mark_untested_if_inconclusive(&self, facts: &mut Facts) {
+    fn mark_untested_if_inconclusive(&self, facts: &mut DoctorFacts) {
         let Some(Err(failure)) = &facts.rendered else {
             return;
         };
@@ -109,7 +109,7 @@ impl Trials<'_> {
 
     /// Discards the errors of a scratch Kong that could not reach the node's database. They say
     /// nothing about plugins.
-    fn discard_if_database_down(&self, facts: &mut Facts) {
+    fn discard_if_database_down(&self, facts: &mut DoctorFacts) {
         let outage = facts.load_failures.iter().flatten().find(|load_failure| {
             load_failure.plugin.is_none()
                 && kong_messages::is_about_database(&load_failure.failure.message.as_str().into())
@@ -126,12 +126,16 @@ impl Trials<'_> {
 
     /// Makes a scratch directory. Its name differs from those of the agent, because an agent that
     /// starts meanwhile deletes its own old scratch directories.
-    fn scratch(&self, facts: &Facts) -> Result<Scratch, Failure> {
+    fn scratch(&self, facts: &DoctorFacts) -> Result<Scratch, Failure> {
         Scratch::for_nginx(&scratch_tag(&facts.prefix), self.cli)
     }
 
     /// Runs `kong prepare` with the kong.conf `text`, and reads the result.
-    async fn prepare(&self, facts: &Facts, text: &[u8]) -> Result<(Scratch, KongEnv), Failure> {
+    async fn prepare(
+        &self,
+        facts: &DoctorFacts,
+        text: &[u8],
+    ) -> Result<(Scratch, KongEnv), Failure> {
         let scratch = self.scratch(facts)?;
         let scratch_prefix = scratch.prefix();
         let output = scratch
@@ -157,7 +161,7 @@ impl Trials<'_> {
 
     /// Renders kong.conf. That shows which keys Kong knows, and which have other values in the
     /// node's prefix.
-    async fn render_conf(&self, facts: &mut Facts) -> Result<RenderedKeys, Failure> {
+    async fn render_conf(&self, facts: &mut DoctorFacts) -> Result<RenderedKeys, Failure> {
         let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
         if let Some(Ok(prepared)) = &mut facts.prepared {
             // `leaked_lua_path` has entries of Kong's Lua path that seem to come from `LUA_PATH` in
@@ -181,7 +185,7 @@ impl Trials<'_> {
 
     /// Checks that Kong can render `.kong_env` again, as a reload does. kong.conf has been tested
     /// already, so this runs only if the two files differ in `nginx_*` settings.
-    async fn render_prepared_conf(&self, facts: &mut Facts) {
+    async fn render_prepared_conf(&self, facts: &mut DoctorFacts) {
         let Some(Ok(rendered)) = &facts.rendered else {
             return;
         };
@@ -216,7 +220,7 @@ impl Trials<'_> {
     }
 
     /// The environment of the next start of this node, as far as it is known.
-    pub(super) async fn start_environment(&self, facts: &Facts) -> Environment {
+    pub(super) async fn start_environment(&self, facts: &DoctorFacts) -> Environment {
         let mut start_variables = self
             .env
             .map(|env| env.as_environment(&keys_from_environment(facts)))
@@ -241,7 +245,7 @@ impl Trials<'_> {
         )
     }
 
-    pub(super) fn read_declarative_text(&self, facts: &Facts) -> Option<String> {
+    pub(super) fn read_declarative_text(&self, facts: &DoctorFacts) -> Option<String> {
         let env = self.env?;
         match env.get("declarative_config") {
             Some(file) => read_text(&facts.working_dir.join(file), &self.cli.identity.rights).ok(),
@@ -252,7 +256,7 @@ impl Trials<'_> {
     /// Runs a Kong command on the node's own file, in a scratch prefix.
     async fn run_with_conf(
         &self,
-        facts: &Facts,
+        facts: &DoctorFacts,
         args: &[&str],
         environment: &Environment,
     ) -> Result<CommandOutput, Failure> {
@@ -270,7 +274,7 @@ impl Trials<'_> {
     /// Lets Kong parse its declarative file, if it has one and all its plugins load.
     async fn check_declarative_config(
         &self,
-        facts: &Facts,
+        facts: &DoctorFacts,
         environment: &Environment,
     ) -> Option<Failure> {
         let conf = facts.conf()?;
@@ -313,11 +317,11 @@ impl Trials<'_> {
 /// Starts a scratch Kong with the kong.conf `text`.
 pub async fn boot_scratch_kong(
     location: &KongLocation,
-    cli: &Cli,
-    facts: &Facts,
+    cli: &KongCli,
+    facts: &DoctorFacts,
     environment: &Environment,
     text: &[u8],
-) -> Result<Checked, Failure> {
+) -> Result<PreflightDepth, Failure> {
     let prefix = scratch_tag(&facts.prefix);
     let launcher = build_launcher(location, cli, facts, environment, &prefix);
     let trial = PreflightRunner::new(launcher, Rigor::StrictBoot);
@@ -327,8 +331,8 @@ pub async fn boot_scratch_kong(
 /// `prefix` comes from [`scratch_tag`].
 pub(super) fn build_launcher<'a>(
     location: &KongLocation,
-    cli: &'a Cli,
-    facts: &'a Facts,
+    cli: &'a KongCli,
+    facts: &'a DoctorFacts,
     environment: &'a Environment,
     prefix: &'a Path,
 ) -> Launcher<'a> {

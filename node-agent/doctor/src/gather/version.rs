@@ -2,7 +2,7 @@
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::environment::Environment;
-use kctl_kong::installation::cli::Cli;
+use kctl_kong::installation::cli::KongCli;
 use kctl_kong::installation::distribution::Distribution;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
@@ -16,7 +16,7 @@ use super::KongLocation;
 /// `KONG_VERSION_UNSUPPORTED`.
 pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), Failure> {
     // The version is not known yet, so assume the newest format of kong.conf.
-    let cli = Cli::new(
+    let cli = KongCli::new(
         &location.bin,
         location.identity(&location.prefix(Dialect::default().grammar)),
     );

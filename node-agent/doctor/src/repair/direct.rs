@@ -1,11 +1,11 @@
 //! The repairs of `kctl doctor --fix` that act directly on files and processes.
 //!
-//! Files are changed through a [`Place`], so that a link of another user cannot redirect the
+//! Files are changed through a [`GuardedPath`], so that a link of another user cannot redirect the
 //! change.
 
 use std::path::Path;
 
-use kctl_host::guarded::{self, Place};
+use kctl_host::guarded::{self, GuardedPath};
 use kctl_host::rights::Rights;
 use kctl_kong::conf::rendered;
 use kctl_protocol::codes::Code;
@@ -22,7 +22,7 @@ pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
     };
     match repair {
         Repair::Readable(paths) => paths.iter().try_for_each(|path| {
-            Place::to_change(path)
+            GuardedPath::to_change(path)
                 .and_then(|place| place.make_readable())
                 .map_err(failed(path))
         }),
@@ -46,7 +46,7 @@ pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
 /// Makes Kong's user the owner of the prefix and of the files that Kong has rendered there. Other
 /// files keep their owner, because they may be root's private keys.
 fn change_prefix_owner(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
-    let directory = Place::inside(prefix)?;
+    let directory = GuardedPath::inside(prefix)?;
     directory.check_writable()?;
     directory.give_to(owner)?;
     for entry in directory.entries()? {

@@ -7,7 +7,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_protocol::spec::Failure;
 
 use super::Repairer;
-use crate::{Facts, LineEdit, Repair, checks, lines};
+use crate::{DoctorFacts, LineEdit, Repair, checks, lines};
 
 /// How many further mistakes are corrected that only appear after a correction.
 const MAX_FOLLOW_UP_CORRECTIONS: usize = 5;
@@ -71,7 +71,7 @@ impl Repairer<'_> {
             .conf()?
             .clone()
             .with_text(&parsed, lines::scan(text));
-        let facts = Facts {
+        let facts = DoctorFacts {
             conf: Some(Ok(conf)),
             ..self.facts.clone()
         };

@@ -3,7 +3,7 @@
 //! The agent often runs as root in directories of other users. Such a user could plant a link, and
 //! so make root read or overwrite any file.
 //!
-//! The result is a [`Place`]: an open directory and a name in it. For a process of root, the walk
+//! The result is a [`GuardedPath`]: an open directory and a name in it. For a process of root, the walk
 //! records two kinds of risk:
 //!
 //! - Root may use the target of another user's symbolic link only as far as that user could.
@@ -34,7 +34,7 @@ type Owner = (u32, u32);
 /// A name in an open directory. Later renames and links on the way cannot redirect it. The file
 /// need not exist.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct GuardedPath {
     directory: Arc<File>,
     /// The directory's path without links.
     directory_path: PathBuf,
@@ -68,7 +68,7 @@ impl fmt::Display for Exposure {
     }
 }
 
-impl Place {
+impl GuardedPath {
     /// Where `path` leads, with all links followed.
     ///
     /// # Errors

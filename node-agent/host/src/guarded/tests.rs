@@ -30,7 +30,7 @@ proptest! {
         symlink(start.join(absolute_target), start.join("two")).unwrap();
 
         let path = start.join(path);
-        let place = Place::resolve(&path).ok().filter(|place| place.metadata().is_ok());
+        let place = GuardedPath::resolve(&path).ok().filter(|place| place.metadata().is_ok());
         prop_assert_eq!(place.map(|place| place.real_path()), fs::canonicalize(&path).ok());
     }
 }
@@ -43,7 +43,7 @@ fn a_place_stays_in_its_directory_after_a_swap() {
         fs::create_dir(path(directory)).unwrap();
         fs::write(path(directory).join("file"), directory).unwrap();
     }
-    let place = Place::resolve(&path("own/file")).unwrap();
+    let place = GuardedPath::resolve(&path("own/file")).unwrap();
 
     // The directory is replaced by a link. The place still reads the original file.
     fs::rename(path("own"), path("aside")).unwrap();

@@ -7,7 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use super::Place;
+use super::GuardedPath;
 use crate::durable::{make_directories, sync_directory, write_new};
 use crate::regular_file::read_all;
 use crate::rights::Rights;
@@ -16,7 +16,7 @@ use crate::rights::Rights;
 const MAX_DEPTH: usize = 140;
 
 /// Copies a directory durably to `to`, which other users cannot change.
-pub fn copy(from: &Place, to: &Path) -> io::Result<()> {
+pub fn copy(from: &GuardedPath, to: &Path) -> io::Result<()> {
     make_directories(to)?;
     for entry in public_entries(from)? {
         let target = to.join(entry.name());
@@ -37,7 +37,7 @@ pub fn copy(from: &Place, to: &Path) -> io::Result<()> {
 
 /// If `top` belongs to `owner`, gives that user the directories that root has made below it. This
 /// grants nothing new: the user could already replace them.
-pub fn hand_back(top: &Place, owner: &Rights) -> io::Result<()> {
+pub fn hand_back(top: &GuardedPath, owner: &Rights) -> io::Result<()> {
     if top.metadata()?.uid() != owner.user {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub fn hand_back(top: &Place, owner: &Rights) -> io::Result<()> {
 }
 
 /// The world-readable entries of a directory.
-fn public_entries(directory: &Place) -> io::Result<Vec<Place>> {
+fn public_entries(directory: &GuardedPath) -> io::Result<Vec<GuardedPath>> {
     if directory.real_path().iter().count() > MAX_DEPTH {
         return Err(io::Error::other("the tree is too deep"));
     }

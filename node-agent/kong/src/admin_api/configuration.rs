@@ -7,7 +7,7 @@ use kctl_kong_config::Scope;
 use kctl_kong_config::compare::live_scope;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData, row_digest};
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::scope::{Object, Objects, ScopeKind};
+use kctl_kong_config::scope::{Object, ScopeKind, ScopeObjects};
 use kctl_kong_config::secret::KongText;
 use kctl_protocol::spec::Failure;
 use reqwest::{Method, StatusCode};
@@ -41,7 +41,7 @@ impl AdminApi {
             read_consumer_groups(&workspace),
         )?;
 
-        snapshot.objects = Objects {
+        snapshot.objects = ScopeObjects {
             services,
             routes,
             // `complete` looks them up.

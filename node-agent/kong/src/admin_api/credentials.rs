@@ -14,13 +14,13 @@ use reqwest::header::HeaderValue;
 use super::listen::ClientCertificate;
 
 #[derive(Clone, Debug, Default)]
-pub struct Credentials {
+pub struct AdminCredentials {
     /// File with the token that Kong Enterprise requires when it uses roles (RBAC).
     pub token_file: Option<PathBuf>,
     pub certificate: Option<ClientCertificate>,
 }
 
-impl Credentials {
+impl AdminCredentials {
     pub fn new(
         token_file: Option<PathBuf>,
         cert_file: Option<PathBuf>,

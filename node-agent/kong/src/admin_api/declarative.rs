@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_kong_config::declarative::{self, Entities, Entity, Schemas};
+use kctl_kong_config::declarative::{self, DeclaredEntities, DeclaredEntity, Schemas};
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::KongText;
 use kctl_protocol::codes::Code;
@@ -33,9 +33,12 @@ impl AdminApi {
     }
 
     /// Fetches the schemas of all kinds of entities and all plugins that occur in `entities`.
-    pub async fn schemas_of(&self, entities: &Entities<'_>) -> Result<Schemas, Failure> {
+    pub async fn schemas_of(&self, entities: &DeclaredEntities<'_>) -> Result<Schemas, Failure> {
         let kinds: BTreeSet<&str> = entities.iter().map(|entity| entity.kind).collect();
-        let plugins: BTreeSet<&str> = entities.plugins().filter_map(Entity::name).collect();
+        let plugins: BTreeSet<&str> = entities
+            .plugins()
+            .filter_map(DeclaredEntity::name)
+            .collect();
 
         let mut schemas = Schemas::default();
         for kind in kinds {

@@ -60,7 +60,7 @@ impl Server {
 
 /// How a server can be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Listener {
+pub enum KongListener {
     /// `off`, or not set.
     Off,
     /// Only listeners that expect the PROXY protocol, or that have no IP address.
@@ -68,7 +68,7 @@ pub enum Listener {
     Open(Endpoint),
 }
 
-impl Listener {
+impl KongListener {
     /// Chooses from a list like `127.0.0.1:8001 reuseport, 127.0.0.1:8444 http2 ssl`. `setting`
     /// reads `.kong_env`.
     pub fn of<'a>(server: Server, setting: impl Fn(&str) -> Option<&'a str>) -> Self {
@@ -232,8 +232,8 @@ impl Endpoint {
 mod tests {
     use super::*;
 
-    fn listener(server: Server, settings: &[(&str, &str)]) -> Listener {
-        Listener::of(server, |key| {
+    fn listener(server: Server, settings: &[(&str, &str)]) -> KongListener {
+        KongListener::of(server, |key| {
             settings
                 .iter()
                 .find(|(k, _)| *k == key)
@@ -259,9 +259,9 @@ mod tests {
         ] {
             assert_eq!(admin(list).endpoint().unwrap().url(), url, "{list}");
         }
-        assert_eq!(admin("unix:/x/admin.sock"), Listener::Unusable);
-        assert_eq!(admin("off"), Listener::Off);
-        assert_eq!(listener(Server::Status, &[]), Listener::Off);
+        assert_eq!(admin("unix:/x/admin.sock"), KongListener::Unusable);
+        assert_eq!(admin("off"), KongListener::Off);
+        assert_eq!(listener(Server::Status, &[]), KongListener::Off);
     }
 
     #[test]

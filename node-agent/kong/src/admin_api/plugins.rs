@@ -55,8 +55,8 @@ impl AdminApi {
     pub async fn find_uses(
         &self,
         plugins: &BTreeSet<String>,
-    ) -> Result<BTreeMap<String, ingress::Objects>, Failure> {
-        let mut uses = BTreeMap::<String, ingress::Objects>::new();
+    ) -> Result<BTreeMap<String, ingress::KubernetesObjects>, Failure> {
+        let mut uses = BTreeMap::<String, ingress::KubernetesObjects>::new();
         self.for_each_entity(|_, _, row| {
             if let Some(plugin) = row["name"].as_str().filter(|name| plugins.contains(*name)) {
                 uses.entry(plugin.to_owned()).or_default().add(row);

@@ -14,7 +14,7 @@ use crate::process::plugin_servers;
 
 /// The fields of `GET /` that the agent needs.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Root {
+pub struct AdminRoot {
     /// Empty if Kong does not tell it.
     pub version: String,
     /// Loaded plugins with the version that Kong read from the handler.
@@ -29,7 +29,7 @@ pub struct Root {
     pub(super) prepared_plugins: Option<Vec<String>>,
 }
 
-impl Root {
+impl AdminRoot {
     /// Whether Kong loads `plugin` without its name in the list, and would still do so with a new
     /// list. `keeps_bundled` says whether that new list has the keyword `bundled`.
     ///
@@ -91,7 +91,7 @@ impl AdminApi {
     /// # Errors
     /// `ADMIN_API_UNREACHABLE`, `ADMIN_API_REFUSED` (401, 403), `ADMIN_API_BROKEN` (5xx),
     /// `ADMIN_API_BAD_ANSWER`, `DATABASE_UNREACHABLE`, and those of [`Self::check_certificates`].
-    pub async fn root(&self) -> Result<Root, Failure> {
+    pub async fn root(&self) -> Result<AdminRoot, Failure> {
         let Some(root_workaround) = &self.root_workaround else {
             return self.get_root().await;
         };
@@ -105,7 +105,7 @@ impl AdminApi {
     }
 
     /// Collects the facts of `GET /` from other endpoints.
-    async fn assemble_root(&self, root_workaround: &RootWorkaround) -> Result<Root, Failure> {
+    async fn assemble_root(&self, root_workaround: &RootWorkaround) -> Result<AdminRoot, Failure> {
         // Despite its name, this endpoint lists the loaded plugins, not those in use.
         let loaded = self.get_json("/plugins/enabled").await?;
         let available = loaded
@@ -115,11 +115,11 @@ impl AdminApi {
         self.for_each_entity(|_, _, row| enabled.extend(row["name"].as_str().map(str::to_owned)))
             .await?;
         let prepared_plugins = root_workaround.prepared_plugins.clone();
-        Ok(Root {
+        Ok(AdminRoot {
             available: parse_loaded_plugins(available),
             enabled,
             prepared_plugins,
-            ..Root::default()
+            ..AdminRoot::default()
         })
     }
 
@@ -139,7 +139,7 @@ impl AdminApi {
             .ok()
     }
 
-    async fn get_root(&self) -> Result<Root, Failure> {
+    async fn get_root(&self) -> Result<AdminRoot, Failure> {
         let value = self.get_json("/").await?;
         let object = value
             .as_object()
@@ -151,7 +151,7 @@ impl AdminApi {
         let available = plugins
             .get("available_on_server")
             .ok_or_else(|| bad_response("GET / names no loaded plugins"))?;
-        Ok(Root {
+        Ok(AdminRoot {
             version: value["version"].as_str().unwrap_or_default().to_owned(),
             available: parse_loaded_plugins(available),
             enabled: strings(&value["plugins"]["enabled_in_cluster"]),

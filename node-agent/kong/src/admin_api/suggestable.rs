@@ -2,7 +2,7 @@
 //! suggestion.
 
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData, SuggestableNames};
-use kctl_kong_config::scope::{Index, ScopeKind};
+use kctl_kong_config::scope::{ScopeIndex, ScopeKind};
 use kctl_router::entities::stop_if;
 use serde::Deserialize as _;
 
@@ -56,7 +56,7 @@ fn lacks_consumer(snapshot: &KongSnapshot, needs: &RequiredData) -> bool {
     if needs.consumers.is_empty() {
         return false;
     }
-    let index = Index::new(&snapshot.objects);
+    let index = ScopeIndex::new(&snapshot.objects);
     needs
         .consumers
         .iter()

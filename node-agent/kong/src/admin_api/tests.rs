@@ -118,7 +118,7 @@ async fn the_token_file_is_read_for_each_request() {
     });
     let file = tempfile::NamedTempFile::new().unwrap();
     let api = AdminApi {
-        credentials: Credentials::new(Some(file.path().to_owned()), None, None),
+        credentials: AdminCredentials::new(Some(file.path().to_owned()), None, None),
         ..api.await
     };
     for (token, code) in [
@@ -397,12 +397,12 @@ async fn incomplete_counters_are_errors() {
 
 #[test]
 fn plugins_loaded_without_the_list_are_recognized() {
-    let kong_listing = |name_in_list: &str| Root {
+    let kong_listing = |name_in_list: &str| AdminRoot {
         available: ["streamed", "key-auth"]
             .map(|name| (name.to_owned(), None))
             .into(),
         configured_plugins: Some(vec![name_in_list.to_owned()]),
-        ..Root::default()
+        ..AdminRoot::default()
     };
     let with_bundled = true;
     let without_bundled = false;

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, Source, Visitor};
+use kctl_router::entities::{EntityKind, EntitySource, Query, Visitor};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
@@ -109,7 +109,7 @@ impl AdminApi {
 }
 
 #[async_trait]
-impl Source for Workspace<'_> {
+impl EntitySource for Workspace<'_> {
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
         let (collection, page_size) = match query {
             Query::All(kind) => (kind.endpoint().to_owned(), PAGE_SIZE),
@@ -123,7 +123,9 @@ impl Source for Workspace<'_> {
             }
         };
         let if_missing = match query {
-            Query::All(Kind::Plugins | Kind::Routes) | Query::FirstRoutes => IfMissing::Fail,
+            Query::All(EntityKind::Plugins | EntityKind::Routes) | Query::FirstRoutes => {
+                IfMissing::Fail
+            }
             _ => IfMissing::NoRows,
         };
         let path = self.path(&collection);
@@ -132,7 +134,7 @@ impl Source for Workspace<'_> {
             .await
     }
 
-    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+    async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure> {
         // In a URL, these keys would name another endpoint.
         if matches!(key, "" | "." | "..") {
             return Ok(None);

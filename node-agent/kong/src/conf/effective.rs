@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::kong_env::{KongEnv, is_managed_key};
 use super::rendered::NginxFiles;
 use crate::environment::{Environment, Variables, variable};
-use crate::installation::cli::Cli;
+use crate::installation::cli::KongCli;
 use crate::process::{ProcessId, supervised};
 pub use renderer::Renderer;
 
@@ -200,7 +200,7 @@ fn find_overridden_keys(
 
 /// A hash of the template and of all settings except kctl's own, such as `plugins` and
 /// `lua_package_path`, which do not affect the others.
-fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &Cli) -> u64 {
+fn fingerprint(conf: &NodeConf, prepared: &KongEnv, cli: &KongCli) -> u64 {
     let mut hasher = DefaultHasher::new();
     for settings in [&conf.to_map(), &prepared.values] {
         Vec::from_iter(settings.iter().filter(|(key, _)| !is_managed_key(key))).hash(&mut hasher);

@@ -2,7 +2,7 @@
 //! replaces it.
 //!
 //! The agent may be root while Kong's user owns the directory. So all access goes through a
-//! [`Place`], which pins that directory and knows whether another user could have planted a link.
+//! [`GuardedPath`], which pins that directory and knows whether another user could have planted a link.
 
 mod write;
 
@@ -16,12 +16,12 @@ use std::time::SystemTime;
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::{MAX_BYTES, WrongFileKind, too_large};
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use rustix::process::{getegid, geteuid};
 
-use crate::identity::{Identity, Source};
+use crate::identity::{IdentitySource, KongIdentity};
 
 /// First line of a kong.conf that kctl creates because there was none.
 const NEW_FILE_TEXT: &[u8] = b"# Created by kctl: this node had no kong.conf. \
@@ -44,7 +44,7 @@ pub struct ConfFile {
     /// The file's path, after following symbolic links.
     target: PathBuf,
     /// Where and what the file was when it was read; `None` if it is new.
-    origin: Option<(Place, fs::Metadata)>,
+    origin: Option<(GuardedPath, fs::Metadata)>,
     pub text: Vec<u8>,
     pub conf: NodeConf,
     pub modified: SystemTime,
@@ -64,7 +64,7 @@ impl ConfFile {
     pub fn read(path: &Path, grammar: Grammar) -> Result<Self, Failure> {
         let shown = path.display();
         let failed = |error| read_failure(path, &error);
-        let place = Place::resolve(path).map_err(failed)?;
+        let place = GuardedPath::resolve(path).map_err(failed)?;
         let metadata = place.metadata().map_err(failed)?;
         check_kind_and_size(path, &metadata)?;
 
@@ -103,7 +103,7 @@ impl ConfFile {
     }
 
     /// Where the path led after following links. `None` if the file was not read from the disk.
-    pub fn resolved_place(&self) -> Option<&Place> {
+    pub fn resolved_place(&self) -> Option<&GuardedPath> {
         self.origin.as_ref().map(|(place, _)| place)
     }
 
@@ -115,7 +115,7 @@ impl ConfFile {
     /// `CONF_UNREADABLE`.
     pub fn check_readable_by(
         &self,
-        find_kong_user: impl FnOnce() -> Arc<Identity>,
+        find_kong_user: impl FnOnce() -> Arc<KongIdentity>,
     ) -> Result<(), Failure> {
         let Some((place, metadata)) = &self.origin else {
             return Ok(());
@@ -128,7 +128,7 @@ impl ConfFile {
         let kong_user = find_kong_user();
         // Skip the check if Kong's user is only a guess, and no link of another user leads here.
         // The agent may have to edit a file that only root can read before Kong starts.
-        if kong_user.source == Source::Guess && !place.has_foreign_link() {
+        if kong_user.source == IdentitySource::Guess && !place.has_foreign_link() {
             return Ok(());
         }
         place
@@ -188,14 +188,14 @@ impl ConfFile {
     }
 }
 
-pub(crate) fn temporary_beside(target: &Place) -> Place {
+pub(crate) fn temporary_beside(target: &GuardedPath) -> GuardedPath {
     target.sibling(format!(".{}.kctl-new", target.name().display()))
 }
 
 /// Deletes the temporary file that an agent left behind if it was killed during
 /// [`ConfFile::replace`].
 pub fn remove_leftover(path: &Path) {
-    if let Ok(target) = Place::resolve(path) {
+    if let Ok(target) = GuardedPath::resolve(path) {
         // Usually there is none.
         let _ = temporary_beside(&target).remove();
     }

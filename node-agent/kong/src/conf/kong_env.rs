@@ -24,7 +24,7 @@ use kctl_protocol::spec::{ConfigHome, Failure, KongRole};
 use sha2::{Digest as _, Sha256};
 
 use super::file::ConfFile;
-use crate::admin_api::listen::{Listener, Server};
+use crate::admin_api::listen::{KongListener, Server};
 use crate::logs::log_file;
 use crate::process::{self, supervised};
 pub use delays::REBUILD_MARGIN_MS;
@@ -159,12 +159,12 @@ impl KongEnv {
 
     /// Where a server answers. A data plane has no Admin API and a control plane no proxy, whatever
     /// the settings say.
-    pub fn listener(&self, server: Server) -> Listener {
+    pub fn listener(&self, server: Server) -> KongListener {
         match (server, self.role()) {
             (Server::Admin, KongRole::DataPlane) | (Server::Proxy, KongRole::ControlPlane) => {
-                Listener::Off
+                KongListener::Off
             }
-            _ => Listener::of(server, |key| self.get(key)),
+            _ => KongListener::of(server, |key| self.get(key)),
         }
     }
 

@@ -3,14 +3,14 @@
 //!
 //! Root may link kong.conf to a file of its own, and Kong's package then makes Kong's user the
 //! owner of that link. So the owner does not show who made a link. The agent trusts the first
-//! target that it sees, and accepts another one only if [`Place::check_writable`] does.
+//! target that it sees, and accepts another one only if [`GuardedPath::check_writable`] does.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use kctl_host::durable::read_json;
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use kctl_net::tls::write_private;
 use parking_lot::Mutex;
 
@@ -33,8 +33,8 @@ impl KnownTargets {
     /// Records that `path` leads to `place`.
     ///
     /// # Errors
-    /// If it has led elsewhere before, as [`Place::check_writable`].
-    pub fn check_and_record(&self, path: &Path, place: &Place) -> io::Result<()> {
+    /// If it has led elsewhere before, as [`GuardedPath::check_writable`].
+    pub fn check_and_record(&self, path: &Path, place: &GuardedPath) -> io::Result<()> {
         let target = place.real_path();
         let mut targets = self.targets.lock();
         match targets.get(path) {

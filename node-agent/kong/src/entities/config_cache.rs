@@ -22,8 +22,8 @@ use serde_json::Value;
 
 use crate::admin_api;
 use crate::conf::kong_env::KongEnv;
+pub use lmdb::CacheVersion;
 use lmdb::Snapshot;
-pub use lmdb::Version;
 pub use workspaces::read_workspaces;
 
 /// The database within the LMDB file that holds Kong's entities.
@@ -35,10 +35,10 @@ const TRIES: usize = 3;
 /// The cache of Kong 2.
 const LEGACY_FILE: &str = "config.cache.json.gz";
 
-/// Remembers the plugins' names until Kong writes another [`Version`] of its file.
+/// Remembers the plugins' names until Kong writes another [`CacheVersion`] of its file.
 #[derive(Debug, Default)]
 pub struct ConfigCache {
-    names: Mutex<Option<(Version, BTreeSet<String>)>>,
+    names: Mutex<Option<(CacheVersion, BTreeSet<String>)>>,
 }
 
 impl ConfigCache {
@@ -58,7 +58,7 @@ impl ConfigCache {
     }
 }
 
-fn read_plugin_names(path: &Path) -> Option<(Version, BTreeSet<String>)> {
+fn read_plugin_names(path: &Path) -> Option<(CacheVersion, BTreeSet<String>)> {
     let (version, rows) = read_rows(path)?;
     let names = rows.values().filter_map(|row| row["name"].as_str());
     Some((version, names.map(str::to_owned).collect()))
@@ -87,7 +87,7 @@ pub fn read_stored(prefix: &Path, prepared: &KongEnv) -> Option<BTreeMap<String,
 }
 
 /// `None` if the node is no data plane, or has no readable cache.
-pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<Version> {
+pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<CacheVersion> {
     Some(Snapshot::open(&lmdb_path(prefix, prepared)?)?.version)
 }
 
@@ -110,11 +110,11 @@ fn locate_lmdb(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
 }
 
 /// All plugin entities, by id.
-fn read_rows(path: &Path) -> Option<(Version, BTreeMap<String, Value>)> {
+fn read_rows(path: &Path) -> Option<(CacheVersion, BTreeMap<String, Value>)> {
     read_table(path, "plugins")
 }
 
-fn read_table(path: &Path, table: &str) -> Option<(Version, BTreeMap<String, Value>)> {
+fn read_table(path: &Path, table: &str) -> Option<(CacheVersion, BTreeMap<String, Value>)> {
     read_consistently(path, |snapshot| {
         let mut rows = BTreeMap::new();
         for prefix in key_prefixes(table) {
@@ -139,7 +139,7 @@ fn key_prefixes(table: &str) -> [String; 3] {
 fn read_consistently<T>(
     path: &Path,
     read: impl Fn(&Snapshot) -> Option<T>,
-) -> Option<(Version, T)> {
+) -> Option<(CacheVersion, T)> {
     (0..TRIES).find_map(|_| {
         let snapshot = Snapshot::open(path)?;
         let result = read(&snapshot)?;

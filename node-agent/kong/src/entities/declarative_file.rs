@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use kctl_host::durable;
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use kctl_host::rights::Rights;
 use kctl_protocol::spec::Failure;
 use rustix::fs::{Access, access};
@@ -31,7 +31,7 @@ pub struct DeclarativeFile {
     /// The path in Kong's configuration.
     path: PathBuf,
     /// The file itself, without symbolic links.
-    target: Place,
+    target: GuardedPath,
     metadata: Metadata,
     pub text: String,
 }
@@ -40,7 +40,7 @@ pub struct DeclarativeFile {
 #[expect(missing_debug_implementations, reason = "the text has secrets")]
 pub struct StagedFile<'a> {
     file: &'a DeclarativeFile,
-    temporary: Place,
+    temporary: GuardedPath,
 }
 
 impl DeclarativeFile {
@@ -53,7 +53,7 @@ impl DeclarativeFile {
         kong_rights: &Rights,
         known_targets: &KnownTargets,
     ) -> Result<Self, Failure> {
-        let target = Place::resolve(&path).map_err(|e| invalid(path.display(), e))?;
+        let target = GuardedPath::resolve(&path).map_err(|e| invalid(path.display(), e))?;
         // If the path has led to another file before, its new target gets an extra check.
         known_targets
             .check_and_record(&path, &target)
@@ -94,7 +94,7 @@ impl DeclarativeFile {
     }
 
     /// The file's path for messages, with its target if it is a link. It is only text, unlike a
-    /// [`Place`], which is a name in an open directory.
+    /// [`GuardedPath`], which is a name in an open directory.
     pub fn place(&self) -> String {
         if self.path.is_symlink() {
             format!(
@@ -140,7 +140,7 @@ impl DeclarativeFile {
         self.copy_to(&backup)
     }
 
-    fn copy_to(&self, backup: &Place) -> io::Result<()> {
+    fn copy_to(&self, backup: &GuardedPath) -> io::Result<()> {
         // The copy has the same mode, because the file can have keys in it.
         durable::write_like(
             "declarative.backup",
@@ -171,7 +171,7 @@ impl StagedFile<'_> {
     /// Replaces the file, unless it has changed since it was read.
     pub fn commit(self) -> Result<(), Failure> {
         let file = self.file;
-        let current = Place::resolve(&file.path)
+        let current = GuardedPath::resolve(&file.path)
             .and_then(|place| place.open())
             .map_err(|e| unreadable(&file.path, e))?;
         if text_of(&current, &file.path)? != file.text {

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kctl_host::regular_file;
 use kctl_host::rights::Rights;
-use kctl_kong_config::declarative::{self, Entities};
+use kctl_kong_config::declarative::{self, DeclaredEntities};
 use kctl_kong_config::ordering::{Dependent, depends_on};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Entity, Failure};
@@ -35,7 +35,7 @@ impl DeclarativePlugins {
     /// `DECLARATIVE_CONFIG_INVALID`.
     pub fn parse(text: String, place: String) -> Result<Self, Failure> {
         let root = declarative::read(&text).map_err(|why| invalid(&place, why))?;
-        let entities = Entities::new(&root);
+        let entities = DeclaredEntities::new(&root);
         let plugins = entities
             .plugins()
             .filter_map(|row| Some((row.name()?.to_owned(), to_entity(&entities, row))))
@@ -67,7 +67,7 @@ pub fn find_orderings(text: &str, place: &str, plugin: &str) -> Result<Vec<Depen
         return Ok(Vec::new());
     }
     let root = declarative::read(text).map_err(|why| invalid(place, why))?;
-    let entities = Entities::new(&root);
+    let entities = DeclaredEntities::new(&root);
     let mut found = Vec::new();
     for row in entities.plugins() {
         if depends_on(&row.own_fields().into(), plugin) {
@@ -108,7 +108,7 @@ pub(super) fn unreadable(path: &Path, why: impl Display) -> Failure {
     )
 }
 
-fn to_entity(entities: &Entities, row: &declarative::Entity) -> Entity {
+fn to_entity(entities: &DeclaredEntities, row: &declarative::DeclaredEntity) -> Entity {
     let parts = entities.scope(row);
     let (scope, target) = format_scope(|kind| parts.get(kind));
     let id = row.fields.get("id").and_then(|id| id.as_str());

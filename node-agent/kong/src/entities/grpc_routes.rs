@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use kctl_router::entities::{Kind, Source};
-use kctl_router::route_table::{Inventory, Router};
+use kctl_router::entities::{EntityKind, EntitySource};
+use kctl_router::route_table::{RouteInventory, Router};
 
 use super::stored;
 use crate::admin_api::AdminApi;
@@ -19,14 +19,14 @@ pub async fn exist(admin: Option<&AdminApi>, prefix: &Path, prepared: &KongEnv) 
     search(&stored::read(
         prefix,
         prepared,
-        &[Kind::Services, Kind::Routes],
+        &[EntityKind::Services, EntityKind::Routes],
     )?)
     .await
 }
 
-async fn search(workspaces: &[impl Source]) -> Option<bool> {
+async fn search(workspaces: &[impl EntitySource]) -> Option<bool> {
     // The router makes no difference to a route's protocol.
-    let inventory = Inventory::read(workspaces, Router::Traditional)
+    let inventory = RouteInventory::read(workspaces, Router::Traditional)
         .await
         .ok()?;
     Some(inventory.has_grpc_routes())

@@ -65,13 +65,13 @@ fn is_valid_name(name: &str) -> bool {
 
 /// The Kubernetes objects behind some plugin entities.
 #[derive(Clone, Debug, Default)]
-pub struct Objects {
+pub struct KubernetesObjects {
     commands: BTreeSet<String>,
     /// The controller made an entity whose tags do not identify its object.
     has_unnamed: bool,
 }
 
-impl Objects {
+impl KubernetesObjects {
     pub fn of(entities: &[Entity]) -> Self {
         let mut objects = Self::default();
         for entity in entities {
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     fn advice(rows: impl IntoIterator<Item = Value>) -> Option<String> {
-        let mut objects = Objects::default();
+        let mut objects = KubernetesObjects::default();
         rows.into_iter()
             .for_each(|tags| objects.add(&json!({ "tags": tags })));
         objects.advice()

@@ -7,14 +7,14 @@ use std::path::Path;
 
 use kctl_kong_config::declarative;
 use kctl_protocol::spec::ConfigHome;
-use kctl_router::entities::{Kind, Query, read_all};
+use kctl_router::entities::{EntityKind, Query, read_all};
 use serde_json::Value;
 
 use super::config_cache;
 use crate::admin_api::AdminApi;
 use crate::conf::kong_env::KongEnv;
 use crate::environment::Environment;
-use crate::identity::Identity;
+use crate::identity::KongIdentity;
 
 const DATA_VARIABLE: &str = "KONG_LICENSE_DATA";
 const PATH_VARIABLE: &str = "KONG_LICENSE_PATH";
@@ -25,7 +25,7 @@ const DEFAULT_FILE: &str = "/etc/kong/license.json";
 pub struct LicenceSearch<'a> {
     pub prefix: &'a Path,
     pub prepared: &'a KongEnv,
-    pub identity: &'a Identity,
+    pub identity: &'a KongIdentity,
     pub api: Option<AdminApi>,
     pub declarative_text: Option<String>,
 }
@@ -50,12 +50,13 @@ impl LicenceSearch<'_> {
     }
 
     async fn read_rows(&self) -> Vec<Value> {
-        let query = Query::All(Kind::Licences);
+        let query = Query::All(EntityKind::Licences);
         let mut rows = Vec::new();
         if let Some(api) = &self.api {
             rows.extend(read_all(&api.open_root(), query).await.unwrap_or_default());
         }
-        let cached = config_cache::read_workspaces(self.prefix, self.prepared, &[Kind::Licences]);
+        let cached =
+            config_cache::read_workspaces(self.prefix, self.prepared, &[EntityKind::Licences]);
         for store in cached.unwrap_or_default() {
             rows.extend(read_all(&store, query).await.unwrap_or_default());
         }
@@ -69,7 +70,7 @@ impl LicenceSearch<'_> {
 }
 
 fn list_declared(text: &str) -> Option<Vec<Value>> {
-    let table = Kind::Licences.table();
+    let table = EntityKind::Licences.table();
     // Parsing a large file takes long.
     if !text.contains(table) {
         return None;

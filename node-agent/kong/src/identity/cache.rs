@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::Identity;
+use super::KongIdentity;
 use crate::config::KongConfig;
 use crate::process::{ProcessId, ProcessTree, supervised};
 
@@ -19,13 +19,13 @@ pub struct IdentityCache(Mutex<Option<CachedIdentity>>);
 
 #[derive(Debug)]
 struct CachedIdentity {
-    identity: Arc<Identity>,
+    identity: Arc<KongIdentity>,
     master: Option<ProcessId>,
     found_at: Instant,
 }
 
 impl IdentityCache {
-    pub fn of(&self, config: &KongConfig, tree: Option<&ProcessTree>) -> Arc<Identity> {
+    pub fn of(&self, config: &KongConfig, tree: Option<&ProcessTree>) -> Arc<KongIdentity> {
         let master = tree.map(|tree| tree.master);
         let mut cache = self.0.lock();
         if let Some(cached) = &*cache
@@ -44,13 +44,13 @@ impl IdentityCache {
         identity
     }
 
-    fn find_and_record(config: &KongConfig, tree: Option<&ProcessTree>) -> Identity {
+    fn find_and_record(config: &KongConfig, tree: Option<&ProcessTree>) -> KongIdentity {
         // A process that starts Kong has its user and variables, so it needs no record.
         if config.starts_kong || supervised::is_supervised() {
-            return tree.map_or_else(Identity::own, Identity::of_master);
+            return tree.map_or_else(KongIdentity::own, KongIdentity::of_master);
         }
 
-        let identity = Identity::find(config.paths(), tree);
+        let identity = KongIdentity::find(config.paths(), tree);
         if let Some(tree) = tree {
             config.paths().record_master(&identity, tree);
         }

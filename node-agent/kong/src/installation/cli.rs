@@ -22,7 +22,7 @@ use tokio::process::{Child, Command};
 use super::locate;
 use crate::conf::inheritance::is_for_plugins;
 use crate::environment::Environment;
-use crate::identity::Identity;
+use crate::identity::KongIdentity;
 use crate::logs::kong_messages;
 use crate::process::start_command::TEMPLATE_OPTION;
 use crate::process::{ProcessTree, supervised};
@@ -49,9 +49,9 @@ pub struct Template {
 
 /// Kong's executable and the user to run it as.
 #[derive(Clone, Debug)]
-pub struct Cli {
+pub struct KongCli {
     pub bin: PathBuf,
-    pub identity: Arc<Identity>,
+    pub identity: Arc<KongIdentity>,
     /// Soft limit on open files; Kong renders its worker connections from it.
     pub open_files: Option<u64>,
     /// Passed to every command that writes nginx.conf.
@@ -100,9 +100,9 @@ impl CommandOutput {
     }
 }
 
-impl Cli {
+impl KongCli {
     /// A command line without a template or limits, which is enough if no prefix is touched.
-    pub fn new(bin: &Path, identity: Arc<Identity>) -> Self {
+    pub fn new(bin: &Path, identity: Arc<KongIdentity>) -> Self {
         let mut variables = identity.variables.clone();
         // Keep what plugins may read, but no `KONG_*` variable, which would override kong.conf.
         variables.retain(|name, _| !name.starts_with("KONG_") && is_for_plugins(name));

@@ -13,7 +13,7 @@ use kctl_conf_editor::dialect::{Dialect, PreflightSupport};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
-use super::cli::{Cli, CommandOutput};
+use super::cli::{CommandOutput, KongCli};
 use crate::environment::Environment;
 use crate::scratch::Scratch;
 
@@ -48,7 +48,7 @@ impl Distribution {
     /// `None` if Kong is too old for the question or does not answer it. `prefix` is that of the
     /// node.
     pub async fn ask(
-        cli: &Cli,
+        cli: &KongCli,
         prefix: &Path,
         dialect: &Dialect,
         timeout: Duration,
@@ -71,7 +71,7 @@ impl Distribution {
 }
 
 async fn run_query_plugin(
-    cli: &Cli,
+    cli: &KongCli,
     prefix: &Path,
     timeout: Duration,
 ) -> Result<Distribution, Failure> {

@@ -16,7 +16,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::runtime::{Poller, TimedOut};
 use kctl_protocol::spec::Failure;
 
-use super::cli::{Cli, CommandOutput};
+use super::cli::{CommandOutput, KongCli};
 use crate::environment::Environment;
 use crate::logs::kong_messages;
 use crate::phrases;
@@ -94,7 +94,7 @@ pub fn custom_plugins(conf: &[u8], dialect: &Dialect) -> Result<BTreeSet<String>
 /// The inputs for migrating some plugins.
 #[derive(Debug)]
 pub struct Migrations<'a> {
-    pub cli: &'a Cli,
+    pub cli: &'a KongCli,
     pub prefix: &'a Path,
     /// The text of a kong.conf that lists the planned plugins.
     pub conf: &'a [u8],

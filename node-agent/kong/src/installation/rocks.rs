@@ -18,7 +18,7 @@ const KONG: &str = "kong";
 type Rock = (String, String);
 
 #[derive(Default)]
-pub struct Manifest {
+pub struct TreeManifest {
     /// The rock whose copy of each module is in use.
     pub owners: BTreeMap<String, String>,
     /// The installed versions of each rock.
@@ -29,7 +29,7 @@ pub struct Manifest {
     chosen: BTreeMap<String, String>,
 }
 
-impl Manifest {
+impl TreeManifest {
     /// Reads three tables of a manifest, which is a Lua file:
     ///
     /// ```text

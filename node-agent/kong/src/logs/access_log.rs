@@ -13,21 +13,21 @@ pub(super) mod definition;
 mod directives;
 mod stream;
 
-use kctl_log_format::{Format, Response};
+use kctl_log_format::{LogFormat, Response};
 
-use super::entry::{self, Entry};
+use super::entry::{self, ErrorLogEntry};
 
 pub use choice::{Buffering, ChosenLog, NoLog, choose, choose_readable};
 pub use directives::API_SERVERS;
 pub use stream::choose_stream_log;
 
-/// As [`Format::read`], but leaves out the entries of the error log, which may be the same file.
+/// As [`LogFormat::read`], but leaves out the entries of the error log, which may be the same file.
 pub fn read_response<'a>(
-    format: &Format,
+    format: &LogFormat,
     line: &'a [u8],
     buffer: &'a mut Vec<u8>,
 ) -> Option<Response<'a>> {
-    if entry::begins_with_time(line) && Entry::parse(&entry::decode(line)).is_some() {
+    if entry::begins_with_time(line) && ErrorLogEntry::parse(&entry::decode(line)).is_some() {
         return None;
     }
     format.read(line, buffer)

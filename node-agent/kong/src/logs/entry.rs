@@ -33,7 +33,7 @@ const CLIENT_MARKS: [&str; 2] = [", client: ", ", udp client: "];
 const PHASE_MARK: &str = ", context: ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum LogLevel {
     Debug,
     Info,
     Notice,
@@ -44,7 +44,7 @@ pub enum Level {
     Emerg,
 }
 
-impl Level {
+impl LogLevel {
     fn parse(word: &str) -> Option<Self> {
         Some(match word {
             "debug" => Self::Debug,
@@ -62,8 +62,8 @@ impl Level {
 
 /// One entry of the error log. It borrows the log's text.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
-    pub level: Level,
+pub struct ErrorLogEntry<'a> {
+    pub level: LogLevel,
     /// The process that wrote it.
     pub pid: i32,
     /// The text between header and context. It may have several lines.
@@ -89,7 +89,7 @@ pub struct LuaMessage<'a> {
     pub text: &'a str,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> ErrorLogEntry<'a> {
     /// Parses the text of one entry; `None` unless it begins with a header:
     /// `TIME [LEVEL] PID#THREAD: `, and perhaps `*CONNECTION `.
     pub fn parse(text: &'a str) -> Option<Self> {
@@ -110,7 +110,7 @@ impl<'a> Entry<'a> {
         let context = find_context(body).unwrap_or(body_end..body_end);
         let end = find_entry_end(text, header.len() + context.end);
         Some(Self {
-            level: Level::parse(level)?,
+            level: LogLevel::parse(level)?,
             pid: pid.parse().ok()?,
             message: &body[..context.start],
             text: &text[..end],
@@ -254,7 +254,10 @@ pub fn decode(bytes: &[u8]) -> Cow<'_, str> {
 pub fn without_requests(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;
-    for entry in entries(text).into_iter().filter(Entry::is_about_request) {
+    for entry in entries(text)
+        .into_iter()
+        .filter(ErrorLogEntry::is_about_request)
+    {
         if let Some((before, after)) = rest.split_once(entry.text) {
             kept.push_str(before);
             rest = after;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kctl_kong_config::secret::KongText;
 use kctl_reconcile::gateway::Crash;
 
-use super::entry::{self, Entry, Level};
+use super::entry::{self, ErrorLogEntry, LogLevel};
 use super::kong_messages;
 use super::log_file::LogFile;
 pub use super::log_file::LogMark;
@@ -143,7 +143,7 @@ impl ErrorLog {
 }
 
 /// The crash that `master` reports in an entry such as `worker process 77 exited on signal 11`.
-pub fn parse_crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
+pub fn parse_crash(entry: &ErrorLogEntry<'_>, master: i32) -> Option<Crash> {
     let (pid, how) = entry
         .process_message()?
         .strip_prefix("worker process ")?
@@ -159,7 +159,7 @@ pub fn parse_crash(entry: &Entry<'_>, master: i32) -> Option<Crash> {
 }
 
 /// Whether nginx announces new workers, as it does after a start or a successful reload.
-pub fn starts_workers(entry: &Entry<'_>) -> bool {
+pub fn starts_workers(entry: &ErrorLogEntry<'_>) -> bool {
     entry.process_message() == Some(phrases::WORKERS_START)
 }
 
@@ -168,8 +168,8 @@ pub const GATEWAY_ERRORS: [u16; 3] = [502, 503, 504];
 
 /// Whether nginx or Kong's balancer says in the entry that an upstream failed, as in
 /// `connect() failed (111: Connection refused) while connecting to upstream`.
-pub fn blames_upstream(entry: &Entry<'_>) -> bool {
-    if entry.level != Level::Error || !entry.is_about_request() {
+pub fn blames_upstream(entry: &ErrorLogEntry<'_>) -> bool {
+    if entry.level != LogLevel::Error || !entry.is_about_request() {
         return false;
     }
     // Of the messages from Lua, only Kong's own about a failed DNS lookup counts.
@@ -189,7 +189,7 @@ pub fn blames_upstream(entry: &Entry<'_>) -> bool {
 /// ```text
 /// could not rebuild plugins iterator: REASON (stale plugins …)
 /// ```
-pub fn parse_iterator_failure(entry: &Entry<'_>) -> Option<KongText> {
+pub fn parse_iterator_failure(entry: &ErrorLogEntry<'_>) -> Option<KongText> {
     let lua = entry.parse_ngx_log()?;
     // During a request, a plugin could log the same words from its own `handler.lua`. Only the
     // name of the function then shows that the entry is Kong's.
@@ -217,9 +217,9 @@ pub fn tail(path: &Path, bytes: u64) -> (String, Duration) {
 
 /// The entries of the last minute, in a log that was last written `idle` ago. Ages count back from
 /// the last entry, because Kong's time zone may differ from that of this process.
-pub fn recent_entries(text: &str, idle: Duration) -> impl Iterator<Item = Entry<'_>> {
+pub fn recent_entries(text: &str, idle: Duration) -> impl Iterator<Item = ErrorLogEntry<'_>> {
     let entries = entry::entries(text);
-    let last = entries.last().and_then(Entry::time);
+    let last = entries.last().and_then(ErrorLogEntry::time);
     entries.into_iter().filter(move |entry| {
         let (Some(last), Some(written)) = (last, entry.time()) else {
             return false;
@@ -230,18 +230,18 @@ pub fn recent_entries(text: &str, idle: Duration) -> impl Iterator<Item = Entry<
 }
 
 /// The text of an entry that Kong's own `init.lua` logged.
-fn kong_init_message<'a>(entry: &Entry<'a>) -> Option<&'a str> {
+fn kong_init_message<'a>(entry: &ErrorLogEntry<'a>) -> Option<&'a str> {
     let message = entry.parse_ngx_log()?;
     (message.file == "init.lua").then_some(message.text)
 }
 
 /// Classifies an entry that shows a failed start or reload; `None` for any other.
-pub fn classify_error(entry: &Entry<'_>) -> Option<LoggedError> {
+pub fn classify_error(entry: &ErrorLogEntry<'_>) -> Option<LoggedError> {
     match entry.level {
-        Level::Error => classify_lua_error(entry),
-        Level::Crit => parse_caught_init_worker_error(entry).map(LoggedError::WorkerInit),
-        Level::Alert => parse_unsafe_request(entry).map(LoggedError::Unsafe),
-        Level::Emerg => entry
+        LogLevel::Error => classify_lua_error(entry),
+        LogLevel::Crit => parse_caught_init_worker_error(entry).map(LoggedError::WorkerInit),
+        LogLevel::Alert => parse_unsafe_request(entry).map(LoggedError::Unsafe),
+        LogLevel::Emerg => entry
             .process_message()
             .map(kong_messages::extract_message)
             .map(LoggedError::Emergency),
@@ -250,7 +250,7 @@ pub fn classify_error(entry: &Entry<'_>) -> Option<LoggedError> {
 }
 
 /// Classifies an uncaught Lua error by the phase that OpenResty names at its beginning.
-fn classify_lua_error(entry: &Entry<'_>) -> Option<LoggedError> {
+fn classify_lua_error(entry: &ErrorLogEntry<'_>) -> Option<LoggedError> {
     let text = entry.message;
     let message = || kong_messages::extract_message(text);
     if text.starts_with(phrases::INIT_ERROR) {
@@ -264,20 +264,20 @@ fn classify_lua_error(entry: &Entry<'_>) -> Option<LoggedError> {
     }
 }
 
-fn is_from_proxy(entry: &Entry<'_>) -> bool {
+fn is_from_proxy(entry: &ErrorLogEntry<'_>) -> bool {
     // `kong` is the name of the proxy's `server` block in nginx.
     entry.context.contains(", server: kong,")
 }
 
 /// The reason in Kong's `worker initialization error: REASON; this node must be restarted`.
-fn parse_caught_init_worker_error(entry: &Entry<'_>) -> Option<KongText> {
+fn parse_caught_init_worker_error(entry: &ErrorLogEntry<'_>) -> Option<KongText> {
     let text = kong_init_message(entry)?;
     text.starts_with(phrases::CAUGHT_INIT_WORKER_ERROR)
         .then(|| kong_messages::extract_message(entry.message))
 }
 
 /// The reason in Kong's `unsafe request processing …; this node must be restarted (REASON)`.
-fn parse_unsafe_request(entry: &Entry<'_>) -> Option<KongText> {
+fn parse_unsafe_request(entry: &ErrorLogEntry<'_>) -> Option<KongText> {
     let rest = kong_init_message(entry)?.strip_prefix(phrases::REQUEST_AFTER_FAILED_INIT)?;
     let reason = rest
         .strip_prefix("; this node must be restarted (")
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn errors_are_classified() {
-        let classify = |text| classify_error(&Entry::parse(text).unwrap());
+        let classify = |text| classify_error(&ErrorLogEntry::parse(text).unwrap());
         let unsafe_line = "2026/11/21 02:27:17 [alert] 12610#0: *2 [lua] init.lua:1874: \
             admin_content(): unsafe request processing due to earlier initialization errors; \
             this node must be restarted (failed to execute the \"init_worker\" handler for \

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use kctl_host::guarded::{self, Place};
+use kctl_host::guarded::{self, GuardedPath};
 use rustix::fs::fstatvfs;
 use serde::{Deserialize, Serialize};
 
@@ -213,7 +213,7 @@ pub fn locate(prefix: &Path, name: &str) -> Option<PathBuf> {
 /// [`guarded::open`] refuses such a link. But a master that runs as root follows it and logs there,
 /// so the agent has to open the target directly.
 fn resolve_link_of_other_user(path: PathBuf) -> PathBuf {
-    match Place::resolve(&path) {
+    match GuardedPath::resolve(&path) {
         Ok(place) if place.has_foreign_link() => place.real_path(),
         _ => path,
     }

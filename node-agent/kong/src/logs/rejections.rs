@@ -9,7 +9,7 @@ use jiff::civil::DateTime;
 use kctl_kong_config::secret::KongText;
 use kctl_protocol::name::PluginName;
 
-use super::entry::{self, Entry};
+use super::entry::{self, ErrorLogEntry};
 use super::kong_messages;
 use super::log_file::LogFile;
 use crate::phrases;
@@ -21,7 +21,7 @@ const MAX_CHUNKS: u64 = 256;
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
+pub struct RejectedReload {
     /// The process that talks to the control plane.
     pub pid: i32,
     /// Kong's words, on one line.
@@ -32,7 +32,7 @@ pub struct Rejection {
     precedes_purge: bool,
 }
 
-impl Rejection {
+impl RejectedReload {
     /// Whether Kong logged this before it stored a configuration at `stored_at`.
     ///
     /// `logged_by` comes from the times of two entries, so it can be two seconds late. Within that
@@ -57,7 +57,7 @@ impl RejectionLog {
     }
 
     /// The newest rejection since the last call, by a process that `is_current`.
-    pub fn poll(&mut self, is_current: impl Fn(i32) -> bool) -> Option<Rejection> {
+    pub fn poll(&mut self, is_current: impl Fn(i32) -> bool) -> Option<RejectedReload> {
         self.0.skip(CHUNK_BYTES * MAX_CHUNKS);
         let mut newest = None;
         let mut end_of_log = None;
@@ -74,7 +74,7 @@ impl RejectionLog {
             }
         }
         let (pid, time, text) = newest?;
-        Some(Rejection {
+        Some(RejectedReload {
             pid,
             reason: kong_messages::extract_message(&text),
             missing_plugins: text.lines().filter_map(parse_missing_plugin).collect(),
@@ -120,10 +120,10 @@ fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
     entry::decode(bytes)
         .lines()
         .rev()
-        .find_map(|line| Entry::parse(line)?.time())
+        .find_map(|line| ErrorLogEntry::parse(line)?.time())
 }
 
-fn parse_reason(entry: &Entry<'_>) -> Option<String> {
+fn parse_reason(entry: &ErrorLogEntry<'_>) -> Option<String> {
     let message = entry.parse_ngx_log()?;
     // A long list of errors is cut off before its context, and so looks like a request's entry.
     let has_client = entry.is_about_request() && !entry.context.is_empty();
@@ -181,7 +181,7 @@ mod tests {
         in 'plugins':\n  - in entry 1 of 'plugins':\n    in 'name': plugin 'geo' not enabled; \
         add it to the 'plugins' configuration property, context: ngx.timer\n";
 
-    fn search(text: &str) -> Option<Rejection> {
+    fn search(text: &str) -> Option<RejectedReload> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
         RejectionLog::open(file.path()).poll(|pid| pid == 77)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kctl_conf_editor::dialect::KongVersion;
-use kctl_log_format::{Format, TimeParser};
+use kctl_log_format::{LogFormat, TimeParser};
 use kctl_protocol::time::Timestamp;
 use kctl_reconcile::gateway::{self, Crash};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
@@ -154,7 +154,7 @@ struct Conclusions {
     plugin_error: Option<gateway::UncaughtError>,
 }
 
-fn conclude(entry: &entry::Entry<'_>) -> Conclusions {
+fn conclude(entry: &entry::ErrorLogEntry<'_>) -> Conclusions {
     let plugin_error = uncaught::parse(entry, KongVersion::new(3, 9, 1), &[]);
     Conclusions {
         // A runtime error only explains a failure that the Admin API has already shown.
@@ -217,7 +217,7 @@ const AMBIGUOUS_FORMATS: &[(&str, &str)] = &[
     ("none", r#""$request" $status "$http_user_agent""#),
 ];
 
-static PARSED_FORMATS: LazyLock<BTreeMap<String, Format>> = LazyLock::new(|| {
+static PARSED_FORMATS: LazyLock<BTreeMap<String, LogFormat>> = LazyLock::new(|| {
     let parse = |&(escape, format): &(&str, &str)| {
         let conf = nginx_conf::parse(&format!("log_format mine escape={escape} '{format}';"));
         (format.to_owned(), find_format("mine", &conf).unwrap())

@@ -22,7 +22,7 @@ use kctl_protocol::traffic::SCRUBBED;
 use kctl_reconcile::gateway::UncaughtError;
 use kctl_router::matching::url::split_target;
 
-use super::entry::{Entry, Level, LuaMessage, first_line};
+use super::entry::{ErrorLogEntry, LogLevel, LuaMessage, first_line};
 use crate::secrets::{self, Reading, to_line};
 
 /// Longest text of an error, in characters.
@@ -55,7 +55,7 @@ pub struct RawError {
 }
 
 impl RawError {
-    fn new(entry: &Entry<'_>, plugin: &str, (file, line): (&str, u32), text: &str) -> Self {
+    fn new(entry: &ErrorLogEntry<'_>, plugin: &str, (file, line): (&str, u32), text: &str) -> Self {
         // The target is the second word of `GET /path?key=value HTTP/1.1`.
         let target = entry
             .field("request")
@@ -126,8 +126,8 @@ impl Module {
 
 /// The warning or error that a plugin logged with `kong.log`, if the entry is one. Traffic samples
 /// list these apart from uncaught errors, but with the same fields.
-pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<RawError> {
-    if entry.level < Level::Warn {
+pub fn parse_plugin_log(entry: &ErrorLogEntry<'_>) -> Option<RawError> {
+    if entry.level < LogLevel::Warn {
         return None;
     }
     let LuaMessage {
@@ -139,8 +139,8 @@ pub fn parse_plugin_log(entry: &Entry<'_>) -> Option<RawError> {
 
 /// The error in a log entry, if it is an uncaught one of a plugin. `modules` are needed for files
 /// outside a plugin's directory, and for long paths, of which Lua logs only the end.
-pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option<RawError> {
-    if entry.level != Level::Error {
+pub fn parse(entry: &ErrorLogEntry<'_>, kong: KongVersion, modules: &[Module]) -> Option<RawError> {
+    if entry.level != LogLevel::Error {
         return None;
     }
     let error = match caught::parse(entry, kong) {
@@ -167,7 +167,7 @@ pub fn parse(entry: &Entry<'_>, kong: KongVersion, modules: &[Module]) -> Option
 }
 
 /// The plugin to blame if Kong names none. `None` if the error is not a plugin's.
-fn infer_plugin<'a>(entry: &Entry<'_>, frames: &[PluginFrame<'a>]) -> Option<&'a str> {
+fn infer_plugin<'a>(entry: &ErrorLogEntry<'_>, frames: &[PluginFrame<'a>]) -> Option<&'a str> {
     // Plugins call each other's modules. Blame the one that Kong has called.
     if let Some(outermost) = frames.last() {
         return Some(outermost.plugin);

@@ -34,14 +34,14 @@ mod offset {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Connection {
+pub struct TcpConnection {
     pub inode: u64,
     pub peer_address: [u8; 16],
     pub received_bytes: u64,
 }
 
 /// The connection of `pid` to `port`. `None` if it has none or several, or hides its files.
-pub fn find_only(pid: i32, port: u16) -> Option<Connection> {
+pub fn find_only(pid: i32, port: u16) -> Option<TcpConnection> {
     let files = list_open_files(&Process::new(pid).ok()?);
     let mut connections = Vec::new();
     for family in [AddressFamily::INET, AddressFamily::INET6] {
@@ -59,7 +59,7 @@ pub fn find_only(pid: i32, port: u16) -> Option<Connection> {
 }
 
 /// The established connections of all processes to `port`.
-fn list(family: AddressFamily, port: u16) -> io::Result<Vec<Connection>> {
+fn list(family: AddressFamily, port: u16) -> io::Result<Vec<TcpConnection>> {
     // The kernel has each answer ready when the previous call returns.
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = net::socket_with(
@@ -103,14 +103,14 @@ fn encode_request(family: AddressFamily, port: u16) -> Vec<u8> {
 }
 
 /// Parses the first message, and returns the others too. `None` at the end of the dump.
-fn parse_message(messages: &[u8]) -> Option<(Connection, &[u8])> {
+fn parse_message(messages: &[u8]) -> Option<(TcpConnection, &[u8])> {
     let length = u32::from_ne_bytes(read_field(messages, 0)?) as usize;
     let (message, rest) = messages.split_at_checked(length.next_multiple_of(ALIGNMENT))?;
     if u16::from_ne_bytes(read_field(message, offset::MESSAGE_TYPE)?) != SOCK_DIAG_BY_FAMILY {
         return None;
     }
     let info = find_info(message.get(offset::ATTRIBUTES..)?)?;
-    let connection = Connection {
+    let connection = TcpConnection {
         inode: u32::from_ne_bytes(read_field(message, offset::INODE)?).into(),
         peer_address: read_field(message, offset::PEER_ADDRESS)?,
         received_bytes: u64::from_ne_bytes(read_field(info, offset::BYTES_RECEIVED)?),

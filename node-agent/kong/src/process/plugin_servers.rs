@@ -14,7 +14,7 @@ use kctl_conf_editor::kong_conf::servers::split_names;
 pub use self::outages::{Outage, RECENT_MS, find_outages, start_time_left};
 use crate::conf::kong_env::KongEnv;
 use crate::installation::locate;
-use crate::servers::Server;
+use crate::servers::ReleaseServer;
 
 /// Where Kong looks for a program that no setting names.
 pub const DEFAULT_PROGRAM_DIR: &str = "/usr/local/bin";
@@ -31,9 +31,9 @@ pub struct PluginServer {
 }
 
 impl PluginServer {
-    /// The [`Server`] behind these settings, if kctl manages it.
-    pub fn managed_server(&self) -> Option<Server> {
-        Server::of_query(self.query.as_deref()?)
+    /// The [`ReleaseServer`] behind these settings, if kctl manages it.
+    pub fn managed_server(&self) -> Option<ReleaseServer> {
+        ReleaseServer::of_query(self.query.as_deref()?)
     }
 
     /// The same server with a query command that only prints. The usual query command of a server

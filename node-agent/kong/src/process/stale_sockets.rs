@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use kctl_host::guarded::Place;
+use kctl_host::guarded::GuardedPath;
 use tokio::net::UnixStream;
 
 use super::ProcessTree;
@@ -19,7 +19,7 @@ pub async fn remove_all(prefix: &Path) {
     }
     // Kong 3.8 moved them into a directory of their own.
     for directory in [prefix.to_owned(), prefix.join("sockets")] {
-        for entry in Place::inside(&directory)
+        for entry in GuardedPath::inside(&directory)
             .and_then(|place| place.entries())
             .unwrap_or_default()
         {
@@ -41,7 +41,7 @@ pub async fn remove_all(prefix: &Path) {
     }
 }
 
-async fn is_stale(entry: &Place) -> bool {
+async fn is_stale(entry: &GuardedPath) -> bool {
     entry
         .metadata()
         .is_ok_and(|found| found.file_type().is_socket())

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kctl_host::guarded;
 
-use super::unit::Unit;
+use super::unit::SystemdUnit;
 use super::{ProcessTree, working_directory};
 use crate::process;
 
@@ -18,7 +18,7 @@ const PLAIN_START: &str = "pids/plain-start.pid";
 
 /// The commands that may start Kong, each split into words. `tree` is `None` while Kong is down.
 fn commands(prefix: &Path, tree: Option<&ProcessTree>) -> Vec<Vec<String>> {
-    let mut commands = Unit::of(prefix, tree)
+    let mut commands = SystemdUnit::of(prefix, tree)
         .map(|unit| unit.commands())
         .unwrap_or_default();
     if let Some(tree) = tree {

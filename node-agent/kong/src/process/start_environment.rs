@@ -12,10 +12,10 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::wanted::WantedPlugins;
 
-use super::unit::Unit;
+use super::unit::SystemdUnit;
 use super::{ProcessTree, supervised};
 use crate::environment::{Variables, variable};
-use crate::identity::Identity;
+use crate::identity::KongIdentity;
 use crate::process;
 
 /// Follows the name of a variable in an error.
@@ -44,7 +44,7 @@ pub fn own() -> Variables {
 /// Variables that the master was started with, as far as its parent and its unit show them.
 fn master_variables(tree: &ProcessTree) -> impl Iterator<Item = (String, String)> {
     let mut variables = process::parent_environment(tree.master.pid);
-    if let Some(unit) = Unit::of_process(tree.master.pid) {
+    if let Some(unit) = SystemdUnit::of_process(tree.master.pid) {
         variables.extend(unit.variables());
     }
     variables.into_iter()
@@ -66,7 +66,7 @@ pub fn of(tree: Option<&ProcessTree>) -> Variables {
 /// `KONG_…` variables of this process, and of the systemd unit that starts the stopped Kong of
 /// `prefix`.
 pub fn of_next_start(prefix: &Path) -> Variables {
-    let unit = Unit::of(prefix, None)
+    let unit = SystemdUnit::of(prefix, None)
         .map(|unit| unit.variables())
         .unwrap_or_default();
     own()
@@ -91,7 +91,7 @@ fn passed_to_workers(main_env: &str) -> impl Iterator<Item = &str> {
 ///
 /// If the agent is root and Kong is not, the values come from Kong's own environment. Kong's user
 /// can edit that setting, and could otherwise use it to read root's variables.
-pub fn restart_variables(main_env: &str, identity: &Identity) -> Variables {
+pub fn restart_variables(main_env: &str, identity: &KongIdentity) -> Variables {
     let worker_variables: Vec<&str> = passed_to_workers(main_env).collect();
     let needed = |key: &str| worker_variables.contains(&key) || READ_BY_KONG.contains(&key);
     let mut variables = if identity.rights.drops_root() {
@@ -111,7 +111,7 @@ pub fn restart_variables(main_env: &str, identity: &Identity) -> Variables {
 pub fn check_can_restart(
     tree: Option<&ProcessTree>,
     main_env: &str,
-    identity: &Identity,
+    identity: &KongIdentity,
 ) -> Result<(), Failure> {
     let mut needed: BTreeSet<String> = passed_to_workers(main_env).map(str::to_owned).collect();
     if let Some(tree) = tree {
@@ -206,12 +206,15 @@ mod tests {
         let refused = check_can_restart(
             None,
             "PATH; env KCTL_NOWHERE; env GIVEN=1",
-            &Identity::own(),
+            &KongIdentity::own(),
         )
         .unwrap_err();
         assert!(refused.message.contains("with KCTL_NOWHERE,"), "{refused}");
-        assert_eq!(check_can_restart(None, "PATH", &Identity::own()), Ok(()));
-        assert!(restart_variables("PATH", &Identity::own()).contains_key("PATH"));
+        assert_eq!(
+            check_can_restart(None, "PATH", &KongIdentity::own()),
+            Ok(())
+        );
+        assert!(restart_variables("PATH", &KongIdentity::own()).contains_key("PATH"));
     }
 
     #[test]

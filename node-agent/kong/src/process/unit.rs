@@ -19,9 +19,9 @@ const PROPERTIES: &str = "--property=Id,MainPID,LoadState,UnitFileState,Job,User
 
 /// The output of `systemctl show` for one unit: lines of `Key=value`, in which a key may repeat.
 #[derive(Clone, Debug)]
-pub struct Unit(String);
+pub struct SystemdUnit(String);
 
-impl Unit {
+impl SystemdUnit {
     /// The unit that the running master belongs to. For a stopped Kong, the packaged unit that
     /// starts `prefix`.
     pub fn of(prefix: &Path, tree: Option<&ProcessTree>) -> Option<Self> {
@@ -176,7 +176,7 @@ fn capability_bits(word: &str) -> Option<u64> {
 }
 
 /// Runs `systemctl show`. Returns no units without systemd.
-fn show(names: &[&str]) -> Vec<Unit> {
+fn show(names: &[&str]) -> Vec<SystemdUnit> {
     let output = Command::new("systemctl")
         .args(["show", PROPERTIES, "--"])
         .args(names)
@@ -188,7 +188,7 @@ fn show(names: &[&str]) -> Vec<Unit> {
         .unwrap_or_default();
     String::from_utf8_lossy(&text)
         .split_terminator("\n\n")
-        .map(|unit| Unit(unit.to_owned()))
+        .map(|unit| SystemdUnit(unit.to_owned()))
         .collect()
 }
 
@@ -239,7 +239,7 @@ mod tests {
     fn a_units_variables_and_those_of_its_files_are_read() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         writeln!(file, "# settings\nKONG_PLUGINS='bundled, mine'\nOTHER=a, b").unwrap();
-        let unit = Unit(format!(
+        let unit = SystemdUnit(format!(
             "Environment=KONG_NGINX_DAEMON=off \"KONG_PG_PASSWORD=two words\"\n\
              EnvironmentFiles={} (ignore_errors=yes)\n",
             file.path().display()
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn a_unit_names_its_prefix_directory_and_options() {
         let unit = |state: &str, folder: &str| {
-            Unit(format!(
+            SystemdUnit(format!(
                 "ExecStartPre={{ path=/bin/kong ; argv[]=/bin/kong prepare -p ${{BASE}}/kong \
                  $MORE ; pid=0 }}\nEnvironment=BASE=/usr/local \"MORE=--nginx-conf /etc/t\"\n\
                  WorkingDirectory={folder}\nLoadState={state}\n"
@@ -276,7 +276,7 @@ mod tests {
         let loaded = unit("loaded", "");
         let prefix = Path::new("/usr/local/kong");
         assert!(loaded.starts(prefix));
-        assert!(Unit(loaded.0.replace(" -p ", " --prefix ")).starts(prefix));
+        assert!(SystemdUnit(loaded.0.replace(" -p ", " --prefix ")).starts(prefix));
         assert!(!loaded.starts(Path::new("/opt/other")));
         assert!(!unit("not-found", "").starts(prefix));
         assert_eq!(

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use super::unit::Unit;
+use super::unit::SystemdUnit;
 use crate::process;
 
 /// The directory of the running master. For a stopped Kong, the one that its systemd unit names,
@@ -14,7 +14,7 @@ pub fn of(prefix: &Path) -> PathBuf {
 }
 
 fn of_next_start(prefix: &Path) -> PathBuf {
-    let unit = Unit::of(prefix, None).and_then(|unit| unit.directory());
+    let unit = SystemdUnit::of(prefix, None).and_then(|unit| unit.directory());
     unit.or_else(|| std::env::current_dir().ok())
         .unwrap_or_else(|| "/".into())
 }

@@ -19,7 +19,7 @@ use super::{Scratch, isolation, scratch_failure};
 use crate::conf::inheritance::ScratchConfig;
 use crate::conf::nginx_conf;
 use crate::environment::Environment;
-use crate::installation::cli::{Cli, Template, default_directory};
+use crate::installation::cli::{KongCli, Template, default_directory};
 use crate::logs::error_log::{ErrorLog, LoggedError};
 use crate::logs::kong_messages::load_failure_code;
 
@@ -28,7 +28,7 @@ pub(super) struct ScratchKong<'a> {
     launcher: &'a Launcher<'a>,
     scratch: &'a Scratch,
     entrance: Entrance,
-    cli: Cli,
+    cli: KongCli,
     conf_path: PathBuf,
     environment: Environment,
 }

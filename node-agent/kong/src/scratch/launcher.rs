@@ -8,12 +8,12 @@ use kctl_conf_editor::dialect::Dialect;
 
 use super::cpu;
 use crate::environment::Environment;
-use crate::installation::cli::Cli;
+use crate::installation::cli::KongCli;
 
 /// A node's Kong, and the limits for its scratch Kongs.
 #[derive(Clone, Debug)]
 pub struct Launcher<'a> {
-    pub cli: &'a Cli,
+    pub cli: &'a KongCli,
     pub dialect: Dialect,
     /// The prefix of the node's Kong. Scratch prefixes are named after it.
     pub prefix: &'a Path,
@@ -29,8 +29,8 @@ pub struct Launcher<'a> {
 
 impl Launcher<'_> {
     /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
-    pub(super) fn cli_without_variables(&self) -> Cli {
-        Cli {
+    pub(super) fn cli_without_variables(&self) -> KongCli {
+        KongCli {
             variables: Environment::new(),
             is_expendable: true,
             has_low_priority: cpu::read_quota().is_some(),

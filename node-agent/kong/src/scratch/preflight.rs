@@ -38,13 +38,13 @@ pub const SCRATCH_KONG_MEMORY: u64 = 160 * MIB;
 
 /// How thoroughly a list that passed was checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Checked {
+pub struct PreflightDepth {
     pub check: PreflightCheck,
     /// Says why a required boot check could not run.
     warning: Option<Failure>,
 }
 
-impl Checked {
+impl PreflightDepth {
     fn by(check: PreflightCheck) -> Self {
         Self {
             check,
@@ -142,7 +142,11 @@ impl<'a> PreflightRunner<'a> {
     /// # Errors
     /// `NODE_ALREADY_BROKEN` if both fail, `NO_PREFLIGHT` if both lack memory, and otherwise the
     /// failure of `edited`.
-    pub async fn test_change(&self, edited: &[u8], current: &[u8]) -> Result<Checked, Failure> {
+    pub async fn test_change(
+        &self,
+        edited: &[u8],
+        current: &[u8],
+    ) -> Result<PreflightDepth, Failure> {
         let failure = match self.test_conf(edited).await {
             Ok(checked) => return Ok(checked),
             Err(failure) => failure,
@@ -190,7 +194,7 @@ impl<'a> PreflightRunner<'a> {
         &self,
         conf: &[u8],
         wanted: &WantedPlugins,
-    ) -> Option<Result<Checked, Failure>> {
+    ) -> Option<Result<PreflightDepth, Failure>> {
         let settings = self.build_reduced_settings(conf, wanted)?;
         match self.run_checks(&settings).await {
             Ok(checked) => Some(Ok(checked)),
@@ -234,7 +238,7 @@ impl<'a> PreflightRunner<'a> {
     ///
     /// # Errors
     /// Kong's message with a code that names the cause, or a code that [`is_inconclusive`].
-    pub async fn test_conf(&self, conf: &[u8]) -> Result<Checked, Failure> {
+    pub async fn test_conf(&self, conf: &[u8]) -> Result<PreflightDepth, Failure> {
         let settings = Settings::new(&self.launcher, conf)?;
         if self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase {
             // This Kong is too old to have `kong config parse`.

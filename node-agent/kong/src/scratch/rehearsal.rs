@@ -32,14 +32,14 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
 use kctl_protocol::spec::Failure;
 use kctl_rehearsal::compare::{ROUNDS, compare};
-use kctl_rehearsal::plan::Plan;
-use kctl_rehearsal::run::{Need, Run};
+use kctl_rehearsal::plan::RehearsalPlan;
+use kctl_rehearsal::run::{MissingPart, Run};
 use serde_json::Value;
 
 use self::exploration::Exploration;
 use self::kong::RehearsalKong;
-use self::recorder::Recorder;
-use self::rounds::Schedule;
+use self::recorder::RunRecorder;
+use self::rounds::SendSchedule;
 use super::launcher::Launcher;
 use super::memory;
 use super::share::run_both;
@@ -90,7 +90,7 @@ pub enum StartError {
     #[error("kctl cannot seal a Kong here: {0}")]
     Unsealed(String),
     #[error("the plugins need {} to load", .0.describe())]
-    Needs(Need),
+    Needs(MissingPart),
     /// Its message may quote secrets.
     #[error("{}", .0.message)]
     Failed(#[from] Failure),
@@ -105,13 +105,13 @@ pub fn find_seal_failure() -> Option<Failure> {
 
 /// The gateway before or after the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum ScratchSide {
     Former,
     New,
 }
 
 #[derive(Debug)]
-pub struct Comparison {
+pub struct ComparedRuns {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
     /// The first run of the new release. Positions beyond the caller's plan are variants.
     pub new_run: Run,
@@ -136,9 +136,9 @@ impl Rehearser<'_> {
         &self,
         former: &Setup,
         new: &Setup,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         tasks: &BTreeMap<PluginName, RehearsalTask>,
-    ) -> Result<Comparison, (Side, StartError)> {
+    ) -> Result<ComparedRuns, (ScratchSide, StartError)> {
         let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
         let plan = &first.plan;
         let mut former_runs = vec![mem::take(&mut first.former.run)];
@@ -149,7 +149,7 @@ impl Rehearser<'_> {
         if suspects.is_empty() && !verdict.needs_confirmation {
             tokio::join!(first.former.stop(), first.new.stop());
         } else {
-            let schedule = Schedule::new(plan, ROUNDS).ending_with(suspects);
+            let schedule = SendSchedule::new(plan, ROUNDS).ending_with(suspects);
             let with_repeats = schedule.repeating(suspects);
             let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
             if verdict.needs_confirmation {
@@ -163,7 +163,7 @@ impl Rehearser<'_> {
             }
             verdict = compare(plan, tasks, &former_runs, &new_runs);
         }
-        Ok(Comparison {
+        Ok(ComparedRuns {
             reports: verdict.reports,
             new_run: new_runs.swap_remove(0),
         })
@@ -177,8 +177,8 @@ impl Rehearser<'_> {
     async fn start_and_run(
         &self,
         setup: &Setup,
-        schedule: &Schedule<'_>,
-    ) -> Result<Recorder, StartError> {
+        schedule: &SendSchedule<'_>,
+    ) -> Result<RunRecorder, StartError> {
         // Boxed, because the futures of all callers would grow with them.
         let kong = Box::pin(RehearsalKong::start(self, setup)).await?;
         Ok(Box::pin(record(kong, schedule)).await)
@@ -190,8 +190,8 @@ impl Rehearser<'_> {
         &self,
         former: &Setup,
         new: &Setup,
-        schedule: &Schedule<'_>,
-    ) -> Result<(Recorder, Recorder), (Side, StartError)> {
+        schedule: &SendSchedule<'_>,
+    ) -> Result<(RunRecorder, RunRecorder), (ScratchSide, StartError)> {
         let start_former = Box::pin(RehearsalKong::start(self, former));
         let start_new = Box::pin(RehearsalKong::start(self, new));
         let (former_result, new_result) = run_both(start_former, start_new).await;
@@ -204,10 +204,10 @@ impl Rehearser<'_> {
     /// empties its caches, and is quicker than a start.
     async fn rerun(
         &self,
-        earlier: &mut Recorder,
+        earlier: &mut RunRecorder,
         setup: &Setup,
-        schedule: &Schedule<'_>,
-    ) -> Result<Recorder, StartError> {
+        schedule: &SendSchedule<'_>,
+    ) -> Result<RunRecorder, StartError> {
         let Some(kong) = Box::pin(earlier.renew_kong()).await else {
             return self.start_and_run(setup, schedule).await;
         };
@@ -217,8 +217,8 @@ impl Rehearser<'_> {
     async fn run_and_stop(
         &self,
         setup: &Setup,
-        schedule: &Schedule<'_>,
-    ) -> Result<Recorder, StartError> {
+        schedule: &SendSchedule<'_>,
+    ) -> Result<RunRecorder, StartError> {
         let mut recorder = self.start_and_run(setup, schedule).await?;
         recorder.stop().await;
         Ok(recorder)
@@ -226,28 +226,28 @@ impl Rehearser<'_> {
 
     async fn rerun_and_stop(
         &self,
-        earlier: &mut Recorder,
+        earlier: &mut RunRecorder,
         setup: &Setup,
-        schedule: &Schedule<'_>,
-    ) -> Result<Recorder, StartError> {
+        schedule: &SendSchedule<'_>,
+    ) -> Result<RunRecorder, StartError> {
         let mut recorder = self.rerun(earlier, setup, schedule).await?;
         recorder.stop().await;
         Ok(recorder)
     }
 }
 
-async fn record(kong: RehearsalKong, schedule: &Schedule<'_>) -> Recorder {
-    let mut recorder = Recorder::begin(kong).await;
+async fn record(kong: RehearsalKong, schedule: &SendSchedule<'_>) -> RunRecorder {
+    let mut recorder = RunRecorder::begin(kong).await;
     let result = schedule.send_to(&mut recorder).await;
     recorder.run.early_end = result.err();
     recorder.update_background().await;
     recorder
 }
 
-fn blame_former(error: StartError) -> (Side, StartError) {
-    (Side::Former, error)
+fn blame_former(error: StartError) -> (ScratchSide, StartError) {
+    (ScratchSide::Former, error)
 }
 
-fn blame_new(error: StartError) -> (Side, StartError) {
-    (Side::New, error)
+fn blame_new(error: StartError) -> (ScratchSide, StartError) {
+    (ScratchSide::New, error)
 }

@@ -12,7 +12,7 @@ use kctl_host::durable::read_json;
 use kctl_protocol::spec::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::{Server, replace};
+use super::{ReleaseServer, replace};
 use crate::process::{ProcessId, ProcessTree};
 
 const FILE: &str = "workers.json";
@@ -67,7 +67,7 @@ impl Clients {
     }
 }
 
-impl Server {
+impl ReleaseServer {
     pub fn clients(&self) -> Clients {
         read_json(&self.home().join(FILE)).unwrap_or_default()
     }

@@ -4,7 +4,7 @@
 //! finds it through its socket, the keeper's lock, and command lines in `/proc`. Every function may
 //! block.
 //!
-//! [`Server::user`] is `None` if no server should run, as on Kong's control planes. Starting
+//! [`ReleaseServer::user`] is `None` if no server should run, as on Kong's control planes. Starting
 //! such a server does nothing.
 
 use std::io;
@@ -24,7 +24,7 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use super::keeper_copy::OWN_PROGRAM;
-use super::{Server, is_locked, keeper};
+use super::{ReleaseServer, is_locked, keeper};
 use crate::process::{self, control_groups};
 
 /// How long a server may take to listen.
@@ -43,7 +43,7 @@ enum OnExit {
     Fail,
 }
 
-impl Server {
+impl ReleaseServer {
     /// Whether its keeper or the server itself runs.
     pub fn is_running(&self) -> bool {
         self.has_keeper() || self.connect().is_ok()

@@ -38,7 +38,7 @@ use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use super::control::retry_while_executable_busy;
 use super::keeper_copy::OWN_PROGRAM;
 use super::output::Output;
-use super::{RECORD_FILE, Server};
+use super::{RECORD_FILE, ReleaseServer};
 use crate::process::ProcessTree;
 
 /// The name under which kctl's executable is the keeper.
@@ -71,7 +71,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
 }
 
 fn run(home: &Path, subcommand: Option<&str>) -> io::Result<()> {
-    let Some(server) = Server::load(home) else {
+    let Some(server) = ReleaseServer::load(home) else {
         let record = home.join(RECORD_FILE);
         let message = format!("cannot read {}; start the agent", record.display());
         return Err(io::Error::other(message));
@@ -91,7 +91,7 @@ fn run(home: &Path, subcommand: Option<&str>) -> io::Result<()> {
 }
 
 /// Starts the server, and prints the description of its plugin for Kong.
-fn query(server: &Server) -> io::Result<()> {
+fn query(server: &ReleaseServer) -> io::Result<()> {
     server
         .start()
         .map_err(|failure| io::Error::other(failure.message))?;
@@ -111,7 +111,7 @@ fn query(server: &Server) -> io::Result<()> {
 
 /// Starts `keep` as the server's user, detached from the caller. This process has only one thread,
 /// so the calls that change a thread's user change that of the process.
-fn detach(server: &Server) -> io::Result<()> {
+fn detach(server: &ReleaseServer) -> io::Result<()> {
     drop_inherited_sockets_and_signal_mask()?;
     rustix::process::setsid()?;
     rustix::process::umask(Mode::from_raw_mode(0o022));
@@ -173,7 +173,7 @@ fn drop_inherited_sockets_and_signal_mask() -> io::Result<()> {
 }
 
 /// Runs the server until its home is deleted.
-fn keep(server: &Server) -> io::Result<()> {
+fn keep(server: &ReleaseServer) -> io::Result<()> {
     let lock = File::open(server.work_dir())?;
     if !lock_with_timeout(&lock) {
         // Another keeper runs this server.
@@ -204,7 +204,7 @@ fn keep(server: &Server) -> io::Result<()> {
 }
 
 /// Finds a process of `program`, provided that the server's socket accepts connections.
-fn find_listening_process(server: &Server, program: &Path) -> Option<Pid> {
+fn find_listening_process(server: &ReleaseServer, program: &Path) -> Option<Pid> {
     let mut processes = server.find_processes(program).into_iter();
     // The test is about the socket, and does not tell which of the processes listens on it.
     processes.find(|_| server.connect().is_ok())
@@ -225,7 +225,7 @@ enum ServerProcess {
 
 impl ServerProcess {
     /// Describes how the server has ended; `None` while it runs.
-    fn poll_exit(&mut self, server: &Server, program: &Path) -> Option<String> {
+    fn poll_exit(&mut self, server: &ReleaseServer, program: &Path) -> Option<String> {
         match self {
             Self::Adopted(pid) if server.is_process_of(*pid, program) => None,
             // Only a parent gets the exit status.
@@ -241,7 +241,7 @@ impl ServerProcess {
     }
 }
 
-fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> {
+fn spawn(server: &ReleaseServer, program: &Path, output: &Output) -> io::Result<Child> {
     // A leftover server that does not listen is of no use, and might take the socket later.
     server.find_processes(program).into_iter().for_each(kill);
     let _absent = fs::remove_file(server.socket());
@@ -263,7 +263,7 @@ fn spawn(server: &Server, program: &Path, output: &Output) -> io::Result<Child> 
 
 /// Waits until the server ends, and describes how. Kills it if its socket or its home is deleted.
 fn supervise(
-    server: &Server,
+    server: &ReleaseServer,
     program: &Path,
     mut process: ServerProcess,
     output: &mut Output,
@@ -299,7 +299,7 @@ fn supervise(
 }
 
 /// The work directory lies in the home, so it is deleted with it.
-fn has_home(server: &Server) -> bool {
+fn has_home(server: &ReleaseServer) -> bool {
     server.work_dir().is_dir()
 }
 

@@ -13,7 +13,7 @@ use kctl_host::durable::{ensure_room, sync_directory};
 use parking_lot::Mutex;
 use rustix::process::{Signal, geteuid};
 
-use super::{Server, keeper, replace, verify};
+use super::{ReleaseServer, keeper, replace, verify};
 
 /// The running executable, even after an upgrade has replaced its file.
 pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -28,7 +28,7 @@ struct FileVersion {
     mtime_nsec: i64,
 }
 
-impl Server {
+impl ReleaseServer {
     /// Replaces a keeper of another kctl version, and kills its process. The server goes on, and
     /// the next keeper takes it over. Blocks.
     pub fn renew_keeper(&self) {

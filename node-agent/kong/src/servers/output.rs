@@ -12,7 +12,7 @@ use std::process::Stdio;
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Server;
+use super::ReleaseServer;
 use crate::secrets::mask_words_of;
 
 const LOG_FILE: &str = "output.log";
@@ -36,7 +36,7 @@ pub struct Exits {
     last: String,
 }
 
-impl Server {
+impl ReleaseServer {
     pub fn exits(&self) -> Exits {
         // The file is missing until the first exit.
         self.read_exits().unwrap_or_default()
@@ -70,14 +70,14 @@ impl Server {
 /// the server from running.
 #[derive(Debug)]
 pub(super) struct Output<'a> {
-    server: &'a Server,
+    server: &'a ReleaseServer,
     file: Option<File>,
     /// The offset at which this run's output begins. A rotation sets it to 0.
     run_start: u64,
 }
 
 impl<'a> Output<'a> {
-    pub fn open(server: &'a Server) -> Self {
+    pub fn open(server: &'a ReleaseServer) -> Self {
         let file = File::options()
             .read(true)
             .append(true)

@@ -13,13 +13,13 @@ use kctl_host::durable::{make_directories, sync_directory};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Architecture, DUMP_FILE, Failure};
 
-use super::{HOMES_DIR, RECORD_FILE, Record, Server, User, VARIABLES_FILE, replace};
+use super::{HOMES_DIR, RECORD_FILE, Record, ReleaseServer, User, VARIABLES_FILE, replace};
 use crate::environment::Variables;
 
 /// The kernel's limit for the path of a Unix socket.
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
-impl Server {
+impl ReleaseServer {
     /// Makes the home, or brings it up to date, durably. A running server gets other variables at
     /// its next start. `user` is `None` for a Kong with the role `control_plane`, which needs the
     /// plugin's schema but runs no server.

@@ -15,13 +15,13 @@ use kctl_package::go::{Dump, ServerOptions};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Architecture, DUMP_FILE, Failure};
 
-use super::{START_TIMEOUT, Server, User};
+use super::{ReleaseServer, START_TIMEOUT, User};
 use crate::secrets;
 
 /// How long a server has to stay up in a preflight, after it listens.
 const MIN_PREFLIGHT_UPTIME: Duration = Duration::from_millis(300);
 
-impl Server {
+impl ReleaseServer {
     /// Tests a release before Kong gets it: the executable must describe the expected plugin,
     /// start, and stay up for a moment. It is stopped afterwards. A running server is not tested.
     ///

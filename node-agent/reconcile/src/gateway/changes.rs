@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use kctl_kong_config::compare::Change;
+use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::exchange::{KongSnapshot, RehearsalRequest};
 use kctl_kong_config::schema::Schema;
 use kctl_protocol::name::PluginName;
@@ -29,7 +29,7 @@ pub struct Intent {
     pub operations: BTreeMap<PluginName, OperationId>,
 }
 
-/// Why [`Changes::enact`] could not make the running Kong load the wanted plugins.
+/// Why [`PluginListChanges::enact`] could not make the running Kong load the wanted plugins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EnactError {
     /// The running Kong did not change (no HUP was sent) and the files are as before. Final for
@@ -39,7 +39,7 @@ pub enum EnactError {
     /// proven. Final for this grant.
     RolledBack(Failure),
     /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet.
-    /// [`Changes::roll_back`] retries it.
+    /// [`PluginListChanges::roll_back`] retries it.
     RollbackPending(Failure),
     /// Nothing was changed, because something else must change first (Kong down, database
     /// unreachable, an entity in the way). Retry later.
@@ -84,7 +84,7 @@ pub struct ConfigCheck {
 
 /// The upgrades that a preflight rehearses.
 #[derive(Clone, Copy, Debug)]
-pub struct Rehearsal<'a> {
+pub struct RehearsedUpgrades<'a> {
     /// The list with the former releases.
     pub before: &'a WantedPlugins,
     pub tasks: &'a BTreeMap<PluginName, RehearsalTask>,
@@ -102,7 +102,7 @@ pub struct ChangeRehearsal {
     /// Kong's present configurations.
     pub kong: KongSnapshot,
     /// The changes to them that affect requests.
-    pub configs: Vec<Change>,
+    pub configs: Vec<EntityChange>,
     /// The schemas of the request's releases, by plugin, as far as they are known.
     pub coming_schemas: BTreeMap<String, Schema>,
 }
@@ -124,11 +124,11 @@ impl ChangeRehearsal {
 }
 
 /// Callback that receives the current step.
-pub type Progress<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
+pub type ProgressCallback<'a> = &'a (dyn Fn(StepWord) + Send + Sync);
 
 /// Changes Kong's list of plugins.
 #[async_trait]
-pub trait Changes: Send + Sync {
+pub trait PluginListChanges: Send + Sync {
     /// Test-loads the plugin list of `wanted` in a scratch prefix, and checks the configurations
     /// that `plugins` have in Kong against the schemas of their new releases. The running Kong does
     /// not change. Returns the check that ran.
@@ -150,7 +150,7 @@ pub trait Changes: Send + Sync {
         wanted: &WantedPlugins,
         mode: Preflight,
         plugins: &ConfigChecks,
-        rehearsal: Rehearsal<'_>,
+        rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure>;
 
     /// `None` while Kong's configuration names other plugin files than the last proof.
@@ -194,7 +194,7 @@ pub trait Changes: Send + Sync {
         wanted: &WantedPlugins,
         before: &WantedPlugins,
         intent: &Intent,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), EnactError>;
 
     /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap
@@ -209,7 +209,7 @@ pub trait Changes: Send + Sync {
     async fn roll_back(
         &self,
         before: &WantedPlugins,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), Failure>;
 
     /// Finishes the migrations that this node began. Call it once no node of the database runs a

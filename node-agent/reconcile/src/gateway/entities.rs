@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::DeclarativeEdit;
 use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
 use kctl_kong_config::ordering::Dependent;
 use kctl_kong_config::schema::Schema;
@@ -115,7 +115,7 @@ pub trait Configurations: Entities {
     ///
     /// # Errors
     /// `CONFIG_UNSUPPORTED`, `DECLARATIVE_CONFIG_INVALID`, `DECLARATIVE_CONFIG_DIFFERS`.
-    async fn check_can_declare(&self, edit: &Edit) -> Result<(), Failure>;
+    async fn check_can_declare(&self, edit: &DeclarativeEdit) -> Result<(), Failure>;
 
     /// On a node without a database, edits the declarative file and loads it. Returns the entries
     /// that Kong rejects, by id.
@@ -124,7 +124,7 @@ pub trait Configurations: Entities {
     /// its text stays the same.
     async fn declare(
         &self,
-        edit: &Edit,
+        edit: &DeclarativeEdit,
         differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure>;
 }

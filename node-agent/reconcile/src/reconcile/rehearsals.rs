@@ -23,7 +23,7 @@ use crate::wanted::WantedPlugins;
 
 /// The rehearsals of one preflight.
 #[derive(Debug, Default)]
-pub struct Rehearsals {
+pub struct PreflightRehearsals {
     /// Those that can run.
     pub tasks: BTreeMap<PluginName, RehearsalTask>,
     /// The results so far. At first, they say why the others cannot run.
@@ -37,8 +37,8 @@ pub fn select(
     wanted: &WantedPlugins,
     spec: &NodeSpec,
     observed: &NodeObservation,
-) -> Rehearsals {
-    let mut rehearsals = Rehearsals::default();
+) -> PreflightRehearsals {
+    let mut rehearsals = PreflightRehearsals::default();
     for (plugin, task) in &spec.rehearsals {
         let Some(release) = release_to_test(spec, plugin) else {
             continue;

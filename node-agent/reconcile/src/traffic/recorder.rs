@@ -7,9 +7,9 @@
 //!
 //! The recorder has three inputs:
 //!
-//! - [`Recorder::record`] takes a sample: what Kong has logged since the last one.
-//! - [`Recorder::announce_reload`] learns which releases Kong's next workers will run.
-//! - [`Recorder::on_turn`] learns the spec and the running releases, in each turn of the agent's
+//! - [`TrafficRecorder::record`] takes a sample: what Kong has logged since the last one.
+//! - [`TrafficRecorder::announce_reload`] learns which releases Kong's next workers will run.
+//! - [`TrafficRecorder::on_turn`] learns the spec and the running releases, in each turn of the agent's
 //!   main loop.
 //!
 //! [`report`] decides when the leader gets a new report.
@@ -44,7 +44,7 @@ const QUIET_MS: u64 = 15_000;
 
 /// Everything that the agent knows about its Kong's traffic. It does no I/O.
 #[derive(Debug, Default)]
-pub struct Recorder {
+pub struct TrafficRecorder {
     // What was counted.
     /// Still lacks its errors and watches.
     next_report: TrafficReport,
@@ -93,7 +93,7 @@ pub struct Recorder {
     last_outage: Option<Failure>,
 }
 
-impl Recorder {
+impl TrafficRecorder {
     /// The first sample reads Kong's logs, so the counts are complete from the agent's start.
     pub fn new(started_at: Timestamp) -> Self {
         let mut recorder = Self::default();

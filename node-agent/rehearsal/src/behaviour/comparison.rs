@@ -15,7 +15,7 @@ use super::requests::Restored;
 use super::saved_run::{ChangedValues, RunReader};
 
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Comparison {
+pub struct BehaviourComparison {
     /// How many requests were compared.
     pub requests: usize,
     /// How many more have a saved result, but were not sent because the run ended early.
@@ -36,7 +36,7 @@ pub struct Comparison {
     pub none_passed: bool,
 }
 
-impl Comparison {
+impl BehaviourComparison {
     pub fn find_failure(&self) -> Option<&Difference> {
         self.differences
             .iter()
@@ -67,19 +67,19 @@ pub fn compare(
     restored: &Restored<'_>,
     recording: &Recording<'_>,
     intended: IntendedEffects,
-) -> Comparison {
+) -> BehaviourComparison {
     let behaviour = restored.behaviour;
     let mut reader = RunReader::new(behaviour, recording);
     let [former, new] = reader.read_runs(&restored.expectations);
     let with_results = behaviour
         .requests()
         .filter(|request| !request.results.is_empty());
-    let mut comparison = Comparison {
+    let mut comparison = BehaviourComparison {
         requests: new.exchanges.len(),
         unsent: with_results.count() - new.exchanges.len(),
         kong_differences: reader.by_kong,
         reconfigured: list_reconfigured(behaviour, recording),
-        ..Comparison::default()
+        ..BehaviourComparison::default()
     };
 
     let plugins = behaviour.plugins.keys().cloned();

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::format::{Details, Effect, REMOVED, SavedBypass, Status, UncaughtError};
+use super::format::{REMOVED, SavedBypass, SavedDetails, SavedEffect, SavedError, Status};
 use super::names::{self, CLIENT_HEADER};
 use super::stable::Stabilizer;
-use crate::run::{Answer, Call, Exchange};
+use crate::run::{Call, ClientResponse, Exchange};
 
 /// How a request ended. Only the details of equal endings can be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,10 +20,10 @@ impl Ending {
     pub fn of(exchange: &Exchange) -> Self {
         Self {
             status: match exchange.answer {
-                Answer::Response { status, .. } => Status::Code(status),
-                Answer::Broken => Status::Incomplete,
-                Answer::TimedOut => Status::Timeout,
-                Answer::Crashed => Status::Crash,
+                ClientResponse::Response { status, .. } => Status::Code(status),
+                ClientResponse::Broken => Status::Incomplete,
+                ClientResponse::TimedOut => Status::Timeout,
+                ClientResponse::Crashed => Status::Crash,
             },
             reaches_upstream: exchange.upstream.is_some(),
             has_thrown: exchange.handler_calls().any(|call| call.error.is_some()),
@@ -44,7 +44,7 @@ impl fmt::Display for Ending {
     }
 }
 
-impl Effect {
+impl SavedEffect {
     pub(super) fn ending(&self) -> Ending {
         Ending {
             status: self.status,
@@ -63,13 +63,16 @@ pub(super) fn describe(
     exchange: &Exchange,
     control: &Exchange,
     stabilizer: &Stabilizer<'_>,
-) -> Effect {
+) -> SavedEffect {
     let ending = Ending::of(exchange);
     let control_ending = Ending::of(control);
     let usual = list_usual_details(exchange, control, stabilizer);
-    let (from_kong, mut from_plugins): (Details, Details) = names::list(exchange, stabilizer)
-        .into_iter()
-        .partition(|(name, value)| usual.get(name) == Some(value) || names::is_stamp(name, value));
+    let (from_kong, mut from_plugins): (SavedDetails, SavedDetails) =
+        names::list(exchange, stabilizer)
+            .into_iter()
+            .partition(|(name, value)| {
+                usual.get(name) == Some(value) || names::is_stamp(name, value)
+            });
     if has_same_sender(exchange, control) {
         for (name, value) in usual {
             if !from_kong.contains_key(&name) && value != names::REQUEST_ID {
@@ -80,7 +83,7 @@ pub(super) fn describe(
         }
     }
     from_plugins.extend(names::list_outputs(&exchange.outputs, stabilizer));
-    Effect {
+    SavedEffect {
         status: ending.status,
         repeats: 0,
         status_without_plugins: (ending != control_ending).then_some(control_ending.status),
@@ -104,7 +107,7 @@ pub(super) fn list_usual_details(
     exchange: &Exchange,
     control: &Exchange,
     stabilizer: &Stabilizer<'_>,
-) -> Details {
+) -> SavedDetails {
     let mut usual = names::list(control, stabilizer);
     if exchange.upstream.is_none() && !has_same_sender(exchange, control) {
         // Plugins such as `cors` add their headers to any answer.
@@ -123,10 +126,10 @@ fn has_same_sender(one: &Exchange, other: &Exchange) -> bool {
 pub(super) fn list_errors<'a>(
     calls: impl Iterator<Item = &'a Call>,
     stabilizer: &Stabilizer<'_>,
-) -> BTreeSet<UncaughtError> {
+) -> BTreeSet<SavedError> {
     calls
         .filter_map(|call| {
-            Some(UncaughtError {
+            Some(SavedError {
                 message: stabilizer.convert_error(call.expose_error()?),
                 plugin: call.plugin.clone(),
                 phase: call.phase,

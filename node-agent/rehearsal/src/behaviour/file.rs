@@ -6,7 +6,7 @@ use kctl_kong_config::yaml_limits;
 use regex::Regex;
 
 use super::compile;
-use super::format::{Behaviour, Group, SavedRequest, VERSION};
+use super::format::{Behaviour, SavedRequest, SavedRequestGroup, VERSION};
 use super::markers::spread_markers;
 use super::placeholders::count_padding_bytes;
 use crate::plan::InventedCredential;
@@ -99,7 +99,7 @@ impl Behaviour {
 }
 
 /// Each request gets a copy of the consumer and the credentials of its group.
-fn count_copied_bytes(group: &Group) -> usize {
+fn count_copied_bytes(group: &SavedRequestGroup) -> usize {
     let names = group.consumer.iter().chain(&group.credentials);
     let bytes: usize = names
         .map(|name| size_of::<InventedCredential>() + name.len())

@@ -7,7 +7,7 @@ use std::fmt;
 use kctl_protocol::name::PluginName;
 use serde::{Deserialize, Serialize};
 
-use crate::run::Phase;
+use crate::run::PluginPhase;
 
 /// Version 1 has no outputs and no series.
 pub const VERSION: u32 = 2;
@@ -20,14 +20,14 @@ pub(super) const OPTIONAL: &str = "${optional}";
 pub(super) const REMOVED: &str = "${removed}";
 
 /// Values by names such as `upstream header x-user`, `client body.user.id` or `udp count`.
-pub type Details = BTreeMap<String, String>;
+pub type SavedDetails = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Behaviour {
     #[serde(rename = "kctl_behaviour")]
     pub version: u32,
-    pub kong: Kong,
+    pub kong: SavedKong,
     /// The tried plugins, with the `VERSION` of their handlers.
     pub plugins: BTreeMap<PluginName, String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -36,11 +36,11 @@ pub struct Behaviour {
     pub configurations: BTreeMap<String, String>,
     /// Errors in timers and outside of requests.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub background_errors: BTreeSet<UncaughtError>,
+    pub background_errors: BTreeSet<SavedError>,
     /// What the plugins send, write and log outside of requests.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub background_outputs: Details,
-    pub groups: Vec<Group>,
+    pub background_outputs: SavedDetails,
+    pub groups: Vec<SavedRequestGroup>,
     /// The last line. YAML that has lost its end is often still valid.
     #[serde(default)]
     pub complete: bool,
@@ -48,7 +48,7 @@ pub struct Behaviour {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Kong {
+pub struct SavedKong {
     pub version: String,
     pub stand_in: bool,
 }
@@ -76,7 +76,7 @@ pub struct Arguments {
 /// A generated request or a probe, followed by its variants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Group {
+pub struct SavedRequestGroup {
     pub plugin: PluginName,
     /// Its name, or else its id.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -117,7 +117,7 @@ pub struct SavedRequest {
     #[serde(default, skip_serializing_if = "is_default")]
     pub series: Option<SavedSeries>,
     /// In the order of sending; the last stands for all later times.
-    pub results: Vec<Effect>,
+    pub results: Vec<SavedEffect>,
 }
 
 /// The requests of a series are sent one after the other, first the repeated one.
@@ -157,7 +157,7 @@ pub enum Meaning {
 /// What a request led to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Effect {
+pub struct SavedEffect {
     pub status: Status,
     /// How many of the next times led to the same.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -172,13 +172,13 @@ pub struct Effect {
     #[serde(default, skip_serializing_if = "is_default")]
     pub answered_by: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub errors: BTreeSet<UncaughtError>,
+    pub errors: BTreeSet<SavedError>,
     /// The details that differ from the control.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub from_plugins: Details,
+    pub from_plugins: SavedDetails,
     /// The other details. Variants leave them out, which keeps the file small.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub from_kong: Details,
+    pub from_kong: SavedDetails,
     #[serde(default, skip_serializing_if = "is_default")]
     pub bypass: Option<Box<SavedBypass>>,
 }
@@ -188,7 +188,7 @@ pub struct Effect {
 #[serde(deny_unknown_fields)]
 pub struct SavedBypass {
     pub skipped: BTreeSet<String>,
-    pub result: Effect,
+    pub result: SavedEffect,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -203,14 +203,14 @@ pub enum Status {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct UncaughtError {
+pub struct SavedError {
     pub plugin: String,
-    pub phase: Phase,
+    pub phase: PluginPhase,
     /// For the reader. It is compared only as a line of the log, because each Kong has its own wording.
     pub message: String,
 }
 
-impl fmt::Display for Kong {
+impl fmt::Display for SavedKong {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.stand_in {
             f.write_str("the stand-in for ")?;

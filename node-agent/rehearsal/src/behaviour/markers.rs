@@ -11,7 +11,7 @@ use regex::Regex;
 
 use super::compile;
 use super::effects::Ending;
-use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::format::{Behaviour, OPTIONAL, REMOVED, SavedDetails, SavedEffect, Status, VARIES};
 use super::names::{find_channel, name_count};
 use crate::details::{Variations, switches_often};
 use crate::outputs::Channel;
@@ -37,7 +37,7 @@ static MEASURED_NAME: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Requests that end alike share their markers. A rare status of the upstream has too few answers
 /// of its own to show a header that a plugin sets by chance, so all its statuses count as one.
-fn generalize(effect: &Effect) -> Ending {
+fn generalize(effect: &SavedEffect) -> Ending {
     let mut ending = effect.ending();
     if matches!(ending.status, Status::Code(_)) && ending.reaches_upstream && !ending.has_thrown {
         ending.status = Status::Code(200);
@@ -70,7 +70,7 @@ impl Markers {
     }
 
     /// Takes the results of one request in both runs.
-    pub fn learn(&mut self, route_id: Option<&str>, first: &[Effect], second: &[Effect]) {
+    pub fn learn(&mut self, route_id: Option<&str>, first: &[SavedEffect], second: &[SavedEffect]) {
         for (one, other) in first.iter().zip(second) {
             if one.ending() != other.ending() {
                 let route_id = route_id.map(str::to_owned);
@@ -86,8 +86,8 @@ impl Markers {
     }
 
     /// Takes the results of one request that was sent many times in a row.
-    pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[Effect]) {
-        if switches_often(repeats.iter().map(Effect::ending)) {
+    pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[SavedEffect]) {
+        if switches_often(repeats.iter().map(SavedEffect::ending)) {
             self.learn(route_id, repeats, &repeats[1..]);
         }
         for channel in Channel::ALL {
@@ -102,7 +102,7 @@ impl Markers {
         }
     }
 
-    fn learn_details(&mut self, one: &Effect, other: &Effect) {
+    fn learn_details(&mut self, one: &SavedEffect, other: &SavedEffect) {
         if one.ending() != other.ending() {
             return;
         }
@@ -113,7 +113,7 @@ impl Markers {
         }
     }
 
-    fn learn_from_markers(&mut self, effect: &Effect) {
+    fn learn_from_markers(&mut self, effect: &SavedEffect) {
         let variations = self.details.entry(generalize(effect)).or_default();
         for (name, value) in &effect.from_plugins {
             if value == OPTIONAL {
@@ -127,7 +127,7 @@ impl Markers {
         }
     }
 
-    pub fn mark(&self, route_id: Option<&str>, effect: &mut Effect) {
+    pub fn mark(&self, route_id: Option<&str>, effect: &mut SavedEffect) {
         if let Some(statuses) = self.statuses.get(&route_id.map(str::to_owned))
             && statuses.contains(&effect.status)
         {
@@ -150,7 +150,7 @@ impl Markers {
     }
 
     /// Joins the outputs that two runs had outside of requests.
-    pub fn mark_background(&self, first: &Details, second: &Details) -> Details {
+    pub fn mark_background(&self, first: &SavedDetails, second: &SavedDetails) -> SavedDetails {
         let mut variations = Variations::default();
         variations.learn(first, second);
         let mut details = first.clone();
@@ -158,7 +158,7 @@ impl Markers {
         details
     }
 
-    fn mark_details(&self, variations: &Variations<String>, details: &mut Details) {
+    fn mark_details(&self, variations: &Variations<String>, details: &mut SavedDetails) {
         for (name, value) in details.iter_mut() {
             let varies = variations.in_value.contains(name) || self.may_vary_later(name, value);
             if varies && value.as_str() != REMOVED {

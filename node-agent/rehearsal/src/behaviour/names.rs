@@ -6,11 +6,11 @@ use regex::Regex;
 use serde_json::{Map, Value};
 
 use super::compile;
-use super::format::Details;
+use super::format::SavedDetails;
 use super::stable::Stabilizer;
-use crate::details::{self, Detail, Part, Receiver};
-use crate::outputs::{Channel, Output, Outputs};
-use crate::run::{Answer, Exchange, Message, UpstreamRequest};
+use crate::details::{self, MessageDetail, MessagePart, Receiver};
+use crate::outputs::{Channel, Outputs, PluginOutput};
+use crate::run::{ClientResponse, Exchange, Message, UpstreamRequest};
 
 pub(super) const CLIENT_HEADER: &str = "client header ";
 pub(super) const CLIENT_BODY: &str = "client body";
@@ -28,7 +28,7 @@ static ID_IN_ERROR: LazyLock<Regex> = LazyLock::new(|| {
 static PRODUCT: LazyLock<Regex> =
     LazyLock::new(|| compile(r"(?:, )?(?:[0-9.]+ )?(?:kong/[0-9][\w.-]*|openresty(?:/[0-9.]+)?)"));
 
-pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> Details {
+pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> SavedDetails {
     let mut exchange = exchange.clone();
     let mut details = take_request_ids(&mut exchange);
     for (detail, value) in details::split(&exchange) {
@@ -38,14 +38,14 @@ pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> Details 
     details
 }
 
-pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> Details {
+pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> SavedDetails {
     // A secret would not be recognised once its line is split into words.
-    let hidden = outputs.list_recorded().iter().map(|output| Output {
+    let hidden = outputs.list_recorded().iter().map(|output| PluginOutput {
         address: stabilizer.hide(&output.address),
         text: stabilizer.hide(output.text.expose()).into(),
         ..output.clone()
     });
-    let mut details = Details::new();
+    let mut details = SavedDetails::new();
     for (detail, value) in details::split_outputs(&Outputs::Recorded(hidden.collect())).iter() {
         let name = name(detail, |text| stabilizer.stabilize_text(text));
         details.insert(name, stabilizer.stabilize_value(value));
@@ -61,17 +61,17 @@ pub(super) fn find_channel(name: &str) -> Option<Channel> {
 }
 
 pub(super) fn name_count(channel: Channel) -> String {
-    name(&Detail::count_of(channel), str::to_owned)
+    name(&MessageDetail::count_of(channel), str::to_owned)
 }
 
 /// Whether the detail tells only if, and how often, the plugins send something.
 pub(super) fn is_count_of_sending(name: &str) -> bool {
     parse_output(name).is_some_and(|detail| {
-        detail.part == Part::Count && detail.receiver != Receiver::Output(Channel::Log)
+        detail.part == MessagePart::Count && detail.receiver != Receiver::Output(Channel::Log)
     })
 }
 
-pub(super) fn build_outputs(details: &Details) -> Outputs {
+pub(super) fn build_outputs(details: &SavedDetails) -> Outputs {
     let parsed = details
         .iter()
         .filter_map(|(name, value)| Some((parse_output(name)?, value.clone())));
@@ -79,24 +79,24 @@ pub(super) fn build_outputs(details: &Details) -> Outputs {
 }
 
 /// Undoes [`name`] for the detail of an output.
-fn parse_output(name: &str) -> Option<Detail> {
+fn parse_output(name: &str) -> Option<MessageDetail> {
     let channel = find_channel(name)?;
     let (_, rest) = name.split_once(' ')?;
     let part = match rest.split_once(' ').unwrap_or((rest, "")) {
-        _ if rest == "body" => Part::Body(String::new()),
-        _ if rest.starts_with("body") => Part::Body(rest.replacen("body", "$", 1)),
-        ("address", _) => Part::Address,
-        ("method", _) => Part::Method,
-        ("path", _) => Part::Path,
-        ("count", _) => Part::Count,
-        ("argument", name) => Part::QueryArgument(name.to_owned()),
-        ("header", name) => Part::Header(name.to_owned()),
-        ("line", line) => Part::Message(line.to_owned()),
-        ("number", place) => Part::Number(place.to_owned()),
+        _ if rest == "body" => MessagePart::Body(String::new()),
+        _ if rest.starts_with("body") => MessagePart::Body(rest.replacen("body", "$", 1)),
+        ("address", _) => MessagePart::Address,
+        ("method", _) => MessagePart::Method,
+        ("path", _) => MessagePart::Path,
+        ("count", _) => MessagePart::Count,
+        ("argument", name) => MessagePart::QueryArgument(name.to_owned()),
+        ("header", name) => MessagePart::Header(name.to_owned()),
+        ("line", line) => MessagePart::Message(line.to_owned()),
+        ("number", place) => MessagePart::Number(place.to_owned()),
         _ => return None,
     };
     let receiver = Receiver::Output(channel);
-    Some(Detail { receiver, part })
+    Some(MessageDetail { receiver, part })
 }
 
 /// Whether Kong puts the detail on its messages anyway, so that no control is needed.
@@ -112,14 +112,14 @@ pub(super) fn remove_product(value: &str) -> String {
     PRODUCT.replace_all(value, "").into_owned()
 }
 
-fn take_request_ids(exchange: &mut Exchange) -> Details {
-    let mut ids = Details::new();
+fn take_request_ids(exchange: &mut Exchange) -> SavedDetails {
+    let mut ids = SavedDetails::new();
     let mut add = |name: String| ids.insert(name, REQUEST_ID.to_owned());
     let upstream = exchange.upstream.as_ref();
     if upstream.is_some_and(|request| has_request_id(&request.message)) {
         add(format!("upstream header {REQUEST_ID_HEADER}"));
     }
-    if let Answer::Response { message, .. } = &mut exchange.answer {
+    if let ClientResponse::Response { message, .. } = &mut exchange.answer {
         if has_request_id(message) {
             add(format!("{CLIENT_HEADER}{REQUEST_ID_HEADER}"));
         }
@@ -137,31 +137,31 @@ fn has_request_id(message: &Message) -> bool {
     headers.any(|(name, _)| name == REQUEST_ID_HEADER)
 }
 
-fn name(detail: &Detail, convert: impl Fn(&str) -> String) -> String {
+fn name(detail: &MessageDetail, convert: impl Fn(&str) -> String) -> String {
     let receiver = match detail.receiver {
         Receiver::Client => "client",
         Receiver::Upstream => "upstream",
         Receiver::Output(channel) => channel.as_str(),
     };
     let (kind, name) = match &detail.part {
-        Part::Address => ("address", ""),
-        Part::Method => ("method", ""),
-        Part::Path => ("path", ""),
-        Part::QueryArgument(name) => ("argument ", name.as_str()),
-        Part::Header(name) => ("header ", name.as_str()),
-        Part::Body(path) => ("body", path.trim_start_matches('$')),
-        Part::Count => ("count", ""),
-        Part::Message(line) => ("line ", line.as_str()),
-        Part::Number(place) => ("number ", place.as_str()),
+        MessagePart::Address => ("address", ""),
+        MessagePart::Method => ("method", ""),
+        MessagePart::Path => ("path", ""),
+        MessagePart::QueryArgument(name) => ("argument ", name.as_str()),
+        MessagePart::Header(name) => ("header ", name.as_str()),
+        MessagePart::Body(path) => ("body", path.trim_start_matches('$')),
+        MessagePart::Count => ("count", ""),
+        MessagePart::Message(line) => ("line ", line.as_str()),
+        MessagePart::Number(place) => ("number ", place.as_str()),
     };
     format!("{receiver} {kind}{}", convert(name))
 }
 
-pub(super) fn build_response(details: &Details) -> Message {
+pub(super) fn build_response(details: &SavedDetails) -> Message {
     build_message(details, "client")
 }
 
-pub(super) fn build_upstream_request(details: &Details) -> UpstreamRequest {
+pub(super) fn build_upstream_request(details: &SavedDetails) -> UpstreamRequest {
     let find = |name: &str| details.get(name).cloned().unwrap_or_default();
     let arguments = select(details, "upstream argument ").into_iter();
     let query = Vec::from_iter(arguments.map(|(name, value)| format!("{name}={value}"))).join("&");
@@ -174,7 +174,7 @@ pub(super) fn build_upstream_request(details: &Details) -> UpstreamRequest {
 }
 
 /// The body becomes a flat JSON object, which the comparison splits into the same details.
-fn build_message(details: &Details, receiver: &str) -> Message {
+fn build_message(details: &SavedDetails, receiver: &str) -> Message {
     let mut fields = Map::new();
     for (path, text) in select(details, &format!("{receiver} body")) {
         let value = serde_json::from_str::<Value>(&text);
@@ -191,7 +191,7 @@ fn build_message(details: &Details, receiver: &str) -> Message {
     }
 }
 
-fn select(details: &Details, prefix: &str) -> Vec<(String, String)> {
+fn select(details: &SavedDetails, prefix: &str) -> Vec<(String, String)> {
     details
         .iter()
         .filter_map(|(name, value)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone())))

@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::compile;
 use super::requests::Missing;
-use super::secrets::Secrets;
+use super::secrets::BehaviourSecrets;
 
 /// Stands for a secret in an encoding that no placeholder can restore.
 const ENCODED_SECRET: &str = "${encoded secret}";
@@ -87,7 +87,7 @@ pub(super) fn remove_encoding(name: &str) -> &str {
     name.split_once('|').map_or(name, |(plain, _)| plain)
 }
 
-impl Secrets {
+impl BehaviourSecrets {
     /// Replaces each secret with `****`.
     pub fn mask(&self, text: &str) -> String {
         let found = self.find_plain_and_encoded(text).into_iter();

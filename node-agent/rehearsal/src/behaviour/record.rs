@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::name::PluginName;
 use kctl_router::entities::row::list_rows;
 
-use super::format::{Arguments, Behaviour, Effect, Group, VERSION};
+use super::format::{Arguments, Behaviour, SavedEffect, SavedRequestGroup, VERSION};
 use super::markers::Markers;
 use super::selection::REPEATS;
 use super::stable::{Stabilizer, digest};
@@ -57,7 +57,7 @@ fn list_effects(
     control: &Run,
     position: usize,
     stabilizer: &Stabilizer<'_>,
-) -> Vec<Effect> {
+) -> Vec<SavedEffect> {
     std::iter::zip(run.exchanges_of(position), control.exchanges_of(position))
         .map(|(exchange, control)| effects::describe(exchange, control, stabilizer))
         .collect()
@@ -68,7 +68,7 @@ fn list_repeats(
     rerun: &Run,
     base: usize,
     stabilizer: &Stabilizer<'_>,
-) -> Vec<Effect> {
+) -> Vec<SavedEffect> {
     let Some(control) = recording.control.exchanges_of(base).first() else {
         return Vec::new();
     };
@@ -81,10 +81,10 @@ fn list_repeats(
 
 fn build_groups(
     recording: &Recording<'_>,
-    all_results: Vec<Vec<Effect>>,
+    all_results: Vec<Vec<SavedEffect>>,
     markers: &Markers,
-) -> Vec<Group> {
-    let mut groups = Vec::<Group>::new();
+) -> Vec<SavedRequestGroup> {
+    let mut groups = Vec::<SavedRequestGroup>::new();
     for (position, mut results) in all_results.into_iter().enumerate() {
         let request = &recording.plan.requests[position];
         let route_id = find_route_id(recording, position);
@@ -108,7 +108,7 @@ fn build_groups(
     groups
 }
 
-fn merge_equal_results(results: &mut Vec<Effect>) {
+fn merge_equal_results(results: &mut Vec<SavedEffect>) {
     results.dedup_by(|next, kept| {
         next.repeats = kept.repeats;
         let is_equal = next == kept;
@@ -121,7 +121,7 @@ fn merge_equal_results(results: &mut Vec<Effect>) {
     }
 }
 
-fn drop_kongs_details(effect: &mut Effect) {
+fn drop_kongs_details(effect: &mut SavedEffect) {
     effect.from_kong.clear();
     if let Some(bypass) = &mut effect.bypass {
         drop_kongs_details(&mut bypass.result);

@@ -3,13 +3,16 @@
 use kctl_protocol::probe::Probe;
 
 use super::format::{
-    Behaviour, Effect, Group, Meaning, SavedReply, SavedRequest, SavedSeries, ServiceReply,
+    Behaviour, Meaning, SavedEffect, SavedReply, SavedRequest, SavedRequestGroup, SavedSeries,
+    ServiceReply,
 };
-use super::secrets::Secrets;
+use super::secrets::BehaviourSecrets;
 use super::selection::find_turn;
-use crate::explore::{self, Series, Variant};
-use crate::plan::{Holder, InventedCredential, Origin, Plan, Request, Sample};
-use crate::stubs::{Reply, ServiceAnswer, StubAnswers};
+use crate::explore::{self, RequestSeries, Variant};
+use crate::plan::{
+    ClientKind, InventedCredential, PlannedRequest, RehearsalPlan, RequestOrigin, Sample,
+};
+use crate::stubs::{ServiceAnswer, StubAnswers, StubReply};
 
 /// What the saved requests need, and the present gateway lacks.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,7 +25,7 @@ pub enum Missing {
 /// The requests of a file on the present gateway.
 #[derive(Debug)]
 pub struct Restored<'a> {
-    pub plan: Plan,
+    pub plan: RehearsalPlan,
     pub(super) behaviour: &'a Behaviour,
     /// One for each request of the plan.
     pub(super) expectations: Vec<Expectation<'a>>,
@@ -31,12 +34,12 @@ pub struct Restored<'a> {
 #[derive(Debug)]
 pub(super) struct Expectation<'a> {
     pub route_id: Option<String>,
-    pub results: &'a [Effect],
+    pub results: &'a [SavedEffect],
 }
 
 /// Starts the group of `base`, without any request.
-pub(super) fn save_group(base: &Request, route: Option<String>) -> Group {
-    Group {
+pub(super) fn save_group(base: &PlannedRequest, route: Option<String>) -> SavedRequestGroup {
+    SavedRequestGroup {
         plugin: base.plugin.clone(),
         route,
         probe: base.is_probe(),
@@ -52,9 +55,9 @@ pub(super) fn save_group(base: &Request, route: Option<String>) -> Group {
 }
 
 pub(super) fn save_request(
-    request: &Request,
-    results: Vec<Effect>,
-    secrets: &Secrets,
+    request: &PlannedRequest,
+    results: Vec<SavedEffect>,
+    secrets: &BehaviourSecrets,
 ) -> SavedRequest {
     let upstream = &request.stubs.upstream;
     SavedRequest {
@@ -64,7 +67,8 @@ pub(super) fn save_request(
         headers: save_headers(&request.head.headers, secrets),
         body: secrets.hide(&request.body),
         expected_status: request.head.status,
-        upstream_answers: (*upstream != Reply::default()).then(|| save_reply(upstream, secrets)),
+        upstream_answers: (*upstream != StubReply::default())
+            .then(|| save_reply(upstream, secrets)),
         service_answers: save_service(&request.stubs.service, secrets),
         series: request.series().map(|series| SavedSeries {
             id: u16::try_from(series.id).unwrap_or(u16::MAX),
@@ -74,7 +78,7 @@ pub(super) fn save_request(
     }
 }
 
-fn save_service(answer: &ServiceAnswer, secrets: &Secrets) -> Option<ServiceReply> {
+fn save_service(answer: &ServiceAnswer, secrets: &BehaviourSecrets) -> Option<ServiceReply> {
     let (meaning, reply) = match answer {
         ServiceAnswer::Refuses => return None,
         ServiceAnswer::Fails(reply) => (Meaning::Fails, reply),
@@ -87,7 +91,7 @@ fn save_service(answer: &ServiceAnswer, secrets: &Secrets) -> Option<ServiceRepl
     })
 }
 
-fn save_reply(reply: &Reply, secrets: &Secrets) -> SavedReply {
+fn save_reply(reply: &StubReply, secrets: &BehaviourSecrets) -> SavedReply {
     SavedReply {
         name: secrets.mask(&reply.label),
         status: reply.status,
@@ -96,7 +100,7 @@ fn save_reply(reply: &Reply, secrets: &Secrets) -> SavedReply {
     }
 }
 
-fn save_headers(headers: &[(String, String)], secrets: &Secrets) -> Vec<String> {
+fn save_headers(headers: &[(String, String)], secrets: &BehaviourSecrets) -> Vec<String> {
     headers
         .iter()
         .map(|(name, value)| secrets.hide(&format!("{name}: {value}")))
@@ -106,8 +110,8 @@ fn save_headers(headers: &[(String, String)], secrets: &Secrets) -> Vec<String> 
 /// Replaces the requests of the `present` plan with the saved ones.
 pub fn restore_plan<'a>(
     behaviour: &'a Behaviour,
-    present: &Plan,
-    secrets: &Secrets,
+    present: &RehearsalPlan,
+    secrets: &BehaviourSecrets,
 ) -> Result<Restored<'a>, Missing> {
     let mut pairs = Vec::new();
     for (base, group) in behaviour.groups.iter().enumerate() {
@@ -127,7 +131,7 @@ pub fn restore_plan<'a>(
     }
     pairs.sort_by_key(|(request, _)| find_turn(request));
     let (requests, expectations) = pairs.into_iter().unzip();
-    let plan = Plan {
+    let plan = RehearsalPlan {
         requests,
         omits_outputs: behaviour.version < 2,
         ..present.clone()
@@ -139,8 +143,8 @@ pub fn restore_plan<'a>(
     })
 }
 
-fn restore_series(saved: SavedSeries) -> Series {
-    Series {
+fn restore_series(saved: SavedSeries) -> RequestSeries {
+    RequestSeries {
         id: saved.id.into(),
         times: saved.times.into(),
         // The saved name has it.
@@ -148,7 +152,11 @@ fn restore_series(saved: SavedSeries) -> Series {
     }
 }
 
-fn find_route(group: &Group, present: &Plan, secrets: &Secrets) -> Result<Option<String>, Missing> {
+fn find_route(
+    group: &SavedRequestGroup,
+    present: &RehearsalPlan,
+    secrets: &BehaviourSecrets,
+) -> Result<Option<String>, Missing> {
     let Some(saved) = &group.route else {
         return Ok(None);
     };
@@ -163,18 +171,22 @@ fn find_route(group: &Group, present: &Plan, secrets: &Secrets) -> Result<Option
     }
 }
 
-fn restore_origin(group: &Group, route_id: Option<&str>, present: &Plan) -> Origin {
+fn restore_origin(
+    group: &SavedRequestGroup,
+    route_id: Option<&str>,
+    present: &RehearsalPlan,
+) -> RequestOrigin {
     if group.probe {
-        return Origin::Probe;
+        return RequestOrigin::Probe;
     }
     let route_id = route_id.unwrap_or_default();
     let planned = present
         .requests
         .iter()
         .filter(|request| request.plugin == group.plugin)
-        .filter_map(Request::sample)
+        .filter_map(PlannedRequest::sample)
         .find(|sample| sample.route_id == route_id && sample.consumer_id == group.consumer);
-    Origin::Generated(Sample {
+    RequestOrigin::Generated(Sample {
         route_id: route_id.to_owned(),
         consumer_id: group.consumer.clone(),
         is_spare: planned.is_some_and(|sample| sample.is_spare),
@@ -183,18 +195,18 @@ fn restore_origin(group: &Group, route_id: Option<&str>, present: &Plan) -> Orig
 }
 
 fn restore_request(
-    group: &Group,
-    origin: Origin,
+    group: &SavedRequestGroup,
+    origin: RequestOrigin,
     saved: &SavedRequest,
-    secrets: &Secrets,
-) -> Result<Request, Missing> {
+    secrets: &BehaviourSecrets,
+) -> Result<PlannedRequest, Missing> {
     let credentials = group.credentials.iter().map(|plugin| InventedCredential {
         plugin: plugin.clone(),
         // Only the explorer needs them.
         inputs: Vec::new(),
-        holder: Holder::Usual,
+        holder: ClientKind::Usual,
     });
-    Ok(Request {
+    Ok(PlannedRequest {
         plugin: group.plugin.clone(),
         origin,
         head: Probe {
@@ -211,7 +223,7 @@ fn restore_request(
     })
 }
 
-fn restore_stubs(saved: &SavedRequest, secrets: &Secrets) -> Result<StubAnswers, Missing> {
+fn restore_stubs(saved: &SavedRequest, secrets: &BehaviourSecrets) -> Result<StubAnswers, Missing> {
     let mut stubs = StubAnswers::default();
     if let Some(reply) = &saved.upstream_answers {
         stubs.upstream = restore_reply(reply, secrets)?;
@@ -227,8 +239,8 @@ fn restore_stubs(saved: &SavedRequest, secrets: &Secrets) -> Result<StubAnswers,
     Ok(stubs)
 }
 
-fn restore_reply(saved: &SavedReply, secrets: &Secrets) -> Result<Reply, Missing> {
-    Ok(Reply {
+fn restore_reply(saved: &SavedReply, secrets: &BehaviourSecrets) -> Result<StubReply, Missing> {
+    Ok(StubReply {
         status: saved.status,
         headers: restore_headers(&saved.headers, secrets)?,
         body: secrets.fill_request(&saved.body)?,
@@ -236,7 +248,10 @@ fn restore_reply(saved: &SavedReply, secrets: &Secrets) -> Result<Reply, Missing
     })
 }
 
-fn restore_headers(lines: &[String], secrets: &Secrets) -> Result<Vec<(String, String)>, Missing> {
+fn restore_headers(
+    lines: &[String],
+    secrets: &BehaviourSecrets,
+) -> Result<Vec<(String, String)>, Missing> {
     let mut headers = Vec::new();
     for line in lines {
         let line = secrets.fill_request(line)?;

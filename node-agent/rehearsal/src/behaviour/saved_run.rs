@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::name::{PluginName, is_bundled};
 use serde::Serialize;
 
-use super::format::{Behaviour, Details, Effect, OPTIONAL, REMOVED, Status, VARIES};
+use super::format::{Behaviour, OPTIONAL, REMOVED, SavedDetails, SavedEffect, Status, VARIES};
 use super::names::{self, CLIENT_BODY};
 use super::record::list_versions;
 use super::requests::Expectation;
@@ -15,8 +15,8 @@ use super::{Recording, effects};
 use crate::details::list_all;
 use crate::explore;
 use crate::outputs::{Channel, Outputs};
-use crate::plan::Request;
-use crate::run::{Answer, Bypass, Call, Exchange, Lines, LoadedPlugin, Run};
+use crate::plan::PlannedRequest;
+use crate::run::{Bypass, Call, ClientResponse, Exchange, Lines, ObservedPlugin, Run};
 
 /// Secrets appear as their placeholders. `None` stands for an absent detail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -79,8 +79,8 @@ impl<'a> RunReader<'a> {
     /// Returns the former exchange and the new one.
     fn read_exchange(
         &mut self,
-        request: &Request,
-        saved: &Effect,
+        request: &PlannedRequest,
+        saved: &SavedEffect,
         exchange: &Exchange,
         control: &Exchange,
     ) -> (Exchange, Exchange) {
@@ -155,7 +155,12 @@ impl<'a> RunReader<'a> {
     }
 
     /// Returns whether chance or Kong has given the request another ending, and notes the latter.
-    fn excuse_ending(&mut self, request: &Request, saved: &Effect, now: &Effect) -> bool {
+    fn excuse_ending(
+        &mut self,
+        request: &PlannedRequest,
+        saved: &SavedEffect,
+        now: &SavedEffect,
+    ) -> bool {
         if saved.ending() == now.ending() {
             return false;
         }
@@ -179,7 +184,12 @@ impl<'a> RunReader<'a> {
     }
 
     /// Gives the former `details` the values that the plugins have changed since.
-    fn apply_changes(&mut self, saved: &Effect, now: &Effect, details: &mut Details) {
+    fn apply_changes(
+        &mut self,
+        saved: &SavedEffect,
+        now: &SavedEffect,
+        details: &mut SavedDetails,
+    ) {
         for name in BTreeSet::from_iter(saved.from_plugins.keys().chain(now.from_plugins.keys())) {
             let is_kongs = is_worded_by_kong(name, saved, now);
             self.apply_change(name, now.find_detail(name), is_kongs, details);
@@ -191,7 +201,7 @@ impl<'a> RunReader<'a> {
         name: &str,
         new: Option<&str>,
         is_kongs: bool,
-        details: &mut Details,
+        details: &mut SavedDetails,
     ) {
         let former = details.get(name).map(String::as_str);
         let channel = names::find_channel(name);
@@ -213,7 +223,7 @@ impl<'a> RunReader<'a> {
         };
     }
 
-    fn note_kongs_details(&mut self, saved: &Effect, now: &Effect) {
+    fn note_kongs_details(&mut self, saved: &SavedEffect, now: &SavedEffect) {
         for name in list_all(&saved.from_kong, &now.from_kong) {
             let is_of_plugins =
                 saved.from_plugins.contains_key(name) || now.from_plugins.contains_key(name);
@@ -249,10 +259,10 @@ impl<'a> RunReader<'a> {
 /// Both runs list the same plugins in the same order, because Kong may change the priorities of its
 /// own. A new order counts by its effects.
 fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
-    let plugins = versions.iter().map(|(name, version)| LoadedPlugin {
+    let plugins = versions.iter().map(|(name, version)| ObservedPlugin {
         name: name.to_string(),
         version: version.clone(),
-        ..LoadedPlugin::default()
+        ..ObservedPlugin::default()
     });
     Run {
         plugins: plugins.collect(),
@@ -261,7 +271,7 @@ fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
 }
 
 /// The result for each time that a request is sent. The last one repeats endlessly.
-fn expand_repeats(results: &[Effect]) -> impl Iterator<Item = &Effect> {
+fn expand_repeats(results: &[SavedEffect]) -> impl Iterator<Item = &SavedEffect> {
     results
         .iter()
         .flat_map(|result| std::iter::repeat_n(result, usize::from(result.repeats) + 1))
@@ -269,7 +279,7 @@ fn expand_repeats(results: &[Effect]) -> impl Iterator<Item = &Effect> {
 }
 
 /// Of an output that depends on chance, a file has nothing but an optional count.
-fn is_sampled(channel: Channel, details: &Details) -> bool {
+fn is_sampled(channel: Channel, details: &SavedDetails) -> bool {
     let on_channel = details
         .iter()
         .filter(|(name, _)| names::find_channel(name) == Some(channel));
@@ -278,9 +288,9 @@ fn is_sampled(channel: Channel, details: &Details) -> bool {
 
 /// Whether the detail belongs to a message of Kong that the control cannot show: the tried plugins
 /// have made one of Kong's plugins answer, or they pass on the error of a function.
-fn is_worded_by_kong(name: &str, saved: &Effect, now: &Effect) -> bool {
+fn is_worded_by_kong(name: &str, saved: &SavedEffect, now: &SavedEffect) -> bool {
     let is_message = name.starts_with(CLIENT_BODY) || name == "client header www-authenticate";
-    let has_kongs_words = |effect: &Effect| {
+    let has_kongs_words = |effect: &SavedEffect| {
         effect.answered_by.as_deref().is_some_and(is_bundled)
             || (matches!(effect.status, Status::Code(500..)) && !effect.reaches_upstream)
             || effect
@@ -299,7 +309,7 @@ fn note(changes: &mut ChangedValues, name: &str, saved: Option<&str>, now: Optio
         });
 }
 
-fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
+fn build_exchange(effect: &SavedEffect, details: &SavedDetails) -> Exchange {
     let errors = effect.errors.iter().map(|error| Call {
         plugin: error.plugin.clone(),
         phase: error.phase,
@@ -313,13 +323,13 @@ fn build_exchange(effect: &Effect, details: &Details) -> Exchange {
     });
     Exchange {
         answer: match effect.status {
-            Status::Code(status) => Answer::Response {
+            Status::Code(status) => ClientResponse::Response {
                 status,
                 message: names::build_response(details),
             },
-            Status::Incomplete => Answer::Broken,
-            Status::Timeout => Answer::TimedOut,
-            Status::Crash => Answer::Crashed,
+            Status::Incomplete => ClientResponse::Broken,
+            Status::Timeout => ClientResponse::TimedOut,
+            Status::Crash => ClientResponse::Crashed,
         },
         upstream: effect
             .reaches_upstream

@@ -15,10 +15,10 @@ use kctl_router::entities::row::{list_rows, sort_fields};
 use regex::Regex;
 use serde_json::Value;
 
-use self::field::{Field, Secrecy, is_marked};
+use self::field::{Secrecy, SecretPosition, is_marked};
 use super::placeholders::{Spelling, list_spellings};
 use crate::explore::list_derived_values;
-use crate::plan::{Plan, Request};
+use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::planner::INVENTED_TAG;
 
 /// The attributes of a schema's fields, by paths such as `config.targets[].key`.
@@ -36,7 +36,7 @@ static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| compile(r#""(?:[^"\\]|\\.
 static PLAIN_WORD: LazyLock<Regex> = LazyLock::new(|| compile("^[a-z]{4,15}$"));
 
 #[derive(Default)]
-pub struct Secrets {
+pub struct BehaviourSecrets {
     /// If two have the same text, the first counts.
     pub(super) spellings: Vec<Spelling>,
     pub(super) finder: Finder,
@@ -47,16 +47,16 @@ pub struct Secrets {
     unused_variables: BTreeSet<String>,
 }
 
-impl fmt::Debug for Secrets {
+impl fmt::Debug for BehaviourSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.values_by_name.keys()).finish()
     }
 }
 
-impl Secrets {
+impl BehaviourSecrets {
     /// `schemas` has an entry for each tried plugin. Without a schema, all its fields are secret.
     pub fn collect(
-        plan: &Plan,
+        plan: &RehearsalPlan,
         schemas: &BTreeMap<&str, Option<&SchemaFields>>,
         variables: &BTreeMap<String, String>,
     ) -> Self {
@@ -64,13 +64,13 @@ impl Secrets {
         for row in list_rows(&plan.document, "plugins") {
             let plugin = row["name"].as_str().unwrap_or_default();
             let config = match schemas.get(plugin).copied() {
-                Some(Some(schema)) => Field {
+                Some(Some(schema)) => SecretPosition {
                     schema,
                     path: "config".into(),
                     secrecy: Secrecy::Public,
                 },
-                Some(None) => Field::without_schema(Secrecy::Certain),
-                None => Field::without_schema(Secrecy::Public),
+                Some(None) => SecretPosition::without_schema(Secrecy::Certain),
+                None => SecretPosition::without_schema(Secrecy::Public),
             };
             let scope = name_scope(&plan.document, row, variables);
             // A deeper name may be the key of a map, and so a secret itself.
@@ -97,7 +97,7 @@ impl Secrets {
     }
 
     /// Whether a variant has a value that gives a secret away, and that a comparison cannot restore.
-    pub(super) fn are_revealed_by(&self, request: &Request) -> bool {
+    pub(super) fn are_revealed_by(&self, request: &PlannedRequest) -> bool {
         let mut values = request
             .variant
             .iter()
@@ -133,8 +133,8 @@ impl Secrets {
         }
     }
 
-    fn add_probe(&mut self, probe: &Request) {
-        let public = Field::without_schema(Secrecy::Public);
+    fn add_probe(&mut self, probe: &PlannedRequest) {
+        let public = SecretPosition::without_schema(Secrecy::Public);
         for (name, value) in &probe.head.headers {
             self.add_text(
                 &format!("--probe-header {name}"),
@@ -164,10 +164,14 @@ impl Secrets {
     }
 
     fn add_all(&mut self, name: &str, value: &Value) {
-        self.add_value(name, &Field::without_schema(Secrecy::Certain), value);
+        self.add_value(
+            name,
+            &SecretPosition::without_schema(Secrecy::Certain),
+            value,
+        );
     }
 
-    fn add_value(&mut self, name: &str, field: &Field<'_>, value: &Value) {
+    fn add_value(&mut self, name: &str, field: &SecretPosition<'_>, value: &Value) {
         match value {
             Value::Null | Value::Bool(_) => {}
             Value::String(_) if is_vault_reference(value) => {}
@@ -221,7 +225,7 @@ impl Secrets {
 
 /// The words that only the explorer has put into requests and answers, such as `authenticated`.
 /// They get no placeholder, or the file would need every consumer that has one as its key.
-fn list_invented_words(plan: &Plan) -> BTreeSet<String> {
+fn list_invented_words(plan: &RehearsalPlan) -> BTreeSet<String> {
     let mut invented = BTreeSet::new();
     let mut given = BTreeSet::new();
     for request in &plan.requests {

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::effects::Ending;
-use super::secrets::Secrets;
+use super::secrets::BehaviourSecrets;
 use crate::explore::Variant;
-use crate::plan::{Plan, Request};
-use crate::run::{Answer, Exchange, Lines, Run};
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::{ClientResponse, Exchange, Lines, Run};
 use crate::stubs::Stage;
 
 /// Variants that showed nothing new fill the file up to this number. Another Kong may treat an
@@ -32,7 +32,11 @@ enum Fact<'a> {
 }
 
 /// Returns the explored plan with fewer variants, in the order in which a file sends them.
-pub fn select_requests(explored: &Plan, run: &Run, secrets: &Secrets) -> Plan {
+pub fn select_requests(
+    explored: &RehearsalPlan,
+    run: &Run,
+    secrets: &BehaviourSecrets,
+) -> RehearsalPlan {
     let mut facts = BTreeSet::new();
     let mut likes = BTreeMap::<(&Lines, Ending), usize>::new();
     let mut chosen = BTreeSet::new();
@@ -69,14 +73,14 @@ pub fn select_requests(explored: &Plan, run: &Run, secrets: &Secrets) -> Plan {
 }
 
 /// The plan for the second run of a save. It has repeats of the first requests at its end.
-pub fn add_repeats(selected: &Plan) -> Plan {
+pub fn add_repeats(selected: &RehearsalPlan) -> RehearsalPlan {
     let mut plan = selected.clone();
     let bases = selected
         .requests
         .iter()
         .take_while(|request| request.variant.is_none());
     for (position, base) in bases.enumerate().take(REPEATED_BASES) {
-        let repeat = Request {
+        let repeat = PlannedRequest {
             variant: Some(Variant::of(position)),
             ..base.clone()
         };
@@ -85,7 +89,7 @@ pub fn add_repeats(selected: &Plan) -> Plan {
     plan
 }
 
-fn keep_variants(explored: &Plan, positions: &BTreeSet<usize>) -> Plan {
+fn keep_variants(explored: &RehearsalPlan, positions: &BTreeSet<usize>) -> RehearsalPlan {
     let mut plan = explored.clone();
     plan.requests.retain(|request| request.variant.is_none());
     plan.requests.extend(
@@ -98,7 +102,7 @@ fn keep_variants(explored: &Plan, positions: &BTreeSet<usize>) -> Plan {
 }
 
 /// Sorts the requests of a file: first the bases, then the series and the variants of each stage.
-pub(super) fn find_turn(request: &Request) -> Option<impl Ord + use<>> {
+pub(super) fn find_turn(request: &PlannedRequest) -> Option<impl Ord + use<>> {
     let variant = request.variant.as_ref()?;
     let series = request
         .series()
@@ -113,15 +117,17 @@ pub(super) fn find_turn(request: &Request) -> Option<impl Ord + use<>> {
 
 /// A hang or a crash would end each replay. A request without a route tests nothing.
 fn is_repeatable(exchange: &Exchange) -> bool {
-    !matches!(exchange.answer, Answer::TimedOut | Answer::Crashed)
-        && (exchange.route_id.is_some() || exchange.answered_by().is_some())
+    !matches!(
+        exchange.answer,
+        ClientResponse::TimedOut | ClientResponse::Crashed
+    ) && (exchange.route_id.is_some() || exchange.answered_by().is_some())
 }
 
-fn is_same(one: &Request, other: &Request) -> bool {
+fn is_same(one: &PlannedRequest, other: &PlannedRequest) -> bool {
     one.head == other.head && one.body == other.body && one.stubs == other.stubs
 }
 
-fn list_facts<'a>(request: &Request, exchange: &'a Exchange) -> Vec<Fact<'a>> {
+fn list_facts<'a>(request: &PlannedRequest, exchange: &'a Exchange) -> Vec<Fact<'a>> {
     let mut facts = vec![Fact::Ended {
         route: exchange.route_id.as_deref(),
         stage: request.stubs.service.stage(),

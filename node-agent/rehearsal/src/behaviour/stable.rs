@@ -8,7 +8,7 @@ use regex::{Captures, Regex};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::secrets::Secrets;
+use super::secrets::BehaviourSecrets;
 use super::{Recording, compile};
 
 /// A longer value is saved as its size and digest.
@@ -43,7 +43,7 @@ static PLUGINS_DIR: LazyLock<Regex> = LazyLock::new(|| compile(r#"[^\s"'{}]*/kon
 static ADDRESS: LazyLock<Regex> = LazyLock::new(|| compile(r"0x[0-9a-f]{8,}"));
 
 pub(super) struct Stabilizer<'a> {
-    secrets: &'a Secrets,
+    secrets: &'a BehaviourSecrets,
     /// The gateway, the requests and the code. A date or an id from there is a constant.
     given: String,
 }

@@ -10,12 +10,14 @@ use kctl_protocol::probe::Probe;
 use kctl_protocol::rehearsal::IntendedEffects;
 use serde_json::{Value, json};
 
-use super::format::{Arguments, Behaviour, Kong};
-use super::{Comparison, Recording, SchemaFields, Secrets, compare, record, restore_plan};
+use super::format::{Arguments, Behaviour, SavedKong};
+use super::{
+    BehaviourComparison, BehaviourSecrets, Recording, SchemaFields, compare, record, restore_plan,
+};
 use crate::explore::Variant;
 use crate::outputs::Outputs;
-use crate::plan::{Origin, Plan, Request, Route};
-use crate::run::{Answer, Call, Exchange, Lines, Message, Run, UpstreamRequest};
+use crate::plan::{PlannedRequest, PlannedRoute, RehearsalPlan, RequestOrigin};
+use crate::run::{Call, ClientResponse, Exchange, Lines, Message, Run, UpstreamRequest};
 use crate::stubs::StubAnswers;
 
 const OLD_KONG: &str = "3.4.2";
@@ -24,22 +26,22 @@ const KEY: &str = "Open/Sesame";
 const VARIANT_PATH: &str = "/variant";
 
 /// Changes what Kong alone would do with a request.
-type Plugin<'a> = &'a dyn Fn(&Request, &mut Exchange);
+type Plugin<'a> = &'a dyn Fn(&PlannedRequest, &mut Exchange);
 
 /// One route with the plugin `guard`, a probe, and a variant of it.
 struct Gateway {
-    kong: Kong,
+    kong: SavedKong,
     plugins: BTreeSet<PluginName>,
-    plan: Plan,
+    plan: RehearsalPlan,
     intended: IntendedEffects,
 }
 
 impl Gateway {
     fn on(version: &str) -> Self {
         let plugin = PluginName::parse("guard").unwrap();
-        let probe = Request {
+        let probe = PlannedRequest {
             plugin: plugin.clone(),
-            origin: Origin::Probe,
+            origin: RequestOrigin::Probe,
             head: Probe::parse("/", "", &[], 0).unwrap(),
             body: String::new(),
             is_https: false,
@@ -50,21 +52,21 @@ impl Gateway {
         let mut variant = probe.clone();
         variant.head.path = VARIANT_PATH.into();
         variant.variant = Some(Variant::of(0));
-        let route = Route {
+        let route = PlannedRoute {
             label: "pay".into(),
-            ..Route::default()
+            ..PlannedRoute::default()
         };
         Self {
-            kong: Kong {
+            kong: SavedKong {
                 version: version.into(),
                 stand_in: false,
             },
             plugins: [plugin].into(),
-            plan: Plan {
+            plan: RehearsalPlan {
                 document: json!({"plugins": [{"name": "guard", "config": {"key": KEY}}]}),
                 routes: [("1".into(), route)].into(),
                 requests: vec![probe, variant],
-                ..Plan::default()
+                ..RehearsalPlan::default()
             },
             intended: IntendedEffects::default(),
         }
@@ -76,18 +78,18 @@ impl Gateway {
         gateway
     }
 
-    fn collect_secrets(&self) -> Secrets {
+    fn collect_secrets(&self) -> BehaviourSecrets {
         let fields = json!({"config.marked[].a": {"encrypted": true}, "config.keys{}": {}});
         let schema: SchemaFields = serde_json::from_value(fields).unwrap();
         let variables = BTreeMap::from([("DECK_TENANT".to_owned(), "from-deck".to_owned())]);
-        Secrets::collect(
+        BehaviourSecrets::collect(
             &self.plan,
             &BTreeMap::from([("guard", Some(&schema))]),
             &variables,
         )
     }
 
-    fn run(&self, plan: &Plan, plugin: Plugin<'_>) -> Run {
+    fn run(&self, plan: &RehearsalPlan, plugin: Plugin<'_>) -> Run {
         let mut run = Run::default();
         for (position, request) in plan.requests.iter().enumerate() {
             let mut exchange = self.proxy(request);
@@ -97,13 +99,13 @@ impl Gateway {
         run
     }
 
-    fn proxy(&self, request: &Request) -> Exchange {
+    fn proxy(&self, request: &PlannedRequest) -> Exchange {
         let message = Message {
             headers: vec![("via".into(), format!("kong/{}", self.kong.version))],
             body: request.stubs.upstream.body.clone().into_bytes(),
         };
         Exchange {
-            answer: Answer::Response {
+            answer: ClientResponse::Response {
                 status: 200,
                 message,
             },
@@ -131,7 +133,7 @@ impl Gateway {
 
     fn observe<T>(
         &self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         plugin: Plugin<'_>,
         examine: impl FnOnce(&Recording<'_>) -> T,
     ) -> T {
@@ -153,7 +155,7 @@ impl Gateway {
         behaviour.to_yaml().unwrap()
     }
 
-    fn compare(&self, file: &str, plugin: Plugin<'_>) -> Comparison {
+    fn compare(&self, file: &str, plugin: Plugin<'_>) -> BehaviourComparison {
         let behaviour = Behaviour::parse(file).unwrap();
         let restored = restore_plan(&behaviour, &self.plan, &self.collect_secrets()).unwrap();
         self.observe(&restored.plan, plugin, |recording| {
@@ -162,30 +164,30 @@ impl Gateway {
     }
 }
 
-fn pass(_: &Request, _: &mut Exchange) {}
+fn pass(_: &PlannedRequest, _: &mut Exchange) {}
 
 /// A plugin that sends `value` in the header `x-a`.
-fn send(value: &str) -> impl Fn(&Request, &mut Exchange) {
+fn send(value: &str) -> impl Fn(&PlannedRequest, &mut Exchange) {
     move |_, exchange| {
-        if let Answer::Response { message, .. } = &mut exchange.answer {
+        if let ClientResponse::Response { message, .. } = &mut exchange.answer {
             message.headers.push(("x-a".into(), value.into()));
         }
     }
 }
 
-fn exit(status: u16, body: &str) -> impl Fn(&Request, &mut Exchange) {
+fn exit(status: u16, body: &str) -> impl Fn(&PlannedRequest, &mut Exchange) {
     move |_, exchange| {
         let message = Message {
             headers: Vec::new(),
             body: body.into(),
         };
-        exchange.answer = Answer::Response { status, message };
+        exchange.answer = ClientResponse::Response { status, message };
         exchange.upstream = None;
         exchange.calls[0].has_answered = true;
     }
 }
 
-fn throw_for_variant(request: &Request, exchange: &mut Exchange) {
+fn throw_for_variant(request: &PlannedRequest, exchange: &mut Exchange) {
     if request.head.path == VARIANT_PATH {
         exit(500, "")(request, exchange);
         exchange.calls[0].error = Some("/tmp/kong/plugins/guard/handler.lua:7: gone".into());

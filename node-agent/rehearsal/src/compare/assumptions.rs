@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::run::Need;
+use crate::run::MissingPart;
 use crate::stubs::ServiceAnswer;
 
 pub(super) type Assumptions = BTreeSet<Assumption>;
@@ -20,12 +20,12 @@ pub(super) enum Assumption {
     },
     Lacks {
         plugin: String,
-        need: Need,
+        need: MissingPart,
     },
     /// The plugin may have failed to fetch its keys or rules.
     LacksInBackground {
         plugin: String,
-        need: Need,
+        need: MissingPart,
     },
     /// A plugin of the real route was skipped, left out, or had no server.
     Without(String),
@@ -66,7 +66,7 @@ impl Assumption {
         match self {
             // The scratch Kong has a value of its own.
             Self::Lacks { need, .. } | Self::LacksInBackground { need, .. }
-                if *need == Need::Setting =>
+                if *need == MissingPart::Setting =>
             {
                 None
             }
@@ -90,14 +90,14 @@ impl Assumption {
 }
 
 /// Whether the need is for something outside of Kong's worker, rather than a fact of one request.
-pub(super) fn is_resource(need: Need) -> bool {
+pub(super) fn is_resource(need: MissingPart) -> bool {
     matches!(
         need,
-        Need::Network
-            | Need::Service
-            | Need::Database
-            | Need::Files
-            | Need::Variable
-            | Need::Setting
+        MissingPart::Network
+            | MissingPart::Service
+            | MissingPart::Database
+            | MissingPart::Files
+            | MissingPart::Variable
+            | MissingPart::Setting
     )
 }

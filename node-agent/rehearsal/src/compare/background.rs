@@ -9,7 +9,7 @@ use super::findings::{Change, Findings};
 use super::outputs::{self, Side};
 use super::upgrade::Upgrade;
 use super::{blame, errors, evidence};
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 use crate::run::{Call, Run};
 
 const PLACE: &str = "outside of requests";
@@ -35,7 +35,7 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
 
 /// Warns of new errors in the plugins that a change leaves alone. They may use a removed plugin.
 pub(super) fn compare_other_plugins(
-    plan: &Plan,
+    plan: &RehearsalPlan,
     former: &[Run],
     new: &[Run],
     findings: &mut Findings,

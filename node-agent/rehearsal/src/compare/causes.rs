@@ -7,9 +7,9 @@ use kctl_protocol::rehearsal::Difference;
 use super::findings::{Cause, Finding, Quote};
 use super::report::{count, shorten};
 use super::secrets::Mask;
-use crate::details::Part;
+use crate::details::MessagePart;
 use crate::explore;
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 use crate::stubs::StubAnswers;
 
 const MAX_NAMED_ROUTES: usize = 10;
@@ -32,7 +32,7 @@ enum Audience {
 }
 
 /// Returns the most severe group first.
-pub(super) fn group(plan: &Plan, findings: Vec<Finding>) -> Vec<Group> {
+pub(super) fn group(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Group> {
     let mut by_cause = BTreeMap::<Cause, Vec<Finding>>::new();
     for finding in findings {
         let cause = finding.change.cause.clone();
@@ -62,7 +62,7 @@ pub(super) fn group(plan: &Plan, findings: Vec<Finding>) -> Vec<Group> {
 
 /// A line with two statuses names one request for all its routes. So a route that changes only for
 /// consumers gets another line than a route that changes for everybody.
-fn split_by_audience(plan: &Plan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
+fn split_by_audience(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
     let has_statuses = findings
         .iter()
         .all(|finding| matches!(finding.change.cause, Cause::Replaced(..)));
@@ -85,7 +85,7 @@ fn split_by_audience(plan: &Plan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
     by_audience.into_values().collect()
 }
 
-fn find_audience(plan: &Plan, finding: &Finding) -> Audience {
+fn find_audience(plan: &RehearsalPlan, finding: &Finding) -> Audience {
     match finding.find_request(plan) {
         Some(request) if request.variant.is_some() => Audience::SpecialRequests,
         Some(request) if !request.credentials.is_empty() || request.consumer_id().is_some() => {
@@ -97,7 +97,7 @@ fn find_audience(plan: &Plan, finding: &Finding) -> Audience {
 
 impl Group {
     /// The example is the most severe finding, then the most certain, then the smallest.
-    fn of(plan: &Plan, findings: Vec<Finding>) -> Option<Self> {
+    fn of(plan: &RehearsalPlan, findings: Vec<Finding>) -> Option<Self> {
         let requests: BTreeSet<_> = findings
             .iter()
             .map(|finding| {
@@ -134,7 +134,7 @@ impl Group {
     }
 
     /// Whether it is a harmless effect of configurations that only variants show.
-    pub fn is_side_effect(&self, plan: &Plan) -> bool {
+    pub fn is_side_effect(&self, plan: &RehearsalPlan) -> bool {
         plan.changes_configs()
             && self.example.is_of_variant(plan)
             && !self.example.change.is_alarming()
@@ -169,7 +169,7 @@ impl Group {
         false
     }
 
-    pub fn write_line(&self, plan: &Plan) -> Difference {
+    pub fn write_line(&self, plan: &RehearsalPlan) -> Difference {
         let change = &self.example.change;
         let request = self.example.find_request(plan);
         Difference {
@@ -192,7 +192,7 @@ impl Group {
 }
 
 /// A command cannot set the answers of the stubs, so such a finding is harder to repeat.
-fn has_varied_stubs(plan: &Plan, finding: &Finding) -> bool {
+fn has_varied_stubs(plan: &RehearsalPlan, finding: &Finding) -> bool {
     finding
         .find_request(plan)
         .is_some_and(|request| request.stubs != StubAnswers::default())
@@ -214,7 +214,7 @@ fn describe(finding: &Finding, mask: Mask) -> String {
             let plural = if names.len() > 1 { "s" } else { "" };
             let names = match finding.change.output.as_ref().map(|detail| &detail.part) {
                 // A field may be the key of a map, and so a value.
-                Some(Part::Body(_)) => mask.apply(&names.join(", ").into()),
+                Some(MessagePart::Body(_)) => mask.apply(&names.join(", ").into()),
                 _ => mask.apply_to_names(names),
             };
             vec![format!("{text}{plural} {names}")]

@@ -12,7 +12,7 @@ use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
 use super::{background, errors, examine_runs, has_none_passed, is_cut_short, report, rounds};
 use crate::explore::Variant;
-use crate::plan::{Holder, Plan};
+use crate::plan::{ClientKind, RehearsalPlan};
 use crate::run::{Call, Run};
 
 /// Kong's plugins that do nothing but run the Lua code in their configuration.
@@ -21,15 +21,15 @@ const CODE_RUNNERS: [&str; 2] = ["pre-function", "post-function"];
 #[derive(Clone, Debug)]
 pub struct ChangeVerdict {
     pub report: RehearsalReport,
-    /// As [`super::Verdict::suspects`].
+    /// As [`super::RehearsalVerdict::suspects`].
     pub suspects: BTreeSet<usize>,
-    /// As [`super::Verdict::needs_confirmation`].
+    /// As [`super::RehearsalVerdict::needs_confirmation`].
     pub needs_confirmation: bool,
 }
 
 /// Judges all changed configurations of `plan`. A failure counts if every run in `new` shows it.
 pub fn compare_change(
-    plan: &Plan,
+    plan: &RehearsalPlan,
     intended: IntendedEffects,
     former: &[Run],
     new: &[Run],
@@ -58,13 +58,13 @@ pub fn compare_change(
 }
 
 /// The counts and gaps of a plan without requests.
-pub fn report_unrun_change(plan: &Plan) -> RehearsalReport {
+pub fn report_unrun_change(plan: &RehearsalPlan) -> RehearsalReport {
     compare_change(plan, IntendedEffects::default(), &[], &[]).report
 }
 
 /// Once a route's ordinary requests end differently, most of its variants differ too. Only their
 /// errors and openings tell more.
-fn drop_consequences(plan: &Plan, findings: &mut Vec<Finding>) {
+fn drop_consequences(plan: &RehearsalPlan, findings: &mut Vec<Finding>) {
     let changed_places: BTreeSet<String> = findings
         .iter()
         .filter(|finding| !finding.is_of_variant(plan))
@@ -103,7 +103,7 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
 
 fn has_migrated_credential(case: &Case<'_>) -> bool {
     let mut credentials = case.request.credentials.iter();
-    credentials.any(|credential| credential.holder == Holder::Migrated)
+    credentials.any(|credential| credential.holder == ClientKind::Migrated)
 }
 
 /// Whether a plugin has chosen the new 5xx, as `request-termination` does.

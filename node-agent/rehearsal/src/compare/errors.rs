@@ -7,8 +7,8 @@ use kctl_protocol::name::is_bundled;
 use regex::Regex;
 
 use super::upgrade::Case;
-use crate::plan::Plan;
-use crate::run::{Call, Exchange, Phase, Run};
+use crate::plan::RehearsalPlan;
+use crate::run::{Call, Exchange, PluginPhase, Run};
 
 const PLUGINS_DIR: &str = "kong/plugins/";
 /// Lua names code without a file by its first characters, as in `[string "local a..."]:3: `.
@@ -19,14 +19,14 @@ pub(super) static CHUNK_POSITION: LazyLock<Regex> = LazyLock::new(|| {
 /// Finds the first handler with an uncaught error that may be due to the tested plugin.
 pub(super) fn find<'a>(
     exchange: &'a Exchange,
-    plan: &Plan,
+    plan: &RehearsalPlan,
     tested_plugin: &str,
 ) -> Option<&'a Call> {
     let mut errors = exchange.handler_calls().filter(|call| call.error.is_some());
     // Another plugin may throw because of what the tested one did to the request. In an upgrade,
     // that counts only if the client can notice it.
     errors.find(|call| {
-        plan.changes_configs() || call.plugin == tested_plugin || call.phase != Phase::Log
+        plan.changes_configs() || call.plugin == tested_plugin || call.phase != PluginPhase::Log
     })
 }
 
@@ -119,7 +119,7 @@ impl RouteError {
 }
 
 impl KnownErrors {
-    pub fn collect(plan: &Plan, runs: &[Run]) -> Self {
+    pub fn collect(plan: &RehearsalPlan, runs: &[Run]) -> Self {
         let exchanges = runs.iter().flat_map(Run::list_exchanges);
         let background = runs.iter().flat_map(|run| &run.background);
         let calls = exchanges

@@ -8,8 +8,8 @@ use super::assumptions::{Assumption, Assumptions, is_resource};
 use super::upgrade::Case;
 use super::{blame, typos};
 use crate::planner::replaces_upstream;
-use crate::run::{Answer, Call, Exchange, Need, Phase, Run};
-use crate::stubs::Reply;
+use crate::run::{Call, ClientResponse, Exchange, MissingPart, PluginPhase, Run};
+use crate::stubs::StubReply;
 
 /// The result whose assumptions are wanted.
 #[derive(Clone, Copy)]
@@ -90,7 +90,7 @@ impl Evidence<'_> {
     fn assume_from_plan(&self) -> Assumptions {
         let request = self.case.request;
         let is_after_upstream =
-            self.exchange.upstream.is_some() && self.last_phase() > Phase::Access;
+            self.exchange.upstream.is_some() && self.last_phase() > PluginPhase::Access;
         let mut missing = self.case.skipped.clone();
         if let Some(route) = self.case.route {
             missing.extend(&route.plugins & &self.run.unserved_plugins);
@@ -105,7 +105,7 @@ impl Evidence<'_> {
         }
         // A plugin may read the reply in ways that the observer misses. A result that does not
         // depend on it shows with the default reply too.
-        if is_after_upstream && request.stubs.upstream != Reply::default() {
+        if is_after_upstream && request.stubs.upstream != StubReply::default() {
             assumptions.insert(self.assume_upstream());
         }
         // A hang or a crash loses the record of the calls.
@@ -115,14 +115,14 @@ impl Evidence<'_> {
         assumptions
     }
 
-    fn last_phase(&self) -> Phase {
+    fn last_phase(&self) -> PluginPhase {
         match self.aspect {
-            Aspect::Passage => Phase::Access,
+            Aspect::Passage => PluginPhase::Access,
             // The client has its answer by then, but a plugin server may still crash.
-            _ if self.exchange.answer == Answer::Crashed => Phase::Log,
+            _ if self.exchange.answer == ClientResponse::Crashed => PluginPhase::Log,
             Aspect::Error(call) => call.phase,
-            Aspect::Answer if self.exchange.answered_by().is_some() => Phase::Access,
-            Aspect::Answer => Phase::BodyFilter,
+            Aspect::Answer if self.exchange.answered_by().is_some() => PluginPhase::Access,
+            Aspect::Answer => PluginPhase::BodyFilter,
         }
     }
 
@@ -147,7 +147,7 @@ impl Evidence<'_> {
         let has_failed = matches!(self.aspect, Aspect::Answer) && outcome.is_failure();
         if call.is_timer {
             // Most timers only report. But a plugin may answer 503 until a timer has its data.
-            has_failed || self.exchange.answer == Answer::Crashed
+            has_failed || self.exchange.answer == ClientResponse::Crashed
         } else if call.plugin == self.case.upgrade.plugin {
             // Needs that only Kong's log shows come after all calls, so the order does not count.
             true
@@ -173,63 +173,69 @@ impl Evidence<'_> {
             assumptions.extend(derive_from_background(self.run, &call.plugin));
         }
         for &need in &call.needs {
-            if !is_bystander || is_resource(need) || need == Need::Handshake {
+            if !is_bystander || is_resource(need) || need == MissingPart::Handshake {
                 assumptions.extend(self.assume_from_need(call, need));
             }
         }
         assumptions
     }
 
-    fn assume_from_need(&self, call: &Call, need: Need) -> Vec<Assumption> {
+    fn assume_from_need(&self, call: &Call, need: MissingPart) -> Vec<Assumption> {
         let request = self.case.request;
         let plugin = call.plugin.clone();
         let has_lost_captures = self.case.route.is_some_and(|route| route.has_lost_captures);
         match need {
             // Here the real gateway gives the plugin the same facts.
-            Need::UpstreamStatus | Need::UpstreamAnswer if self.exchange.upstream.is_none() => {
+            MissingPart::UpstreamStatus | MissingPart::UpstreamAnswer
+                if self.exchange.upstream.is_none() =>
+            {
                 vec![]
             }
-            Need::Consumer if request.credentials.is_empty() => vec![],
-            Need::Handshake if !request.is_https => vec![],
-            Need::Captures if !has_lost_captures => vec![],
+            MissingPart::Consumer if request.credentials.is_empty() => vec![],
+            MissingPart::Handshake if !request.is_https => vec![],
+            MissingPart::Captures if !has_lost_captures => vec![],
 
             _ if self.changes_configs() && self.is_irrelevant_to_configs(call, need) => vec![],
-            Need::UpstreamStatus if self.throws_for_every_answer() => vec![],
-            Need::UpstreamStatus | Need::UpstreamAnswer => vec![self.assume_upstream()],
-            Need::Consumer => vec![Assumption::InventedConsumer],
-            Need::SharedValue => self.list_left_out_before(call),
-            Need::Service => {
+            MissingPart::UpstreamStatus if self.throws_for_every_answer() => vec![],
+            MissingPart::UpstreamStatus | MissingPart::UpstreamAnswer => {
+                vec![self.assume_upstream()]
+            }
+            MissingPart::Consumer => vec![Assumption::InventedConsumer],
+            MissingPart::SharedValue => self.list_left_out_before(call),
+            MissingPart::Service => {
                 let answer = request.stubs.service.clone();
                 vec![Assumption::Service { plugin, answer }]
             }
-            Need::Network
-            | Need::Database
-            | Need::Files
-            | Need::Variable
-            | Need::Setting
-            | Need::Handshake
-            | Need::Captures => {
+            MissingPart::Network
+            | MissingPart::Database
+            | MissingPart::Files
+            | MissingPart::Variable
+            | MissingPart::Setting
+            | MissingPart::Handshake
+            | MissingPart::Captures => {
                 vec![Assumption::Lacks { plugin, need }]
             }
         }
     }
 
     /// Whether an invented part that `call` has read cannot explain the effect of new values.
-    fn is_irrelevant_to_configs(&self, call: &Call, need: Need) -> bool {
+    fn is_irrelevant_to_configs(&self, call: &Call, need: MissingPart) -> bool {
         let Aspect::Error(thrower) = self.aspect else {
             // Another answer stops nothing, and the request's name mentions its credential.
             return self.exchange.status().is_some()
                 && matches!(
                     need,
-                    Need::Consumer | Need::UpstreamStatus | Need::UpstreamAnswer
+                    MissingPart::Consumer
+                        | MissingPart::UpstreamStatus
+                        | MissingPart::UpstreamAnswer
                 );
         };
         match need {
-            Need::Consumer if is_bundled(&call.plugin) && !self.is_thrower(call) => true,
-            Need::Consumer => !blame::may_come_from_consumer(self.run, thrower),
-            Need::UpstreamAnswer => self.throws_for_every_answer(),
+            MissingPart::Consumer if is_bundled(&call.plugin) && !self.is_thrower(call) => true,
+            MissingPart::Consumer => !blame::may_come_from_consumer(self.run, thrower),
+            MissingPart::UpstreamAnswer => self.throws_for_every_answer(),
             // An unchanged plugin has worked without the left-out ones on the former side.
-            Need::SharedValue => !self.case.upgrade.plan.changes_plugin(&call.plugin),
+            MissingPart::SharedValue => !self.case.upgrade.plan.changes_plugin(&call.plugin),
             _ => false,
         }
     }
@@ -247,7 +253,7 @@ impl Evidence<'_> {
             let runs_later = priority
                 .zip(own_priority)
                 .is_some_and(|(other, own)| other < own);
-            if call.phase > Phase::Access || !runs_later {
+            if call.phase > PluginPhase::Access || !runs_later {
                 assumptions.push(Assumption::Without(name.clone()));
             }
         }

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::secret::KongText;
-use kctl_protocol::rehearsal::{DifferenceKind, Gap, Severity};
+use kctl_protocol::rehearsal::{DifferenceKind, RehearsalGap, Severity};
 
 use super::assumptions::Assumptions;
 use super::outcome::{End, Outcome};
 use super::upgrade::Case;
 use super::{errors, severity};
-use crate::details::Detail;
-use crate::plan::{Plan, Request};
+use crate::details::MessageDetail;
+use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::run::Call;
 
 /// A header or argument that varies for one request counts as noise for all. So the first few
@@ -31,7 +31,7 @@ pub(super) struct Change {
     pub quote: Option<Quote>,
     pub assumptions: Assumptions,
     /// The detail that differs, if it belongs to an output.
-    pub output: Option<Detail>,
+    pub output: Option<MessageDetail>,
 }
 
 /// Changes with the same cause share a line of the report.
@@ -132,22 +132,25 @@ impl Finding {
         }
     }
 
-    pub fn find_request<'a>(&self, plan: &'a Plan) -> Option<&'a Request> {
+    pub fn find_request<'a>(&self, plan: &'a RehearsalPlan) -> Option<&'a PlannedRequest> {
         plan.requests.get(self.position?)
     }
 
     /// Timers, queues and the windows of limits depend on the clock more often than a second run of
     /// the former release can show. So such a finding counts only if the new release repeats it.
-    fn may_be_timing(&self, plan: &Plan) -> bool {
-        let is_of_series = self.find_request(plan).and_then(Request::series).is_some();
+    fn may_be_timing(&self, plan: &RehearsalPlan) -> bool {
+        let is_of_series = self
+            .find_request(plan)
+            .and_then(PlannedRequest::series)
+            .is_some();
         self.change.output.is_some() || (is_of_series && !self.change.is_alarming())
     }
 
-    fn identify(&self) -> (Option<usize>, &Cause, &Option<Detail>) {
+    fn identify(&self) -> (Option<usize>, &Cause, &Option<MessageDetail>) {
         (self.position, &self.change.cause, &self.change.output)
     }
 
-    pub fn is_of_variant(&self, plan: &Plan) -> bool {
+    pub fn is_of_variant(&self, plan: &RehearsalPlan) -> bool {
         self.find_request(plan)
             .is_some_and(|request| request.variant.is_some())
     }
@@ -157,9 +160,9 @@ impl Finding {
 pub(super) struct Findings {
     pub differences: Vec<Finding>,
     /// By the request's position in the plan.
-    pub gaps: BTreeMap<usize, Gap>,
+    pub gaps: BTreeMap<usize, RehearsalGap>,
     /// Gaps in spite of which a configuration counts as rehearsed.
-    pub remarks: Vec<Gap>,
+    pub remarks: Vec<RehearsalGap>,
 }
 
 impl Findings {
@@ -191,13 +194,13 @@ impl Findings {
     }
 
     /// Whether a second run of the new release has to confirm a finding.
-    pub fn needs_confirmation(&self, plan: &Plan) -> bool {
+    pub fn needs_confirmation(&self, plan: &RehearsalPlan) -> bool {
         let mut findings = self.differences.iter();
         findings.any(|finding| finding.is_failure() || finding.may_be_timing(plan))
     }
 
     /// Keeps what `other_run` confirms.
-    pub fn confirm(mut self, other_run: Self, plan: &Plan) -> Self {
+    pub fn confirm(mut self, other_run: Self, plan: &RehearsalPlan) -> Self {
         let repeated = BTreeSet::from_iter(other_run.differences.iter().map(Finding::identify));
         self.differences.retain(|finding| {
             !finding.may_be_timing(plan) || repeated.contains(&finding.identify())
@@ -235,7 +238,7 @@ impl Findings {
     }
 
     /// A configuration that fails has been rehearsed, even if its crash kept further requests back.
-    pub fn drop_gaps_beside_failures(&mut self, plan: &Plan) {
+    pub fn drop_gaps_beside_failures(&mut self, plan: &RehearsalPlan) {
         let failed: BTreeSet<_> = self
             .failures()
             .filter_map(|finding| {
@@ -265,7 +268,7 @@ impl Findings {
 
     /// The positions in the plan of the requests that a second run needs, to tell each difference
     /// from chance.
-    pub fn list_suspects(&self, plan: &Plan) -> BTreeSet<usize> {
+    pub fn list_suspects(&self, plan: &RehearsalPlan) -> BTreeSet<usize> {
         let mut by_cause = BTreeMap::<&Cause, BTreeSet<usize>>::new();
         for finding in &self.differences {
             let positions = by_cause.entry(&finding.change.cause).or_default();

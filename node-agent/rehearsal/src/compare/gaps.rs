@@ -1,7 +1,7 @@
 //! Decides whether a request of the planner has tested the plugin. If not, the report gets a *gap*:
 //! a line that says "not rehearsed, because …".
 
-use kctl_protocol::rehearsal::Gap;
+use kctl_protocol::rehearsal::RehearsalGap;
 
 use super::assumptions::Assumption;
 use super::evidence::{self, Aspect};
@@ -9,43 +9,48 @@ use super::history::has_need;
 use super::rounds::explain_inconclusive;
 use super::upgrade::{Case, Round};
 use crate::explore;
-use crate::run::{Need, Phase};
+use crate::run::{MissingPart, PluginPhase};
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
-pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<Gap> {
+pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<RehearsalGap> {
     let reason = explain(bypassed.unwrap_or(as_sent));
     // Users know their own probes, but know a generated request only by its route.
     if as_sent.request.is_probe() {
         // A probe tests its whole route, so the skipped plugins count too.
         let reason = reason.or_else(|| explain_doubt(as_sent))?;
         let place = explore::describe(as_sent.request);
-        Some(Gap { place, reason })
+        Some(RehearsalGap { place, reason })
     } else {
         let place = as_sent.name_route();
-        reason.map(|reason| Gap { place, reason })
+        reason.map(|reason| RehearsalGap { place, reason })
     }
 }
 
 /// Directives of the node, such as `deny`, may keep variants from the plugins. Other statuses come
 /// from variants that are too odd or too large for any nginx.
-pub(super) fn find_refusal_by_nginx(case: &Case<'_>) -> Option<Gap> {
+pub(super) fn find_refusal_by_nginx(case: &Case<'_>) -> Option<RehearsalGap> {
     let status = case.rounds.first()?.new.status()?;
-    matches!(status, 403 | 429 | 503).then(|| Gap {
+    matches!(status, 403 | 429 | 503).then(|| RehearsalGap {
         place: "some variants".into(),
         reason: format!("nginx answers them with {status} before any plugin"),
     })
 }
 
 /// The request counts as rehearsed, but a difference in what the plugin does afterwards may not show.
-pub(super) fn find_unseen_output(case: &Case<'_>) -> Option<Gap> {
+pub(super) fn find_unseen_output(case: &Case<'_>) -> Option<RehearsalGap> {
     let plugin = case.upgrade.plugin;
     let calls = case.rounds.first()?.new.calls.iter();
     let mut needs = calls
-        .filter(|call| call.plugin == plugin && (call.is_timer || call.phase == Phase::Log))
+        .filter(|call| call.plugin == plugin && (call.is_timer || call.phase == PluginPhase::Log))
         .flat_map(|call| &call.needs);
-    let need = needs.find(|need| matches!(need, Need::Files | Need::Network | Need::Database))?;
-    Some(Gap {
+    let need = needs.find(|need| {
+        matches!(
+            need,
+            MissingPart::Files | MissingPart::Network | MissingPart::Database
+        )
+    })?;
+    Some(RehearsalGap {
         place: "the work after the answer".into(),
         reason: format!("{plugin} needs {} for it", need.describe()),
     })
@@ -97,7 +102,7 @@ fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) ->
     let both_break_down =
         case.outcome_of(former).is_breakdown() && case.outcome_of(new).is_breakdown();
     // The stub for services refuses this request's connections, and answers its variants.
-    if both_break_down && !has_need(new, plugin, Need::Service) {
+    if both_break_down && !has_need(new, plugin, MissingPart::Service) {
         return Some(format!(
             "the request fails with both {}s",
             case.upgrade.name_side()

@@ -8,7 +8,7 @@ use super::errors;
 use super::evidence::{self, Aspect};
 use super::outcome::{End, Outcome};
 use super::upgrade::{Case, Round};
-use crate::run::{Exchange, Lines, Need};
+use crate::run::{Exchange, Lines, MissingPart};
 use crate::stubs::ServiceAnswer;
 
 /// A result that a cache can repeat.
@@ -45,7 +45,7 @@ impl History {
                 let denial = evidence::derive(case, upgrade.former, round.former, Aspect::Passage);
                 self.former_denials.extend(denial);
             }
-            self.has_asked_service |= has_need(round.new, upgrade.plugin, Need::Service);
+            self.has_asked_service |= has_need(round.new, upgrade.plugin, MissingPart::Service);
 
             let mut lookups = evidence::derive(case, upgrade.new, round.new, Aspect::Answer);
             lookups.retain(Assumption::may_be_cached);
@@ -58,7 +58,7 @@ impl History {
 
             keep_first(&mut self.troubles, &route, &lookups);
             if case.request.stubs.upstream.status >= 500
-                && has_need(round.new, upgrade.plugin, Need::UpstreamStatus)
+                && has_need(round.new, upgrade.plugin, MissingPart::UpstreamStatus)
             {
                 let failure = Assumptions::from([Assumption::UpstreamFailedBefore]);
                 keep_first(&mut self.troubles, &route, &failure);
@@ -125,7 +125,7 @@ fn keep_first<K: Clone + Ord>(
     }
 }
 
-pub(super) fn has_need(exchange: &Exchange, plugin: &str, need: Need) -> bool {
+pub(super) fn has_need(exchange: &Exchange, plugin: &str, need: MissingPart) -> bool {
     let mut calls = exchange.calls.iter();
     calls.any(|call| call.plugin == plugin && call.needs.contains(&need))
 }

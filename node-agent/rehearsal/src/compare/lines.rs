@@ -12,7 +12,7 @@ use similar::{Algorithm, DiffTag, capture_diff_slices};
 use self::outline::Outline;
 use super::assumptions::is_resource;
 use super::report::{count, shorten};
-use crate::run::{Need, Run, SourceFile};
+use crate::run::{MissingPart, Run, SourceFile};
 
 type Files = BTreeMap<String, SourceFile>;
 /// Numbers of lines, by the name of their file.
@@ -180,7 +180,9 @@ fn asks_for_resource(run: &Run, plugin: &str) -> bool {
         .flat_map(|exchange| &exchange.calls)
         .filter(|call| call.plugin == plugin)
         .flat_map(|call| &call.needs)
-        .any(|need| is_resource(*need) && !matches!(need, Need::Database | Need::Setting))
+        .any(|need| {
+            is_resource(*need) && !matches!(need, MissingPart::Database | MissingPart::Setting)
+        })
 }
 
 /// The lines that ran in any request or outside of requests. `file` is a name in [`Run::sources`].

@@ -10,7 +10,7 @@ use super::findings::Change;
 use super::outcome::Outcome;
 use super::outputs::name_receiver;
 use super::upgrade::{Case, Round, Upgrade};
-use crate::details::{self, Detail, Details, Part, Receiver, list_all};
+use crate::details::{self, Details, MessageDetail, MessagePart, Receiver, list_all};
 
 /// The years 2023 to 2100, in seconds.
 const UNIX_TIMES: Range<u64> = 1_700_000_000..4_100_000_000;
@@ -73,9 +73,9 @@ fn compare_remaining(case: &Case<'_>) -> Option<Change> {
         let (name, _) = details::list_remaining(round.former)
             .into_iter()
             .find(|(name, number)| new.get(name).is_some_and(|other| other != number))?;
-        let detail = Detail {
+        let detail = MessageDetail {
             receiver: Receiver::Client,
-            part: Part::Header(name.to_owned()),
+            part: MessagePart::Header(name.to_owned()),
         };
         Some(describe(&detail, Edit::Changed, &Details::new()))
     })
@@ -101,7 +101,7 @@ fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
 /// Ignores what varies even between the runs of the former release.
 pub(super) fn find_edit(
     upgrade: &Upgrade<'_>,
-    detail: &Detail,
+    detail: &MessageDetail,
     former: &Details,
     new: &Details,
 ) -> Option<Edit> {
@@ -122,13 +122,15 @@ pub(super) fn find_edit(
     Some(Edit::Changed)
 }
 
-fn is_equivalent(upgrade: &Upgrade<'_>, part: &Part, former: &str, new: &str) -> bool {
+fn is_equivalent(upgrade: &Upgrade<'_>, part: &MessagePart, former: &str, new: &str) -> bool {
     if former == new || are_times_of_start(former, new) {
         return true;
     }
     let updated = update_versions(upgrade, former);
     match part {
-        Part::Address | Part::Method | Part::Path | Part::Count => updated == new,
+        MessagePart::Address | MessagePart::Method | MessagePart::Path | MessagePart::Count => {
+            updated == new
+        }
         // These may list the fields of a Lua table, whose order differs in each process.
         _ => {
             let new_fields = sort_fields(new);
@@ -176,7 +178,7 @@ fn is_from_lua_error(word: &str) -> bool {
     word.contains(".lua:") || word.starts_with("0x")
 }
 
-pub(super) fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
+pub(super) fn describe(detail: &MessageDetail, edit: Edit, new: &Details) -> Change {
     let receiver = match detail.receiver {
         Receiver::Client => "the client",
         Receiver::Upstream => "the upstream",
@@ -185,33 +187,35 @@ pub(super) fn describe(detail: &Detail, edit: Edit, new: &Details) -> Change {
     let gets = edit.verb();
     // An output has no status, so its fields are what matters.
     let field = match (&detail.part, detail.receiver) {
-        (Part::Body(path), Receiver::Output(_)) => path.split_once('.').map(|(_, name)| name),
+        (MessagePart::Body(path), Receiver::Output(_)) => {
+            path.split_once('.').map(|(_, name)| name)
+        }
         _ => None,
     };
-    let has_body = new
-        .keys()
-        .any(|other| other.receiver == detail.receiver && matches!(other.part, Part::Body(_)));
+    let has_body = new.keys().any(|other| {
+        other.receiver == detail.receiver && matches!(other.part, MessagePart::Body(_))
+    });
 
     let text = match &detail.part {
-        Part::Address if detail.receiver == Receiver::Upstream => {
+        MessagePart::Address if detail.receiver == Receiver::Upstream => {
             "it goes to another upstream".to_owned()
         }
-        Part::Address => format!("{receiver} has another address"),
-        Part::Method => format!("{receiver} gets another method"),
-        Part::Path => format!("{receiver} gets another path"),
-        Part::QueryArgument(_) => format!("{receiver} {gets} the query argument"),
-        Part::Header(_) => format!("{receiver} {gets} the header"),
+        MessagePart::Address => format!("{receiver} has another address"),
+        MessagePart::Method => format!("{receiver} gets another method"),
+        MessagePart::Path => format!("{receiver} gets another path"),
+        MessagePart::QueryArgument(_) => format!("{receiver} {gets} the query argument"),
+        MessagePart::Header(_) => format!("{receiver} {gets} the header"),
         _ if field.is_some() => format!("{receiver} {gets} the field"),
         _ if has_body => format!("{receiver} gets another body"),
         _ => format!("{receiver} gets an empty body"),
     };
     let kind = match detail.part {
-        Part::Header(_) => DifferenceKind::Header,
-        Part::Body(_) => DifferenceKind::Body,
+        MessagePart::Header(_) => DifferenceKind::Header,
+        MessagePart::Body(_) => DifferenceKind::Body,
         _ => DifferenceKind::Target,
     };
     let name = match &detail.part {
-        Part::QueryArgument(name) | Part::Header(name) => Some(name.clone()),
+        MessagePart::QueryArgument(name) | MessagePart::Header(name) => Some(name.clone()),
         _ => field.map(str::to_owned),
     };
     Change::note(kind, text, name)

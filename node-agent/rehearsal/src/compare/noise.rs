@@ -11,10 +11,12 @@ use super::ROUNDS;
 use super::errors::KnownErrors;
 use super::outcome::{End, Outcome};
 use super::upgrade::Case;
-use crate::details::{self, Detail, Details, Receiver, Variations, split_outputs, switches_often};
+use crate::details::{
+    self, Details, MessageDetail, Receiver, Variations, split_outputs, switches_often,
+};
 use crate::outputs::{Channel, Outputs};
-use crate::plan::{Plan, Request};
-use crate::run::{Exchange, Input, Run};
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::{Exchange, PluginInput, Run};
 use crate::stubs::ServiceAnswer;
 
 const TOO_MANY_REQUESTS: u16 = 429;
@@ -34,11 +36,11 @@ pub(super) struct Noise {
     /// The positions of the series on which the runs disagree.
     random_series: BTreeSet<usize>,
     pub errors: KnownErrors,
-    pub details: Variations<Detail>,
+    pub details: Variations<MessageDetail>,
 }
 
 impl Noise {
-    pub fn find(plan: &Plan, former_runs: &[Run]) -> Self {
+    pub fn find(plan: &RehearsalPlan, former_runs: &[Run]) -> Self {
         let mut noise = Self {
             errors: KnownErrors::collect(plan, former_runs),
             ..Self::default()
@@ -108,7 +110,7 @@ impl Noise {
             || (is_of_limit && may_be_window_of_limit(case))
     }
 
-    fn learn(&mut self, by_run: &[Exchanges], plan: &Plan, position: usize) {
+    fn learn(&mut self, by_run: &[Exchanges], plan: &RehearsalPlan, position: usize) {
         let request = &plan.requests[position];
         let exchanges = by_run.concat();
         if exchanges.len() < 2 {
@@ -136,7 +138,7 @@ impl Noise {
 
         let has_state = exchanges
             .iter()
-            .any(|exchange| exchange.inputs.contains(&Input::State));
+            .any(|exchange| exchange.inputs.contains(&PluginInput::State));
         if is_random(&outcomes, has_state) {
             let random = if is_approved(request) {
                 &mut self.random_approved_outcomes
@@ -149,14 +151,21 @@ impl Noise {
         for channel in Channel::ALL {
             let uses = map_results(by_run, |exchange| exchange.outputs.uses(channel));
             if is_random(&uses, has_state) {
-                self.details.optional.insert(Detail::count_of(channel));
+                self.details
+                    .optional
+                    .insert(MessageDetail::count_of(channel));
             }
         }
     }
 
     /// Compares each exchange with the first that has the same outcome and channels. The others
     /// differ anyway.
-    fn learn_details(&mut self, exchanges: &[&Exchange], plan: &Plan, request: &Request) {
+    fn learn_details(
+        &mut self,
+        exchanges: &[&Exchange],
+        plan: &RehearsalPlan,
+        request: &PlannedRequest,
+    ) {
         let mut first_by_outcome = BTreeMap::<(Outcome, Option<Channel>), Details>::new();
         for exchange in exchanges {
             let outcome = Outcome::of(exchange, plan, request);
@@ -195,7 +204,7 @@ fn take_bypasses<'a>(exchanges: &[&'a Exchange], tested_plugin: &str) -> Exchang
         .collect()
 }
 
-fn is_approved(request: &Request) -> bool {
+fn is_approved(request: &PlannedRequest) -> bool {
     matches!(request.stubs.service, ServiceAnswer::Agrees(_))
 }
 
@@ -220,7 +229,7 @@ fn may_count_requests(run: &Run, plugin: &str) -> bool {
         || run.list_exchanges().any(|exchange| {
             let is_limited_by_other = exchange.status() == Some(TOO_MANY_REQUESTS)
                 && exchange.answered_by().is_some_and(|other| other != plugin);
-            is_limited_by_other || exchange.inputs.contains(&Input::State)
+            is_limited_by_other || exchange.inputs.contains(&PluginInput::State)
         })
 }
 

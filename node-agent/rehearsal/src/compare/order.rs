@@ -6,7 +6,7 @@ use kctl_protocol::rehearsal::DifferenceKind;
 
 use super::findings::{Change, Findings};
 use super::upgrade::Upgrade;
-use crate::plan::Route;
+use crate::plan::PlannedRoute;
 use crate::run::Run;
 
 pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
@@ -47,7 +47,7 @@ fn list_plugins_ahead(run: &Run, plugin: &str) -> BTreeSet<String> {
     names.take_while(|name| name != plugin).collect()
 }
 
-fn list_sampled_routes<'a>(upgrade: &Upgrade<'a>) -> Vec<&'a Route> {
+fn list_sampled_routes<'a>(upgrade: &Upgrade<'a>) -> Vec<&'a PlannedRoute> {
     let ids: BTreeSet<&String> = upgrade
         .requests()
         .filter_map(|(_, request)| request.sample())

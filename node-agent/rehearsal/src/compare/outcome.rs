@@ -4,8 +4,8 @@
 use std::fmt;
 
 use super::errors;
-use crate::plan::{Plan, Request};
-use crate::run::{Answer, Exchange};
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::{ClientResponse, Exchange};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Outcome {
@@ -18,7 +18,7 @@ pub(super) struct Outcome {
     pub has_thrown: bool,
 }
 
-/// What the client got: an [`Answer`] without its headers and body.
+/// What the client got: an [`ClientResponse`] without its headers and body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End {
     Status(u16),
@@ -28,13 +28,13 @@ pub(super) enum End {
 }
 
 impl Outcome {
-    pub fn of(exchange: &Exchange, plan: &Plan, request: &Request) -> Self {
+    pub fn of(exchange: &Exchange, plan: &RehearsalPlan, request: &PlannedRequest) -> Self {
         let tested_plugin = request.plugin.as_str();
         let end = match exchange.answer {
-            Answer::Response { status, .. } => End::Status(status),
-            Answer::Broken => End::Broken,
-            Answer::TimedOut => End::TimedOut,
-            Answer::Crashed => End::Crashed,
+            ClientResponse::Response { status, .. } => End::Status(status),
+            ClientResponse::Broken => End::Broken,
+            ClientResponse::TimedOut => End::TimedOut,
+            ClientResponse::Crashed => End::Crashed,
         };
         let is_served_by_other = matches!(end, End::Status(200..300))
             && exchange

@@ -7,7 +7,9 @@ use kctl_protocol::rehearsal::DifferenceKind;
 use super::findings::{Cause, Change, Quote};
 use super::messages::{self, Edit};
 use super::upgrade::Upgrade;
-use crate::details::{Detail, Details, Part, Receiver, find_message, list_all, split_outputs};
+use crate::details::{
+    Details, MessageDetail, MessagePart, Receiver, find_message, list_all, split_outputs,
+};
 use crate::outputs::{Channel, LONG_WAIT_SECONDS, Outputs};
 use crate::run::Call;
 
@@ -48,17 +50,17 @@ impl Comparison<'_> {
     fn has_sampled_one_side(&self) -> bool {
         let optional = &self.upgrade.noise.details.optional;
         [Channel::Service, Channel::Udp].into_iter().any(|channel| {
-            self.is_on_one_side(channel) && optional.contains(&Detail::count_of(channel))
+            self.is_on_one_side(channel) && optional.contains(&MessageDetail::count_of(channel))
         })
     }
 
     fn is_on_one_side(&self, channel: Channel) -> bool {
-        let count = Detail::count_of(channel);
+        let count = MessageDetail::count_of(channel);
         self.former_details.contains_key(&count) != self.new_details.contains_key(&count)
     }
 
     fn compare_channel(&self, channel: Channel) -> Vec<Change> {
-        let count = Detail::count_of(channel);
+        let count = MessageDetail::count_of(channel);
         let count_edit = self.find_edit(&count);
         if channel == Channel::Wait {
             return Vec::from_iter(self.compare_waits(count_edit));
@@ -80,14 +82,14 @@ impl Comparison<'_> {
         changes
     }
 
-    fn find_edit(&self, detail: &Detail) -> Option<Edit> {
+    fn find_edit(&self, detail: &MessageDetail) -> Option<Edit> {
         messages::find_edit(self.upgrade, detail, self.former_details, self.new_details)
     }
 
     fn compare_waits(&self, count_edit: Option<Edit>) -> Option<Change> {
-        let seconds = Detail {
+        let seconds = MessageDetail {
             receiver: Receiver::Output(Channel::Wait),
-            part: Part::Body(String::new()),
+            part: MessagePart::Body(String::new()),
         };
         let [former, new] = [self.former_details, self.new_details].map(|details| {
             details
@@ -120,9 +122,9 @@ impl Comparison<'_> {
             Edit::Removed => self.former_details,
             Edit::Added | Edit::Changed => self.new_details,
         };
-        let count = Detail::count_of(channel);
+        let count = MessageDetail::count_of(channel);
         let mut lines = details.keys().filter(|detail| {
-            detail.receiver == count.receiver && matches!(detail.part, Part::Message(_))
+            detail.receiver == count.receiver && matches!(detail.part, MessagePart::Message(_))
         });
         let (kind, action) = match channel {
             Channel::Reordering => (DifferenceKind::Target, "reorders the query arguments"),
@@ -138,11 +140,16 @@ impl Comparison<'_> {
         }
     }
 
-    fn describe_content(&self, channel: Channel, detail: &Detail, edit: Edit) -> Option<Change> {
+    fn describe_content(
+        &self,
+        channel: Channel,
+        detail: &MessageDetail,
+        edit: Edit,
+    ) -> Option<Change> {
         let change = match (&detail.part, edit) {
             // The line itself has come or gone.
-            (Part::Number(_), Edit::Added | Edit::Removed) => return None,
-            (Part::Message(_) | Part::Number(_), _) => {
+            (MessagePart::Number(_), Edit::Added | Edit::Removed) => return None,
+            (MessagePart::Message(_) | MessagePart::Number(_), _) => {
                 let text = format!("{} {} a line", name_receiver(channel), edit.verb());
                 Change {
                     quote: self.quote(detail, edit),
@@ -161,7 +168,7 @@ impl Comparison<'_> {
     }
 
     fn describe_count(&self, channel: Channel) -> Change {
-        let count = Detail::count_of(channel);
+        let count = MessageDetail::count_of(channel);
         let [former, new] = [self.former_details, self.new_details]
             .map(|details| details[&count].parse::<usize>().unwrap_or_default());
         let noun = match channel {
@@ -182,7 +189,7 @@ impl Comparison<'_> {
         }
     }
 
-    fn quote(&self, detail: &Detail, edit: Edit) -> Option<Quote> {
+    fn quote(&self, detail: &MessageDetail, edit: Edit) -> Option<Quote> {
         let side = match edit {
             Edit::Removed => self.former,
             Edit::Added | Edit::Changed => self.new,

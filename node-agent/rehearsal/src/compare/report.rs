@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
-use kctl_protocol::rehearsal::{Difference, Gap, RehearsalReport};
+use kctl_protocol::rehearsal::{Difference, RehearsalGap, RehearsalReport};
 
 use super::causes::{self, Group};
 use super::findings::Findings;
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 
 /// The report is replicated with its operation, so its texts have to stay short.
 const MAX_TEXT_CHARS: usize = 240;
@@ -17,7 +17,7 @@ const MAX_SIDE_EFFECTS: usize = 2;
 
 pub(super) fn condense(
     findings: Findings,
-    plan: &Plan,
+    plan: &RehearsalPlan,
     plugins: &[&PluginName],
 ) -> RehearsalReport {
     let coverages = plugins.iter().filter_map(|name| plan.coverage.get(*name));
@@ -48,7 +48,7 @@ pub(super) fn condense(
     }
 }
 
-fn write_lines(plan: &Plan, groups: &[Group]) -> Vec<Difference> {
+fn write_lines(plan: &RehearsalPlan, groups: &[Group]) -> Vec<Difference> {
     let mut shown = Vec::new();
     let mut side_effects = 0;
     for group in groups {
@@ -64,7 +64,7 @@ fn write_lines(plan: &Plan, groups: &[Group]) -> Vec<Difference> {
 
 /// Counts the rehearsed configurations. Of several equal ones, the plan tests only one. All of them
 /// count as rehearsed if none of its requests is a gap.
-fn count_rehearsed(findings: &Findings, plan: &Plan, plugin: &PluginName) -> u32 {
+fn count_rehearsed(findings: &Findings, plan: &RehearsalPlan, plugin: &PluginName) -> u32 {
     let mut samples = BTreeSet::new();
     let mut with_gaps = BTreeSet::new();
     for (position, request) in plan.requests.iter().enumerate() {
@@ -83,14 +83,14 @@ pub(super) fn count(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }
 
-fn merge_gaps(gaps: impl Iterator<Item = Gap>) -> Vec<Gap> {
+fn merge_gaps(gaps: impl Iterator<Item = RehearsalGap>) -> Vec<RehearsalGap> {
     let mut places_by_reason = BTreeMap::<String, BTreeSet<String>>::new();
-    for Gap { place, reason } in gaps {
+    for RehearsalGap { place, reason } in gaps {
         places_by_reason.entry(reason).or_default().insert(place);
     }
     places_by_reason
         .into_iter()
-        .map(|(reason, places)| Gap {
+        .map(|(reason, places)| RehearsalGap {
             place: summarize_places(places),
             reason,
         })

@@ -13,7 +13,7 @@ use super::outcome::{End, Outcome};
 use super::outputs::{self, Side};
 use super::upgrade::{Case, Round};
 use super::{configs, errors, messages, severity};
-use crate::run::{Answer, Exchange, Need};
+use crate::run::{ClientResponse, Exchange, MissingPart};
 
 /// The words of LuaJIT, nginx and Go for an allocation that has failed.
 const OUT_OF_MEMORY: [&str; 3] = [
@@ -70,10 +70,11 @@ fn compare_outputs(case: &Case<'_>) -> Vec<Change> {
             calls: &exchange.calls,
         });
         let plugin = case.upgrade.plugin;
-        let service = has_need(round.new, plugin, Need::Service).then(|| Assumption::Service {
-            plugin: plugin.to_owned(),
-            answer: case.request.stubs.service.clone(),
-        });
+        let service =
+            has_need(round.new, plugin, MissingPart::Service).then(|| Assumption::Service {
+                plugin: plugin.to_owned(),
+                answer: case.request.stubs.service.clone(),
+            });
         for mut change in outputs::compare(case.upgrade, &former, &new) {
             if changes.iter().all(|other| other.output != change.output) {
                 change.assumptions.extend(service.clone());
@@ -146,7 +147,7 @@ fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) 
         case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
     // A release that now verifies a real token by itself is right to let it pass.
     if should_pass
-        && !has_need(round.new, case.upgrade.plugin, Need::Service)
+        && !has_need(round.new, case.upgrade.plugin, MissingPart::Service)
         && history.former_denials.iter().any(Assumption::may_be_cached)
     {
         assumptions.insert(Assumption::InvalidProbe);
@@ -200,7 +201,7 @@ pub(super) fn build_change(
 }
 
 fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
-    if exchange.answer == Answer::Crashed {
+    if exchange.answer == ClientResponse::Crashed {
         let log = &exchange.log;
         // nginx aborts a worker that lacks memory, so the observer records no error.
         if OUT_OF_MEMORY.iter().any(|words| log.contains(words)) {

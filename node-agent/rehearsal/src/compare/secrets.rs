@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::errors::{CHUNK_POSITION, ConfiguredCode, split_position};
 use crate::explore::list_secrets;
-use crate::plan::{Plan, Request};
+use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::planner::INVENTED_TAG;
 use crate::run::Call;
 
@@ -21,7 +21,7 @@ pub(super) struct Mask {
 }
 
 impl Mask {
-    pub fn new(plan: &Plan, request: Option<&Request>) -> Self {
+    pub fn new(plan: &RehearsalPlan, request: Option<&PlannedRequest>) -> Self {
         let mut masker = Masker::default();
         add_documents(&mut masker, plan);
         add_probes(&mut masker, plan);
@@ -86,7 +86,7 @@ fn split_error(call: &Call) -> (String, &str) {
 }
 
 /// A variant may send a configured value, a neighbour of it, or a part of it.
-fn find_sent_values(plan: &Plan, request: &Request) -> Finder {
+fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
     let Some(variant) = &request.variant else {
         return Finder::default();
     };
@@ -109,7 +109,7 @@ fn find_sent_values(plan: &Plan, request: &Request) -> Finder {
 }
 
 /// Adds the values of the plan's configurations, and of the credentials that are not invented.
-pub fn add_documents(masker: &mut Masker, plan: &Plan) {
+pub fn add_documents(masker: &mut Masker, plan: &RehearsalPlan) {
     // A document has one list for each kind of entity.
     let documents = plan.list_documents().into_iter();
     let lists = documents.filter_map(Value::as_object).flatten();
@@ -126,7 +126,7 @@ pub fn add_documents(masker: &mut Masker, plan: &Plan) {
     }
 }
 
-fn add_probes(masker: &mut Masker, plan: &Plan) {
+fn add_probes(masker: &mut Masker, plan: &RehearsalPlan) {
     let probes = plan.requests.iter().filter(|request| request.is_probe());
     for probe in probes.filter(|probe| probe.variant.is_none()) {
         let (_, query) = probe.head.path.split_once('?').unwrap_or_default();

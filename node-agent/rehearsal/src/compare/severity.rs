@@ -6,8 +6,8 @@ use super::assumptions::{Assumption, Assumptions};
 use super::outcome::{End, Outcome};
 use super::upgrade::Case;
 use crate::explore::Variant;
-use crate::plan::Holder;
-use crate::run::Need;
+use crate::plan::ClientKind;
+use crate::run::MissingPart;
 use crate::stubs::ServiceAnswer;
 
 /// Certain harm stops an upgrade. So does a denied request that now passes without any approval.
@@ -40,7 +40,7 @@ fn may_approve(assumption: &Assumption, former_denials: &Assumptions) -> bool {
     match assumption {
         Assumption::Service { answer, .. } => matches!(answer, ServiceAnswer::Agrees(_)),
         Assumption::Lacks {
-            need: Need::Network,
+            need: MissingPart::Network,
             ..
         }
         | Assumption::InventedConsumer
@@ -75,7 +75,7 @@ fn is_meant_to_pass(case: &Case<'_>) -> bool {
     let variant = case.request.variant.as_ref();
     let mut holders = case.request.credentials.iter().map(|login| login.holder);
     // If the check itself is gone, the usual credential shows that too.
-    if holders.any(|holder| matches!(holder, Holder::Elsewhere | Holder::Signing(_))) {
+    if holders.any(|holder| matches!(holder, ClientKind::Elsewhere | ClientKind::Signing(_))) {
         return !has_passed_before(case, case.upgrade.plan.find_base(case.position));
     }
     let Some(value) = variant.and_then(Variant::find_allowed_value) else {

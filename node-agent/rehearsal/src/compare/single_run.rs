@@ -11,12 +11,12 @@ use super::noise::Noise;
 use super::outcome::End;
 use super::upgrade::{Case, Upgrade};
 use super::{causes, rounds};
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 use crate::run::Run;
 
 /// The uncaught errors, crashes and hangs that only variants show, one for each cause. They are
 /// failures if they are certain, and otherwise warnings.
-pub fn find_errors(plan: &Plan, run: &Run) -> Vec<Difference> {
+pub fn find_errors(plan: &RehearsalPlan, run: &Run) -> Vec<Difference> {
     let noise = Noise::default();
     let mut findings = Findings::default();
     for plugin in BTreeSet::from_iter(plan.requests.iter().map(|request| &request.plugin)) {

@@ -15,29 +15,31 @@ use serde_json::json;
 
 use crate::explore::Variant;
 use crate::outputs::Outputs;
-use crate::plan::{Origin, Plan, Request, Route, Sample};
-use crate::run::{Answer, Call, Exchange, Lines, Message, Need, Phase, Run, UpstreamRequest};
-use crate::stubs::{Reply, ServiceAnswer, StubAnswers};
+use crate::plan::{PlannedRequest, PlannedRoute, RehearsalPlan, RequestOrigin, Sample};
+use crate::run::{
+    Call, ClientResponse, Exchange, Lines, Message, MissingPart, PluginPhase, Run, UpstreamRequest,
+};
+use crate::stubs::{ServiceAnswer, StubAnswers, StubReply};
 
 /// An upgrade of `guard` on the route `pay`, which has `key-auth` too.
 struct Scene {
-    plan: Plan,
+    plan: RehearsalPlan,
     task: RehearsalTask,
     former: Vec<Run>,
     new: Vec<Run>,
 }
 
 impl Scene {
-    fn of(request: Request, former: Exchange, new: Exchange) -> Self {
-        let route = Route {
+    fn of(request: PlannedRequest, former: Exchange, new: Exchange) -> Self {
+        let route = PlannedRoute {
             label: "pay".into(),
             plugins: ["guard", "key-auth"].map(String::from).into(),
-            ..Route::default()
+            ..PlannedRoute::default()
         };
-        let plan = Plan {
+        let plan = RehearsalPlan {
             document: json!({"plugins": [{"name": "guard", "config": {"key": "Sesame"}}]}),
             routes: [("1".into(), route)].into(),
-            ..Plan::default()
+            ..RehearsalPlan::default()
         };
         let scene = Self {
             plan,
@@ -53,7 +55,7 @@ impl Scene {
         Self::of(generated(), answer(status), answer(status))
     }
 
-    fn then(mut self, request: Request, former: Exchange, new: Exchange) -> Self {
+    fn then(mut self, request: PlannedRequest, former: Exchange, new: Exchange) -> Self {
         self.plan.requests.push(request);
         self.again(former, new)
     }
@@ -70,7 +72,7 @@ impl Scene {
         self
     }
 
-    fn route(&mut self) -> &mut Route {
+    fn route(&mut self) -> &mut PlannedRoute {
         self.plan.routes.get_mut("1").unwrap()
     }
 
@@ -111,10 +113,10 @@ fn plugin() -> PluginName {
     PluginName::parse("guard").unwrap()
 }
 
-fn generated() -> Request {
-    Request {
+fn generated() -> PlannedRequest {
+    PlannedRequest {
         plugin: plugin(),
-        origin: Origin::Generated(Sample {
+        origin: RequestOrigin::Generated(Sample {
             route_id: "1".into(),
             consumer_id: None,
             is_spare: false,
@@ -129,42 +131,42 @@ fn generated() -> Request {
     }
 }
 
-fn probe() -> Request {
-    Request {
-        origin: Origin::Probe,
+fn probe() -> PlannedRequest {
+    PlannedRequest {
+        origin: RequestOrigin::Probe,
         head: Probe::parse("/pay", "", &["authorization: Bearer t0ken".into()], 0).unwrap(),
         ..generated()
     }
 }
 
-fn variant() -> Request {
-    Request {
+fn variant() -> PlannedRequest {
+    PlannedRequest {
         variant: Some(Variant::of(0)),
         ..generated()
     }
 }
 
-fn reply(status: u16) -> Reply {
-    Reply {
+fn reply(status: u16) -> StubReply {
+    StubReply {
         status,
         label: status.to_string(),
-        ..Reply::default()
+        ..StubReply::default()
     }
 }
 
-fn with_service(service: ServiceAnswer) -> Request {
+fn with_service(service: ServiceAnswer) -> PlannedRequest {
     let mut request = variant();
     request.stubs.service = service;
     request
 }
 
-fn with_upstream(status: u16) -> Request {
+fn with_upstream(status: u16) -> PlannedRequest {
     let mut request = variant();
     request.stubs.upstream = reply(status);
     request
 }
 
-fn call(phase: Phase, needs: &[Need]) -> Call {
+fn call(phase: PluginPhase, needs: &[MissingPart]) -> Call {
     Call {
         plugin: "guard".into(),
         phase,
@@ -173,7 +175,7 @@ fn call(phase: Phase, needs: &[Need]) -> Call {
     }
 }
 
-fn error(phase: Phase, needs: &[Need]) -> Call {
+fn error(phase: PluginPhase, needs: &[MissingPart]) -> Call {
     Call {
         error: Some("/opt/kong/plugins/guard/handler.lua:7: boom".into()),
         ..call(phase, needs)
@@ -185,9 +187,9 @@ fn answer(status: u16) -> Exchange {
     answer_after(&[], status)
 }
 
-fn answer_after(needs: &[Need], status: u16) -> Exchange {
+fn answer_after(needs: &[MissingPart], status: u16) -> Exchange {
     Exchange {
-        answer: Answer::Response {
+        answer: ClientResponse::Response {
             status,
             message: Message::default(),
         },
@@ -195,7 +197,7 @@ fn answer_after(needs: &[Need], status: u16) -> Exchange {
         route_id: Some("1".into()),
         calls: vec![Call {
             has_answered: status != 200,
-            ..call(Phase::Access, needs)
+            ..call(PluginPhase::Access, needs)
         }],
         inputs: Vec::new(),
         lines: Lines::new(),
@@ -213,26 +215,26 @@ fn relay(status: u16) -> Exchange {
 }
 
 fn deny_by_key_auth() -> Exchange {
-    let mut exchange = answer_after(&[Need::Database], 401);
+    let mut exchange = answer_after(&[MissingPart::Database], 401);
     exchange.calls[0].plugin = "key-auth".into();
     exchange
 }
 
-fn throw(needs: &[Need]) -> Exchange {
+fn throw(needs: &[MissingPart]) -> Exchange {
     throw_at(7, "boom", needs)
 }
 
-fn throw_at(line: u32, message: &str, needs: &[Need]) -> Exchange {
+fn throw_at(line: u32, message: &str, needs: &[MissingPart]) -> Exchange {
     let mut exchange = answer_after(needs, 500);
     exchange.calls[0].error =
         Some(format!("/opt/kong/plugins/guard/handler.lua:{line}: {message}").into());
     exchange
 }
 
-fn throw_in_filter(needs: &[Need]) -> Exchange {
+fn throw_in_filter(needs: &[MissingPart]) -> Exchange {
     Exchange {
-        answer: Answer::Broken,
-        ..append(answer(200), error(Phase::HeaderFilter, needs))
+        answer: ClientResponse::Broken,
+        ..append(answer(200), error(PluginPhase::HeaderFilter, needs))
     }
 }
 

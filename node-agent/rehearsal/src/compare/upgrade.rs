@@ -8,8 +8,8 @@ use super::evidence::Aspect;
 use super::noise::Noise;
 use super::outcome::Outcome;
 use super::{ROUNDS, errors};
-use crate::plan::{Plan, Request, Route};
-use crate::run::{Answer, Call, Exchange, Run};
+use crate::plan::{PlannedRequest, PlannedRoute, RehearsalPlan};
+use crate::run::{Call, ClientResponse, Exchange, Run};
 
 /// A redirect to an address with one of these words denies a request, as a 401 does.
 const LOGIN_WORDS: [&str; 6] = [
@@ -26,7 +26,7 @@ pub(super) struct Upgrade<'a> {
     /// The name of the tested plugin.
     pub plugin: &'a str,
     pub intended: IntendedEffects,
-    pub plan: &'a Plan,
+    pub plan: &'a RehearsalPlan,
     pub noise: &'a Noise,
     /// The first of `all_former_runs`.
     pub former: &'a Run,
@@ -52,7 +52,7 @@ impl Upgrade<'_> {
     }
 
     /// The requests that test the plugin, with their positions in the plan.
-    pub fn requests(&self) -> impl Iterator<Item = (usize, &Request)> {
+    pub fn requests(&self) -> impl Iterator<Item = (usize, &PlannedRequest)> {
         let requests = self.plan.requests.iter().enumerate();
         requests.filter(|(_, request)| request.plugin.as_str() == self.plugin)
     }
@@ -80,15 +80,15 @@ pub(super) struct Case<'a> {
     pub upgrade: &'a Upgrade<'a>,
     /// The request's position in the plan.
     pub position: usize,
-    pub request: &'a Request,
-    pub route: Option<&'a Route>,
+    pub request: &'a PlannedRequest,
+    pub route: Option<&'a PlannedRoute>,
     /// The plugins that were turned off.
     pub skipped: BTreeSet<String>,
     pub rounds: Vec<Round<'a>>,
 }
 
 impl<'a> Case<'a> {
-    pub fn new(upgrade: &'a Upgrade<'a>, position: usize, request: &'a Request) -> Self {
+    pub fn new(upgrade: &'a Upgrade<'a>, position: usize, request: &'a PlannedRequest) -> Self {
         let rounds = upgrade.rounds_of(position);
         let planned = request.sample().map(|sample| &sample.route_id);
         let matched = rounds
@@ -169,7 +169,7 @@ impl<'a> Case<'a> {
     /// Whether Kong itself answered 401 or 403, or sent the client to a login.
     pub fn is_denied(&self, exchange: &Exchange) -> bool {
         match &exchange.answer {
-            Answer::Response {
+            ClientResponse::Response {
                 status: 302 | 303 | 307,
                 message,
             } if exchange.upstream.is_none() => {

@@ -9,8 +9,8 @@ use kctl_kong_config::secret::signs::compile;
 use regex::Regex;
 use serde_json::Value;
 
-use super::{Detail, Details, Part, Receiver, Splitter};
-use crate::outputs::{Channel, Output, Outputs};
+use super::{Details, MessageDetail, MessagePart, Receiver, Splitter};
+use crate::outputs::{Channel, Outputs, PluginOutput};
 use crate::run::{Message, UpstreamRequest};
 
 /// A batch may have thousands, which mostly differ from the first only in numbers.
@@ -31,7 +31,7 @@ pub(crate) fn split_outputs(outputs: &Outputs) -> Cow<'_, Details> {
         Outputs::Recorded(outputs) => outputs,
         Outputs::Restored(details) => return Cow::Borrowed(details),
     };
-    let mut values = BTreeMap::<Detail, BTreeSet<String>>::new();
+    let mut values = BTreeMap::<MessageDetail, BTreeSet<String>>::new();
     let mut counts = BTreeMap::<Channel, usize>::new();
     for output in outputs {
         *counts.entry(output.channel).or_default() += output.times;
@@ -44,12 +44,12 @@ pub(crate) fn split_outputs(outputs: &Outputs) -> Cow<'_, Details> {
         .map(|(detail, values)| (detail, Vec::from_iter(values).join(",")));
     let counts = counts
         .into_iter()
-        .map(|(channel, count)| (Detail::count_of(channel), count.to_string()));
+        .map(|(channel, count)| (MessageDetail::count_of(channel), count.to_string()));
     Cow::Owned(values.chain(counts).collect())
 }
 
 /// The first line of the outputs that has this detail.
-pub(crate) fn find_message<'a>(outputs: &'a Outputs, detail: &Detail) -> Option<&'a str> {
+pub(crate) fn find_message<'a>(outputs: &'a Outputs, detail: &MessageDetail) -> Option<&'a str> {
     let on_channel = outputs.list_recorded().iter();
     on_channel
         .filter(|output| detail.receiver == Receiver::Output(output.channel))
@@ -61,7 +61,7 @@ pub(crate) fn find_message<'a>(outputs: &'a Outputs, detail: &Detail) -> Option<
         })
 }
 
-fn split_output(output: &Output) -> Details {
+fn split_output(output: &PluginOutput) -> Details {
     let mut details = Details::new();
     let mut splitter = Splitter::new(Receiver::Output(output.channel), &mut details);
     let text = output.text.expose();
@@ -69,10 +69,10 @@ fn split_output(output: &Output) -> Details {
         splitter.add_request(&request);
         splitter.add_text(body);
     } else if output.channel == Channel::Wait {
-        splitter.add(Part::Body(String::new()), text);
+        splitter.add(MessagePart::Body(String::new()), text);
     } else {
         if !output.address.is_empty() {
-            splitter.add(Part::Address, &output.address);
+            splitter.add(MessagePart::Address, &output.address);
         }
         splitter.add_text(text);
     }
@@ -80,12 +80,12 @@ fn split_output(output: &Output) -> Details {
     details
 }
 
-fn is_load_time(part: &Part) -> bool {
-    matches!(part, Part::Body(path) if LOAD_TIMES.iter().any(|end| path.ends_with(end)))
+fn is_load_time(part: &MessagePart) -> bool {
+    matches!(part, MessagePart::Body(path) if LOAD_TIMES.iter().any(|end| path.ends_with(end)))
 }
 
 /// Returns the request without its body, and the body.
-fn parse_request(output: &Output) -> Option<(UpstreamRequest, &str)> {
+fn parse_request(output: &PluginOutput) -> Option<(UpstreamRequest, &str)> {
     let (head, body) = output.text.expose().split_once("\r\n\r\n")?;
     let mut lines = head.lines();
     let (method, rest) = lines.next()?.split_once(' ')?;
@@ -110,7 +110,7 @@ impl Splitter<'_> {
         if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(text) {
             self.add_json("$", &json);
         } else if text.contains(is_binary) {
-            self.add(Part::Body(String::new()), text);
+            self.add(MessagePart::Body(String::new()), text);
         } else {
             for line in text.lines().take(MAX_LINES) {
                 self.add_line(line);
@@ -150,14 +150,14 @@ impl Splitter<'_> {
                     } else {
                         format!("after {before} in {masked_line}")
                     };
-                    self.add(Part::Number(place), word);
+                    self.add(MessagePart::Number(place), word);
                 }
                 before = masked;
             }
         }
-        let detail = Detail {
+        let detail = MessageDetail {
             receiver: self.receiver,
-            part: Part::Message(masked_line),
+            part: MessagePart::Message(masked_line),
         };
         self.details.insert(detail, String::new());
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `K` identifies a detail: a [`super::Detail`], or its name in a behaviour file.
+/// `K` identifies a detail: a [`super::MessageDetail`], or its name in a behaviour file.
 #[derive(Debug)]
 pub(crate) struct Variations<K> {
     /// These details have had different values.

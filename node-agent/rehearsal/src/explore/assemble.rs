@@ -3,15 +3,15 @@
 use kctl_protocol::probe::Probe;
 use kctl_router::matching::url::split_target;
 
-use super::edit::{Edit, Edits, FORM, Framing, JSON};
+use super::edit::{FORM, Framing, JSON, RequestEdit, RequestEdits};
 use super::fields::{
     edit_arguments, edit_cookies, edit_json, escape, find_header, list_values, set_header,
 };
-use crate::plan::Request;
-use crate::run::Input;
+use crate::plan::PlannedRequest;
+use crate::run::PluginInput;
 
 /// Leaves the stubs' answers unchanged.
-pub fn apply(base: &Request, edits: &Edits, serial: Option<usize>) -> Request {
+pub fn apply(base: &PlannedRequest, edits: &RequestEdits, serial: Option<usize>) -> PlannedRequest {
     let mut request = base.clone();
     request.head.status = None;
     // The body goes first, so that an edit of its content type prevails.
@@ -32,10 +32,15 @@ pub fn join_target(path: &str, query: &str) -> String {
     }
 }
 
-fn edit_body(request: &mut Request, input: &Input, edit: &Edit, serial: Option<usize>) {
+fn edit_body(
+    request: &mut PlannedRequest,
+    input: &PluginInput,
+    edit: &RequestEdit,
+    serial: Option<usize>,
+) {
     let headers = &mut request.head.headers;
     match (input, edit) {
-        (Input::Body, Edit::Body(payload)) => {
+        (PluginInput::Body, RequestEdit::Body(payload)) => {
             request.body = payload.text.spell(serial);
             set_header(
                 headers,
@@ -46,10 +51,10 @@ fn edit_body(request: &mut Request, input: &Input, edit: &Edit, serial: Option<u
                 set_header(headers, "transfer-encoding", ["chunked".to_owned()]);
             }
         }
-        (Input::BodyField(name), _) if find_header(headers, "content-type") == Some(FORM) => {
+        (PluginInput::BodyField(name), _) if find_header(headers, "content-type") == Some(FORM) => {
             request.body = edit_arguments(&request.body, name, edit, serial);
         }
-        (Input::BodyField(path), _) => {
+        (PluginInput::BodyField(path), _) => {
             if request.body.is_empty() {
                 request.body = "{}".into();
                 set_header(headers, "content-type", [JSON.to_owned()]);
@@ -62,26 +67,28 @@ fn edit_body(request: &mut Request, input: &Input, edit: &Edit, serial: Option<u
     }
 }
 
-fn edit_head(head: &mut Probe, input: &Input, edit: &Edit, serial: Option<usize>) {
+fn edit_head(head: &mut Probe, input: &PluginInput, edit: &RequestEdit, serial: Option<usize>) {
     let (path, query) = split_target(&head.path);
     match (input, edit) {
-        (Input::Method, Edit::Set(text)) => head.method = text.spell(serial),
-        (Input::Path, Edit::Set(text)) => {
+        (PluginInput::Method, RequestEdit::Set(text)) => head.method = text.spell(serial),
+        (PluginInput::Path, RequestEdit::Set(text)) => {
             let suffix = escape(&text.spell(serial));
             head.path = join_target(&format!("{}{suffix}", path.trim_end_matches('/')), query);
         }
-        (Input::Path, Edit::WholePath(text)) => {
+        (PluginInput::Path, RequestEdit::WholePath(text)) => {
             head.path = join_target(&escape(&text.spell(serial)), query);
         }
-        (Input::Arguments, Edit::Set(text)) => {
+        (PluginInput::Arguments, RequestEdit::Set(text)) => {
             let separator = if query.is_empty() { "" } else { "&" };
             head.path = format!("{path}?{query}{separator}{}", text.spell(serial));
         }
-        (Input::Argument(name), _) => {
+        (PluginInput::Argument(name), _) => {
             head.path = join_target(path, &edit_arguments(query, name, edit, serial));
         }
-        (Input::Header(name), _) => set_header(&mut head.headers, name, list_values(edit, serial)),
-        (Input::Cookie(name), _) => {
+        (PluginInput::Header(name), _) => {
+            set_header(&mut head.headers, name, list_values(edit, serial))
+        }
+        (PluginInput::Cookie(name), _) => {
             let cookies = find_header(&head.headers, "cookie").unwrap_or_default();
             let cookies = edit_cookies(cookies, name, edit, serial);
             set_header(

@@ -4,7 +4,7 @@
 use kctl_router::entities::row::list_rows;
 use kctl_router::matching::condition::Condition;
 use kctl_router::matching::draft::{DEFAULT_HEADERS, Draft, is_same_header};
-use kctl_router::matching::route::Route;
+use kctl_router::matching::route::MatchableRoute;
 use kctl_router::matching::url::split_target;
 use serde_json::Value;
 
@@ -12,8 +12,8 @@ use super::configured::Configured;
 use super::constants::is_printable;
 use super::fields::{find_header, read_name};
 use super::observation::Observation;
-use crate::plan::{Plan, Request};
-use crate::run::{Input, Run};
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::{PluginInput, Run};
 
 /// The start of the headers that pin a request to its route, or instruct the observer.
 pub const OWN_HEADERS: &str = "x-kctl";
@@ -45,7 +45,7 @@ const MAX_LINE_BYTES: usize = 8000;
 const MAX_NAME_BYTES: usize = 64;
 
 pub struct Base {
-    pub request: Request,
+    pub request: PlannedRequest,
     pub configured: Configured,
     /// The position of the request that stands in for this one if the body is varied.
     pub with_body: usize,
@@ -55,13 +55,18 @@ pub struct Base {
 }
 
 impl Base {
-    pub fn new(plan: &Plan, position: usize, observation: &Observation, runs: [&Run; 2]) -> Self {
+    pub fn new(
+        plan: &RehearsalPlan,
+        position: usize,
+        observation: &Observation,
+        runs: [&Run; 2],
+    ) -> Self {
         let request = &plan.requests[position];
         let planned_route = request.sample().map(|sample| sample.route_id.clone());
         let route_id = planned_route.or_else(|| observation.route_id.clone());
         let mut routes = list_rows(&plan.document, "routes").iter();
         let route = routes.find(|route| route["id"].as_str() == route_id.as_deref());
-        let condition = route.map(|row| Route::unchanged(row.clone()).condition());
+        let condition = route.map(|row| MatchableRoute::unchanged(row.clone()).condition());
         Self {
             request: request.clone(),
             configured: Configured::find(plan, request, route.unwrap_or(&Value::Null), runs),
@@ -71,7 +76,7 @@ impl Base {
         }
     }
 
-    pub fn may_vary(&self, input: &Input) -> bool {
+    pub fn may_vary(&self, input: &PluginInput) -> bool {
         let credentials = &self.request.credentials;
         if credentials
             .iter()
@@ -82,27 +87,27 @@ impl Base {
         // Beyond its defaults, the planner sets values only for the route and for credentials.
         let is_planned = !self.request.is_probe() && self.has_value_for(input);
         match input {
-            Input::Header(name) if name == "content-type" => true,
-            Input::Header(name) if has_default_header(&self.request, name) => true,
+            PluginInput::Header(name) if name == "content-type" => true,
+            PluginInput::Header(name) if has_default_header(&self.request, name) => true,
             _ if is_planned => false,
-            Input::Header(name) | Input::UpstreamHeader(name) => is_free_header(name),
-            Input::Cookie(name) => is_token(name),
-            Input::Argument(name)
-            | Input::BodyField(name)
-            | Input::UpstreamField(name)
-            | Input::ServiceField(name) => is_name(name),
+            PluginInput::Header(name) | PluginInput::UpstreamHeader(name) => is_free_header(name),
+            PluginInput::Cookie(name) => is_token(name),
+            PluginInput::Argument(name)
+            | PluginInput::BodyField(name)
+            | PluginInput::UpstreamField(name)
+            | PluginInput::ServiceField(name) => is_name(name),
             _ => true,
         }
     }
 
     /// Whether it has this header, argument or cookie.
-    pub fn has_value_for(&self, input: &Input) -> bool {
+    pub fn has_value_for(&self, input: &PluginInput) -> bool {
         let head = &self.request.head;
         let (_, query) = split_target(&head.path);
         match input {
-            Input::Header(name) => find_header(&head.headers, name).is_some(),
-            Input::Argument(name) => query.split('&').any(|pair| read_name(pair) == *name),
-            Input::Cookie(name) => {
+            PluginInput::Header(name) => find_header(&head.headers, name).is_some(),
+            PluginInput::Argument(name) => query.split('&').any(|pair| read_name(pair) == *name),
+            PluginInput::Cookie(name) => {
                 let cookies = find_header(&head.headers, "cookie").unwrap_or_default();
                 cookies
                     .split(';')
@@ -112,7 +117,7 @@ impl Base {
         }
     }
 
-    pub fn accepts(&self, variant: &Request) -> bool {
+    pub fn accepts(&self, variant: &PlannedRequest) -> bool {
         let is_head_with_body = variant.head.method == "HEAD" && !variant.body.is_empty();
         !is_head_with_body
             && self.accepts_target(&variant.head.path)
@@ -139,7 +144,7 @@ impl Base {
         target.len() <= MAX_LINE_BYTES && path.starts_with(own_path) && !has_dots
     }
 
-    fn accepts_headers(&self, variant: &Request) -> bool {
+    fn accepts_headers(&self, variant: &PlannedRequest) -> bool {
         let headers = &variant.head.headers;
         let has_duplicate = UNIQUE_HEADERS
             .iter()
@@ -154,16 +159,16 @@ impl Base {
 }
 
 /// Whether the planner has added this header only to look like an ordinary client.
-pub fn has_default_header(request: &Request, name: &str) -> bool {
+pub fn has_default_header(request: &PlannedRequest, name: &str) -> bool {
     let value = find_header(&request.head.headers, name).unwrap_or_default();
     !request.is_probe() && DEFAULT_HEADERS.contains(&(name, value))
 }
 
-fn may_match(condition: &Condition, request: &Request) -> bool {
+fn may_match(condition: &Condition, request: &PlannedRequest) -> bool {
     condition.may_match_any(&Draft::variants_of(&request.head))
 }
 
-fn find_sibling_with_body(plan: &Plan, request: &Request) -> Option<usize> {
+fn find_sibling_with_body(plan: &RehearsalPlan, request: &PlannedRequest) -> Option<usize> {
     if !request.body.is_empty() {
         return None;
     }

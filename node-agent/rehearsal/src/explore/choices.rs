@@ -1,13 +1,13 @@
 //! Lists the edits for one input, the most telling first.
 
 use super::constants::{RankedConstants, extend_distinct};
-use super::edit::{Edit, FORM, Framing, JSON, OBJECT, Payload};
+use super::edit::{FORM, Framing, JSON, OBJECT, Payload, RequestEdit};
 use super::inputs::is_named_by_client;
 use super::service::AnswerKind;
 use super::sizes::{Size, wrap_in_json};
-use super::text::{Claims, Content, Text};
+use super::text::{Claims, Text, TextContent};
 use super::upstream;
-use crate::run::Input;
+use crate::run::PluginInput;
 
 const METHODS: [&str; 7] = ["OPTIONS", "HEAD", "PUT", "DELETE", "PATCH", "POST", "GET"];
 /// Tried only if the code or the configuration has them.
@@ -55,26 +55,29 @@ pub struct Choices {
 }
 
 impl Choices {
-    pub fn list_edits(&self, input: &Input) -> Vec<Edit> {
+    pub fn list_edits(&self, input: &PluginInput) -> Vec<RequestEdit> {
         match input {
-            Input::Method => self.list_methods(),
-            Input::Path => self.list_paths(),
-            Input::Arguments => vec![Edit::Set(Text::fixed(SEVERAL_ARGUMENTS))],
-            Input::Body => interleave([
+            PluginInput::Method => self.list_methods(),
+            PluginInput::Path => self.list_paths(),
+            PluginInput::Arguments => vec![RequestEdit::Set(Text::fixed(SEVERAL_ARGUMENTS))],
+            PluginInput::Body => interleave([
                 self.list_bodies(),
                 self.list_sized_bodies(&[Framing::ContentLength, Framing::Chunked]),
             ]),
-            Input::UpstreamBody => self.list_sized_bodies(&[Framing::ContentLength]),
-            Input::UpstreamStatus => upstream::list_replies(self.list_statuses())
+            PluginInput::UpstreamBody => self.list_sized_bodies(&[Framing::ContentLength]),
+            PluginInput::UpstreamStatus => upstream::list_replies(self.list_statuses())
                 .into_iter()
-                .map(Edit::Upstream)
+                .map(RequestEdit::Upstream)
                 .collect(),
-            Input::Service => AnswerKind::list(self.list_statuses())
-                .map(Edit::Service)
+            PluginInput::Service => AnswerKind::list(self.list_statuses())
+                .map(RequestEdit::Service)
                 .collect(),
             _ => interleave([
                 list_general(input),
-                self.list_words().into_iter().map(Edit::Set).collect(),
+                self.list_words()
+                    .into_iter()
+                    .map(RequestEdit::Set)
+                    .collect(),
                 self.list_prefixed_and_near(input),
             ]),
         }
@@ -92,26 +95,26 @@ impl Choices {
             .filter(|status| (201..600).contains(status))
     }
 
-    fn list_sized_bodies(&self, framings: &[Framing]) -> Vec<Edit> {
+    fn list_sized_bodies(&self, framings: &[Framing]) -> Vec<RequestEdit> {
         let sizes = self.sizes.iter();
         sizes.flat_map(|size| size.list_bodies(framings)).collect()
     }
 
     /// `text` in the form that `input` most likely needs.
-    pub fn with_scheme(&self, input: &Input, text: &Text) -> Edit {
+    pub fn with_scheme(&self, input: &PluginInput, text: &Text) -> RequestEdit {
         if !is_authorization(input) {
-            return Edit::Set(text.clone());
+            return RequestEdit::Set(text.clone());
         }
         let scheme = self
             .constants
             .prefixes
             .iter()
             .find(|prefix| SCHEMES.contains(&prefix.to_lowercase().as_str()));
-        Edit::Set(text.after(scheme.map_or(BEARER, String::as_str)))
+        RequestEdit::Set(text.after(scheme.map_or(BEARER, String::as_str)))
     }
 
     /// Values behind a prefix, tokens, and near misses of configured values.
-    fn list_prefixed_and_near(&self, input: &Input) -> Vec<Edit> {
+    fn list_prefixed_and_near(&self, input: &PluginInput) -> Vec<RequestEdit> {
         let scheme = if is_authorization(input) { BEARER } else { "" };
         let mut prefixes = vec![scheme];
         prefixes.extend(
@@ -122,7 +125,7 @@ impl Choices {
                 .map(String::as_str),
         );
         let configured = Vec::from_iter(self.configured.iter().take(MAX_COMBINED).cloned());
-        let mut contents = vec![Text::from(Content::Word)];
+        let mut contents = vec![Text::from(TextContent::Word)];
         contents.extend(configured.clone());
         let prefixed = contents
             .iter()
@@ -131,23 +134,23 @@ impl Choices {
         let mut texts = Vec::from_iter(prefixed);
         if matches!(
             input,
-            Input::Header(_) | Input::Argument(_) | Input::Cookie(_)
+            PluginInput::Header(_) | PluginInput::Argument(_) | PluginInput::Cookie(_)
         ) {
             texts = interleave([texts, list_tokens(scheme)]);
         }
         // The values of the code's own sizes are among its constants.
         let sizes = self.sizes.iter().filter(|size| size.source.is_some());
         texts = interleave([texts, sizes.flat_map(Size::list_values).collect()]);
-        let mut edits = Vec::from_iter(texts.into_iter().map(Edit::Set));
+        let mut edits = Vec::from_iter(texts.into_iter().map(RequestEdit::Set));
         for text in configured.into_iter().filter(|text| !text.is_number()) {
             edits.push(self.with_scheme(input, &text.before("x")));
             edits.push(self.with_scheme(input, &text.after("x")));
-            edits.push(Edit::Repeated(text));
+            edits.push(RequestEdit::Repeated(text));
         }
         edits
     }
 
-    fn list_methods(&self) -> Vec<Edit> {
+    fn list_methods(&self) -> Vec<RequestEdit> {
         let words = Vec::from_iter(self.list_words().iter().map(|text| text.spell(None)));
         let rare = RARE_METHODS
             .into_iter()
@@ -155,39 +158,39 @@ impl Choices {
         METHODS
             .into_iter()
             .chain(rare)
-            .map(|method| Edit::Set(Text::fixed(method)))
+            .map(|method| RequestEdit::Set(Text::fixed(method)))
             .collect()
     }
 
-    fn list_paths(&self) -> Vec<Edit> {
+    fn list_paths(&self) -> Vec<RequestEdit> {
         let mut paths = Vec::new();
         let mut segments = Vec::new();
         for text in self.list_words() {
             let word = text.spell(None);
             if word.starts_with('/') {
                 let forms = [text.clone(), text.before("/x"), text.before("x")];
-                paths.extend(forms.map(Edit::WholePath));
-                paths.extend([text.clone(), text.after("/x")].map(Edit::Set));
+                paths.extend(forms.map(RequestEdit::WholePath));
+                paths.extend([text.clone(), text.after("/x")].map(RequestEdit::Set));
             } else if word.starts_with('.') {
-                paths.push(Edit::Set(text.after("/x")));
+                paths.push(RequestEdit::Set(text.after("/x")));
             } else if !text.is_number() {
-                segments.push(Edit::Set(text.after("/")));
+                segments.push(RequestEdit::Set(text.after("/")));
             }
         }
         let invented = [
-            Content::Word.into(),
-            Content::Empty.into(),
+            TextContent::Word.into(),
+            TextContent::Empty.into(),
             Text::fixed("a/0/b.json"),
             Text::fixed(SPECIAL),
             Text::fixed("0"),
             Text::of_length(LARGE_VALUE_BYTES),
         ];
-        let invented = invented.map(|text: Text| Edit::Set(text.after("/")));
+        let invented = invented.map(|text: Text| RequestEdit::Set(text.after("/")));
         interleave([invented.to_vec(), paths, segments])
     }
 
-    fn list_bodies(&self) -> Vec<Edit> {
-        let padding = Text::from(Content::Padding(self.choose_large_body_bytes()));
+    fn list_bodies(&self) -> Vec<RequestEdit> {
+        let padding = Text::from(TextContent::Padding(self.choose_large_body_bytes()));
         let bodies = [
             ("a JSON body", Some(JSON), Text::fixed(OBJECT)),
             ("a large body", Some(JSON), wrap_in_json(&padding)),
@@ -218,7 +221,7 @@ impl Choices {
         ];
         let frame = |framing: Framing| {
             move |(label, content_type, text): (&str, _, _)| {
-                Edit::Body(Payload {
+                RequestEdit::Body(Payload {
                     text,
                     content_type,
                     framing,
@@ -242,44 +245,47 @@ impl Choices {
     }
 }
 
-pub fn is_authorization(input: &Input) -> bool {
-    matches!(input, Input::Header(name) if name.ends_with("authorization"))
+pub fn is_authorization(input: &PluginInput) -> bool {
+    matches!(input, PluginInput::Header(name) if name.ends_with("authorization"))
 }
 
 /// The edits that depend on neither the code nor the configuration.
-fn list_general(input: &Input) -> Vec<Edit> {
+fn list_general(input: &PluginInput) -> Vec<RequestEdit> {
     let mut edits = vec![
-        Edit::Set(Content::Word.into()),
-        Edit::Absent,
-        Edit::Repeated(Content::Word.into()),
-        Edit::Set(Content::Empty.into()),
-        Edit::Set(Text::fixed("0")),
-        Edit::Set(Text::fixed(SPECIAL)),
+        RequestEdit::Set(TextContent::Word.into()),
+        RequestEdit::Absent,
+        RequestEdit::Repeated(TextContent::Word.into()),
+        RequestEdit::Set(TextContent::Empty.into()),
+        RequestEdit::Set(Text::fixed("0")),
+        RequestEdit::Set(Text::fixed(SPECIAL)),
     ];
     if is_named_by_client(input) {
-        edits.push(Edit::Set(Text::of_length(LARGE_VALUE_BYTES)));
-        edits.extend(FORMS.map(|form| Edit::Set(Text::fixed(form))));
+        edits.push(RequestEdit::Set(Text::of_length(LARGE_VALUE_BYTES)));
+        edits.extend(FORMS.map(|form| RequestEdit::Set(Text::fixed(form))));
     }
     let other_types = match input {
-        Input::Argument(_) => vec![Edit::Valueless],
-        Input::BodyField(_) | Input::UpstreamField(_) | Input::ServiceField(_) => {
-            JSON_VALUES.map(Edit::Json).to_vec()
-        }
+        PluginInput::Argument(_) => vec![RequestEdit::Valueless],
+        PluginInput::BodyField(_)
+        | PluginInput::UpstreamField(_)
+        | PluginInput::ServiceField(_) => JSON_VALUES.map(RequestEdit::Json).to_vec(),
         _ => Vec::new(),
     };
     interleave([edits, other_types])
 }
 
 fn list_tokens(scheme: &str) -> Vec<Text> {
-    let mut tokens = vec![Text::from(Content::Jwt(Claims::Usual)).after(scheme)];
+    let mut tokens = vec![Text::from(TextContent::Jwt(Claims::Usual)).after(scheme)];
     if scheme == BEARER {
-        tokens.push(Text::of_login(Content::Word.into(), Content::Word.into()));
-        tokens.push(Text::from(Content::Word).after("Basic "));
+        tokens.push(Text::of_login(
+            TextContent::Word.into(),
+            TextContent::Word.into(),
+        ));
+        tokens.push(Text::from(TextContent::Word).after("Basic "));
         tokens.push(Text::fixed(BEARER));
     }
     tokens.extend(
         [Claims::OnlyId, Claims::Expired]
-            .map(|claims| Text::from(Content::Jwt(claims)).after(scheme)),
+            .map(|claims| Text::from(TextContent::Jwt(claims)).after(scheme)),
     );
     tokens
 }

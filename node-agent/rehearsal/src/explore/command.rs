@@ -13,11 +13,11 @@ use kctl_router::matching::url::split_target;
 use self::shell::Shell;
 use super::assemble::{self, join_target};
 use super::base::{OWN_HEADERS, has_default_header};
-use super::edit::Edit;
+use super::edit::RequestEdit;
 use super::fields::{edit_json, find_header};
-use super::text::{Content, Text, join_login};
-use crate::plan::{Plan, Request};
-use crate::run::Input;
+use super::text::{Text, TextContent, join_login};
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::PluginInput;
 
 const DEFAULT_HTTP_PORT: u16 = 8000;
 const DEFAULT_HTTPS_PORT: u16 = 8443;
@@ -27,7 +27,7 @@ const MAX_COMMAND_BYTES: usize = 500;
 const MAX_ARGUMENT_BYTES: usize = 100 << 10;
 
 /// Returns an empty text if the command would be too long, because a part of it would not run.
-pub fn write_command(plan: &Plan, request: &Request) -> String {
+pub fn write_command(plan: &RehearsalPlan, request: &PlannedRequest) -> String {
     let mut shell = Shell::default();
     let mut masked = mask(plan, request, &mut shell);
     let has_only_https = plan.proxy_ports.http.is_none() && plan.proxy_ports.https.is_some();
@@ -61,14 +61,14 @@ pub fn write_command(plan: &Plan, request: &Request) -> String {
     }
 }
 
-fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
+fn mask(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> PlannedRequest {
     let variant = request.variant.as_ref();
     let Some(variant) = variant.filter(|variant| !variant.edits.is_empty()) else {
         return mask_base(plan, request, shell);
     };
     let base = mask_base(plan, &plan.requests[variant.base], shell);
     let mut edits = variant.edits.clone();
-    for text in edits.values_mut().filter_map(Edit::text_mut) {
+    for text in edits.values_mut().filter_map(RequestEdit::text_mut) {
         mask_text(text, variant.serial, shell);
     }
     assemble::apply(&base, &edits, variant.serial)
@@ -77,25 +77,26 @@ fn mask(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
 fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let has_secret = !text.list_secrets(serial).is_empty();
     let placeholder = match &mut text.content {
-        Content::Secret { source, value } => shell.hide(source, value),
-        Content::Padding(bytes) => shell.generate_zeros(*bytes),
-        Content::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
-        Content::Login { user, password } if has_secret => {
+        TextContent::Secret { source, value } => shell.hide(source, value),
+        TextContent::Padding(bytes) => shell.generate_zeros(*bytes),
+        TextContent::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
+        TextContent::Login { user, password } if has_secret => {
             mask_text(user, serial, shell);
             mask_text(password, serial, shell);
             shell.encode_base64(&join_login(user, password, serial))
         }
         _ => return,
     };
-    text.content = Content::Fixed(placeholder);
+    text.content = TextContent::Fixed(placeholder);
 }
 
-fn is_read(plan: &Plan, header: &str) -> bool {
-    plan.read_inputs.contains(&Input::Header(header.into()))
+fn is_read(plan: &RehearsalPlan, header: &str) -> bool {
+    plan.read_inputs
+        .contains(&PluginInput::Header(header.into()))
 }
 
 /// The values of a base come from a probe, a credential or the rule of a route.
-fn mask_base(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
+fn mask_base(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> PlannedRequest {
     let mut masked = request.clone();
     let (path, query) = split_target(&request.head.path);
     masked.head.path = join_target(path, &mask_pairs(query, '&', shell).join("&"));
@@ -104,8 +105,8 @@ fn mask_base(plan: &Plan, request: &Request, shell: &mut Shell) -> Request {
         .iter()
         .flat_map(|credential| &credential.inputs)
     {
-        if let Input::BodyField(name) = input {
-            let variable = Edit::Set(Text::fixed(&shell.hide(name, name)));
+        if let PluginInput::BodyField(name) = input {
+            let variable = RequestEdit::Set(Text::fixed(&shell.hide(name, name)));
             masked.body = edit_json(&masked.body, name, &variable, None).unwrap_or_default();
         }
     }
@@ -140,7 +141,7 @@ fn mask_pairs(list: &str, separator: char, shell: &mut Shell) -> Vec<String> {
         .collect()
 }
 
-fn list_options(request: &Request) -> Vec<String> {
+fn list_options(request: &PlannedRequest) -> Vec<String> {
     let implied_method = if request.body.is_empty() {
         "GET"
     } else {
@@ -161,7 +162,7 @@ fn list_options(request: &Request) -> Vec<String> {
     options
 }
 
-fn write_url(plan: &Plan, request: &Request) -> String {
+fn write_url(plan: &RehearsalPlan, request: &PlannedRequest) -> String {
     let scheme = if request.is_https { "https" } else { "http" };
     let listener = choose_listener(plan, request);
     let path = &request.head.path;
@@ -172,7 +173,7 @@ fn write_url(plan: &Plan, request: &Request) -> String {
     }
 }
 
-fn choose_listener(plan: &Plan, request: &Request) -> SocketAddr {
+fn choose_listener(plan: &RehearsalPlan, request: &PlannedRequest) -> SocketAddr {
     let on_localhost = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let ports = plan.proxy_ports;
     if request.is_https {
@@ -188,7 +189,7 @@ fn is_localhost(listener: SocketAddr) -> bool {
 }
 
 /// For curl, `NAME;` sends an empty header, and `NAME:` turns off one of its own.
-fn list_headers(plan: &Plan, request: &Request) -> Vec<String> {
+fn list_headers(plan: &RehearsalPlan, request: &PlannedRequest) -> Vec<String> {
     let headers = &request.head.headers;
     let mut lines = Vec::new();
     for (name, value) in headers {

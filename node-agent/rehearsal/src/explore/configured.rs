@@ -12,9 +12,9 @@ use super::constants::extend_distinct;
 use super::inputs::find_name;
 use super::lua_pattern::invent_match;
 use super::sizes::Size;
-use super::text::{Content, Text, list_neighbours};
-use crate::plan::{Plan, Request};
-use crate::run::{Input, Run};
+use super::text::{Text, TextContent, list_neighbours};
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::{PluginInput, Run};
 
 /// Longer values are certificates or templates, which no client sends.
 const MAX_VALUE_BYTES: usize = 1024;
@@ -51,7 +51,7 @@ pub struct Configured {
     /// The most promising come first.
     pub values: Vec<Text>,
     /// The headers and arguments that it seems to name.
-    pub inputs: Vec<Input>,
+    pub inputs: Vec<PluginInput>,
     pub sizes: Vec<Size>,
     /// The numbers that may limit how often a client is served.
     pub limits: BTreeSet<usize>,
@@ -62,7 +62,12 @@ pub struct Configured {
 impl Configured {
     /// Reads the configurations that apply to `request` on `route`, a row of the document. The runs
     /// of the two sides know their defaults.
-    pub fn find(plan: &Plan, request: &Request, route: &Value, runs: [&Run; 2]) -> Self {
+    pub fn find(
+        plan: &RehearsalPlan,
+        request: &PlannedRequest,
+        route: &Value,
+        runs: [&Run; 2],
+    ) -> Self {
         let mut plugins = vec![&request.plugin];
         if plan.changes_configs() {
             plugins = Vec::from_iter(plan.coverage.keys());
@@ -114,13 +119,13 @@ impl Configured {
     /// A default stands in the code, so a report may quote it.
     fn reveal(mut self) -> Self {
         for text in &mut self.values {
-            text.content = Content::Constant(text.spell(None));
+            text.content = TextContent::Constant(text.spell(None));
         }
         self
     }
 
     /// Whether values have changed, and none of them names `input`.
-    pub fn is_unrelated_to_change(&self, input: &Input) -> bool {
+    pub fn is_unrelated_to_change(&self, input: &PluginInput) -> bool {
         let Some(name) = find_name(input).map(str::to_lowercase) else {
             return !self.changed.is_empty();
         };
@@ -199,7 +204,7 @@ fn select_defaults(entity: &Value, plugin: &str, run: &Run) -> Value {
 fn find_entity<'a>(
     document: &'a Value,
     plugin: &str,
-    request: &Request,
+    request: &PlannedRequest,
     route: &Value,
 ) -> &'a Value {
     let consumer_id = request
@@ -226,7 +231,7 @@ fn find_entity<'a>(
 
 /// The value of `text`, if it is unchanged and from a field with a name like `allow_paths`.
 pub fn read_allowed_value(text: &Text) -> Option<&str> {
-    let Content::Secret { source, value } = &text.content else {
+    let TextContent::Secret { source, value } = &text.content else {
         return None;
     };
     let is_allowed = ALLOW_WORDS.iter().any(|word| source.contains(word));
@@ -234,7 +239,7 @@ pub fn read_allowed_value(text: &Text) -> Option<&str> {
 }
 
 /// The texts of all configurations and variables, each with the name of its source.
-pub fn list_secrets(plan: &Plan) -> BTreeMap<String, String> {
+pub fn list_secrets(plan: &RehearsalPlan) -> BTreeMap<String, String> {
     let mut secrets = BTreeMap::new();
     for value in &plan.secrets {
         secrets.insert(value.clone(), "a variable".to_owned());
@@ -316,7 +321,7 @@ fn derive_texts(source: &str, value: &str) -> Vec<Text> {
     }
     forms
         .into_iter()
-        .map(|(source, value)| Text::from(Content::Secret { source, value }))
+        .map(|(source, value)| Text::from(TextContent::Secret { source, value }))
         .collect()
 }
 
@@ -332,7 +337,7 @@ fn list_literals(source: &str, code: &str) -> Vec<Text> {
     literals
         .filter(|literal| (1..=MAX_VALUE_BYTES).contains(&literal.len()))
         .map(|literal| {
-            Text::from(Content::Secret {
+            Text::from(TextContent::Secret {
                 source: format!("a text in {source}"),
                 value: literal.to_owned(),
             })
@@ -341,7 +346,7 @@ fn list_literals(source: &str, code: &str) -> Vec<Text> {
 }
 
 /// A report names inputs, so only a field whose name announces them counts.
-fn guess_inputs(field: &str, value: &Value) -> Vec<Input> {
+fn guess_inputs(field: &str, value: &Value) -> Vec<PluginInput> {
     let items = value
         .as_array()
         .map_or(std::slice::from_ref(value), Vec::as_slice);
@@ -349,10 +354,12 @@ fn guess_inputs(field: &str, value: &Value) -> Vec<Input> {
     let singular = field.trim_end_matches('s').to_lowercase();
     if HEADER_FIELDS.iter().any(|end| singular.ends_with(end)) {
         names
-            .map(|name| Input::Header(name.to_lowercase()))
+            .map(|name| PluginInput::Header(name.to_lowercase()))
             .collect()
     } else if ARGUMENT_FIELDS.iter().any(|end| singular.ends_with(end)) {
-        names.map(|name| Input::Argument(name.to_owned())).collect()
+        names
+            .map(|name| PluginInput::Argument(name.to_owned()))
+            .collect()
     } else {
         Vec::new()
     }

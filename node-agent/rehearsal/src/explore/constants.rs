@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::configured::list_secrets;
 use super::lua_pattern::{invent_match, invent_prefix};
-use super::observation::Line;
+use super::observation::CodeLine;
 use super::sizes::Size;
-use super::text::{Content, Text, list_neighbours};
+use super::text::{Text, TextContent, list_neighbours};
 use crate::compare::find_changed_lines;
-use crate::plan::Plan;
+use crate::plan::RehearsalPlan;
 use crate::run::{Constant, Run};
 
 /// Longer constants are messages or templates.
@@ -27,7 +27,7 @@ const MAX_MATCHES: usize = 4;
 
 #[derive(Debug)]
 struct Entry {
-    line: Line,
+    line: CodeLine,
     /// The part of the rank that holds for all requests; lower is better.
     remoteness: u8,
     values: Vec<Text>,
@@ -56,7 +56,7 @@ pub struct RankedConstants {
 }
 
 impl Constants {
-    pub fn collect(plan: &Plan, plugin: &str, runs: [&Run; 2]) -> Self {
+    pub fn collect(plan: &RehearsalPlan, plugin: &str, runs: [&Run; 2]) -> Self {
         let secrets = list_secrets(plan);
         let mut constants = Self::default();
         let [former, new] = runs;
@@ -75,7 +75,7 @@ impl Constants {
                     .iter()
                     .filter(|constant| may_be_input(constant))
                 {
-                    let line = Line {
+                    let line = CodeLine {
                         release,
                         file,
                         number: constant.line,
@@ -93,7 +93,7 @@ impl Constants {
     }
 
     /// `ran` has the lines of the parent.
-    pub fn rank(&self, ran: &BTreeSet<Line>) -> RankedConstants {
+    pub fn rank(&self, ran: &BTreeSet<CodeLine>) -> RankedConstants {
         let mut entries = Vec::from_iter(&self.entries);
         entries.sort_by_cached_key(|entry| entry.rank(ran));
         let mut ranked = RankedConstants::default();
@@ -114,7 +114,7 @@ impl Constants {
 }
 
 impl Entry {
-    fn new(text: &str, line: Line, changed: &BTreeSet<u32>) -> Self {
+    fn new(text: &str, line: CodeLine, changed: &BTreeSet<u32>) -> Self {
         let nearby = line.number.saturating_sub(NEARBY_LINES)..=line.number + NEARBY_LINES;
         let is_changed = changed.contains(&line.number);
         let is_near_change = changed.range(nearby).next().is_some();
@@ -135,13 +135,13 @@ impl Entry {
         for text in self.values.iter_mut().filter(|text| !text.is_number()) {
             let value = text.spell(None);
             if let Some(source) = secrets.get(&value).cloned() {
-                *text = Content::Secret { source, value }.into();
+                *text = TextContent::Secret { source, value }.into();
             }
         }
         self
     }
 
-    fn rank(&self, ran: &BTreeSet<Line>) -> u8 {
+    fn rank(&self, ran: &BTreeSet<CodeLine>) -> u8 {
         self.remoteness + 2 * u8::from(!ran.contains(&self.line))
     }
 }
@@ -184,7 +184,7 @@ fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
     }
     values
         .into_iter()
-        .map(|value| Text::from(Content::Constant(value)))
+        .map(|value| Text::from(TextContent::Constant(value)))
         .chain(lengths)
         .collect()
 }

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use super::service::AnswerKind;
-use super::text::{Claims, Content, Text};
+use super::text::{Claims, Text, TextContent};
 use super::{Variant, keys_in_code};
-use crate::run::Input;
-use crate::stubs::{Reply, Stage};
+use crate::run::PluginInput;
+use crate::stubs::{Stage, StubReply};
 
 pub const JSON: &str = "application/json";
 pub const FORM: &str = "application/x-www-form-urlencoded";
 /// An ordinary body.
 pub const OBJECT: &str = r#"{"name":"example"}"#;
 
-pub type Edits = BTreeMap<Input, Edit>;
+pub type RequestEdits = BTreeMap<PluginInput, RequestEdit>;
 
 /// The simplest come first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Edit {
+pub enum RequestEdit {
     Absent,
     /// For the path, this is a suffix.
     Set(Text),
@@ -29,8 +29,8 @@ pub enum Edit {
     Json(&'static str),
     /// Of the client or the upstream.
     Body(Payload),
-    /// The upstream's whole reply. Its input is [`Input::UpstreamStatus`].
-    Upstream(Reply),
+    /// The upstream's whole reply. Its input is [`PluginInput::UpstreamStatus`].
+    Upstream(StubReply),
     Service(AnswerKind),
 }
 
@@ -59,7 +59,7 @@ impl Framing {
     }
 }
 
-impl Edit {
+impl RequestEdit {
     pub fn text(&self) -> Option<&Text> {
         match self {
             Self::Set(text) | Self::WholePath(text) | Self::Repeated(text) => Some(text),
@@ -86,11 +86,11 @@ impl Edit {
             }
             Self::Set(text) | Self::WholePath(text) => matches!(
                 text.content,
-                Content::Empty
-                    | Content::Fixed(_)
-                    | Content::Padding(_)
-                    | Content::ConfiguredPadding(_)
-                    | Content::Jwt(Claims::OnlyId)
+                TextContent::Empty
+                    | TextContent::Fixed(_)
+                    | TextContent::Padding(_)
+                    | TextContent::ConfiguredPadding(_)
+                    | TextContent::Jwt(Claims::OnlyId)
             ),
             Self::Absent | Self::Upstream(_) | Self::Service(_) => false,
         }
@@ -106,23 +106,23 @@ impl Edit {
 }
 
 impl Variant {
-    pub(super) fn with(&self, input: &Input, mut edit: Edit) -> Self {
+    pub(super) fn with(&self, input: &PluginInput, mut edit: RequestEdit) -> Self {
         if let Some(text) = edit.text_mut() {
             keys_in_code::hide(input, text);
         }
         let mut variant = self.clone();
         // An answer that claims to deny must not keep a field that agrees.
-        if *input == Input::Service {
+        if *input == PluginInput::Service {
             variant
                 .edits
-                .retain(|other, _| !matches!(other, Input::ServiceField(_)));
+                .retain(|other, _| !matches!(other, PluginInput::ServiceField(_)));
         }
         // An inner field brings its object along.
-        if let Input::BodyField(path) = input
+        if let PluginInput::BodyField(path) = input
             && let Some((outer, _)) = path.rsplit_once('.')
         {
-            let outer = Input::BodyField(outer.to_owned());
-            if variant.edits.get(&outer) == Some(&Edit::Json("{}")) {
+            let outer = PluginInput::BodyField(outer.to_owned());
+            if variant.edits.get(&outer) == Some(&RequestEdit::Json("{}")) {
                 variant.edits.remove(&outer);
             }
         }
@@ -130,15 +130,15 @@ impl Variant {
         variant
     }
 
-    pub(super) fn without(&self, input: &Input) -> Self {
+    pub(super) fn without(&self, input: &PluginInput) -> Self {
         let mut variant = self.clone();
         variant.edits.remove(input);
         variant
     }
 
     pub(super) fn answer_kind(&self) -> Option<AnswerKind> {
-        match self.edits.get(&Input::Service) {
-            Some(Edit::Service(answer_kind)) => Some(*answer_kind),
+        match self.edits.get(&PluginInput::Service) {
+            Some(RequestEdit::Service(answer_kind)) => Some(*answer_kind),
             _ => None,
         }
     }

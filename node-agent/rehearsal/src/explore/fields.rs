@@ -4,7 +4,7 @@ use kctl_router::matching::draft::is_same_header;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::edit::Edit;
+use super::edit::RequestEdit;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -38,28 +38,38 @@ pub fn set_header(
     );
 }
 
-pub fn list_values(edit: &Edit, serial: Option<usize>) -> Vec<String> {
+pub fn list_values(edit: &RequestEdit, serial: Option<usize>) -> Vec<String> {
     match edit {
-        Edit::Set(text) => vec![text.spell(serial)],
-        Edit::Repeated(text) => vec![text.spell(serial); 2],
-        Edit::Json(json) => vec![(*json).to_owned()],
+        RequestEdit::Set(text) => vec![text.spell(serial)],
+        RequestEdit::Repeated(text) => vec![text.spell(serial); 2],
+        RequestEdit::Json(json) => vec![(*json).to_owned()],
         _ => Vec::new(),
     }
 }
 
 /// Edits a query or a form.
-pub fn edit_arguments(query: &str, name: &str, edit: &Edit, serial: Option<usize>) -> String {
+pub fn edit_arguments(
+    query: &str,
+    name: &str,
+    edit: &RequestEdit,
+    serial: Option<usize>,
+) -> String {
     let mut pairs = list_other_pairs(query, '&', name);
     for value in list_values(edit, serial) {
         pairs.push(format!("{}={}", escape(name), escape(&value)));
     }
-    if *edit == Edit::Valueless {
+    if *edit == RequestEdit::Valueless {
         pairs.push(escape(name));
     }
     pairs.join("&")
 }
 
-pub fn edit_cookies(cookies: &str, name: &str, edit: &Edit, serial: Option<usize>) -> String {
+pub fn edit_cookies(
+    cookies: &str,
+    name: &str,
+    edit: &RequestEdit,
+    serial: Option<usize>,
+) -> String {
     let mut pairs = list_other_pairs(cookies, ';', name);
     for value in list_values(edit, serial) {
         pairs.push(format!("{name}={value}"));
@@ -82,13 +92,18 @@ pub fn read_name(pair: &str) -> String {
 }
 
 /// `None` if `body` is no JSON object.
-pub fn edit_json(body: &str, path: &str, edit: &Edit, serial: Option<usize>) -> Option<String> {
+pub fn edit_json(
+    body: &str,
+    path: &str,
+    edit: &RequestEdit,
+    serial: Option<usize>,
+) -> Option<String> {
     let mut document = Value::Object(serde_json::from_str(body).ok()?);
     let value: Option<Value> = match edit {
-        Edit::Set(text) if text.is_number() => text.spell(serial).parse().ok(),
-        Edit::Set(text) => Some(text.spell(serial).into()),
-        Edit::Repeated(_) => Some(list_values(edit, serial).into()),
-        Edit::Json(json) => json.parse().ok(),
+        RequestEdit::Set(text) if text.is_number() => text.spell(serial).parse().ok(),
+        RequestEdit::Set(text) => Some(text.spell(serial).into()),
+        RequestEdit::Repeated(_) => Some(list_values(edit, serial).into()),
+        RequestEdit::Json(json) => json.parse().ok(),
         _ => None,
     };
     set_field(&mut document, path, value);

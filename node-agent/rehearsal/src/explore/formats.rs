@@ -2,10 +2,10 @@
 //! two parts. No other value gets past such a parser.
 
 use super::choices::{Choices, is_authorization};
-use super::edit::Edit;
+use super::edit::RequestEdit;
 use super::inputs::{find_name, is_named_by_client};
-use super::text::{Content, Text};
-use crate::run::Input;
+use super::text::{Text, TextContent};
+use crate::run::PluginInput;
 
 /// Each is paired with all others.
 const MAX_LOGIN_PARTS: usize = 3;
@@ -13,13 +13,18 @@ const MAX_LOGIN_PARTS: usize = 3;
 const LOGIN_WORDS: [&str; 6] = ["user", "login", "client", "pass", "secret", "key"];
 
 /// `prefix` is the scheme that has taken the parent this far, or empty.
-pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
+pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<RequestEdit> {
     let matches = &choices.constants.matches;
-    if *input == Input::Path {
+    if *input == PluginInput::Path {
         return matches
             .iter()
             .filter(|text| text.spell(None).starts_with('/'))
-            .flat_map(|text| [Edit::WholePath(text.clone()), Edit::Set(text.clone())])
+            .flat_map(|text| {
+                [
+                    RequestEdit::WholePath(text.clone()),
+                    RequestEdit::Set(text.clone()),
+                ]
+            })
             .collect();
     }
     if find_name(input).is_none() {
@@ -40,15 +45,15 @@ pub fn list_edits(choices: &Choices, input: &Input, prefix: &str) -> Vec<Edit> {
     let mut edits = Vec::new();
     for text in texts {
         if !prefix.is_empty() {
-            edits.push(Edit::Set(text.after(prefix)));
+            edits.push(RequestEdit::Set(text.after(prefix)));
         }
-        edits.push(Edit::Set(text));
+        edits.push(RequestEdit::Set(text));
     }
     edits
 }
 
 /// Logins with one configured part and then with two, if the code knows Basic authentication.
-pub fn list_logins(choices: &Choices, input: &Input) -> Vec<Edit> {
+pub fn list_logins(choices: &Choices, input: &PluginInput) -> Vec<RequestEdit> {
     let mut prefixes = choices.constants.prefixes.iter().cloned();
     let mut words = choices.constants.values.iter().map(|text| text.spell(None));
     let is_basic = |word: String| word.trim().eq_ignore_ascii_case("basic");
@@ -56,13 +61,13 @@ pub fn list_logins(choices: &Choices, input: &Input) -> Vec<Edit> {
     if !is_authorization(input) || !knows_basic {
         return Vec::new();
     }
-    let mut login_parts = vec![Text::from(Content::Word)];
+    let mut login_parts = vec![Text::from(TextContent::Word)];
     login_parts.extend(list_login_parts(choices));
     let mut logins = Vec::new();
     for (position, one) in login_parts.iter().enumerate() {
         for other in &login_parts[position + 1..] {
-            logins.push(Edit::Set(Text::of_login(other.clone(), one.clone())));
-            logins.push(Edit::Set(Text::of_login(one.clone(), other.clone())));
+            logins.push(RequestEdit::Set(Text::of_login(other.clone(), one.clone())));
+            logins.push(RequestEdit::Set(Text::of_login(one.clone(), other.clone())));
         }
     }
     logins
@@ -76,7 +81,7 @@ fn list_login_parts(choices: &Choices) -> Vec<Text> {
 }
 
 fn is_named_like_login_part(text: &Text) -> bool {
-    let Content::Secret { source, .. } = &text.content else {
+    let TextContent::Secret { source, .. } = &text.content else {
         return false;
     };
     LOGIN_WORDS.iter().any(|word| source.contains(word))

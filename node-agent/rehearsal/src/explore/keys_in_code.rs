@@ -4,8 +4,8 @@
 use kctl_kong_config::secret::signs::names_secret;
 
 use super::inputs::find_name;
-use super::text::{Content, Text};
-use crate::run::Input;
+use super::text::{Text, TextContent};
+use crate::run::PluginInput;
 
 /// Shorter values are switches such as `true`, or matches of a pattern.
 const MIN_KEY_BYTES: usize = 6;
@@ -13,18 +13,18 @@ const MIN_KEY_BYTES: usize = 6;
 const MIN_GENERATED_BYTES: usize = 12;
 
 /// Turns a constant into a secret if it may be a key.
-pub fn hide(input: &Input, text: &mut Text) {
-    if let Content::Constant(value) = &text.content
+pub fn hide(input: &PluginInput, text: &mut Text) {
+    if let TextContent::Constant(value) = &text.content
         && (is_sent_as_credential(input, value) || looks_generated(value))
     {
-        text.content = Content::Secret {
+        text.content = TextContent::Secret {
             source: "a hard-coded key".into(),
             value: value.clone(),
         };
     }
 }
 
-fn is_sent_as_credential(input: &Input, value: &str) -> bool {
+fn is_sent_as_credential(input: &PluginInput, value: &str) -> bool {
     let without_scheme = value.rsplit(' ').next().unwrap_or(value);
     without_scheme.len() >= MIN_KEY_BYTES && find_name(input).is_some_and(names_secret)
 }

@@ -1,11 +1,11 @@
 //! Names a request for a report, and tells which of two requests is simpler. A name has no values
 //! of configurations, probes or credentials.
 
-use super::edit::Edit;
+use super::edit::RequestEdit;
 use super::inputs::{find_name, is_of_client};
-use super::text::{Claims, Content, Text};
-use crate::plan::{Holder, InventedCredential, Request};
-use crate::run::Input;
+use super::text::{Claims, Text, TextContent};
+use crate::plan::{ClientKind, InventedCredential, PlannedRequest};
+use crate::run::PluginInput;
 use crate::stubs::StubAnswers;
 
 /// The command shows the other edits.
@@ -14,7 +14,7 @@ const MAX_NAMED_EDITS: usize = 3;
 const LARGE_BYTES: usize = 2048;
 
 /// Such as `GET with an invented header x-key`. It says nothing about the stubs.
-pub fn describe(request: &Request) -> String {
+pub fn describe(request: &PlannedRequest) -> String {
     if let Some(variant) = &request.variant
         && let Some(name) = &variant.saved_name
     {
@@ -26,12 +26,12 @@ pub fn describe(request: &Request) -> String {
     }
 }
 
-fn describe_once(request: &Request) -> String {
+fn describe_once(request: &PlannedRequest) -> String {
     let credentials = request.credentials.iter();
     let mut features = Vec::from_iter(credentials.map(describe_credential));
     // The name of a generated request begins with its method.
     let edits = Vec::from_iter(list_edits(request).filter(|(input, _)| {
-        is_of_client(input) && (request.is_probe() || **input != Input::Method)
+        is_of_client(input) && (request.is_probe() || **input != PluginInput::Method)
     }));
     features.extend(
         edits
@@ -68,7 +68,7 @@ fn describe_once(request: &Request) -> String {
 }
 
 /// Smaller is simpler: no series, fewer edits, fewer credentials, plainer values, and then no body.
-pub fn measure(request: &Request) -> impl Ord + use<> {
+pub fn measure(request: &PlannedRequest) -> impl Ord + use<> {
     let oddity: usize = list_edits(request).map(|(_, edit)| rate_oddity(edit)).sum();
     (
         request.series().is_some(),
@@ -82,23 +82,23 @@ pub fn measure(request: &Request) -> impl Ord + use<> {
     )
 }
 
-fn list_edits(request: &Request) -> impl Iterator<Item = (&Input, &Edit)> {
+fn list_edits(request: &PlannedRequest) -> impl Iterator<Item = (&PluginInput, &RequestEdit)> {
     request.variant.iter().flat_map(|variant| &variant.edits)
 }
 
 /// A secret is the worst, because the reader must look it up to repeat the request.
-fn rate_oddity(edit: &Edit) -> usize {
+fn rate_oddity(edit: &RequestEdit) -> usize {
     let Some(text) = edit.text() else {
         return 0;
     };
     let of_value = match text.content {
-        Content::Word => 0,
-        Content::Empty | Content::Fixed(_) | Content::Constant(_) => 1,
-        Content::Jwt(_) | Content::Padding(_) => 2,
-        Content::Login { .. } => 2 + text.list_secrets(None).len(),
-        Content::Secret { .. } | Content::ConfiguredPadding(_) => 3,
+        TextContent::Word => 0,
+        TextContent::Empty | TextContent::Fixed(_) | TextContent::Constant(_) => 1,
+        TextContent::Jwt(_) | TextContent::Padding(_) => 2,
+        TextContent::Login { .. } => 2 + text.list_secrets(None).len(),
+        TextContent::Secret { .. } | TextContent::ConfiguredPadding(_) => 3,
     };
-    of_value + usize::from(matches!(edit, Edit::Repeated(_)))
+    of_value + usize::from(matches!(edit, RequestEdit::Repeated(_)))
 }
 
 fn describe_credential(credential: &InventedCredential) -> String {
@@ -112,85 +112,93 @@ fn describe_credential(credential: &InventedCredential) -> String {
         _ => "credential",
     };
     let remark = match credential.holder {
-        Holder::Usual => String::new(),
-        Holder::Migrated => " (sent the new way)".into(),
-        Holder::NewlyDenied => " (of a newly denied group)".into(),
-        Holder::NewlyAdmitted => " (of a newly allowed group)".into(),
-        Holder::Elsewhere => format!(" (in the {})", name_place(&credential.inputs[0])),
-        Holder::Signing(algorithm) => format!(" ({algorithm})"),
+        ClientKind::Usual => String::new(),
+        ClientKind::Migrated => " (sent the new way)".into(),
+        ClientKind::NewlyDenied => " (of a newly denied group)".into(),
+        ClientKind::NewlyAdmitted => " (of a newly allowed group)".into(),
+        ClientKind::Elsewhere => format!(" (in the {})", name_place(&credential.inputs[0])),
+        ClientKind::Signing(algorithm) => format!(" ({algorithm})"),
     };
     format!("a valid {noun}{remark}")
 }
 
 /// Continues "with".
-pub(super) fn describe_edit(input: &Input, edit: &Edit) -> String {
+pub(super) fn describe_edit(input: &PluginInput, edit: &RequestEdit) -> String {
     let place = name_place(input);
     match edit {
-        Edit::Absent => format!("no {place}"),
-        Edit::Set(text) if *input == Input::Method => format!("the method {}", text.spell(None)),
-        Edit::Set(_) if *input == Input::Arguments => "several arguments".into(),
-        Edit::Set(text) if *input == Input::Path && text.content == Content::Empty => {
+        RequestEdit::Absent => format!("no {place}"),
+        RequestEdit::Set(text) if *input == PluginInput::Method => {
+            format!("the method {}", text.spell(None))
+        }
+        RequestEdit::Set(_) if *input == PluginInput::Arguments => "several arguments".into(),
+        RequestEdit::Set(text)
+            if *input == PluginInput::Path && text.content == TextContent::Empty =>
+        {
             "a slash after the path".into()
         }
-        Edit::Set(text) | Edit::WholePath(text) => describe_text(text, &place),
-        Edit::Repeated(text) if is_field(input) => describe_text(text, &format!("list {place}")),
-        Edit::Repeated(text) if text.content == Content::Word => format!("a repeated {place}"),
-        Edit::Repeated(text) => describe_text(text, &format!("repeated {place}")),
-        Edit::Valueless => format!("a valueless {place}"),
-        Edit::Json(json) => format!("{json} in the {place}"),
-        Edit::Body(payload) => payload.label.clone(),
-        Edit::Upstream(_) | Edit::Service(_) => "another answer".into(),
+        RequestEdit::Set(text) | RequestEdit::WholePath(text) => describe_text(text, &place),
+        RequestEdit::Repeated(text) if is_field(input) => {
+            describe_text(text, &format!("list {place}"))
+        }
+        RequestEdit::Repeated(text) if text.content == TextContent::Word => {
+            format!("a repeated {place}")
+        }
+        RequestEdit::Repeated(text) => describe_text(text, &format!("repeated {place}")),
+        RequestEdit::Valueless => format!("a valueless {place}"),
+        RequestEdit::Json(json) => format!("{json} in the {place}"),
+        RequestEdit::Body(payload) => payload.label.clone(),
+        RequestEdit::Upstream(_) | RequestEdit::Service(_) => "another answer".into(),
     }
 }
 
-fn is_field(input: &Input) -> bool {
+fn is_field(input: &PluginInput) -> bool {
     matches!(
         input,
-        Input::BodyField(_) | Input::UpstreamField(_) | Input::ServiceField(_)
+        PluginInput::BodyField(_) | PluginInput::UpstreamField(_) | PluginInput::ServiceField(_)
     )
 }
 
-fn name_place(input: &Input) -> String {
+fn name_place(input: &PluginInput) -> String {
     let name = find_name(input).unwrap_or_default();
     match input {
-        Input::Path => "path".into(),
-        Input::Header(_) | Input::UpstreamHeader(_) => format!("header {name}"),
-        Input::Argument(_) => format!("argument {name}"),
-        Input::Cookie(_) => format!("cookie {name}"),
+        PluginInput::Path => "path".into(),
+        PluginInput::Header(_) | PluginInput::UpstreamHeader(_) => format!("header {name}"),
+        PluginInput::Argument(_) => format!("argument {name}"),
+        PluginInput::Cookie(_) => format!("cookie {name}"),
         _ => format!("field {name}"),
     }
 }
 
 fn describe_text(text: &Text, place: &str) -> String {
     let value = match &text.content {
-        Content::Word => return format!("an invented {place}"),
-        Content::Empty => return format!("an empty {place}"),
-        Content::Padding(LARGE_BYTES..) => return format!("a large {place}"),
-        Content::Padding(_) => format!("{} characters", text.spell(None).len()),
-        Content::ConfiguredPadding(padding) if padding.fewer == 0 => {
+        TextContent::Word => return format!("an invented {place}"),
+        TextContent::Empty => return format!("an empty {place}"),
+        TextContent::Padding(LARGE_BYTES..) => return format!("a large {place}"),
+        TextContent::Padding(_) => format!("{} characters", text.spell(None).len()),
+        TextContent::ConfiguredPadding(padding) if padding.fewer == 0 => {
             format!("more than {} characters", padding.source)
         }
-        Content::ConfiguredPadding(padding) => format!("{} characters", padding.source),
-        Content::Login { user, password } => describe_login(user, password),
-        Content::Jwt(Claims::Usual) => "an invented JWT".into(),
-        Content::Jwt(Claims::Expired) => "an expired JWT".into(),
-        Content::Jwt(Claims::OnlyId) => "a JWT without the usual claims".into(),
-        Content::Fixed(_) | Content::Constant(_) => format!("'{}'", text.spell(None)),
-        Content::Secret { source, .. } if text.prefix.is_empty() && text.suffix.is_empty() => {
+        TextContent::ConfiguredPadding(padding) => format!("{} characters", padding.source),
+        TextContent::Login { user, password } => describe_login(user, password),
+        TextContent::Jwt(Claims::Usual) => "an invented JWT".into(),
+        TextContent::Jwt(Claims::Expired) => "an expired JWT".into(),
+        TextContent::Jwt(Claims::OnlyId) => "a JWT without the usual claims".into(),
+        TextContent::Fixed(_) | TextContent::Constant(_) => format!("'{}'", text.spell(None)),
+        TextContent::Secret { source, .. } if text.prefix.is_empty() && text.suffix.is_empty() => {
             source.clone()
         }
-        Content::Secret { source, .. } => format!("'{}<{source}>{}'", text.prefix, text.suffix),
+        TextContent::Secret { source, .. } => format!("'{}<{source}>{}'", text.prefix, text.suffix),
     };
     format!("{value} in the {place}")
 }
 
 fn describe_login(user: &Text, password: &Text) -> String {
     let password = match &password.content {
-        Content::Secret { source, .. } => format!("the password {source}"),
+        TextContent::Secret { source, .. } => format!("the password {source}"),
         _ => "an invented password".to_owned(),
     };
     match &user.content {
-        Content::Secret { source, .. } => format!("{password} for {source}"),
+        TextContent::Secret { source, .. } => format!("{password} for {source}"),
         _ => format!("{password} for an invented user"),
     }
 }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Variant;
-use super::observation::{Ending, Line, Mismatch, Observation};
+use super::observation::{CodeLine, Mismatch, Observation, RequestEnding};
 use super::queue::Cost;
-use crate::plan::{Plan, Request};
-use crate::run::Input;
+use crate::plan::{PlannedRequest, RehearsalPlan};
+use crate::run::PluginInput;
 use crate::stubs::Stage;
 
 /// An input costs this much more for each parent under which it was varied before.
@@ -36,7 +36,7 @@ pub struct Doubts {
 }
 
 impl Doubts {
-    pub fn of(plan: &Plan, request: &Request, observation: &Observation) -> Self {
+    pub fn of(plan: &RehearsalPlan, request: &PlannedRequest, observation: &Observation) -> Self {
         let route = observation
             .route_id
             .as_ref()
@@ -53,23 +53,23 @@ impl Doubts {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fact {
-    Ran(Line),
-    Read(Input),
-    Ended(Stage, [Ending; 2]),
+    Ran(CodeLine),
+    Read(PluginInput),
+    Ended(Stage, [RequestEnding; 2]),
 }
 
 /// What a base shares with those like it.
-type BaseKind = (Doubts, BTreeSet<Line>);
+type BaseKind = (Doubts, BTreeSet<CodeLine>);
 
 #[derive(Debug, Default)]
 pub struct Novelty {
-    covered: BTreeSet<Line>,
+    covered: BTreeSet<CodeLine>,
     /// By the position of the base.
     kinds: BTreeMap<usize, BaseKind>,
     facts: BTreeMap<BaseKind, BTreeSet<Fact>>,
     fewest_edits: BTreeMap<Mismatch, usize>,
     /// How often an input was varied: by stage, and by whether the parent reached the upstream.
-    variations: BTreeMap<(Input, Stage, bool), usize>,
+    variations: BTreeMap<(PluginInput, Stage, bool), usize>,
 }
 
 impl Novelty {
@@ -107,7 +107,7 @@ impl Novelty {
     /// Counts a variation of `input`, and returns its extra cost.
     pub fn count_variation(
         &mut self,
-        input: &Input,
+        input: &PluginInput,
         variant: &Variant,
         observation: &Observation,
         discovery: Discovery,

@@ -4,19 +4,19 @@
 use std::collections::BTreeSet;
 
 use super::constants::extend_distinct;
-use crate::plan::Request;
-use crate::run::{Answer, Call, Exchange, Input, Need, Run};
+use crate::plan::PlannedRequest;
+use crate::run::{Call, ClientResponse, Exchange, MissingPart, PluginInput, Run};
 
 /// A line of code. The release and the file are positions in the runs and in their sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
+pub struct CodeLine {
     pub release: usize,
     pub file: usize,
     pub number: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Ending {
+pub enum RequestEnding {
     /// The client got the upstream's status.
     Passed,
     /// The request reached the upstream, and the client got another status.
@@ -29,7 +29,7 @@ pub enum Ending {
 /// Requests that differ in the same way probably share a cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mismatch {
-    endings: [Ending; 2],
+    endings: [RequestEnding; 2],
     /// The file and line of the new release's error.
     error_site: Option<String>,
     /// Only one release has sent these to the client or the upstream, or has used these channels.
@@ -38,9 +38,9 @@ pub struct Mismatch {
 
 #[derive(Debug)]
 pub struct Observation {
-    pub inputs: Vec<Input>,
-    pub lines: BTreeSet<Line>,
-    pub endings: [Ending; 2],
+    pub inputs: Vec<PluginInput>,
+    pub lines: BTreeSet<CodeLine>,
+    pub endings: [RequestEnding; 2],
     pub mismatch: Option<Mismatch>,
     pub route_id: Option<String>,
     /// A plugin has answered in place of the upstream.
@@ -51,7 +51,7 @@ pub struct Observation {
 
 impl Observation {
     /// `None` if neither run has the request. If only one has it, that stands for both.
-    pub fn of(request: &Request, position: usize, runs: [&Run; 2]) -> Option<Self> {
+    pub fn of(request: &PlannedRequest, position: usize, runs: [&Run; 2]) -> Option<Self> {
         let plugin = request.plugin.as_str();
         let [former, new] = runs.map(|run| run.exchanges_of(position).first());
         let as_sent = [former.or(new)?, new.or(former)?];
@@ -59,7 +59,7 @@ impl Observation {
         let endings = exchanges.map(|exchange| find_ending(request, exchange));
         // In a single run, an error counts as a difference, so that its request is shrunk too.
         let compared = match (former, endings) {
-            (None, [_, Ending::Broken]) => [Ending::Passed, Ending::Broken],
+            (None, [_, RequestEnding::Broken]) => [RequestEnding::Passed, RequestEnding::Broken],
             _ => endings,
         };
         let mut observation = Self {
@@ -90,7 +90,7 @@ impl Observation {
             .handler_calls()
             .any(throws_after_reading_answer)
         {
-            extend_distinct(&mut observation.inputs, [Input::UpstreamStatus]);
+            extend_distinct(&mut observation.inputs, [PluginInput::UpstreamStatus]);
         }
         // A plugin that walks a Lua table reads in another order in each process.
         observation.inputs.sort();
@@ -100,24 +100,24 @@ impl Observation {
     pub fn has_passed(&self) -> bool {
         self.endings
             .iter()
-            .any(|ending| matches!(ending, Ending::Passed | Ending::Replaced(_)))
+            .any(|ending| matches!(ending, RequestEnding::Passed | RequestEnding::Replaced(_)))
     }
 }
 
 fn throws_after_reading_answer(call: &Call) -> bool {
-    let has_read =
-        call.needs.contains(&Need::UpstreamStatus) || call.needs.contains(&Need::UpstreamAnswer);
+    let has_read = call.needs.contains(&MissingPart::UpstreamStatus)
+        || call.needs.contains(&MissingPart::UpstreamAnswer);
     has_read && call.error.is_some()
 }
 
-fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> Vec<Line> {
+fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> Vec<CodeLine> {
     let (Some(sources), Some(ran)) = (run.sources.get(plugin), exchange.lines.get(plugin)) else {
         return Vec::new();
     };
     let mut lines = Vec::new();
     for (file, name) in sources.keys().enumerate() {
         let numbers = ran.get(name).into_iter().flatten();
-        lines.extend(numbers.map(|&number| Line {
+        lines.extend(numbers.map(|&number| CodeLine {
             release,
             file,
             number,
@@ -126,13 +126,13 @@ fn list_lines(exchange: &Exchange, plugin: &str, run: &Run, release: usize) -> V
     lines
 }
 
-fn find_ending(request: &Request, exchange: &Exchange) -> Ending {
+fn find_ending(request: &PlannedRequest, exchange: &Exchange) -> RequestEnding {
     match exchange.status() {
-        None => Ending::Broken,
-        Some(_) if find_error(exchange).is_some() => Ending::Broken,
-        Some(status) if exchange.upstream.is_none() => Ending::Answered(status),
-        Some(status) if status == request.stubs.upstream.status => Ending::Passed,
-        Some(status) => Ending::Replaced(status),
+        None => RequestEnding::Broken,
+        Some(_) if find_error(exchange).is_some() => RequestEnding::Broken,
+        Some(status) if exchange.upstream.is_none() => RequestEnding::Answered(status),
+        Some(status) if status == request.stubs.upstream.status => RequestEnding::Passed,
+        Some(status) => RequestEnding::Replaced(status),
     }
 }
 
@@ -140,7 +140,7 @@ fn find_error(exchange: &Exchange) -> Option<&str> {
     exchange.handler_calls().find_map(Call::expose_error)
 }
 
-fn find_mismatch([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<Mismatch> {
+fn find_mismatch([former, new]: [&Exchange; 2], endings: [RequestEnding; 2]) -> Option<Mismatch> {
     let header_names = &list_header_names(former) ^ &list_header_names(new);
     if endings[0] == endings[1] && header_names.is_empty() {
         return None;
@@ -155,7 +155,7 @@ fn find_mismatch([former, new]: [&Exchange; 2], endings: [Ending; 2]) -> Option<
 
 fn list_header_names(exchange: &Exchange) -> BTreeSet<String> {
     let mut messages = Vec::from_iter(exchange.upstream.iter().map(|request| &request.message));
-    if let Answer::Response { message, .. } = &exchange.answer {
+    if let ClientResponse::Response { message, .. } = &exchange.answer {
         messages.push(message);
     }
     let headers = messages.into_iter().flat_map(|message| &message.headers);

@@ -6,13 +6,13 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::base::Base;
 use super::choices::Choices;
 use super::constants::RankedConstants;
-use super::edit::Edit;
+use super::edit::RequestEdit;
 use super::inputs::{self, find_name, is_named_by_client};
 use super::queue::{BEST, Cost, MAX_COST, Queue};
-use super::text::{Content, Text};
+use super::text::{Text, TextContent};
 use super::{Variant, formats};
-use crate::plan::Plan;
-use crate::run::Input;
+use crate::plan::RehearsalPlan;
+use crate::run::PluginInput;
 use crate::stubs::Stage;
 
 /// More inputs at once would make a command too long.
@@ -31,22 +31,22 @@ pub struct Parent<'a> {
     variant: &'a Variant,
     base: &'a Base,
     choices: Choices,
-    pub inputs: Vec<Input>,
-    pub guessed_inputs: Vec<Input>,
+    pub inputs: Vec<PluginInput>,
+    pub guessed_inputs: Vec<PluginInput>,
 }
 
 impl<'a> Parent<'a> {
     pub fn new(
-        plan: &Plan,
+        plan: &RehearsalPlan,
         variant: &'a Variant,
         base: &'a Base,
-        read: &[Input],
+        read: &[PluginInput],
         constants: RankedConstants,
     ) -> Self {
         let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
         if variant.stage() != Stage::Approval {
-            settable.retain(|input| !matches!(input, Input::ServiceField(_)));
+            settable.retain(|input| !matches!(input, PluginInput::ServiceField(_)));
         }
         Self {
             variant,
@@ -63,13 +63,13 @@ impl<'a> Parent<'a> {
     }
 
     /// Queues each edit of one input.
-    pub fn vary(&self, input: &Input, extra_cost: Cost, queue: &mut Queue) {
+    pub fn vary(&self, input: &PluginInput, extra_cost: Cost, queue: &mut Queue) {
         self.vary_in_steps(input, extra_cost, 1, queue);
     }
 
     /// Queues values in the formats that the code parses.
-    pub fn fit_formats(&self, input: &Input, extra_cost: Cost, queue: &mut Queue) {
-        let own = self.variant.edits.get(input).and_then(Edit::text);
+    pub fn fit_formats(&self, input: &PluginInput, extra_cost: Cost, queue: &mut Queue) {
+        let own = self.variant.edits.get(input).and_then(RequestEdit::text);
         let prefix = own.map_or("", |text| text.prefix.as_str());
         for edits in [
             formats::list_edits(&self.choices, input, prefix),
@@ -88,7 +88,7 @@ impl<'a> Parent<'a> {
         }
     }
 
-    fn vary_in_steps(&self, input: &Input, extra_cost: Cost, step: Cost, queue: &mut Queue) {
+    fn vary_in_steps(&self, input: &PluginInput, extra_cost: Cost, step: Cost, queue: &mut Queue) {
         if extra_cost >= MAX_COST {
             return;
         }
@@ -100,7 +100,7 @@ impl<'a> Parent<'a> {
 
     /// Queues an invented value, and the configuration's own values, in all unset inputs at once.
     pub fn fill_all(&self, extra_cost: Cost, queue: &mut Queue) {
-        queue.push(BEST + extra_cost, self.fill(|| Content::Word.into()));
+        queue.push(BEST + extra_cost, self.fill(|| TextContent::Word.into()));
         for (cost, text) in OWN_VALUE_COSTS.into_iter().zip(&self.choices.configured) {
             queue.push(cost + extra_cost, self.fill(|| text.clone()));
         }
@@ -123,7 +123,7 @@ impl<'a> Parent<'a> {
         }
     }
 
-    fn list_unset(&self) -> Vec<&Input> {
+    fn list_unset(&self) -> Vec<&PluginInput> {
         let named = self.inputs.iter().filter(|input| is_named_by_client(input));
         named
             .filter(|input| {
@@ -143,9 +143,9 @@ impl<'a> Parent<'a> {
         variant
     }
 
-    fn add_edit(&self, variant: &Variant, input: &Input, edit: Edit) -> Variant {
+    fn add_edit(&self, variant: &Variant, input: &PluginInput, edit: RequestEdit) -> Variant {
         let mut child = variant.with(input, edit);
-        if matches!(input, Input::Body | Input::BodyField(_)) {
+        if matches!(input, PluginInput::Body | PluginInput::BodyField(_)) {
             child.base = self.base.with_body;
         }
         child

@@ -7,7 +7,7 @@ use kctl_protocol::name::{PluginName, is_bundled};
 
 use super::base::Base;
 use super::constants::Constants;
-use super::edit::Edit;
+use super::edit::RequestEdit;
 use super::hazards::Hazards;
 use super::novelty::{Discovery, Doubts, Novelty};
 use super::observation::Observation;
@@ -16,8 +16,8 @@ use super::queue::{BEST, Cost, Queue, SHRINKING};
 use super::series::SeriesPlanner;
 use super::service::{AnswerKind, ServiceFields};
 use super::{Variant, assemble, inputs, upstream};
-use crate::plan::{Plan, Request, Sample};
-use crate::run::{Input, Run};
+use crate::plan::{PlannedRequest, RehearsalPlan, Sample};
+use crate::run::{PluginInput, Run};
 use crate::stubs::{Stage, StubAnswers};
 
 /// Similar configurations get the service's answers after the first has shown the fields.
@@ -51,7 +51,7 @@ pub struct Search {
 }
 
 impl Search {
-    pub fn start(plan: &Plan, plugin: &PluginName, runs: [&Run; 2]) -> Self {
+    pub fn start(plan: &RehearsalPlan, plugin: &PluginName, runs: [&Run; 2]) -> Self {
         let mut search = Self {
             plugin: plugin.clone(),
             spent: 0,
@@ -80,7 +80,7 @@ impl Search {
             search.series.learn(&base, position, &observation);
             search.bases.insert(position, base);
             // Timers run only after a variant, so the same request then shows more.
-            if !observation.inputs.contains(&Input::Timers) {
+            if !observation.inputs.contains(&PluginInput::Timers) {
                 search.sent.insert(take_fingerprint(position, request));
             }
             search.novelty.add_base(position, doubts, &observation);
@@ -102,7 +102,7 @@ impl Search {
     }
 
     /// Learns from the plan's last request, and returns whether it is varied further.
-    pub fn learn_from_last(&mut self, plan: &Plan, runs: [&Run; 2]) -> bool {
+    pub fn learn_from_last(&mut self, plan: &RehearsalPlan, runs: [&Run; 2]) -> bool {
         let position = plan.requests.len() - 1;
         let request = &plan.requests[position];
         let (Some(variant), Some(observation)) =
@@ -118,7 +118,12 @@ impl Search {
         self.learn(plan, variant, &observation)
     }
 
-    fn learn(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) -> bool {
+    fn learn(
+        &mut self,
+        plan: &RehearsalPlan,
+        variant: &Variant,
+        observation: &Observation,
+    ) -> bool {
         if !self.bases[&variant.base].has_kept_route(observation) {
             return false;
         }
@@ -152,7 +157,12 @@ impl Search {
     }
 
     /// Each sample gets a wrong and a right value, even if it has shown nothing new.
-    fn queue_wrong_and_right(&mut self, plan: &Plan, variant: &Variant, observation: &Observation) {
+    fn queue_wrong_and_right(
+        &mut self,
+        plan: &RehearsalPlan,
+        variant: &Variant,
+        observation: &Observation,
+    ) {
         let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
@@ -171,11 +181,11 @@ impl Search {
     /// Each sample that calls a service gets a denial and an approval.
     fn queue_service_answers(&mut self, variant: &Variant, observation: &Observation) {
         let sample = self.bases[&variant.base].request.sample();
-        if observation.inputs.contains(&Input::Service)
+        if observation.inputs.contains(&PluginInput::Service)
             && self.service_users.insert(sample.cloned())
         {
             for answer_kind in [AnswerKind::FalseVerdict, AnswerKind::Plausible] {
-                let child = variant.with(&Input::Service, Edit::Service(answer_kind));
+                let child = variant.with(&PluginInput::Service, RequestEdit::Service(answer_kind));
                 self.queue.push(SERVICE_COST_OF_SAMPLE, child);
             }
         }
@@ -183,7 +193,7 @@ impl Search {
 
     fn queue_variants(
         &mut self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         variant: &Variant,
         observation: &Observation,
         discovery: Discovery,
@@ -199,7 +209,7 @@ impl Search {
             let mut extra_cost =
                 self.novelty
                     .count_variation(input, variant, observation, discovery);
-            if *input != Input::Service && base.configured.is_unrelated_to_change(input) {
+            if *input != PluginInput::Service && base.configured.is_unrelated_to_change(input) {
                 extra_cost += EXTRA_COST_OF_UNCHANGED_INPUT;
             }
             parent.vary(input, extra_cost, &mut self.queue);
@@ -212,19 +222,28 @@ impl Search {
     }
 
     /// The requests of the next series, which has at most `budget`.
-    pub fn take_series(&mut self, plan: &Plan, budget: usize) -> Vec<Request> {
+    pub fn take_series(&mut self, plan: &RehearsalPlan, budget: usize) -> Vec<PlannedRequest> {
         self.series.take(plan, &self.bases, budget)
     }
 
     /// The cheapest variant of `stage` that is valid, safe and new.
-    pub fn take(&mut self, plan: &Plan, stage: Stage, max_cost: Cost) -> Option<Request> {
+    pub fn take(
+        &mut self,
+        plan: &RehearsalPlan,
+        stage: Stage,
+        max_cost: Cost,
+    ) -> Option<PlannedRequest> {
         loop {
             let mut variant = self.queue.pop(stage, max_cost)?;
             variant.base = self.find_base_for_path(&variant).unwrap_or(variant.base);
             let Some(base) = self.bases.get(&variant.base) else {
                 continue;
             };
-            let padding: usize = variant.edits.values().map(Edit::count_padding_bytes).sum();
+            let padding: usize = variant
+                .edits
+                .values()
+                .map(RequestEdit::count_padding_bytes)
+                .sum();
             let padding_bytes = self.padding_bytes + padding;
             if padding_bytes > MAX_PADDING_BYTES {
                 continue;
@@ -247,7 +266,7 @@ impl Search {
 
     /// A path from the code or the configuration may belong to another route than its parent.
     fn find_base_for_path(&self, variant: &Variant) -> Option<usize> {
-        let Some(Edit::WholePath(text)) = variant.edits.get(&Input::Path) else {
+        let Some(RequestEdit::WholePath(text)) = variant.edits.get(&PluginInput::Path) else {
             return None;
         };
         let path = text.spell(None);
@@ -260,8 +279,8 @@ impl Search {
         Some(*position)
     }
 
-    fn build(&self, base: &Base, variant: &Variant, serial: Option<usize>) -> Request {
-        Request {
+    fn build(&self, base: &Base, variant: &Variant, serial: Option<usize>) -> PlannedRequest {
+        PlannedRequest {
             stubs: StubAnswers {
                 upstream: upstream::build_reply(&variant.edits),
                 service: self.service_fields.build_answer(variant),
@@ -279,7 +298,7 @@ impl Search {
 /// The plugin's bases, by doubts and position. If another plugin answers a request, the same one
 /// with credentials takes its place.
 fn observe_bases(
-    plan: &Plan,
+    plan: &RehearsalPlan,
     plugin: &PluginName,
     runs: [&Run; 2],
 ) -> BTreeMap<(Doubts, usize), Observation> {
@@ -298,7 +317,7 @@ fn observe_bases(
     bases
 }
 
-fn take_fingerprint(base: usize, request: &Request) -> u64 {
+fn take_fingerprint(base: usize, request: &PlannedRequest) -> u64 {
     let head = &request.head;
     let mut hasher = DefaultHasher::new();
     (base, &head.method, &head.path, &head.headers, &request.body).hash(&mut hasher);

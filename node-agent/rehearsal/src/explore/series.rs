@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Variant;
 use super::base::Base;
 use super::observation::Observation;
-use crate::plan::{Plan, Request, Sample};
-use crate::run::Input;
+use crate::plan::{PlannedRequest, RehearsalPlan, Sample};
+use crate::run::PluginInput;
 
 /// The first request beyond a limit may get another answer than the next.
 const BEYOND_LIMIT: usize = 2;
@@ -15,7 +15,7 @@ const MAX_NEIGHBOURS: usize = 5;
 
 /// What a request of a series has besides its edits.
 #[derive(Clone, Debug)]
-pub struct Series {
+pub struct RequestSeries {
     /// The same for all its requests. Counters are empty at its start, and its clock stands still.
     pub id: usize,
     /// How often this request is sent in a row.
@@ -34,7 +34,7 @@ pub struct SeriesPlanner {
 
 impl SeriesPlanner {
     pub fn learn(&mut self, base: &Base, position: usize, observation: &Observation) {
-        if observation.inputs.contains(&Input::State)
+        if observation.inputs.contains(&PluginInput::State)
             && !observation.is_answered_by_other
             && let Some(lowest) = base.configured.limits.first()
             && self
@@ -48,10 +48,10 @@ impl SeriesPlanner {
     /// The next series that exceeds a limit with at most `budget` requests; otherwise nothing.
     pub fn take(
         &mut self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         bases: &BTreeMap<usize, Base>,
         budget: usize,
-    ) -> Vec<Request> {
+    ) -> Vec<PlannedRequest> {
         while let Some((_, position)) = self.waiting.pop_first() {
             let request = &plan.requests[position];
             let neighbours = list_neighbours(request, bases);
@@ -66,7 +66,7 @@ impl SeriesPlanner {
 }
 
 /// The first base of each other sample.
-fn list_neighbours(request: &Request, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
+fn list_neighbours(request: &PlannedRequest, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
     let mut samples = BTreeSet::from([request.sample(), None]);
     let others = bases
         .iter()
@@ -77,15 +77,20 @@ fn list_neighbours(request: &Request, bases: &BTreeMap<usize, Base>) -> Vec<usiz
         .collect()
 }
 
-fn build(plan: &Plan, position: usize, times: usize, neighbours: &[usize]) -> Vec<Request> {
+fn build(
+    plan: &RehearsalPlan,
+    position: usize,
+    times: usize,
+    neighbours: &[usize],
+) -> Vec<PlannedRequest> {
     let id = plan.requests.len();
     let repeated = &plan.requests[position];
     let join = |position: usize, times: usize, remark: String| {
         let request = &plan.requests[position];
         let variant = request.variant.clone().unwrap_or(Variant::of(position));
-        Request {
+        PlannedRequest {
             variant: Some(Variant {
-                series: Some(Series { id, times, remark }),
+                series: Some(RequestSeries { id, times, remark }),
                 ..variant
             }),
             // With other answers of the service, a replay would send it at another time.

@@ -10,8 +10,8 @@ use super::edit::JSON;
 use super::fields::set_field;
 use super::text::{FAR_FUTURE, INVENTED};
 use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
-use crate::run::Input;
-use crate::stubs::{Reply, ServiceAnswer, Stage};
+use crate::run::PluginInput;
+use crate::stubs::{ServiceAnswer, Stage, StubReply};
 
 /// The usual names of a decision. A plugin shows its fields only once it has decoded a 200, and
 /// that first answer must already deny.
@@ -105,10 +105,10 @@ pub struct ServiceFields(BTreeSet<String>);
 
 impl ServiceFields {
     /// Returns whether `inputs` has a new field. `code` is the text of both releases.
-    pub fn learn(&mut self, inputs: &[Input], code: &str) -> bool {
+    pub fn learn(&mut self, inputs: &[PluginInput], code: &str) -> bool {
         let known = self.0.len();
         for input in inputs {
-            if let Input::ServiceField(path) = input
+            if let PluginInput::ServiceField(path) = input
                 && self.0.len() < MAX_FIELDS
                 && self.0.insert(path.clone())
             {
@@ -130,20 +130,20 @@ impl ServiceFields {
             return ServiceAnswer::Denies(reply);
         }
         for (input, edit) in &variant.edits {
-            if matches!(input, Input::ServiceField(_)) {
+            if matches!(input, PluginInput::ServiceField(_)) {
                 edit_reply(&mut reply, input, edit);
             }
         }
         ServiceAnswer::Agrees(reply)
     }
 
-    fn build_reply(&self, answer_kind: AnswerKind) -> Reply {
+    fn build_reply(&self, answer_kind: AnswerKind) -> StubReply {
         let reads_verdict = self.0.iter().any(|path| is_verdict(path));
         let reads_veto = self.0.iter().any(|path| is_veto(path));
         match answer_kind {
-            AnswerKind::Unauthorized => Reply::new(401, JSON, ERROR, "with an error"),
-            AnswerKind::Forbidden => Reply::without_body(403),
-            AnswerKind::Failure => Reply::new(500, "text/html", HTML, "with HTML"),
+            AnswerKind::Unauthorized => StubReply::new(401, JSON, ERROR, "with an error"),
+            AnswerKind::Forbidden => StubReply::without_body(403),
+            AnswerKind::Failure => StubReply::new(500, "text/html", HTML, "with HTML"),
             AnswerKind::FalseVerdict if reads_verdict => {
                 self.fill(answer_kind, "with a negative decision")
             }
@@ -153,13 +153,13 @@ impl ServiceFields {
                 self.fill(AnswerKind::AllFalse, "with false fields")
             }
             AnswerKind::Plausible => self.fill(answer_kind, "with invented fields"),
-            AnswerKind::NoJson => Reply::new(200, "text/html", HTML, "with HTML"),
+            AnswerKind::NoJson => StubReply::new(200, "text/html", HTML, "with HTML"),
             AnswerKind::Status(status) => reply_with_status(status),
         }
     }
 
-    fn fill(&self, answer_kind: AnswerKind, content: &str) -> Reply {
-        Reply::new(
+    fn fill(&self, answer_kind: AnswerKind, content: &str) -> StubReply {
+        StubReply::new(
             200,
             JSON,
             &self.invent_body(answer_kind).to_string(),
@@ -167,12 +167,12 @@ impl ServiceFields {
         )
     }
 
-    fn fill_with_vetoes(&self) -> Reply {
+    fn fill_with_vetoes(&self) -> StubReply {
         let mut body = self.invent_body(AnswerKind::FalseVerdict);
         for path in self.0.iter().filter(|path| is_veto(path)) {
             set_field(&mut body, path, Some(json!(true)));
         }
-        Reply::new(200, JSON, &body.to_string(), "with a negative decision")
+        StubReply::new(200, JSON, &body.to_string(), "with a negative decision")
     }
 
     fn invent_body(&self, answer_kind: AnswerKind) -> Value {

@@ -3,8 +3,8 @@
 
 use std::ops::RangeInclusive;
 
-use super::edit::{Edit, Framing, JSON, Payload};
-use super::text::{Content, Text};
+use super::edit::{Framing, JSON, Payload, RequestEdit};
+use super::text::{Text, TextContent};
 
 /// A smaller body has no room for JSON, and a larger one takes too much time and memory.
 const BODY_BYTES: RangeInclusive<usize> = 16..=10 << 20;
@@ -40,7 +40,7 @@ impl ConfiguredPadding {
 impl Size {
     /// A JSON body of this size and one of a byte more. A client may leave out the length of both,
     /// so with `framings` they can be chunked too.
-    pub fn list_bodies(&self, framings: &[Framing]) -> Vec<Edit> {
+    pub fn list_bodies(&self, framings: &[Framing]) -> Vec<RequestEdit> {
         let units = if self.source.is_some() {
             &UNITS[..]
         } else {
@@ -55,7 +55,7 @@ impl Size {
             for (extra, relation) in [(1, "just over"), (0, "exactly")] {
                 let padding = self.pad(*unit, BEFORE_PADDING.len() + AFTER_PADDING.len() - extra);
                 bodies.extend(framings.iter().map(|framing| {
-                    Edit::Body(Payload {
+                    RequestEdit::Body(Payload {
                         text: wrap_in_json(&padding),
                         content_type: Some(JSON),
                         framing: *framing,
@@ -81,13 +81,13 @@ impl Size {
     fn pad(&self, unit: usize, fewer: usize) -> Text {
         let number = self.number;
         Text::from(match self.source.clone() {
-            Some(source) => Content::ConfiguredPadding(ConfiguredPadding {
+            Some(source) => TextContent::ConfiguredPadding(ConfiguredPadding {
                 source,
                 number,
                 unit,
                 fewer,
             }),
-            None => Content::Padding(number * unit - fewer),
+            None => TextContent::Padding(number * unit - fewer),
         })
     }
 }

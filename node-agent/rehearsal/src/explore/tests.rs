@@ -10,7 +10,7 @@ use serde_json::json;
 use self::model::{Context, HANG, INTERCEPTED, PASS, Plugin, Rehearsal, build_plan};
 use super::{MAX_VARIANTS, describe, write_command};
 use crate::plan::InventedCredential;
-use crate::run::{Input, Run};
+use crate::run::{PluginInput, Run};
 use crate::stubs::ServiceAnswer;
 
 fn rehearse(constants: &[&str], releases: [Plugin; 2]) -> Rehearsal {
@@ -122,7 +122,7 @@ fn constants_give_matches_of_patterns_and_neighbours_of_numbers() {
 
 #[test]
 fn a_large_body_exceeds_the_nodes_buffer_and_comes_from_the_shell() {
-    let new: Plugin = |context| pass_if(context.read(Input::Body).body.len() <= 80 << 10);
+    let new: Plugin = |context| pass_if(context.read(PluginInput::Body).body.len() <= 80 << 10);
     let mut plan = build_plan(&[json!({})]);
     plan.body_buffer_bytes = Some(64 << 10);
     let rehearsal = Rehearsal::of(plan, &[], [pass_all, new]);
@@ -132,7 +132,8 @@ fn a_large_body_exceeds_the_nodes_buffer_and_comes_from_the_shell() {
 
 #[test]
 fn methods_are_varied_only_within_the_route() {
-    let former: Plugin = |context| pass_if(context.read(Input::Method).head.method == "OPTIONS");
+    let former: Plugin =
+        |context| pass_if(context.read(PluginInput::Method).head.method == "OPTIONS");
     assert_eq!(
         name_smallest(&rehearse(&[], [former, deny_all])),
         "OPTIONS without credentials"
@@ -162,7 +163,7 @@ fn a_slip_that_needs_two_inputs_is_shrunk_to_these() {
 #[test]
 fn a_plugin_that_reads_the_upstream_meets_an_empty_404() {
     let new: Plugin = |context| {
-        let request = context.read(Input::UpstreamHeader("content-type".into()));
+        let request = context.read(PluginInput::UpstreamHeader("content-type".into()));
         pass_if(!request.stubs.upstream.headers.is_empty())
     };
     let rehearsal = rehearse(&[], [pass_all, new]);
@@ -209,9 +210,9 @@ fn variants_derive_from_the_twin_and_keep_its_credential() {
     let mut twin = plan.requests[0].clone();
     twin.head.headers.push(credential.clone());
     twin.credentials.push(InventedCredential {
-        holder: crate::plan::Holder::Usual,
+        holder: crate::plan::ClientKind::Usual,
         plugin: "key-auth".into(),
-        inputs: vec![Input::Header("apikey".into())],
+        inputs: vec![PluginInput::Header("apikey".into())],
     });
     assert_eq!(describe(&twin), "GET with a valid key");
     assert!(write_command(&plan, &twin).ends_with(r#"-H "apikey: ${APIKEY}""#));

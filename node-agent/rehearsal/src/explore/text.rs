@@ -15,12 +15,12 @@ pub const FAR_FUTURE: u64 = 4_102_444_800;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Text {
     pub prefix: String,
-    pub content: Content,
+    pub content: TextContent,
     pub suffix: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Content {
+pub enum TextContent {
     /// An invented word.
     Word,
     /// A name and a password, in Base64.
@@ -52,8 +52,8 @@ pub enum Claims {
     OnlyId,
 }
 
-impl From<Content> for Text {
-    fn from(content: Content) -> Self {
+impl From<TextContent> for Text {
+    fn from(content: TextContent) -> Self {
         Self {
             prefix: String::new(),
             content,
@@ -64,12 +64,12 @@ impl From<Content> for Text {
 
 impl Text {
     pub fn fixed(value: &str) -> Self {
-        Content::Fixed(value.into()).into()
+        TextContent::Fixed(value.into()).into()
     }
 
     /// The value of a header for Basic authentication.
     pub fn of_login(user: Self, password: Self) -> Self {
-        let login = Content::Login {
+        let login = TextContent::Login {
             user: Box::new(user),
             password: Box::new(password),
         };
@@ -78,7 +78,7 @@ impl Text {
 
     /// It begins with a letter, so that it is no number.
     pub fn of_length(bytes: usize) -> Self {
-        Self::from(Content::Padding(bytes - 1)).after("x")
+        Self::from(TextContent::Padding(bytes - 1)).after("x")
     }
 
     pub fn after(&self, prefix: &str) -> Self {
@@ -102,17 +102,17 @@ impl Text {
             None => INVENTED.to_owned(),
         };
         let content = match &self.content {
-            Content::Word => word,
-            Content::Login { user, password } => {
+            TextContent::Word => word,
+            TextContent::Login { user, password } => {
                 BASE64_STANDARD.encode(join_login(user, password, serial))
             }
-            Content::Jwt(claims) => write_jwt(*claims, &word),
-            Content::Empty => String::new(),
-            Content::Fixed(value) | Content::Constant(value) | Content::Secret { value, .. } => {
-                value.clone()
-            }
-            Content::Padding(bytes) => "0".repeat(*bytes),
-            Content::ConfiguredPadding(padding) => "0".repeat(padding.count_bytes()),
+            TextContent::Jwt(claims) => write_jwt(*claims, &word),
+            TextContent::Empty => String::new(),
+            TextContent::Fixed(value)
+            | TextContent::Constant(value)
+            | TextContent::Secret { value, .. } => value.clone(),
+            TextContent::Padding(bytes) => "0".repeat(*bytes),
+            TextContent::ConfiguredPadding(padding) => "0".repeat(padding.count_bytes()),
         };
         format!("{}{content}{}", self.prefix, self.suffix)
     }
@@ -120,8 +120,8 @@ impl Text {
     /// Its secrets, both plain and encoded.
     pub fn list_secrets(&self, serial: Option<usize>) -> Vec<String> {
         match &self.content {
-            Content::Secret { value, .. } => vec![value.clone()],
-            Content::Login { user, password } => {
+            TextContent::Secret { value, .. } => vec![value.clone()],
+            TextContent::Login { user, password } => {
                 let mut secrets = user.list_secrets(serial);
                 secrets.extend(password.list_secrets(serial));
                 if !secrets.is_empty() {
@@ -135,8 +135,8 @@ impl Text {
 
     pub fn count_padding_bytes(&self) -> usize {
         match &self.content {
-            Content::Padding(bytes) => *bytes,
-            Content::ConfiguredPadding(padding) => padding.count_bytes(),
+            TextContent::Padding(bytes) => *bytes,
+            TextContent::ConfiguredPadding(padding) => padding.count_bytes(),
             _ => 0,
         }
     }

@@ -1,10 +1,10 @@
 //! Invents the replies of the upstream.
 
-use super::edit::{Edit, Edits, JSON};
+use super::edit::{JSON, RequestEdit, RequestEdits};
 use super::fields::{edit_json, list_values, set_header};
 use super::naming::describe_edit;
-use crate::run::Input;
-use crate::stubs::Reply;
+use crate::run::PluginInput;
+use crate::stubs::StubReply;
 
 /// More than nginx's buffers for a response, so `body_filter` gets several chunks. A rehearsal
 /// still records all of it.
@@ -13,51 +13,54 @@ pub const HTML: &str = "<html><body>Invented</body></html>";
 pub const ERROR: &str = r#"{"error":"invented"}"#;
 
 /// The most telling come first. The code or the configuration names `further_statuses`.
-pub fn list_replies(further_statuses: impl Iterator<Item = u16>) -> Vec<Reply> {
+pub fn list_replies(further_statuses: impl Iterator<Item = u16>) -> Vec<StubReply> {
     let large = format!(r#"{{"message":"{}"}}"#, "x".repeat(LARGE_BODY_BYTES));
-    let redirect = Reply {
+    let redirect = StubReply {
         headers: vec![("location".into(), "/invented".into())],
-        ..Reply::without_body(302)
+        ..StubReply::without_body(302)
     };
     let mut replies = vec![
-        Reply::without_body(404),
+        StubReply::without_body(404),
         reply_with_status(500),
-        Reply::new(200, "text/html", HTML, "with HTML"),
-        Reply::without_body(204),
-        Reply::new(200, JSON, &large, "with a body of several chunks"),
-        Reply::new(200, JSON, r#"{"message":"#, "with malformed JSON"),
-        Reply::new(200, JSON, r#"[{"id":1},2]"#, "with a JSON array"),
+        StubReply::new(200, "text/html", HTML, "with HTML"),
+        StubReply::without_body(204),
+        StubReply::new(200, JSON, &large, "with a body of several chunks"),
+        StubReply::new(200, JSON, r#"{"message":"#, "with malformed JSON"),
+        StubReply::new(200, JSON, r#"[{"id":1},2]"#, "with a JSON array"),
         redirect,
         reply_with_status(400),
-        Reply::new(200, JSON, "", "with an empty body"),
-        Reply::new(
+        StubReply::new(200, JSON, "", "with an empty body"),
+        StubReply::new(
             200,
             "application/json; charset=utf-8",
             "{}",
             "with an empty JSON object",
         ),
-        Reply::new(200, JSON, "null", "with the JSON null"),
-        Reply::new(503, "text/html", HTML, "with HTML"),
+        StubReply::new(200, JSON, "null", "with the JSON null"),
+        StubReply::new(503, "text/html", HTML, "with HTML"),
     ];
     replies.extend(further_statuses.map(reply_with_status));
     replies
 }
 
-pub fn reply_with_status(status: u16) -> Reply {
+pub fn reply_with_status(status: u16) -> StubReply {
     match status {
-        204 | 205 | 304 => Reply::without_body(status),
-        _ => Reply::new(status, JSON, ERROR, "with invented JSON"),
+        204 | 205 | 304 => StubReply::without_body(status),
+        _ => StubReply::new(status, JSON, ERROR, "with invented JSON"),
     }
 }
 
-pub fn build_reply(edits: &Edits) -> Reply {
-    let mut reply = Reply::default();
+pub fn build_reply(edits: &RequestEdits) -> StubReply {
+    let mut reply = StubReply::default();
     for (input, edit) in edits {
         match (input, edit) {
-            (_, Edit::Upstream(whole)) => reply.clone_from(whole),
-            (Input::UpstreamHeader(_) | Input::UpstreamBody | Input::UpstreamField(_), _) => {
-                edit_reply(&mut reply, input, edit)
-            }
+            (_, RequestEdit::Upstream(whole)) => reply.clone_from(whole),
+            (
+                PluginInput::UpstreamHeader(_)
+                | PluginInput::UpstreamBody
+                | PluginInput::UpstreamField(_),
+                _,
+            ) => edit_reply(&mut reply, input, edit),
             _ => {}
         }
     }
@@ -65,16 +68,16 @@ pub fn build_reply(edits: &Edits) -> Reply {
 }
 
 /// Edits a header, a field or the body of either stub's reply. The label names the edit if it had an effect.
-pub fn edit_reply(reply: &mut Reply, input: &Input, edit: &Edit) {
+pub fn edit_reply(reply: &mut StubReply, input: &PluginInput, edit: &RequestEdit) {
     let before = reply.clone();
     match input {
-        Input::UpstreamHeader(name) => {
+        PluginInput::UpstreamHeader(name) => {
             set_header(&mut reply.headers, name, list_values(edit, None))
         }
-        Input::UpstreamBody if !reply.body.is_empty() => {
+        PluginInput::UpstreamBody if !reply.body.is_empty() => {
             reply.body = edit.text().map(|text| text.spell(None)).unwrap_or_default();
         }
-        Input::UpstreamField(path) | Input::ServiceField(path) => {
+        PluginInput::UpstreamField(path) | PluginInput::ServiceField(path) => {
             if let Some(body) = edit_json(&reply.body, path, edit, None) {
                 reply.body = body;
             }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::Kind;
+use kctl_router::entities::EntityKind;
 
-use super::catalog::Config;
-use super::gaps::{Gaps, Reason};
+use super::catalog::RehearsedConfig;
+use super::gaps::{GapReason, Gaps};
 use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently};
 use super::samples::{self, ChosenSample};
 use super::{bundled, route_search};
@@ -51,7 +51,7 @@ pub async fn choose(
         let place = format!("{plugin} on further routes");
         gaps.entry(plugin)
             .or_default()
-            .add(Reason::ManyRoutes, place);
+            .add(GapReason::ManyRoutes, place);
     }
     Ok(selection.choices)
 }
@@ -61,7 +61,7 @@ pub async fn choose(
 pub async fn find_spares(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
-    configs: &[&Config],
+    configs: &[&RehearsedConfig],
     samples: &[ChosenSample],
 ) -> Result<Vec<ChosenSample>, Failure> {
     let room = MAX_WITH_SPARES.saturating_sub(samples.len());
@@ -84,10 +84,10 @@ pub async fn find_spares(
 /// Otherwise, the sample of an equal configuration would count them as rehearsed.
 async fn drop_without_parent<'a>(
     lookup: &Lookup<'_>,
-    configs: &[&'a Config],
+    configs: &[&'a RehearsedConfig],
     limit: usize,
     gaps: &mut Gaps,
-) -> Result<Vec<&'a Config>, Failure> {
+) -> Result<Vec<&'a RehearsedConfig>, Failure> {
     let (checked, unchecked) = configs.split_at(limit.min(configs.len()));
     let lookups = checked
         .iter()
@@ -97,7 +97,7 @@ async fn drop_without_parent<'a>(
     let mut kept = Vec::new();
     for (&config, is_missing) in checked.iter().zip(answers) {
         if is_missing {
-            gaps.add_configs(Reason::MissingParent, &[config]);
+            gaps.add_configs(GapReason::MissingParent, &[config]);
         } else {
             kept.push(config);
         }
@@ -106,11 +106,11 @@ async fn drop_without_parent<'a>(
     Ok(kept)
 }
 
-async fn lacks_parent(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
+async fn lacks_parent(lookup: &Lookup<'_>, config: &RehearsedConfig) -> Result<bool, Failure> {
     let parents = [
-        (Kind::Routes, &config.scope.route),
-        (Kind::Services, &config.scope.service),
-        (Kind::Consumers, &config.scope.consumer),
+        (EntityKind::Routes, &config.scope.route),
+        (EntityKind::Services, &config.scope.service),
+        (EntityKind::Consumers, &config.scope.consumer),
     ];
     for (kind, id) in parents {
         if let Some(id) = id
@@ -149,7 +149,7 @@ impl Selection {
         &mut self,
         lookup: &Lookup<'_>,
         plugin: &PluginName,
-        configs: &[&Config],
+        configs: &[&RehearsedConfig],
     ) -> Result<(), Failure> {
         let (visited, unvisited) = configs.split_at(MAX_CANDIDATES.min(configs.len()));
         for batch in visited.chunks(CONCURRENT_LOOKUPS) {
@@ -201,7 +201,7 @@ fn merge(kept: &mut ChosenSample, other: ChosenSample) {
 async fn list_further_choices(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
-    configs: &[&Config],
+    configs: &[&RehearsedConfig],
 ) -> Result<Vec<ChosenSample>, Failure> {
     let lookups = configs
         .iter()
@@ -224,7 +224,7 @@ async fn list_further_choices(
 /// For a configuration without a route and a service, the search reads only the first routes.
 async fn may_affect_unread_routes(
     lookup: &Lookup<'_>,
-    configs: &[&Config],
+    configs: &[&RehearsedConfig],
 ) -> Result<bool, Failure> {
     let applies_everywhere = configs
         .iter()

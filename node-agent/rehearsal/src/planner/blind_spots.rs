@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::rehearsal::Gap;
+use kctl_protocol::rehearsal::RehearsalGap;
 
-use super::catalog::{Catalog, Config};
+use super::catalog::{ConfigCatalog, RehearsedConfig};
 use super::samples::ChosenSample;
 use super::{bundled, login};
 
-pub fn list(catalog: &Catalog, plugin: &str, samples: &[ChosenSample]) -> Vec<Gap> {
+pub fn list(catalog: &ConfigCatalog, plugin: &str, samples: &[ChosenSample]) -> Vec<RehearsalGap> {
     let mut is_rehearsed = false;
     let mut hidden_fields = BTreeSet::new();
     for sample in samples {
         let [former, new] = catalog
             .find_effective(plugin, &sample.scope())
-            .map(|config| config.map(Config::parse_fields));
+            .map(|config| config.map(RehearsedConfig::parse_fields));
         is_rehearsed |= former != new;
         if let Some(new) = new {
             let former = former.unwrap_or_default();
@@ -24,7 +24,7 @@ pub fn list(catalog: &Catalog, plugin: &str, samples: &[ChosenSample]) -> Vec<Ga
 
     let mut gaps = list_missing_partials(catalog, plugin, samples);
     if !hidden_fields.is_empty() {
-        gaps.push(Gap {
+        gaps.push(RehearsalGap {
             place: format!("{} of {plugin}", Vec::from_iter(hidden_fields).join(", ")),
             reason: "kctl relaxes such demands for its invented credential".into(),
         });
@@ -37,10 +37,10 @@ pub fn list(catalog: &Catalog, plugin: &str, samples: &[ChosenSample]) -> Vec<Ga
 
 /// Names the other plugins on the sampled routes that run without the values of a partial.
 pub fn list_missing_partials(
-    catalog: &Catalog,
+    catalog: &ConfigCatalog,
     plugin: &str,
     samples: &[ChosenSample],
-) -> Vec<Gap> {
+) -> Vec<RehearsalGap> {
     let neighbours: BTreeSet<_> = samples
         .iter()
         .filter(|sample| sample.plugin.as_str() == plugin)
@@ -50,7 +50,7 @@ pub fn list_missing_partials(
         .collect();
     neighbours
         .into_iter()
-        .map(|neighbour| Gap {
+        .map(|neighbour| RehearsalGap {
             place: format!("the partials of {neighbour}"),
             reason: "kctl cannot resolve them".into(),
         })
@@ -58,7 +58,7 @@ pub fn list_missing_partials(
 }
 
 /// The gap that every change of this plugin has.
-fn find_inherent(plugin: &str) -> Option<Gap> {
+fn find_inherent(plugin: &str) -> Option<RehearsalGap> {
     let (part, reason) = match plugin {
         "ip-restriction" => ("other clients", "all requests come from 127.0.0.1"),
         "oauth2" => ("new tokens", "Kong needs its database to issue them"),
@@ -68,7 +68,7 @@ fn find_inherent(plugin: &str) -> Option<Gap> {
         ),
         _ => return None,
     };
-    Some(Gap {
+    Some(RehearsalGap {
         place: format!("{part} of {plugin}"),
         reason: reason.into(),
     })

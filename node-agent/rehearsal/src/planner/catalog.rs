@@ -16,11 +16,11 @@ use kctl_kong_config::{Scope, unknown_fields};
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Partials, Query, Source, read_all, row, stop_if};
+use kctl_router::entities::{EntityKind, EntitySource, Partials, Query, read_all, row, stop_if};
 use serde_json::{Value, json};
 
 pub use self::change::GatewayChange;
-pub use self::config::{Config, Role, Side};
+pub use self::config::{ConfigRole, GatewaySide, RehearsedConfig};
 use super::{Tasks, bundled};
 
 /// Limits the memory of a catalog. About 100,000 ordinary configurations fit.
@@ -31,8 +31,8 @@ const VAULT_SCHEME: &str = "{vault://";
 const ENV_VAULT: &str = "env";
 
 #[derive(Default)]
-pub struct Catalog {
-    by_scope: BTreeMap<Scope, Vec<Config>>,
+pub struct ConfigCatalog {
+    by_scope: BTreeMap<Scope, Vec<RehearsedConfig>>,
     /// The plugins that get another release.
     upgraded_plugins: BTreeSet<String>,
     distinct_settings: HashSet<Arc<str>>,
@@ -45,13 +45,13 @@ pub struct Catalog {
     pub scope_names: BTreeMap<Scope, Scope>,
 }
 
-impl Catalog {
+impl ConfigCatalog {
     /// Reads the catalog for an upgrade of the plugins in `tasks`.
-    pub async fn read(source: &dyn Source, tasks: &Tasks) -> Result<Self, Failure> {
+    pub async fn read(source: &dyn EntitySource, tasks: &Tasks) -> Result<Self, Failure> {
         let mut catalog = Self::new(tasks.keys());
         // The rehearsal drops bundled loggers and rate limits, unless it tests that very plugin.
-        let is_kept = |config: &Config| {
-            config.role == Role::Upgraded || !bundled::is_left_out(&config.plugin)
+        let is_kept = |config: &RehearsedConfig| {
+            config.role == ConfigRole::Upgraded || !bundled::is_left_out(&config.plugin)
         };
         catalog.read_configs(source, is_kept).await?;
         catalog.read_vaults(source).await?;
@@ -67,8 +67,8 @@ impl Catalog {
 
     async fn read_configs(
         &mut self,
-        source: &dyn Source,
-        is_kept: fn(&Config) -> bool,
+        source: &dyn EntitySource,
+        is_kept: fn(&RehearsedConfig) -> bool,
     ) -> Result<(), Failure> {
         self.partials.read(source).await;
         let mut add = |row: Value| {
@@ -79,7 +79,9 @@ impl Catalog {
             }
             stop_if(self.bytes > MAX_BYTES)
         };
-        source.scan(Query::All(Kind::Plugins), &mut add).await?;
+        source
+            .scan(Query::All(EntityKind::Plugins), &mut add)
+            .await?;
         if self.bytes > MAX_BYTES {
             let message = format!(
                 "Kong's plugin configurations take more than {} MiB",
@@ -90,27 +92,27 @@ impl Catalog {
         Ok(())
     }
 
-    async fn read_vaults(&mut self, source: &dyn Source) -> Result<(), Failure> {
+    async fn read_vaults(&mut self, source: &dyn EntitySource) -> Result<(), Failure> {
         let is_needed = self
             .distinct_settings
             .iter()
             .any(|text| text.contains(VAULT_SCHEME));
         if is_needed {
-            self.env_vaults = read_all(source, Query::All(Kind::Vaults)).await?;
+            self.env_vaults = read_all(source, Query::All(EntityKind::Vaults)).await?;
             self.env_vaults.retain(|vault| vault["name"] == ENV_VAULT);
         }
         Ok(())
     }
 
-    fn parse_without_settings(&self, row: &Value) -> Config {
+    fn parse_without_settings(&self, row: &Value) -> RehearsedConfig {
         let plugin = row["name"].as_str().unwrap_or_default();
-        Config {
+        RehearsedConfig {
             id: row::id(row).to_owned(),
             plugin: plugin.to_owned(),
             role: if self.is_upgraded(plugin) {
-                Role::Upgraded
+                ConfigRole::Upgraded
             } else {
-                Role::Unchanged
+                ConfigRole::Unchanged
             },
             instance_name: row["instance_name"].as_str().map(str::to_owned),
             scope: Scope::from_fn(|kind| row::parent(row, kind.as_str()).map(str::to_owned)),
@@ -119,7 +121,7 @@ impl Catalog {
         }
     }
 
-    fn add(&mut self, config: Config) {
+    fn add(&mut self, config: RehearsedConfig) {
         self.bytes += CONFIG_BYTES;
         // Most scopes have one configuration, and a list would reserve room for four.
         self.by_scope
@@ -146,7 +148,7 @@ impl Catalog {
         text
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &Config> {
+    pub fn all(&self) -> impl Iterator<Item = &RehearsedConfig> {
         self.by_scope.values().flatten()
     }
 
@@ -166,7 +168,7 @@ impl Catalog {
             .any(|text| text.contains(&field))
     }
 
-    pub fn list_tested(&self, plugin: &PluginName) -> Vec<&Config> {
+    pub fn list_tested(&self, plugin: &PluginName) -> Vec<&RehearsedConfig> {
         self.all()
             .filter(|config| config.role.is_tested() && config.plugin == plugin.as_str())
             .collect()
@@ -178,19 +180,19 @@ impl Catalog {
     }
 
     /// The configuration that has the plugin and the scope of `config` before the change.
-    pub fn find_former(&self, config: &Config) -> Option<&Config> {
+    pub fn find_former(&self, config: &RehearsedConfig) -> Option<&RehearsedConfig> {
         let mut others = self.by_scope.get(&config.scope)?.iter();
-        others.find(|other| other.plugin == config.plugin && other.role.is_on(Side::Former))
+        others.find(|other| other.plugin == config.plugin && other.role.is_on(GatewaySide::Former))
     }
 
     /// The configurations of both sides that match an HTTP request with this route, service and
     /// consumer.
-    pub fn matching(&self, request: &Scope) -> Vec<&Config> {
+    pub fn matching(&self, request: &Scope) -> Vec<&RehearsedConfig> {
         list_covering_scopes(request)
             .iter()
             .filter_map(|scope| self.by_scope.get(scope))
             .flatten()
-            .filter(|config| config.is_http && config.role != Role::Withheld)
+            .filter(|config| config.is_http && config.role != ConfigRole::Withheld)
             .collect()
     }
 
@@ -203,14 +205,14 @@ impl Catalog {
     }
 
     /// The plugin's configuration that Kong uses for such a request, before and after the change.
-    pub fn find_effective(&self, plugin: &str, request: &Scope) -> [Option<&Config>; 2] {
+    pub fn find_effective(&self, plugin: &str, request: &Scope) -> [Option<&RehearsedConfig>; 2] {
         let matching = self.matching(request);
-        Side::BOTH.map(|side| find_most_specific(&matching, plugin, request, side))
+        GatewaySide::BOTH.map(|side| find_most_specific(&matching, plugin, request, side))
     }
 
     /// Whether Kong uses `config` on this route and service, and the change gives the plugin other
     /// code or other settings there.
-    pub fn has_effect(&self, config: &Config, route_and_service: &Scope) -> bool {
+    pub fn has_effect(&self, config: &RehearsedConfig, route_and_service: &Scope) -> bool {
         // A consumer's configuration is tested with a request of that consumer.
         let request = Scope {
             consumer: config.scope.consumer.clone(),
@@ -226,7 +228,11 @@ impl Catalog {
     }
 
     /// The configurations that Kong uses on this route and service, before it knows a consumer.
-    pub fn list_effective(&self, route_and_service: &Scope, side: Side) -> Vec<&Config> {
+    pub fn list_effective(
+        &self,
+        route_and_service: &Scope,
+        side: GatewaySide,
+    ) -> Vec<&RehearsedConfig> {
         let matching = self.matching(route_and_service);
         self.plugins_at(route_and_service)
             .into_iter()
@@ -235,7 +241,7 @@ impl Catalog {
     }
 
     /// Whether `config` refers to a vault other than the environment.
-    pub fn needs_remote_vault(&self, config: &Config) -> bool {
+    pub fn needs_remote_vault(&self, config: &RehearsedConfig) -> bool {
         if !config.mentions_vault() {
             return false;
         }
@@ -267,15 +273,15 @@ fn list_covering_scopes(request: &Scope) -> Vec<Scope> {
 
 /// Of a plugin's matching configurations, Kong uses only the most specific.
 fn find_most_specific<'a>(
-    matching: &[&'a Config],
+    matching: &[&'a RehearsedConfig],
     plugin: &str,
     request: &Scope,
-    side: Side,
-) -> Option<&'a Config> {
+    side: GatewaySide,
+) -> Option<&'a RehearsedConfig> {
     let mut rivals = matching.to_vec();
     rivals.retain(|config| config.plugin == plugin && config.role.is_on(side));
     let scopes = Vec::from_iter(rivals.iter().map(|config| config.scope.clone()));
-    let request = effective::Request {
+    let request = effective::RequestScope {
         service: request.service.clone(),
         route: request.route.clone(),
         consumer: request.consumer.clone(),

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use kctl_protocol::probe::Probe;
-use kctl_router::entities::{Kind, Query, row, stop_if};
-use kctl_router::matching::draft::{Draft, Field, Scheme};
-use kctl_router::matching::route::Route;
+use kctl_router::entities::{EntityKind, Query, row, stop_if};
+use kctl_router::matching::draft::{Draft, RequestField, Scheme};
+use kctl_router::matching::route::MatchableRoute;
 use serde_json::Value;
 
-use super::gaps::Reason;
+use super::gaps::GapReason;
 use super::lookup::Lookup;
 
 /// A lookup by key would write the key to the Admin API's access log. So the planner scans the
@@ -24,7 +24,7 @@ const DEFAULT_KEY_CLAIM: &str = "iss";
 
 /// A credential as Kong stores it.
 pub struct Credential {
-    pub kind: Kind,
+    pub kind: EntityKind,
     pub row: Value,
 }
 
@@ -41,16 +41,16 @@ impl Credential {
 pub async fn find(
     lookup: &Lookup<'_>,
     probe: &Probe,
-    routes: &[Route],
-) -> Result<Vec<Credential>, Reason> {
+    routes: &[MatchableRoute],
+) -> Result<Vec<Credential>, GapReason> {
     let mut credentials = Vec::new();
     for (kind, key) in list_presented_keys(lookup, probe, routes) {
         let row = match kind {
-            Kind::KeyAuths => scan_for_key(lookup, &key).await?,
+            EntityKind::KeyAuths => scan_for_key(lookup, &key).await?,
             _ => lookup
                 .get(kind, &key)
                 .await
-                .map_err(|_| Reason::UnreadableCredentials)?,
+                .map_err(|_| GapReason::UnreadableCredentials)?,
         };
         credentials.extend(row.map(|row| Credential { kind, row }));
     }
@@ -61,8 +61,8 @@ pub async fn find(
 fn list_presented_keys(
     lookup: &Lookup<'_>,
     probe: &Probe,
-    routes: &[Route],
-) -> BTreeSet<(Kind, String)> {
+    routes: &[MatchableRoute],
+) -> BTreeSet<(EntityKind, String)> {
     // Only the headers and the query are read, so the scheme does not matter.
     let request = Draft::from_probe(probe, Scheme::Http);
     let mut all_keys = BTreeSet::new();
@@ -78,7 +78,7 @@ fn list_presented_keys(
     all_keys
 }
 
-async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, Reason> {
+async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, GapReason> {
     let mut matching_row = None;
     let mut row_count = 0;
     let mut check = |row: Value| {
@@ -88,43 +88,43 @@ async fn scan_for_key(lookup: &Lookup<'_>, key: &str) -> Result<Option<Value>, R
     };
     lookup
         .source
-        .scan(Query::All(Kind::KeyAuths), &mut check)
+        .scan(Query::All(EntityKind::KeyAuths), &mut check)
         .await
-        .map_err(|_| Reason::UnreadableCredentials)?;
+        .map_err(|_| GapReason::UnreadableCredentials)?;
     if matching_row.is_none() && row_count == MAX_SCANNED_KEYS {
-        return Err(Reason::ManyKeys);
+        return Err(GapReason::ManyKeys);
     }
     Ok(matching_row)
 }
 
 /// Guesses which kind of credential a plugin checks. A fork of a bundled plugin usually keeps a
 /// part of its name, or the fields of its configuration.
-pub fn guess_kind(plugin: &str, fields: &Value) -> Option<Kind> {
+pub fn guess_kind(plugin: &str, fields: &Value) -> Option<EntityKind> {
     if plugin.contains("key-auth") || fields["key_names"].is_array() {
-        Some(Kind::KeyAuths)
+        Some(EntityKind::KeyAuths)
     } else if plugin.contains("basic-auth") {
-        Some(Kind::BasicAuths)
+        Some(EntityKind::BasicAuths)
     } else if plugin.contains("hmac-auth") {
-        Some(Kind::HmacAuths)
+        Some(EntityKind::HmacAuths)
     } else if plugin.contains("jwt") {
-        Some(Kind::Jwts)
+        Some(EntityKind::Jwts)
     } else {
         None
     }
 }
 
 /// The keys or usernames in `request` by which a plugin with these fields finds a credential.
-fn list_keys(kind: Kind, fields: &Value, request: &Draft) -> Vec<String> {
+fn list_keys(kind: EntityKind, fields: &Value, request: &Draft) -> Vec<String> {
     let values = request
         .headers
         .iter()
         .chain(&request.query)
         .map(|(_, value)| value.as_str());
     match kind {
-        Kind::KeyAuths => list_api_keys(fields, request),
-        Kind::BasicAuths => values.filter_map(basic_username).collect(),
-        Kind::HmacAuths => values.filter_map(hmac_username).collect(),
-        Kind::Jwts => {
+        EntityKind::KeyAuths => list_api_keys(fields, request),
+        EntityKind::BasicAuths => values.filter_map(basic_username).collect(),
+        EntityKind::HmacAuths => values.filter_map(hmac_username).collect(),
+        EntityKind::Jwts => {
             let claim = read_key_claim(fields);
             // A token may follow `Bearer`, or be one of several cookies.
             let words = values.flat_map(|value| value.split([' ', ';', '=']));
@@ -141,8 +141,8 @@ fn list_api_keys(fields: &Value, request: &Draft) -> Vec<String> {
     }
     let places = names.into_iter().flat_map(|name| {
         [
-            Field::Header(name.to_lowercase()),
-            Field::Query(name.into()),
+            RequestField::Header(name.to_lowercase()),
+            RequestField::Query(name.into()),
         ]
     });
     places

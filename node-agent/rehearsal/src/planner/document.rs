@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_kong_config::Scope;
 use kctl_kong_config::compare::named_id;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, read_all, row};
-use kctl_router::matching::route::Route;
+use kctl_router::entities::{EntityKind, Query, read_all, row};
+use kctl_router::matching::route::MatchableRoute;
 use serde_json::{Value, json};
 
-use super::catalog::{Catalog, Config, Side};
+use super::catalog::{ConfigCatalog, GatewaySide, RehearsedConfig};
 use super::credentials::Credential;
 use super::login::Inventions;
 use super::lookup::{Lookup, concurrently};
@@ -41,7 +41,7 @@ const MAX_NAME_BYTES: usize = 100;
 #[derive(Default)]
 pub struct Contents {
     /// By their ids in the document.
-    pub routes: BTreeMap<String, Route>,
+    pub routes: BTreeMap<String, MatchableRoute>,
     pub consumer_ids: BTreeSet<String>,
     /// The ids and usernames that configurations name, and that Kong lacks.
     pub absent_consumers: BTreeSet<String>,
@@ -50,7 +50,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    pub fn add_route(&mut self, route: Route) {
+    pub fn add_route(&mut self, route: MatchableRoute) {
         self.routes.insert(route.id().to_owned(), route);
     }
 
@@ -68,24 +68,32 @@ impl Contents {
         self.consumer_ids = consumers.iter().map(row::id).map(str::to_owned).collect();
 
         let mut tables = Tables::default();
-        tables.add(Kind::Consumers, consumers);
-        tables.add(Kind::Acls, self.read_acls(lookup).await?);
+        tables.add(EntityKind::Consumers, consumers);
+        tables.add(EntityKind::Acls, self.read_acls(lookup).await?);
         self.write_credentials(&mut tables);
         self.write_inventions(&mut tables);
         for route in self.routes.values() {
             if let Some(id) = row::parent(&route.row, "service") {
-                tables.add(Kind::Services, lookup.get(Kind::Services, id).await?);
+                tables.add(
+                    EntityKind::Services,
+                    lookup.get(EntityKind::Services, id).await?,
+                );
             }
-            tables.add(Kind::Routes, [route.row.clone()]);
+            tables.add(EntityKind::Routes, [route.row.clone()]);
         }
-        tables.add(Kind::Vaults, lookup.catalog.env_vaults.clone());
-        Ok(Side::BOTH.map(|side| self.complete_document(lookup, tables.clone(), side)))
+        tables.add(EntityKind::Vaults, lookup.catalog.env_vaults.clone());
+        Ok(GatewaySide::BOTH.map(|side| self.complete_document(lookup, tables.clone(), side)))
     }
 
-    fn complete_document(&self, lookup: &Lookup<'_>, mut tables: Tables, side: Side) -> Value {
+    fn complete_document(
+        &self,
+        lookup: &Lookup<'_>,
+        mut tables: Tables,
+        side: GatewaySide,
+    ) -> Value {
         for route in self.routes.values() {
             let plugins = self.write_plugins(lookup.catalog, route, side);
-            tables.add(Kind::Plugins, plugins);
+            tables.add(EntityKind::Plugins, plugins);
         }
         let mut document = json!({
             "_format_version": "3.0",
@@ -110,7 +118,7 @@ impl Contents {
         ids_or_names.extend(named.into_iter().take(MAX_NAMED_CONSUMERS));
         let lookups = ids_or_names
             .iter()
-            .map(|key| lookup.get(Kind::Consumers, key))
+            .map(|key| lookup.get(EntityKind::Consumers, key))
             .collect();
         let mut consumers = Vec::new();
         for (key, consumer) in ids_or_names.iter().zip(concurrently(lookups).await?) {
@@ -142,16 +150,21 @@ impl Contents {
     }
 
     fn write_inventions(&self, tables: &mut Tables) {
-        tables.add(Kind::Consumers, self.inventions.consumers.clone());
+        tables.add(EntityKind::Consumers, self.inventions.consumers.clone());
         for invented in &self.inventions.rows {
             // The real consumer of a configuration may have been deleted meanwhile.
-            if tables.contains(Kind::Consumers, &invented.consumer_id) {
+            if tables.contains(EntityKind::Consumers, &invented.consumer_id) {
                 tables.insert(invented.table, invented.row.clone());
             }
         }
     }
 
-    fn write_plugins(&self, catalog: &Catalog, route: &Route, side: Side) -> Vec<Value> {
+    fn write_plugins(
+        &self,
+        catalog: &ConfigCatalog,
+        route: &MatchableRoute,
+        side: GatewaySide,
+    ) -> Vec<Value> {
         let mut rows = Vec::new();
         for config in self.list_configs(catalog, route) {
             if config.is_left_out() || !config.role.is_on(side) {
@@ -169,14 +182,18 @@ impl Contents {
     }
 
     /// Lists the name and the plugins of each route, by its id in the document.
-    pub fn describe_routes(&self, catalog: &Catalog) -> BTreeMap<String, plan::Route> {
+    pub fn describe_routes(&self, catalog: &ConfigCatalog) -> BTreeMap<String, plan::PlannedRoute> {
         self.routes
             .iter()
             .map(|(id, route)| (id.clone(), self.describe_route(catalog, route)))
             .collect()
     }
 
-    fn describe_route(&self, catalog: &Catalog, route: &Route) -> plan::Route {
+    fn describe_route(
+        &self,
+        catalog: &ConfigCatalog,
+        route: &MatchableRoute,
+    ) -> plan::PlannedRoute {
         let configs = self.list_configs(catalog, route);
         let left_out = configs
             .iter()
@@ -185,11 +202,11 @@ impl Contents {
             .filter(|plugin| bundled::has_readable_results(plugin))
             .map(|plugin| (plugin.to_owned(), bundled::find_priority(plugin)))
             .collect();
-        let [former, new] = Side::BOTH.map(|side| {
+        let [former, new] = GatewaySide::BOTH.map(|side| {
             let present = configs.iter().filter(|config| config.role.is_on(side));
             BTreeSet::from_iter(present.map(|config| config.plugin.clone()))
         });
-        plan::Route {
+        plan::PlannedRoute {
             label: route.label.clone(),
             plugins: former.union(&new).cloned().collect(),
             added: new.difference(&former).cloned().collect(),
@@ -199,7 +216,11 @@ impl Contents {
     }
 
     /// The configurations that apply to `route`, for everybody or for one of the consumers.
-    fn list_configs<'a>(&self, catalog: &'a Catalog, route: &Route) -> Vec<&'a Config> {
+    fn list_configs<'a>(
+        &self,
+        catalog: &'a ConfigCatalog,
+        route: &MatchableRoute,
+    ) -> Vec<&'a RehearsedConfig> {
         let mut configs = catalog.matching(&route.scope());
         for id in &self.consumer_ids {
             let scope = Scope {
@@ -232,7 +253,7 @@ fn list_named_consumers(fields: &Value) -> Vec<String> {
 }
 
 /// Writes the row of a configuration that applies to `route`.
-fn write_plugin(config: &Config, route: &Route) -> Value {
+fn write_plugin(config: &RehearsedConfig, route: &MatchableRoute) -> Value {
     let mut row = config.parse_settings();
     // Kong would reject a link that the catalog could not merge. The report names it.
     row::remove_fields(&mut row, &["partials"]);
@@ -257,7 +278,7 @@ pub fn id_of_copy(config_id: &str) -> String {
 }
 
 /// Gives the new side of an upgrade other values. `configs` has them by the id of their entity.
-pub fn rewrite_configs(plan: &mut plan::Plan, configs: &BTreeMap<String, Value>) {
+pub fn rewrite_configs(plan: &mut plan::RehearsalPlan, configs: &BTreeMap<String, Value>) {
     if configs.is_empty() {
         return;
     }
@@ -272,7 +293,7 @@ pub fn rewrite_configs(plan: &mut plan::Plan, configs: &BTreeMap<String, Value>)
             plugin["config"] = config.as_object().cloned().unwrap_or_default().into();
         }
     }
-    plan.subject = plan::Subject::ReleasesAndValues(new_document);
+    plan.subject = plan::RehearsalSubject::ReleasesAndValues(new_document);
 }
 
 /// The document's entities, by table and id.
@@ -280,7 +301,7 @@ pub fn rewrite_configs(plan: &mut plan::Plan, configs: &BTreeMap<String, Value>)
 struct Tables(BTreeMap<&'static str, BTreeMap<String, Value>>);
 
 impl Tables {
-    fn add(&mut self, kind: Kind, rows: impl IntoIterator<Item = Value>) {
+    fn add(&mut self, kind: EntityKind, rows: impl IntoIterator<Item = Value>) {
         for row in rows {
             self.insert(kind.table(), row);
         }
@@ -291,7 +312,7 @@ impl Tables {
         rows.insert(row::id(&row).to_owned(), to_declarative(row));
     }
 
-    fn contains(&self, kind: Kind, id: &str) -> bool {
+    fn contains(&self, kind: EntityKind, id: &str) -> bool {
         self.0
             .get(kind.table())
             .is_some_and(|rows| rows.contains_key(id))

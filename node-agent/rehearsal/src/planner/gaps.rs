@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use kctl_kong_config::Scope;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_protocol::name::PluginName;
-use kctl_protocol::rehearsal::Gap;
+use kctl_protocol::rehearsal::RehearsalGap;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, row};
+use kctl_router::entities::{EntityKind, row};
 
 use super::affected::MAX_ROUTES;
-use super::catalog::Config;
+use super::catalog::RehearsedConfig;
 use super::credentials::MAX_SCANNED_KEYS;
 use super::lookup::Lookup;
 use super::probes::MAX_ROUTES_OF_PROBE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum GapReason {
     /// With the most samples of a plugin.
     OverLimit(usize),
     ManyRoutes,
@@ -38,7 +38,7 @@ pub enum Reason {
     UnreadableCredentials,
 }
 
-impl Reason {
+impl GapReason {
     /// Continues "not rehearsed, because …".
     fn describe(self, plugin: &PluginName) -> String {
         match self {
@@ -76,20 +76,20 @@ enum Subject {
 
 /// For each reason: the first subject, which the report names, and the number of all.
 #[derive(Default)]
-pub struct Gaps(BTreeMap<Reason, (Subject, usize)>);
+pub struct Gaps(BTreeMap<GapReason, (Subject, usize)>);
 
 impl Gaps {
-    pub fn add(&mut self, reason: Reason, place: String) {
+    pub fn add(&mut self, reason: GapReason, place: String) {
         self.add_subject(reason, Subject::Text(place));
     }
 
-    pub fn add_configs(&mut self, reason: Reason, configs: &[&Config]) {
+    pub fn add_configs(&mut self, reason: GapReason, configs: &[&RehearsedConfig]) {
         for config in configs {
             self.add_subject(reason, Subject::Config(config.scope.clone()));
         }
     }
 
-    fn add_subject(&mut self, reason: Reason, subject: Subject) {
+    fn add_subject(&mut self, reason: GapReason, subject: Subject) {
         let (_, count) = self.0.entry(reason).or_insert((subject, 0));
         *count += 1;
     }
@@ -98,7 +98,7 @@ impl Gaps {
         self,
         lookup: &Lookup<'_>,
         plugin: &PluginName,
-    ) -> Result<Vec<Gap>, Failure> {
+    ) -> Result<Vec<RehearsalGap>, Failure> {
         let mut gaps = Vec::new();
         for (reason, (first, count)) in self.0 {
             let mut place = match first {
@@ -108,7 +108,7 @@ impl Gaps {
             if count > 1 {
                 place = format!("{place} and {} more", count - 1);
             }
-            gaps.push(Gap {
+            gaps.push(RehearsalGap {
                 place,
                 reason: reason.describe(plugin),
             });
@@ -121,9 +121,9 @@ impl Gaps {
 async fn describe_scope(lookup: &Lookup<'_>, scope: &Scope) -> Result<String, Failure> {
     let names = lookup.catalog.scope_names.get(scope).unwrap_or(scope);
     let parts = [
-        (ScopeKind::Route, Kind::Routes),
-        (ScopeKind::Service, Kind::Services),
-        (ScopeKind::Consumer, Kind::Consumers),
+        (ScopeKind::Route, EntityKind::Routes),
+        (ScopeKind::Service, EntityKind::Services),
+        (ScopeKind::Consumer, EntityKind::Consumers),
     ];
     for (part, kind) in parts {
         if let Some(id) = scope.get(part) {

@@ -20,18 +20,18 @@ mod signed_tokens;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::PluginName;
-use kctl_router::entities::{Kind, row};
+use kctl_router::entities::{EntityKind, row};
 use kctl_router::matching::draft::Draft;
 use serde_json::Value;
 
-use self::account::Account;
+use self::account::ConsumerAccount;
 pub use self::account::InventedRow;
 use self::auth_plugin::{AuthFinder, AuthPlugin, Mechanism};
 pub use self::demands::list_hidden_changes;
-use super::catalog::Side;
+use super::catalog::GatewaySide;
 use super::lookup::Lookup;
 use super::samples::ChosenSample;
-use crate::plan::{Holder, InventedCredential};
+use crate::plan::{ClientKind, InventedCredential};
 
 /// A request, and the invented credentials in it.
 pub struct Attempt {
@@ -50,7 +50,7 @@ impl Attempt {
     }
 
     /// Marks only the last credential, so that the request's name has the remark once.
-    fn held_by(mut self, holder: Holder) -> Self {
+    fn held_by(mut self, holder: ClientKind) -> Self {
         if let Some(credential) = self.credentials.last_mut() {
             credential.holder = holder;
         }
@@ -92,7 +92,7 @@ pub struct Logins<'a> {
     lookup: &'a Lookup<'a>,
     finder: AuthFinder<'a>,
     /// By their ACL groups. One consumer is not enough: a route may deny what another allows.
-    accounts: BTreeMap<Option<String>, Account>,
+    accounts: BTreeMap<Option<String>, ConsumerAccount>,
     /// For each plugin, the mechanisms whose less usual logins some sample has got.
     varied: BTreeSet<(PluginName, Mechanism)>,
     pub inventions: Inventions,
@@ -112,8 +112,8 @@ impl<'a> Logins<'a> {
     /// Returns the requests of a sample: first without credentials, and then with them.
     pub async fn plan_attempts(&mut self, sample: &ChosenSample, drafts: &[Draft]) -> Vec<Attempt> {
         let mut attempts = Vec::from_iter(drafts.iter().map(Attempt::without_credentials));
-        let former = self.finder.find(&sample.route, Side::Former).await;
-        let new = self.finder.find(&sample.route, Side::New).await;
+        let former = self.finder.find(&sample.route, GatewaySide::Former).await;
+        let new = self.finder.find(&sample.route, GatewaySide::New).await;
         if former.is_empty() && new.is_empty() {
             return attempts;
         }
@@ -149,8 +149,8 @@ impl<'a> Logins<'a> {
     fn log_in(
         &mut self,
         [former, new]: [&[AuthPlugin]; 2],
-        holder: Holder,
-        account: &Account,
+        holder: ClientKind,
+        account: &ConsumerAccount,
         drafts: &[Draft],
     ) -> Vec<Attempt> {
         let former_logins = list_logins(former, account, drafts);
@@ -164,7 +164,7 @@ impl<'a> Logins<'a> {
         let heads = Vec::from_iter(former_logins.iter().map(|login| login.draft.to_head()));
         new_logins.retain(|login| !heads.contains(&login.draft.to_head()));
         let new_holder = match holder {
-            Holder::Usual if !former.is_empty() => Holder::Migrated,
+            ClientKind::Usual if !former.is_empty() => ClientKind::Migrated,
             _ => holder,
         };
         let former_logins = former_logins.into_iter().map(|login| login.held_by(holder));
@@ -180,7 +180,7 @@ impl<'a> Logins<'a> {
         &mut self,
         sample: &ChosenSample,
         auth_plugins: &[AuthPlugin],
-        account: &Account,
+        account: &ConsumerAccount,
         drafts: &[Draft],
     ) -> Vec<Attempt> {
         let mut logins = Vec::new();
@@ -202,16 +202,16 @@ impl<'a> Logins<'a> {
                 };
                 if self.inventions.claim_key(token.row) {
                     let login = present::present_token(auth, &others, account, drafts, &token.text);
-                    logins.extend(login.map(|login| login.held_by(Holder::Signing(algorithm))));
+                    logins.extend(login.map(|login| login.held_by(ClientKind::Signing(algorithm))));
                 }
             }
         }
         logins
     }
 
-    fn list_accounts(&mut self, sample: &ChosenSample) -> Vec<(Holder, Account)> {
+    fn list_accounts(&mut self, sample: &ChosenSample) -> Vec<(ClientKind, ConsumerAccount)> {
         if let Some(id) = &sample.consumer_id {
-            return vec![(Holder::Usual, Account::of(id))];
+            return vec![(ClientKind::Usual, ConsumerAccount::of(id))];
         }
         groups::choose(self.lookup.catalog, &sample.route)
             .into_iter()
@@ -224,10 +224,10 @@ impl<'a> Logins<'a> {
         let Some(id) = &sample.consumer_id else {
             return false;
         };
-        for auth in self.finder.find(&sample.route, Side::New).await {
+        for auth in self.finder.find(&sample.route, GatewaySide::New).await {
             // The document reads this consumer too, and reports a failure.
             if let Some(key) = auth.anonymous()
-                && let Ok(Some(consumer)) = self.lookup.get(Kind::Consumers, key).await
+                && let Ok(Some(consumer)) = self.lookup.get(EntityKind::Consumers, key).await
                 && row::id(&consumer) == id.as_str()
             {
                 return true;
@@ -236,11 +236,11 @@ impl<'a> Logins<'a> {
         false
     }
 
-    fn invent_account(&mut self, group: Option<String>) -> Account {
+    fn invent_account(&mut self, group: Option<String>) -> ConsumerAccount {
         if let Some(account) = self.accounts.get(&group) {
             return account.clone();
         }
-        let account = Account::invent(self.accounts.len());
+        let account = ConsumerAccount::invent(self.accounts.len());
         self.inventions.consumers.push(account.write_consumer());
         if let Some(group) = &group {
             self.inventions.rows.push(account.write_acl(group));
@@ -249,7 +249,7 @@ impl<'a> Logins<'a> {
         account
     }
 
-    fn store_credentials(&mut self, auth_plugins: &[AuthPlugin], account: &Account) {
+    fn store_credentials(&mut self, auth_plugins: &[AuthPlugin], account: &ConsumerAccount) {
         for auth in auth_plugins {
             let rows = account.write_credential(auth, self.lookup.source);
             self.inventions.rows.extend(rows);
@@ -264,7 +264,11 @@ impl<'a> Logins<'a> {
 
 /// Lists `drafts` with credentials. Auth plugins that all fall back to an anonymous consumer are
 /// alternatives, so each gets its own requests. Otherwise, a client has to pass them all.
-fn list_logins(auth_plugins: &[AuthPlugin], account: &Account, drafts: &[Draft]) -> Vec<Attempt> {
+fn list_logins(
+    auth_plugins: &[AuthPlugin],
+    account: &ConsumerAccount,
+    drafts: &[Draft],
+) -> Vec<Attempt> {
     let are_alternatives = auth_plugins.iter().all(|auth| auth.anonymous().is_some());
     let plugins_per_request = if are_alternatives {
         1

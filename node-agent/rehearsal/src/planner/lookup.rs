@@ -7,11 +7,11 @@ use std::sync::Arc;
 use futures_util::lock::Mutex;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, Source, stop_if};
-use kctl_router::matching::route::Route;
+use kctl_router::entities::{EntityKind, EntitySource, Query, stop_if};
+use kctl_router::matching::route::MatchableRoute;
 use serde_json::Value;
 
-use super::catalog::Catalog;
+use super::catalog::ConfigCatalog;
 
 /// The workers that answer lookups also serve clients.
 pub const CONCURRENT_LOOKUPS: usize = 8;
@@ -22,16 +22,16 @@ pub const MAX_SCANNED_ROUTES: usize = 50;
 type CachedEntity = Arc<Cached<Option<Value>>>;
 
 pub struct Lookup<'a> {
-    pub source: &'a dyn Source,
+    pub source: &'a dyn EntitySource,
     /// All plugin configurations, which were read beforehand.
-    pub catalog: &'a Catalog,
+    pub catalog: &'a ConfigCatalog,
     /// By the arguments of [`Self::get`].
-    entities: Mutex<BTreeMap<(Kind, String), CachedEntity>>,
-    first_routes: Cached<Vec<Route>>,
+    entities: Mutex<BTreeMap<(EntityKind, String), CachedEntity>>,
+    first_routes: Cached<Vec<MatchableRoute>>,
 }
 
 impl<'a> Lookup<'a> {
-    pub fn new(source: &'a dyn Source, catalog: &'a Catalog) -> Self {
+    pub fn new(source: &'a dyn EntitySource, catalog: &'a ConfigCatalog) -> Self {
         Self {
             source,
             catalog,
@@ -41,7 +41,7 @@ impl<'a> Lookup<'a> {
     }
 
     /// Finds an entity by its id, its username or its key.
-    pub async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+    pub async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure> {
         // The map is unlocked before the read, so that other entities can be read meanwhile.
         let entity = {
             let mut entities = self.entities.lock().await;
@@ -51,8 +51,8 @@ impl<'a> Lookup<'a> {
     }
 
     /// The first [`MAX_SCANNED_ROUTES`] HTTP routes of the workspace.
-    pub async fn list_first_routes(&self) -> Result<Vec<Route>, Failure> {
-        let any_route = |_: &Route| true;
+    pub async fn list_first_routes(&self) -> Result<Vec<MatchableRoute>, Failure> {
+        let any_route = |_: &MatchableRoute| true;
         // The scan is lazy: it runs only if nothing is cached.
         let scan = self.scan_routes(Query::FirstRoutes, &any_route);
         self.first_routes.get_or_read(scan).await
@@ -62,11 +62,11 @@ impl<'a> Lookup<'a> {
     pub async fn scan_routes(
         &self,
         query: Query<'_>,
-        is_wanted: &(dyn Fn(&Route) -> bool + Sync),
-    ) -> Result<Vec<Route>, Failure> {
+        is_wanted: &(dyn Fn(&MatchableRoute) -> bool + Sync),
+    ) -> Result<Vec<MatchableRoute>, Failure> {
         let mut routes = Vec::new();
         let mut collect = |row| {
-            let route = Route::for_rehearsal(row);
+            let route = MatchableRoute::for_rehearsal(row);
             if route.is_http() && is_wanted(&route) {
                 routes.push(route);
             }

@@ -11,7 +11,7 @@ use kctl_router::entities::row;
 use kctl_router::matching::condition::Test;
 use kctl_router::matching::draft::Draft;
 use kctl_router::matching::expression::write_path_test;
-use kctl_router::matching::route::{MATCHERS, Route};
+use kctl_router::matching::route::{MATCHERS, MatchableRoute};
 
 const PIN_HEADER: &str = "x-kctl-route";
 /// The highest priority that Kong accepts for an expression.
@@ -31,7 +31,7 @@ pub enum Pin {
 
 impl Pin {
     /// Chooses an expression only if one of `routes` has one, because not every Kong accepts them.
-    pub fn outranking(routes: &[&Route]) -> Self {
+    pub fn outranking(routes: &[&MatchableRoute]) -> Self {
         if let Some(highest) = routes.iter().filter_map(|route| route.priority()).max() {
             let priority = highest.saturating_add(1).min(MAX_PRIORITY);
             return Self::Expression { priority };
@@ -43,7 +43,7 @@ impl Pin {
     }
 
     /// Whether Kong may prefer `rival` even to a pinned route.
-    pub fn may_lose_to(self, rival: &Route) -> bool {
+    pub fn may_lose_to(self, rival: &MatchableRoute) -> bool {
         match self {
             Self::Expression { priority } => rival.priority() >= Some(priority),
             // Kong's calculation overflows, so that a regular expression or its `regex_priority`
@@ -52,7 +52,7 @@ impl Pin {
         }
     }
 
-    pub fn apply(self, route: &mut Route, requests: &mut [Draft]) {
+    pub fn apply(self, route: &mut MatchableRoute, requests: &mut [Draft]) {
         // A rehearsal cannot choose the IP addresses of its requests.
         row::remove_fields(&mut route.row, &["sources", "destinations"]);
         let header_names = self.header_names();
@@ -78,7 +78,7 @@ impl Pin {
     }
 }
 
-fn write_expression(route: &mut Route, requests: &[Draft], priority: u64) {
+fn write_expression(route: &mut MatchableRoute, requests: &[Draft], priority: u64) {
     let header = PIN_HEADER.replace('-', "_");
     let mut terms = keep_passed_terms(route, requests);
     terms.push(format!("http.headers.{header} == \"{}\"", route.id()));
@@ -91,7 +91,7 @@ fn write_expression(route: &mut Route, requests: &[Draft], priority: u64) {
 
 /// Returns the original expression. If that might turn a request away, or if the route has
 /// matchers, returns only the tests of the path, and marks a route that loses its captures.
-fn keep_passed_terms(route: &mut Route, requests: &[Draft]) -> Vec<String> {
+fn keep_passed_terms(route: &mut MatchableRoute, requests: &[Draft]) -> Vec<String> {
     let condition = route.condition();
     if let Some(original) = route.expression()
         && condition.surely_matches_all(requests)
@@ -110,7 +110,7 @@ fn keep_passed_terms(route: &mut Route, requests: &[Draft]) -> Vec<String> {
 }
 
 /// Gives the route all four lists, with the values that `requests` have.
-fn write_matchers(route: &mut Route, requests: &[Draft], header_names: &[String]) {
+fn write_matchers(route: &mut MatchableRoute, requests: &[Draft], header_names: &[String]) {
     let mut methods = BTreeSet::from_iter(row::texts(&route.row["methods"]));
     if methods.is_empty() {
         methods.extend(COMMON_METHODS);

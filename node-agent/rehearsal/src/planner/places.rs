@@ -1,13 +1,13 @@
 //! Chooses where to look for routes on which a change of a plugin can be tested.
 //!
-//! The test should meet many different sets of other plugins. The [`Catalog`] of all configurations
+//! The test should meet many different sets of other plugins. The [`ConfigCatalog`] of all configurations
 //! is enough to choose, so that costs no request to Kong.
 
 use std::collections::BTreeSet;
 
 use kctl_kong_config::Scope;
 
-use super::catalog::{Catalog, Config};
+use super::catalog::{ConfigCatalog, RehearsedConfig};
 use super::{MAX_SAMPLES, bundled};
 
 /// A place with the same set of plugins as an earlier one is useful only if the earlier place turns
@@ -15,22 +15,22 @@ use super::{MAX_SAMPLES, bundled};
 const MAX_FALLBACKS: usize = 8;
 
 #[derive(Clone, Copy)]
-pub struct Place<'a> {
-    pub config: &'a Config,
+pub struct ConfigPlace<'a> {
+    pub config: &'a RehearsedConfig,
     /// Where to look: a route, a service or the whole gateway.
     pub scope: &'a Scope,
 }
 
 /// Whether a request without credentials gets to the tested plugin. The better case sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Access {
+pub enum AnonymousAccess {
     Open,
     BehindOtherAuth,
 }
 
-impl Access {
+impl AnonymousAccess {
     /// Guesses from the names of the other plugins that run in `scope`.
-    pub fn guess(catalog: &Catalog, tested: &Config, scope: &Scope) -> Self {
+    pub fn guess(catalog: &ConfigCatalog, tested: &RehearsedConfig, scope: &Scope) -> Self {
         let mut other_plugins = catalog.plugins_at(scope);
         other_plugins.remove(tested.plugin.as_str());
         if other_plugins.into_iter().any(bundled::demands_credentials) {
@@ -43,7 +43,10 @@ impl Access {
 
 /// Lists one place for each set of plugins that run together, and then a few fallbacks.
 /// `equal_configs` configure one plugin with the same values, so any of them will do for a test.
-pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place<'a>> {
+pub fn rank<'a>(
+    catalog: &'a ConfigCatalog,
+    equal_configs: &[&'a RehearsedConfig],
+) -> Vec<ConfigPlace<'a>> {
     let mut plugin_sets = BTreeSet::new();
     let mut places = Vec::new();
     let mut fallbacks = Vec::new();
@@ -56,16 +59,19 @@ pub fn rank<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place
         }
     }
     // Open places go first, because their requests depend on no invented credential.
-    places.sort_by_cached_key(|place| Access::guess(catalog, place.config, place.scope));
+    places.sort_by_cached_key(|place| AnonymousAccess::guess(catalog, place.config, place.scope));
     places.truncate(MAX_SAMPLES);
     places.extend(fallbacks);
     places
 }
 
-fn list_places<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Place<'a>> {
-    let mut places: Vec<Place> = equal_configs
+fn list_places<'a>(
+    catalog: &'a ConfigCatalog,
+    equal_configs: &[&'a RehearsedConfig],
+) -> Vec<ConfigPlace<'a>> {
+    let mut places: Vec<ConfigPlace> = equal_configs
         .iter()
-        .map(|&config| Place {
+        .map(|&config| ConfigPlace {
             config,
             scope: &config.scope,
         })
@@ -78,7 +84,7 @@ fn list_places<'a>(catalog: &'a Catalog, equal_configs: &[&'a Config]) -> Vec<Pl
             .scopes()
             .filter(|scope| scope.route.is_some() || scope.service.is_some())
             .filter(|scope| catalog.has_effect(config, scope));
-        places.extend(scopes.map(|scope| Place { config, scope }));
+        places.extend(scopes.map(|scope| ConfigPlace { config, scope }));
     }
     places
 }

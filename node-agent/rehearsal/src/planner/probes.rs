@@ -4,17 +4,17 @@
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, for_each_row};
+use kctl_router::entities::{EntityKind, Query, for_each_row};
 use kctl_router::matching::condition::Match;
 use kctl_router::matching::draft::{Draft, Scheme};
-use kctl_router::matching::route::Route;
+use kctl_router::matching::route::MatchableRoute;
 
 use super::credentials;
 use super::document::Contents;
-use super::gaps::{Gaps, Reason};
+use super::gaps::{GapReason, Gaps};
 use super::lookup::{Lookup, concurrently};
 use super::route_search::find_obstacle;
-use crate::plan::{Origin, Request};
+use crate::plan::{PlannedRequest, RequestOrigin};
 use crate::stubs::StubAnswers;
 
 /// Keeps the rehearsal small. A route that kctl cannot evaluate may match any probe.
@@ -27,7 +27,7 @@ pub async fn plan(
     probes: &[Probe],
     contents: &mut Contents,
     gaps: &mut Gaps,
-) -> Result<Vec<Request>, Failure> {
+) -> Result<Vec<PlannedRequest>, Failure> {
     let mut requests = Vec::new();
     if probes.is_empty() {
         return Ok(requests);
@@ -36,12 +36,12 @@ pub async fn plan(
     for (probe, routes) in probes.iter().zip(candidates) {
         let place = format!("probe {probe}");
         if routes.len() > MAX_ROUTES_OF_PROBE {
-            gaps.add(Reason::ProbeWithManyRoutes, place);
+            gaps.add(GapReason::ProbeWithManyRoutes, place);
             continue;
         }
         let routes = keep_usable(lookup, routes).await?;
         if routes.is_empty() {
-            gaps.add(Reason::ProbeWithoutRoute, place);
+            gaps.add(GapReason::ProbeWithoutRoute, place);
             continue;
         }
         match credentials::find(lookup, probe, &routes).await {
@@ -51,9 +51,9 @@ pub async fn plan(
                 continue;
             }
         }
-        requests.push(Request {
+        requests.push(PlannedRequest {
             plugin: plugin.clone(),
-            origin: Origin::Probe,
+            origin: RequestOrigin::Probe,
             head: probe.clone(),
             body: String::new(),
             is_https: needs_https(probe, &routes),
@@ -70,11 +70,14 @@ pub async fn plan(
 
 /// Lists the routes that may match each probe. A list ends one route beyond the limit, so that the
 /// caller sees the excess.
-async fn scan_routes(lookup: &Lookup<'_>, probes: &[Probe]) -> Result<Vec<Vec<Route>>, Failure> {
+async fn scan_routes(
+    lookup: &Lookup<'_>,
+    probes: &[Probe],
+) -> Result<Vec<Vec<MatchableRoute>>, Failure> {
     let variants: Vec<_> = probes.iter().map(Draft::variants_of).collect();
     let mut candidates = vec![Vec::new(); probes.len()];
     let collect = |row| {
-        let route = Route::for_rehearsal(row);
+        let route = MatchableRoute::for_rehearsal(row);
         if !route.is_http() {
             return;
         }
@@ -86,12 +89,15 @@ async fn scan_routes(lookup: &Lookup<'_>, probes: &[Probe]) -> Result<Vec<Vec<Ro
             }
         }
     };
-    for_each_row(lookup.source, Query::All(Kind::Routes), collect).await?;
+    for_each_row(lookup.source, Query::All(EntityKind::Routes), collect).await?;
     Ok(candidates)
 }
 
 /// Drops the routes that no HTTP request can pass, such as those of a disabled service.
-async fn keep_usable(lookup: &Lookup<'_>, routes: Vec<Route>) -> Result<Vec<Route>, Failure> {
+async fn keep_usable(
+    lookup: &Lookup<'_>,
+    routes: Vec<MatchableRoute>,
+) -> Result<Vec<MatchableRoute>, Failure> {
     let lookups = routes
         .iter()
         .map(|route| find_obstacle(lookup, route))
@@ -105,7 +111,7 @@ async fn keep_usable(lookup: &Lookup<'_>, routes: Vec<Route>) -> Result<Vec<Rout
 }
 
 /// Whether the route that Kong probably chooses takes only HTTPS. A probe names no scheme.
-fn needs_https(probe: &Probe, routes: &[Route]) -> bool {
+fn needs_https(probe: &Probe, routes: &[MatchableRoute]) -> bool {
     let http = Draft::from_probe(probe, Scheme::Http);
     let https = Draft::from_probe(probe, Scheme::Https);
     let likeliest = routes
@@ -133,7 +139,7 @@ struct Likelihood {
 }
 
 impl Likelihood {
-    fn of(route: &Route, http: &Draft, https: &Draft) -> Self {
+    fn of(route: &MatchableRoute, http: &Draft, https: &Draft) -> Self {
         let condition = route.condition();
         Self {
             best_match: condition.evaluate(http).max(condition.evaluate(https)),

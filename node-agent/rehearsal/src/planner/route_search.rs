@@ -5,35 +5,40 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::Scope;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Kind, Query, row};
-use kctl_router::matching::route::Route;
+use kctl_router::entities::{EntityKind, Query, row};
+use kctl_router::matching::route::MatchableRoute;
 
-use super::catalog::{Catalog, Config, Role};
-use super::gaps::Reason;
+use super::catalog::{ConfigCatalog, ConfigRole, RehearsedConfig};
+use super::gaps::GapReason;
 use super::lookup::{Lookup, MAX_SCANNED_ROUTES};
-use super::places::Access;
+use super::places::AnonymousAccess;
 
 pub enum Found {
     /// At least one route. Those that need no credentials come first.
-    Routes(Vec<Route>),
-    Nothing(Reason),
+    Routes(Vec<MatchableRoute>),
+    Nothing(GapReason),
 }
 
 /// Finds the routes in `scope` on which Kong uses `config`. Routes with the same set of plugins
 /// would test the same thing, so it returns only one of them.
-pub async fn find(lookup: &Lookup<'_>, config: &Config, scope: &Scope) -> Result<Found, Failure> {
+pub async fn find(
+    lookup: &Lookup<'_>,
+    config: &RehearsedConfig,
+    scope: &Scope,
+) -> Result<Found, Failure> {
     if lacks_consumer(lookup, config).await? {
-        return Ok(Found::Nothing(Reason::NoConsumer));
+        return Ok(Found::Nothing(GapReason::NoConsumer));
     }
     let mut candidates = list_candidates(lookup, config, scope).await?;
     // Routes that need no credentials sort first.
-    candidates.sort_by_cached_key(|route| Access::guess(lookup.catalog, config, &route.scope()));
+    candidates
+        .sort_by_cached_key(|route| AnonymousAccess::guess(lookup.catalog, config, &route.scope()));
 
     let mut routes = Vec::new();
     let mut covered_plugin_sets = BTreeSet::new();
     let mut last_obstacle = match config.role {
-        Role::Upgraded => Reason::NoRoute,
-        _ => Reason::NoEffect,
+        ConfigRole::Upgraded => GapReason::NoRoute,
+        _ => GapReason::NoEffect,
     };
     for route in candidates {
         let plugins = lookup.catalog.plugins_at(&route.scope());
@@ -55,50 +60,62 @@ pub async fn find(lookup: &Lookup<'_>, config: &Config, scope: &Scope) -> Result
 
 /// Lists some routes on which `config` has an effect, also with equal sets of plugins. They may
 /// have an [obstacle](find_obstacle).
-pub async fn list_affected(lookup: &Lookup<'_>, config: &Config) -> Result<Vec<Route>, Failure> {
+pub async fn list_affected(
+    lookup: &Lookup<'_>,
+    config: &RehearsedConfig,
+) -> Result<Vec<MatchableRoute>, Failure> {
     if lacks_consumer(lookup, config).await? {
         return Ok(Vec::new());
     }
     list_candidates(lookup, config, &config.scope).await
 }
 
-async fn lacks_consumer(lookup: &Lookup<'_>, config: &Config) -> Result<bool, Failure> {
+async fn lacks_consumer(lookup: &Lookup<'_>, config: &RehearsedConfig) -> Result<bool, Failure> {
     match &config.scope.consumer {
-        Some(id) => Ok(lookup.get(Kind::Consumers, id).await?.is_none()),
+        Some(id) => Ok(lookup.get(EntityKind::Consumers, id).await?.is_none()),
         None => Ok(false),
     }
 }
 
 /// Tells why no HTTP request can pass through `route`; `None` if one can.
-pub async fn find_obstacle(lookup: &Lookup<'_>, route: &Route) -> Result<Option<Reason>, Failure> {
+pub async fn find_obstacle(
+    lookup: &Lookup<'_>,
+    route: &MatchableRoute,
+) -> Result<Option<GapReason>, Failure> {
     if !route.is_http() {
-        return Ok(Some(Reason::NotHttp));
+        return Ok(Some(GapReason::NotHttp));
     }
     let Some(service_id) = row::parent(&route.row, "service") else {
         // Kong runs the plugins of a route without a service too.
         return Ok(None);
     };
-    let Some(service) = lookup.get(Kind::Services, service_id).await? else {
-        return Ok(Some(Reason::NoRoute));
+    let Some(service) = lookup.get(EntityKind::Services, service_id).await? else {
+        return Ok(Some(GapReason::NoRoute));
     };
     if !row::is_enabled(&service) {
-        return Ok(Some(Reason::ServiceDisabled));
+        return Ok(Some(GapReason::ServiceDisabled));
     }
     // A declarative file may give the protocol as part of a URL, or leave it at HTTP.
     let protocol = service["url"].as_str().or(service["protocol"].as_str());
     if protocol.is_some_and(|text| !text.starts_with("http") && !text.starts_with("grpc")) {
-        return Ok(Some(Reason::NotHttp));
+        return Ok(Some(GapReason::NotHttp));
     }
     Ok(None)
 }
 
 /// The id and the username of the consumer of `config`, as far as a field `anonymous` has them.
 /// Requests become that consumer's by lacking a credential, so only on the routes with such a field.
-async fn list_anonymous_keys(lookup: &Lookup<'_>, config: &Config) -> Result<Vec<String>, Failure> {
+async fn list_anonymous_keys(
+    lookup: &Lookup<'_>,
+    config: &RehearsedConfig,
+) -> Result<Vec<String>, Failure> {
     let Some(id) = &config.scope.consumer else {
         return Ok(Vec::new());
     };
-    let consumer = lookup.get(Kind::Consumers, id).await?.unwrap_or_default();
+    let consumer = lookup
+        .get(EntityKind::Consumers, id)
+        .await?
+        .unwrap_or_default();
     let keys = ["id", "username"].into_iter();
     Ok(keys
         .filter_map(|field| consumer[field].as_str())
@@ -107,7 +124,11 @@ async fn list_anonymous_keys(lookup: &Lookup<'_>, config: &Config) -> Result<Vec
         .collect())
 }
 
-fn falls_back_to(catalog: &Catalog, route: &Route, consumer_keys: &[String]) -> bool {
+fn falls_back_to(
+    catalog: &ConfigCatalog,
+    route: &MatchableRoute,
+    consumer_keys: &[String],
+) -> bool {
     let mut configs = catalog.matching(&route.scope()).into_iter();
     configs.any(|config| {
         let anonymous = config.parse_fields()["anonymous"].take();
@@ -118,17 +139,17 @@ fn falls_back_to(catalog: &Catalog, route: &Route, consumer_keys: &[String]) -> 
 /// Lists some routes in `scope` on which `config` has an effect.
 async fn list_candidates(
     lookup: &Lookup<'_>,
-    config: &Config,
+    config: &RehearsedConfig,
     scope: &Scope,
-) -> Result<Vec<Route>, Failure> {
+) -> Result<Vec<MatchableRoute>, Failure> {
     let anonymous_keys = list_anonymous_keys(lookup, config).await?;
-    let uses_config = |route: &Route| {
+    let uses_config = |route: &MatchableRoute| {
         lookup.catalog.has_effect(config, &route.scope())
             && (anonymous_keys.is_empty() || falls_back_to(lookup.catalog, route, &anonymous_keys))
     };
     if let Some(id) = &scope.route {
-        let row = lookup.get(Kind::Routes, id).await?;
-        let route = row.map(Route::for_rehearsal).filter(uses_config);
+        let row = lookup.get(EntityKind::Routes, id).await?;
+        let route = row.map(MatchableRoute::for_rehearsal).filter(uses_config);
         return Ok(Vec::from_iter(route));
     }
     if let Some(id) = &scope.service {
@@ -144,7 +165,7 @@ async fn list_candidates(
     routes.retain(uses_config);
     if routes.is_empty() && may_have_more {
         return lookup
-            .scan_routes(Query::All(Kind::Routes), &uses_config)
+            .scan_routes(Query::All(EntityKind::Routes), &uses_config)
             .await;
     }
     Ok(routes)

@@ -9,19 +9,19 @@ use kctl_kong_config::compare::named_id;
 use kctl_router::entities::row;
 use kctl_router::matching::condition::{Condition, Match};
 use kctl_router::matching::draft::{Draft, Scheme};
-use kctl_router::matching::route::Route;
+use kctl_router::matching::route::MatchableRoute;
 use serde_json::json;
 
 use super::pin::Pin;
 use super::samples::ChosenSample;
-use crate::plan::Request;
+use crate::plan::PlannedRequest;
 
 const USUAL_METHODS: [&str; 2] = ["GET", "POST"];
 const MAX_REQUESTS_OF_ROUTE: usize = 2;
 
 /// A sampled route as the rehearsal's Kongs get it, with the requests that reach it.
 pub struct RouteRequests {
-    pub route: Route,
+    pub route: MatchableRoute,
     pub requests: Vec<Draft>,
 }
 
@@ -29,15 +29,15 @@ pub struct RouteRequests {
 /// gateway.
 pub fn plan_requests(
     samples: &[ChosenSample],
-    probes: &[Request],
-    probed_routes: &BTreeMap<String, Route>,
+    probes: &[PlannedRequest],
+    probed_routes: &BTreeMap<String, MatchableRoute>,
 ) -> BTreeMap<String, RouteRequests> {
     // Several configurations may be sampled on one route.
-    let sampled_routes: BTreeMap<&str, &Route> = samples
+    let sampled_routes: BTreeMap<&str, &MatchableRoute> = samples
         .iter()
         .map(|sample| (sample.route.id(), &sample.route))
         .collect();
-    let mut all_routes: Vec<&Route> = probed_routes.values().collect();
+    let mut all_routes: Vec<&MatchableRoute> = probed_routes.values().collect();
     all_routes.extend(sampled_routes.values());
 
     let routing = Routing {
@@ -65,16 +65,16 @@ pub fn plan_requests(
 /// The routes and probes that a sampled route may collide with, and the means to pin it.
 struct Routing<'a> {
     /// All routes of the rehearsal.
-    rivals: Vec<(&'a Route, Condition)>,
+    rivals: Vec<(&'a MatchableRoute, Condition)>,
     probes: Vec<Draft>,
     /// The requests of each sampled route, by its id.
     requests: BTreeMap<&'a str, Vec<Draft>>,
-    probed_routes: &'a BTreeMap<String, Route>,
+    probed_routes: &'a BTreeMap<String, MatchableRoute>,
     pin: Pin,
 }
 
 impl Routing<'_> {
-    fn plan_route(&self, route: &Route) -> RouteRequests {
+    fn plan_route(&self, route: &MatchableRoute) -> RouteRequests {
         let condition = route.condition();
         let mut requests = self.requests[route.id()].clone();
 
@@ -98,12 +98,12 @@ impl Routing<'_> {
 
     /// Whether `route` may take the requests of another sampled route, even if that is pinned. Two
     /// pinned routes never compete.
-    fn may_defeat_pin(&self, route: &Route, condition: &Condition) -> bool {
+    fn may_defeat_pin(&self, route: &MatchableRoute, condition: &Condition) -> bool {
         let mut others = self.requests.iter().filter(|(id, _)| **id != route.id());
         self.pin.may_lose_to(route) && others.any(|(_, requests)| condition.may_match_any(requests))
     }
 
-    fn may_go_to_rival(&self, request: &Draft, intended: &Route) -> bool {
+    fn may_go_to_rival(&self, request: &Draft, intended: &MatchableRoute) -> bool {
         self.rivals
             .iter()
             .filter(|(rival, _)| rival.id() != intended.id())
@@ -112,13 +112,13 @@ impl Routing<'_> {
     }
 }
 
-fn rename_as_copy(route: &mut Route) {
+fn rename_as_copy(route: &mut MatchableRoute) {
     route.row["id"] = json!(named_id("copies", &route.real_id));
     route.row["name"] = json!(format!("copy-of-{}", route.real_id));
 }
 
 /// Invents a request for each method, and keeps those that match the route best.
-fn invent_requests(route: &Route) -> Vec<Draft> {
+fn invent_requests(route: &MatchableRoute) -> Vec<Draft> {
     let condition = route.condition();
     let scheme = if route.needs_https() {
         Scheme::Https
@@ -155,7 +155,7 @@ fn list_methods(condition: &Condition) -> Vec<&str> {
 
 /// Whether Kong prefers `route` if both match. It knows only the common cases on which all of
 /// Kong's routers agree: a higher priority, or a longer prefix of the path.
-fn surely_outranks(route: &Route, rival: &Route, request: &Draft) -> bool {
+fn surely_outranks(route: &MatchableRoute, rival: &MatchableRoute, request: &Draft) -> bool {
     if route.expression().is_some() || rival.expression().is_some() {
         return route.priority() > rival.priority();
     }

@@ -11,14 +11,14 @@ use std::collections::{BTreeSet, VecDeque};
 use kctl_kong_config::Scope;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
-use kctl_router::matching::route::Route;
+use kctl_router::matching::route::MatchableRoute;
 
-use super::catalog::{Catalog, Config};
-use super::gaps::{Gaps, Reason};
+use super::catalog::{ConfigCatalog, RehearsedConfig};
+use super::gaps::{GapReason, Gaps};
 use super::lookup::{Lookup, concurrently};
-use super::places::{self, Access, Place};
+use super::places::{self, AnonymousAccess, ConfigPlace};
 use super::route_search::{self, Found};
-use super::variety::{self, Group};
+use super::variety::{self, AlikeConfigs};
 
 /// The most samples of one plugin. Each costs a few lookups, and a few requests in every run.
 pub const MAX_SAMPLES: usize = 50;
@@ -28,7 +28,7 @@ const SEARCHES_PER_SAMPLE: usize = 4;
 #[derive(Clone)]
 pub struct ChosenSample {
     pub plugin: PluginName,
-    pub route: Route,
+    pub route: MatchableRoute,
     pub consumer_id: Option<String>,
     /// How many configurations the sample stands for. A group's first sample stands for all of the
     /// group's, and further samples for 0, so that each configuration counts once.
@@ -51,7 +51,7 @@ impl ChosenSample {
 pub async fn choose<'a>(
     lookup: &Lookup<'a>,
     plugin: &PluginName,
-    configs: &[&'a Config],
+    configs: &[&'a RehearsedConfig],
     limit: usize,
     gaps: &mut Gaps,
 ) -> Result<Vec<ChosenSample>, Failure> {
@@ -63,22 +63,22 @@ pub async fn choose<'a>(
 
 /// Lists the plugin's tested configurations that can run in a rehearsal. The others become gaps.
 pub fn list_usable<'a>(
-    catalog: &'a Catalog,
+    catalog: &'a ConfigCatalog,
     plugin: &PluginName,
     gaps: &mut Gaps,
-) -> Vec<&'a Config> {
+) -> Vec<&'a RehearsedConfig> {
     let mut usable = Vec::new();
     for config in catalog.list_tested(plugin) {
         if !config.is_http {
-            gaps.add_configs(Reason::NotHttp, &[config]);
+            gaps.add_configs(GapReason::NotHttp, &[config]);
         } else if config.is_left_out() {
-            gaps.add_configs(Reason::LeftOut, &[config]);
+            gaps.add_configs(GapReason::LeftOut, &[config]);
         } else if config.scope.consumer_group.is_some() {
-            gaps.add_configs(Reason::ConsumerGroup, &[config]);
+            gaps.add_configs(GapReason::ConsumerGroup, &[config]);
         } else if config.lacks_partial() {
-            gaps.add_configs(Reason::MissingPartial, &[config]);
+            gaps.add_configs(GapReason::MissingPartial, &[config]);
         } else if catalog.needs_remote_vault(config) {
-            gaps.add_configs(Reason::RemoteVault, &[config]);
+            gaps.add_configs(GapReason::RemoteVault, &[config]);
         } else {
             usable.push(config);
         }
@@ -90,7 +90,7 @@ pub fn list_usable<'a>(
 /// groups; all others become gaps.
 async fn find_first_routes<'a>(
     lookup: &Lookup<'a>,
-    groups: Vec<Group<'a>>,
+    groups: Vec<AlikeConfigs<'a>>,
     limit: usize,
     gaps: &mut Gaps,
 ) -> Result<Vec<Search<'a>>, Failure> {
@@ -118,7 +118,7 @@ async fn find_first_routes<'a>(
         }
     }
     for group in remaining_groups {
-        gaps.add_configs(Reason::OverLimit(limit), &group);
+        gaps.add_configs(GapReason::OverLimit(limit), &group);
     }
     Ok(searches)
 }
@@ -167,26 +167,26 @@ fn take_in_turns(searches: &[Search<'_>], plugin: &PluginName, limit: usize) -> 
 
 /// The search for the routes of one group of equal configurations.
 struct Search<'a> {
-    group: Group<'a>,
+    group: AlikeConfigs<'a>,
     /// The routes and services in which it has yet to look, the most promising first.
-    places: VecDeque<Place<'a>>,
+    places: VecDeque<ConfigPlace<'a>>,
     /// Each route with the configuration that it uses. Routes that need no credentials come first.
-    routes: Vec<(&'a Config, Route)>,
+    routes: Vec<(&'a RehearsedConfig, MatchableRoute)>,
     /// The sets of plugins on these routes.
     plugin_sets: BTreeSet<BTreeSet<&'a str>>,
     /// Why the most recent unsuccessful lookup found no route.
-    last_obstacle: Reason,
+    last_obstacle: GapReason,
 }
 
 impl<'a> Search<'a> {
     /// Searches until it has a route, or no place is left.
-    async fn start(lookup: &Lookup<'a>, group: Group<'a>) -> Result<Self, Failure> {
+    async fn start(lookup: &Lookup<'a>, group: AlikeConfigs<'a>) -> Result<Self, Failure> {
         let mut search = Self {
             places: places::rank(lookup.catalog, &group).into(),
             group,
             routes: Vec::new(),
             plugin_sets: BTreeSet::new(),
-            last_obstacle: Reason::NoRoute,
+            last_obstacle: GapReason::NoRoute,
         };
         while search.routes.is_empty() && !search.places.is_empty() {
             search.visit_places(lookup, 1).await?;
@@ -195,7 +195,7 @@ impl<'a> Search<'a> {
     }
 
     async fn visit_places(&mut self, lookup: &Lookup<'a>, count: usize) -> Result<(), Failure> {
-        let places: Vec<Place> = self.places.drain(..count.min(self.places.len())).collect();
+        let places: Vec<ConfigPlace> = self.places.drain(..count.min(self.places.len())).collect();
         let lookups = places
             .iter()
             .map(|place| route_search::find(lookup, place.config, place.scope))
@@ -211,13 +211,19 @@ impl<'a> Search<'a> {
     }
 
     /// Keeps the routes that have a new set of plugins.
-    fn add_routes(&mut self, catalog: &'a Catalog, config: &'a Config, routes: Vec<Route>) {
+    fn add_routes(
+        &mut self,
+        catalog: &'a ConfigCatalog,
+        config: &'a RehearsedConfig,
+        routes: Vec<MatchableRoute>,
+    ) {
         for route in routes {
             if self.plugin_sets.insert(catalog.plugins_at(&route.scope())) {
                 self.routes.push((config, route));
             }
         }
-        self.routes
-            .sort_by_cached_key(|(config, route)| Access::guess(catalog, config, &route.scope()));
+        self.routes.sort_by_cached_key(|(config, route)| {
+            AnonymousAccess::guess(catalog, config, &route.scope())
+        });
     }
 }

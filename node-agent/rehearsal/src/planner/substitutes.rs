@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::bundled;
-use super::catalog::Config;
+use super::catalog::RehearsedConfig;
 
 const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 /// Far more requests than a rehearsal sends.
@@ -20,7 +20,7 @@ pub fn substitute(plugin: &str, plugin_row: &mut Value) {
 }
 
 /// Copies the secret that Kong generated for `former`, unless the written row has its own.
-pub fn keep_generated_secret(former: &Config, written_row: &mut Value) {
+pub fn keep_generated_secret(former: &RehearsedConfig, written_row: &mut Value) {
     if let Some(field) = find_generated_field(&former.plugin)
         && let Some(secret) = former.parse_fields().get(field)
     {

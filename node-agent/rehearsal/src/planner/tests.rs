@@ -5,27 +5,27 @@ mod pin;
 
 use futures_util::FutureExt as _;
 use kctl_protocol::probe::Probe;
-use kctl_router::entities::Store;
+use kctl_router::entities::EntityStore;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
 
-fn plan_workspaces(files: &[Value], probes: &[Probe]) -> Plan {
+fn plan_workspaces(files: &[Value], probes: &[Probe]) -> RehearsalPlan {
     let task = RehearsalTask {
         probes: probes.to_vec(),
         ..RehearsalTask::default()
     };
     let tasks = Tasks::from([("mine".parse().unwrap(), task)]);
-    let stores: Vec<_> = files.iter().map(Store::from_declarative).collect();
+    let stores: Vec<_> = files.iter().map(EntityStore::from_declarative).collect();
     plan(&stores, &tasks).now_or_never().unwrap().unwrap()
 }
 
-fn plan_file(file: Value) -> Plan {
+fn plan_file(file: Value) -> RehearsalPlan {
     plan_workspaces(&[file], &[])
 }
 
-fn plan_route(route: Value) -> Plan {
+fn plan_route(route: Value) -> RehearsalPlan {
     plan_file(json!({"routes": [route], "plugins": [{"name": "mine"}]}))
 }
 
@@ -38,14 +38,14 @@ fn route(name: &str, plugins: &[Value]) -> Value {
 }
 
 /// Each sample as `ROUTE×CONFIGURATIONS`.
-fn samples(plan: &Plan) -> Vec<String> {
+fn samples(plan: &RehearsalPlan) -> Vec<String> {
     let mut samples = Vec::new();
     for request in plan
         .requests
         .iter()
         .filter(|request| request.head.method == "GET" && request.credentials.is_empty())
     {
-        if let Origin::Generated(sample) = &request.origin {
+        if let RequestOrigin::Generated(sample) = &request.origin {
             samples.push(format!(
                 "{}×{}",
                 plan.routes[&sample.route_id].label, sample.configurations
@@ -55,7 +55,7 @@ fn samples(plan: &Plan) -> Vec<String> {
     samples
 }
 
-fn gaps(plan: &Plan) -> Vec<String> {
+fn gaps(plan: &RehearsalPlan) -> Vec<String> {
     plan.coverage
         .values()
         .flat_map(|coverage| &coverage.gaps)
@@ -63,14 +63,14 @@ fn gaps(plan: &Plan) -> Vec<String> {
         .collect()
 }
 
-fn column<'a>(plan: &'a Plan, table: &str, field: &str) -> Vec<&'a str> {
+fn column<'a>(plan: &'a RehearsalPlan, table: &str, field: &str) -> Vec<&'a str> {
     let rows = plan.document[table].as_array().unwrap();
     let mut values: Vec<_> = rows.iter().filter_map(|row| row[field].as_str()).collect();
     values.sort_unstable();
     values
 }
 
-fn has_pin(plan: &Plan) -> bool {
+fn has_pin(plan: &RehearsalPlan) -> bool {
     plan.document["routes"].to_string().contains("kctl")
 }
 
@@ -174,7 +174,7 @@ fn requests_fit_their_route() {
     ];
     for (route, expected) in cases {
         let plan = plan_route(route);
-        let Request { head, is_https, .. } = &plan.requests[0];
+        let PlannedRequest { head, is_https, .. } = &plan.requests[0];
         let scheme = if *is_https { "https" } else { "http" };
         assert_eq!(
             format!(

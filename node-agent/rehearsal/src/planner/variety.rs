@@ -15,13 +15,13 @@ use kctl_kong_config::scope::ScopeKind;
 use kctl_router::entities::row;
 use serde_json::Value;
 
-use super::catalog::{Catalog, Config};
+use super::catalog::{ConfigCatalog, RehearsedConfig};
 
 /// A field with more distinct values than this selects no code path.
 const MAX_ENUM_VALUES: usize = 12;
 
 /// Configurations with the same kind of scope, and the same settings on each side; never empty.
-pub type Group<'a> = Vec<&'a Config>;
+pub type AlikeConfigs<'a> = Vec<&'a RehearsedConfig>;
 
 /// What a group adds to the groups before it. The most valuable sorts first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,14 +32,20 @@ enum Novelty {
     NthAlike(usize),
 }
 
-pub fn group_and_order<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> {
+pub fn group_and_order<'a>(
+    catalog: &ConfigCatalog,
+    configs: &[&'a RehearsedConfig],
+) -> Vec<AlikeConfigs<'a>> {
     let mut groups = group_equal(catalog, configs);
     groups.sort_by_key(|group| Reverse(group.len()));
     order_by_novelty(groups)
 }
 
-fn group_equal<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> {
-    let mut groups = BTreeMap::<_, Group>::new();
+fn group_equal<'a>(
+    catalog: &ConfigCatalog,
+    configs: &[&'a RehearsedConfig],
+) -> Vec<AlikeConfigs<'a>> {
+    let mut groups = BTreeMap::<_, AlikeConfigs>::new();
     for &config in configs {
         let former = catalog.find_former(config).map(|former| &former.settings);
         let content = (scope_kinds(config), &config.settings, former, config.role);
@@ -48,7 +54,7 @@ fn group_equal<'a>(catalog: &Catalog, configs: &[&'a Config]) -> Vec<Group<'a>> 
     groups.into_values().collect()
 }
 
-fn order_by_novelty(groups: Vec<Group<'_>>) -> Vec<Group<'_>> {
+fn order_by_novelty(groups: Vec<AlikeConfigs<'_>>) -> Vec<AlikeConfigs<'_>> {
     let enum_fields = find_enum_fields(&groups);
     let mut seen_features = BTreeSet::new();
     let mut counts = BTreeMap::<u64, usize>::new();
@@ -70,7 +76,7 @@ fn order_by_novelty(groups: Vec<Group<'_>>) -> Vec<Group<'_>> {
 }
 
 /// Returns the hashes of the fields that have few distinct values.
-fn find_enum_fields(groups: &[Group]) -> BTreeSet<u64> {
+fn find_enum_fields(groups: &[AlikeConfigs]) -> BTreeSet<u64> {
     let mut values_by_field = BTreeMap::<u64, BTreeSet<u64>>::new();
     for group in groups {
         row::for_each_leaf(&group[0].parse_settings(), "", &mut |field, value| {
@@ -85,7 +91,7 @@ fn find_enum_fields(groups: &[Group]) -> BTreeSet<u64> {
     values_by_field.into_keys().collect()
 }
 
-fn list_features(config: &Config, enum_fields: &BTreeSet<u64>) -> BTreeSet<u64> {
+fn list_features(config: &RehearsedConfig, enum_fields: &BTreeSet<u64>) -> BTreeSet<u64> {
     let mut features = BTreeSet::from([hash(scope_kinds(config))]);
     row::for_each_leaf(&config.parse_settings(), "", &mut |field, value| {
         let value_matters = enum_fields.contains(&hash(field)) || is_edge_case(value);
@@ -110,7 +116,7 @@ fn is_edge_case(value: &Value) -> bool {
 }
 
 /// For each kind of entity, such as a route, whether the configuration is attached to one.
-fn scope_kinds(config: &Config) -> [bool; 4] {
+fn scope_kinds(config: &RehearsedConfig) -> [bool; 4] {
     ScopeKind::ALL.map(|kind| config.scope.get(kind).is_some())
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{Kind, Query, Source, read_all, row};
+use super::{EntityKind, EntitySource, Query, read_all, row};
 
 #[derive(Debug, Default)]
 pub struct Partials {
@@ -18,8 +18,8 @@ pub struct Partials {
 impl Partials {
     /// Adds the partials of a workspace. The agent's token may lack the right to read them. That is
     /// no error: their links then stay, and callers report them.
-    pub async fn read(&mut self, source: &dyn Source) {
-        let partials = read_all(source, Query::All(Kind::Partials))
+    pub async fn read(&mut self, source: &dyn EntitySource) {
+        let partials = read_all(source, Query::All(EntityKind::Partials))
             .await
             .unwrap_or_default();
         if partials.is_empty() {
@@ -34,7 +34,7 @@ impl Partials {
                     .insert(key.to_owned(), partial["config"].clone());
             }
         }
-        let links = read_all(source, Query::All(Kind::PartialLinks)).await;
+        let links = read_all(source, Query::All(EntityKind::PartialLinks)).await;
         for link in links.unwrap_or_default() {
             let plugin_id = read_reference(&link["plugin"]).to_ascii_lowercase();
             let link = json!({"id": read_reference(&link["partial"]), "path": link["path"]});

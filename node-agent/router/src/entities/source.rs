@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// The kinds of entities that kctl reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum EntityKind {
     Services,
     Routes,
     Plugins,
@@ -26,7 +26,7 @@ pub enum Kind {
     Licences,
 }
 
-impl Kind {
+impl EntityKind {
     /// The kinds in a workspace. Licences belong to the whole gateway.
     pub const ALL: [Self; 12] = [
         Self::Services,
@@ -88,7 +88,7 @@ impl Kind {
 /// The rows that a scan asks for. Services and consumers are given by id.
 #[derive(Clone, Copy, Debug)]
 pub enum Query<'a> {
-    All(Kind),
+    All(EntityKind),
     /// All routes, for a visitor that will probably stop early.
     FirstRoutes,
     RoutesOfService(&'a str),
@@ -99,12 +99,12 @@ pub enum Query<'a> {
 pub type Visitor<'a> = dyn FnMut(Value) -> ControlFlow<()> + Send + 'a;
 
 #[async_trait]
-pub trait Source: Sync {
+pub trait EntitySource: Sync {
     /// Passes rows to `visit` until it breaks. A kind that this Kong lacks has no rows.
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure>;
 
     /// Finds a row by its id, its username, or the key of a JWT issuer. Kong may log `key`.
-    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure>;
+    async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure>;
 
     /// Whether Kong has yet to hash the passwords in these rows.
     fn has_plain_passwords(&self) -> bool {
@@ -114,7 +114,7 @@ pub trait Source: Sync {
 
 /// Passes all rows to `visit`.
 pub async fn for_each_row(
-    source: &dyn Source,
+    source: &dyn EntitySource,
     query: Query<'_>,
     mut visit: impl FnMut(Value) + Send,
 ) -> Result<(), Failure> {
@@ -125,7 +125,7 @@ pub async fn for_each_row(
     source.scan(query, &mut visit_all).await
 }
 
-pub async fn read_all(source: &dyn Source, query: Query<'_>) -> Result<Vec<Value>, Failure> {
+pub async fn read_all(source: &dyn EntitySource, query: Query<'_>) -> Result<Vec<Value>, Failure> {
     let mut rows = Vec::new();
     for_each_row(source, query, |row| rows.push(row)).await?;
     Ok(rows)

@@ -1,4 +1,4 @@
-//! A [`Source`] in memory, for the entities of a declarative file or of a data plane's cache. It
+//! A [`EntitySource`] in memory, for the entities of a declarative file or of a data plane's cache. It
 //! keeps each as the JSON that the Admin API would show.
 
 use std::collections::BTreeMap;
@@ -6,20 +6,20 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use kctl_kong_config::PackedJson;
 use kctl_kong_config::compare::named_id;
-use kctl_kong_config::declarative::{Entities, Entity};
+use kctl_kong_config::declarative::{DeclaredEntities, DeclaredEntity};
 use kctl_kong_config::scope::ScopeKind;
 use kctl_protocol::spec::Failure;
 use serde_json::{Value, json};
 
 use super::row;
-use super::source::{Kind, Query, Source, Visitor};
+use super::source::{EntityKind, EntitySource, Query, Visitor};
 
 const NESTED_IN_ROUTE: [&str; 2] = ["plugins", "filter_chains"];
 
 #[derive(Debug, Default)]
-pub struct Store {
+pub struct EntityStore {
     /// By kind and id.
-    tables: BTreeMap<Kind, BTreeMap<String, StoredRow>>,
+    tables: BTreeMap<EntityKind, BTreeMap<String, StoredRow>>,
     has_plain_passwords: bool,
 }
 
@@ -32,7 +32,7 @@ struct StoredRow {
     fields: PackedJson,
 }
 
-impl Store {
+impl EntityStore {
     /// Flattens a declarative configuration, and gives every entity an id.
     pub fn from_declarative(root: &Value) -> Self {
         let mut store = Self {
@@ -40,14 +40,14 @@ impl Store {
             has_plain_passwords: root["_transform"] != false,
             ..Self::default()
         };
-        let entities = Entities::new(root);
+        let entities = DeclaredEntities::new(root);
         let ids: Vec<String> = entities
             .iter()
             .enumerate()
             .map(|(position, entity)| choose_id(entity, position))
             .collect();
         for (entity, id) in entities.iter().zip(&ids) {
-            let Some(kind) = Kind::from_table(entity.kind) else {
+            let Some(kind) = EntityKind::from_table(entity.kind) else {
                 continue;
             };
             let mut row = to_row(entity, id, &ids);
@@ -56,19 +56,19 @@ impl Store {
             }
             store.insert(kind, row);
         }
-        // `Entities` skips this key, because in a plugin it holds links.
-        for partial in row::list_rows(root, Kind::Partials.table()) {
+        // `DeclaredEntities` skips this key, because in a plugin it holds links.
+        for partial in row::list_rows(root, EntityKind::Partials.table()) {
             if let Some(reference) = partial["id"].as_str().or(partial["name"].as_str()) {
                 let mut row = partial.clone();
                 row["id"] = json!(reference);
-                store.insert(Kind::Partials, row);
+                store.insert(EntityKind::Partials, row);
             }
         }
         store
     }
 
     /// Adds a row, or replaces the row with its id.
-    pub fn insert(&mut self, kind: Kind, row: Value) {
+    pub fn insert(&mut self, kind: EntityKind, row: Value) {
         let id = row::id(&row).to_owned();
         let key = row["username"]
             .as_str()
@@ -87,15 +87,15 @@ impl Store {
         }
     }
 
-    pub fn count(&self, kind: Kind) -> usize {
+    pub fn count(&self, kind: EntityKind) -> usize {
         self.tables.get(&kind).map_or(0, BTreeMap::len)
     }
 }
 
 /// Takes the entity's id. For a vault, or without an id, derives one from its position in the file.
-fn choose_id(entity: &Entity, position: usize) -> String {
+fn choose_id(entity: &DeclaredEntity, position: usize) -> String {
     // `entity.id` may derive from the name. A vault's name is its type, which several can share.
-    let is_id_unique = entity.kind != Kind::Vaults.table();
+    let is_id_unique = entity.kind != EntityKind::Vaults.table();
     match &entity.id {
         Some(id) if is_id_unique => id.clone(),
         _ => named_id("positions", &position.to_string()),
@@ -103,10 +103,10 @@ fn choose_id(entity: &Entity, position: usize) -> String {
 }
 
 /// Writes the entity with its id, and with a foreign key for each entity that it belongs to.
-fn to_row(entity: &Entity, id: &str, ids_by_position: &[String]) -> Value {
-    let mut row = Value::Object(match Kind::from_table(entity.kind) {
+fn to_row(entity: &DeclaredEntity, id: &str, ids_by_position: &[String]) -> Value {
+    let mut row = Value::Object(match EntityKind::from_table(entity.kind) {
         // `own_fields` would take an unknown list of records for nested entities.
-        Some(Kind::Plugins | Kind::Routes) => {
+        Some(EntityKind::Plugins | EntityKind::Routes) => {
             let own = entity
                 .fields
                 .iter()
@@ -146,14 +146,14 @@ pub fn mark_regex_paths(row: &mut Value) {
 }
 
 #[async_trait]
-impl Source for Store {
+impl EntitySource for EntityStore {
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
         let (kind, parent) = match query {
             Query::All(kind) => (kind, None),
             // This also asks for all routes; it only hints that the visitor will stop early.
-            Query::FirstRoutes => (Kind::Routes, None),
-            Query::RoutesOfService(id) => (Kind::Routes, Some(id)),
-            Query::AclsOfConsumer(id) => (Kind::Acls, Some(id)),
+            Query::FirstRoutes => (EntityKind::Routes, None),
+            Query::RoutesOfService(id) => (EntityKind::Routes, Some(id)),
+            Query::AclsOfConsumer(id) => (EntityKind::Acls, Some(id)),
         };
         let Some(rows) = self.tables.get(&kind) else {
             return Ok(());
@@ -167,7 +167,7 @@ impl Source for Store {
         Ok(())
     }
 
-    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+    async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure> {
         let Some(rows) = self.tables.get(&kind) else {
             return Ok(None);
         };

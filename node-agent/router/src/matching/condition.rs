@@ -1,7 +1,7 @@
 //! The condition under which a route matches a request, for all of Kong's routers. A condition can
 //! test a request, and it can change a request so that it matches.
 
-use super::draft::{Draft, Field};
+use super::draft::{Draft, RequestField};
 use super::pattern::Pattern;
 
 #[derive(Debug)]
@@ -9,7 +9,7 @@ pub enum Condition {
     All(Vec<Condition>),
     Any(Vec<Condition>),
     Not(Box<Condition>),
-    Test(Field, Case, Test),
+    Test(RequestField, Case, Test),
     /// Only Kong can evaluate it.
     Unknown,
 }
@@ -119,7 +119,7 @@ impl Condition {
                 .map(|part| part.list_passed_path_tests(requests))
                 .find(|tests| !tests.is_empty())
                 .unwrap_or_default(),
-            Self::Test(Field::Path, case, test) if self.surely_matches_all(requests) => {
+            Self::Test(RequestField::Path, case, test) if self.surely_matches_all(requests) => {
                 vec![(*case, test)]
             }
             _ => Vec::new(),
@@ -132,7 +132,7 @@ impl Condition {
             Self::All(parts) | Self::Any(parts) => {
                 parts.iter().flat_map(Self::named_methods).collect()
             }
-            Self::Test(Field::Method, _, Test::Equals(method)) => vec![method],
+            Self::Test(RequestField::Method, _, Test::Equals(method)) => vec![method],
             _ => Vec::new(),
         }
     }
@@ -154,10 +154,10 @@ impl Test {
         }
     }
 
-    fn evaluate_field(&self, request: &Draft, field: &Field, case: Case) -> Match {
+    fn evaluate_field(&self, request: &Draft, field: &RequestField, case: Case) -> Match {
         match request.values(field).as_slice() {
             // The routers disagree on whether a host without a port has the default one.
-            [] if *field == Field::Port => Match::Maybe,
+            [] if *field == RequestField::Port => Match::Maybe,
             [] => Match::No,
             [value] => match case {
                 Case::Original => self.evaluate(value),
@@ -169,7 +169,7 @@ impl Test {
     }
 
     /// Returns `request` with a value in `field` that should pass the test, if that can be sent.
-    fn fit_field(&self, request: &Draft, field: &Field) -> Option<Draft> {
+    fn fit_field(&self, request: &Draft, field: &RequestField) -> Option<Draft> {
         let mut changed = request.clone();
         changed.set(field, self.invent_value(field, request)?);
         changed.is_sendable().then_some(changed)
@@ -178,13 +178,13 @@ impl Test {
     /// Invents a value that should pass the test.
     ///
     /// The fillers `a` and `test` take the place of a wildcard, as in `*.example` and `example.*`.
-    fn invent_value(&self, field: &Field, request: &Draft) -> Option<String> {
+    fn invent_value(&self, field: &RequestField, request: &Draft) -> Option<String> {
         Some(match (self, field) {
             (Self::Regex(pattern), _) => pattern.example()?,
-            (Self::Prefix(text), Field::Host) => format!("{text}test"),
+            (Self::Prefix(text), RequestField::Host) => format!("{text}test"),
             (Self::Equals(text) | Self::Prefix(text), _) => text.clone(),
             // Append to the present path, because an earlier test may have set its prefix.
-            (Self::Suffix(text) | Self::Contains(text), Field::Path) => {
+            (Self::Suffix(text) | Self::Contains(text), RequestField::Path) => {
                 format!("{}a{text}", request.path)
             }
             (Self::Suffix(text) | Self::Contains(text), _) => format!("a{text}"),

@@ -35,7 +35,7 @@ impl Scheme {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Field {
+pub enum RequestField {
     Method,
     Scheme,
     Host,
@@ -116,35 +116,37 @@ impl Draft {
     }
 
     /// The values of a field. A header or a query argument may have none, or several.
-    pub fn values(&self, field: &Field) -> Vec<&str> {
+    pub fn values(&self, field: &RequestField) -> Vec<&str> {
         match field {
-            Field::Method => vec![&self.method],
-            Field::Scheme => vec![self.scheme.as_str()],
-            Field::Host => vec![&self.host],
-            Field::Port => self.port.as_deref().into_iter().collect(),
-            Field::Path => vec![&self.path],
-            Field::Header(wanted) => values_of(&self.headers, |name| is_same_header(name, wanted)),
-            Field::Query(wanted) => values_of(&self.query, |name| name == wanted),
+            RequestField::Method => vec![&self.method],
+            RequestField::Scheme => vec![self.scheme.as_str()],
+            RequestField::Host => vec![&self.host],
+            RequestField::Port => self.port.as_deref().into_iter().collect(),
+            RequestField::Path => vec![&self.path],
+            RequestField::Header(wanted) => {
+                values_of(&self.headers, |name| is_same_header(name, wanted))
+            }
+            RequestField::Query(wanted) => values_of(&self.query, |name| name == wanted),
         }
     }
 
     /// Sets a field. It never changes the method, and never goes back from HTTPS to HTTP, because
     /// the caller of [`Self::new`] has chosen these.
-    pub fn set(&mut self, field: &Field, value: String) {
+    pub fn set(&mut self, field: &RequestField, value: String) {
         match field {
-            Field::Method => {}
-            Field::Scheme if value == "https" => self.scheme = Scheme::Https,
-            Field::Scheme => {}
-            Field::Host => self.host = value,
-            Field::Port => self.port = Some(value),
-            Field::Path if value.starts_with('/') => self.path = value,
-            Field::Path => self.path = format!("/{value}"),
-            Field::Header(name) => {
+            RequestField::Method => {}
+            RequestField::Scheme if value == "https" => self.scheme = Scheme::Https,
+            RequestField::Scheme => {}
+            RequestField::Host => self.host = value,
+            RequestField::Port => self.port = Some(value),
+            RequestField::Path if value.starts_with('/') => self.path = value,
+            RequestField::Path => self.path = format!("/{value}"),
+            RequestField::Header(name) => {
                 self.headers
                     .retain(|(other, _)| !is_same_header(other, name));
                 self.headers.push((name.clone(), value));
             }
-            Field::Query(name) => {
+            RequestField::Query(name) => {
                 self.query.retain(|(other, _)| other != name);
                 self.query.push((name.clone(), value));
             }

@@ -10,7 +10,7 @@
 //! Unfamiliar parts become [`Condition::Unknown`].
 
 use super::condition::{Case, Condition, Test};
-use super::draft::Field;
+use super::draft::RequestField;
 use super::pattern::Pattern;
 
 /// Bounds the recursion.
@@ -139,7 +139,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn build_predicate(field: &Field, case: Case, operator: &str, value: String) -> Condition {
+fn build_predicate(field: &RequestField, case: Case, operator: &str, value: String) -> Condition {
     let require = |test| Condition::Test(field.clone(), case, test);
     match operator {
         "==" => require(Test::Equals(value)),
@@ -158,17 +158,17 @@ fn build_predicate(field: &Field, case: Case, operator: &str, value: String) -> 
 }
 
 /// `None` for a field that kctl cannot choose freely, such as the client's address.
-fn parse_field(name: &str) -> Option<Field> {
+fn parse_field(name: &str) -> Option<RequestField> {
     Some(match name {
-        "http.method" => Field::Method,
-        "net.protocol" => Field::Scheme,
-        "http.host" => Field::Host,
-        "http.path" => Field::Path,
+        "http.method" => RequestField::Method,
+        "net.protocol" => RequestField::Scheme,
+        "http.host" => RequestField::Host,
+        "http.path" => RequestField::Path,
         // These two follow from the request's host and body.
         "http.headers.host" | "http.headers.content_length" => return None,
         _ => match name.strip_prefix("http.headers.") {
-            Some(header) => Field::Header(header.to_lowercase().replace('_', "-")),
-            None => Field::Query(name.strip_prefix("http.queries.")?.to_owned()),
+            Some(header) => RequestField::Header(header.to_lowercase().replace('_', "-")),
+            None => RequestField::Query(name.strip_prefix("http.queries.")?.to_owned()),
         },
     })
 }

@@ -5,7 +5,7 @@ use kctl_kong_config::Scope;
 use serde_json::{Map, Value, json};
 
 use super::condition::{Case, Condition, Test};
-use super::draft::{Draft, Field};
+use super::draft::{Draft, RequestField};
 use super::expression;
 use super::pattern::Pattern;
 use super::url::split_port;
@@ -15,7 +15,7 @@ use crate::entities::row;
 pub const MATCHERS: [&str; 4] = ["methods", "hosts", "headers", "paths"];
 
 #[derive(Clone, Debug)]
-pub struct Route {
+pub struct MatchableRoute {
     /// Its JSON. The planner may edit it, even the id, before a rehearsal's Kong loads it.
     pub row: Value,
     /// Its id on the real gateway.
@@ -27,7 +27,7 @@ pub struct Route {
     snis: Value,
 }
 
-impl Route {
+impl MatchableRoute {
     /// The route as the real gateway has it.
     pub fn unchanged(row: Value) -> Self {
         Self {
@@ -132,7 +132,9 @@ impl Route {
             return expression::parse(text);
         }
         let mut parts = vec![
-            any_of(&self.row["methods"], |method| equals(Field::Method, method)),
+            any_of(&self.row["methods"], |method| {
+                equals(RequestField::Method, method)
+            }),
             any_of(&self.row["hosts"], host_condition),
             any_of(&self.row["paths"], path_condition),
         ];
@@ -159,7 +161,7 @@ fn any_of(list: &Value, to_condition: impl Fn(&str) -> Condition) -> Condition {
     }
 }
 
-fn equals(field: Field, value: &str) -> Condition {
+fn equals(field: RequestField, value: &str) -> Condition {
     Condition::Test(field, Case::Original, Test::Equals(value.into()))
 }
 
@@ -171,8 +173,8 @@ fn host_condition(authority: &str) -> Condition {
         (_, Some(prefix)) => Test::Prefix(prefix.into()),
         _ => Test::Equals(host.into()),
     };
-    let mut parts = vec![Condition::Test(Field::Host, Case::Original, test)];
-    parts.extend(port.map(|port| equals(Field::Port, port)));
+    let mut parts = vec![Condition::Test(RequestField::Host, Case::Original, test)];
+    parts.extend(port.map(|port| equals(RequestField::Port, port)));
     Condition::All(parts)
 }
 
@@ -182,7 +184,7 @@ fn path_condition(path: &str) -> Condition {
         Some(regex) => Test::Regex(Pattern::new(format!("^{}", regex.trim_start_matches('^')))),
         None => Test::Prefix(path.into()),
     };
-    Condition::Test(Field::Path, Case::Original, test)
+    Condition::Test(RequestField::Path, Case::Original, test)
 }
 
 /// Kong ignores the case of a header's value. `~*` marks a regular expression.
@@ -197,6 +199,6 @@ fn header_condition(name: &str, values: &Value) -> Condition {
             // The routers disagree on a pattern with capitals, or among other values.
             Some(_) => return Condition::Unknown,
         };
-        Condition::Test(Field::Header(name.to_lowercase()), Case::Lower, test)
+        Condition::Test(RequestField::Header(name.to_lowercase()), Case::Lower, test)
     })
 }

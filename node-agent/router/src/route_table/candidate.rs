@@ -17,7 +17,7 @@ pub struct Cohort {
 
 /// A cohort that may match a request.
 #[derive(Debug)]
-pub struct Candidate {
+pub struct CohortMatch {
     pub cohort: Cohort,
     pub rank: Rank,
     /// The result of the tests that the log can answer.
@@ -30,7 +30,7 @@ pub struct Candidate {
     pub is_catch_all: bool,
 }
 
-impl Candidate {
+impl CohortMatch {
     pub fn surely_matches(&self) -> bool {
         self.visible_match == Match::Yes && self.cohort.hidden_tests.is_none()
     }

@@ -11,7 +11,7 @@ use kctl_protocol::spec::Failure;
 use serde_json::Value;
 
 use super::inventory::{Entry, Identity};
-use crate::entities::{Kind, Query, Source, for_each_row, row};
+use crate::entities::{EntityKind, EntitySource, Query, for_each_row, row};
 
 const STREAM_PROTOCOLS: [&str; 4] = ["tcp", "tls", "udp", "tls_passthrough"];
 
@@ -35,14 +35,17 @@ impl PluginScopes {
     ///
     /// # Errors
     /// Those of the source.
-    pub async fn read(workspaces: &[impl Source], watches: &RouteWatches) -> Result<Self, Failure> {
+    pub async fn read(
+        workspaces: &[impl EntitySource],
+        watches: &RouteWatches,
+    ) -> Result<Self, Failure> {
         let mut scopes = Self::default();
         if watches.is_empty() {
             return Ok(scopes);
         }
         for (workspace, source) in workspaces.iter().enumerate() {
             let add = |row: Value| scopes.add(&row, workspace);
-            for_each_row(source, Query::All(Kind::Plugins), add).await?;
+            for_each_row(source, Query::All(EntityKind::Plugins), add).await?;
         }
         Ok(scopes)
     }

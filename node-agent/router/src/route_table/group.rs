@@ -4,11 +4,11 @@
 use kctl_protocol::routes::RouteKey;
 use rustc_hash::FxHashMap;
 
-use super::candidate::{Candidate, Cohort};
+use super::candidate::{Cohort, CohortMatch};
 use super::inventory::RankedRule;
 use super::keys::describe;
 use super::rank::Rank;
-use super::request::Request;
+use super::request::RouterRequest;
 use super::rewrites::Rewritten;
 use super::rule::Methods;
 use crate::matching::condition::{Match, Test};
@@ -17,7 +17,7 @@ use crate::matching::condition::{Match, Test};
 /// fills exactly one cache line, and what few requests need is behind a pointer.
 #[derive(Debug)]
 #[repr(align(64))]
-pub struct Group {
+pub struct RouteBucket {
     methods: Methods,
     rank: Rank,
     rewritten: Rewritten,
@@ -38,7 +38,7 @@ struct UrlTests {
     hosts: Hosts,
 }
 
-impl Group {
+impl RouteBucket {
     /// `ranked` has the methods and the tests of the path that all routes of the group share.
     pub(super) fn new(id: u64, ranked: &RankedRule, all_routes: Cohort, hosts: Hosts) -> Self {
         let rule = &ranked.rule;
@@ -90,7 +90,7 @@ impl Group {
     }
 
     /// Adds the cohorts that may match `request`. The index must have found the group for its path.
-    pub fn add_candidates(&self, request: &Request, candidates: &mut Vec<Candidate>) {
+    pub fn add_candidates(&self, request: &RouterRequest, candidates: &mut Vec<CohortMatch>) {
         // Where the log does not show a plugin's value, the route's original rules match.
         if (self.rewritten.host && request.host.is_none())
             || (self.rewritten.method && !request.may_have_new_method)
@@ -102,7 +102,7 @@ impl Group {
             return;
         }
         let mut add = |cohort, host_id, host_match| {
-            candidates.push(Candidate {
+            candidates.push(CohortMatch {
                 cohort,
                 rank: self.rank,
                 visible_match: method_and_path.and(host_match),
@@ -124,7 +124,7 @@ impl Group {
         }
     }
 
-    fn evaluate_method_and_path(&self, request: &Request) -> Match {
+    fn evaluate_method_and_path(&self, request: &RouterRequest) -> Match {
         let mut result = self.methods.evaluate(request.methods);
         if result == Match::No || self.tests_only_prefix {
             return result;
@@ -217,7 +217,7 @@ pub fn host_name(test: &Test) -> Option<String> {
 }
 
 /// Replaces tests of paths with the equal ones of `former` groups, whose patterns are compiled.
-pub fn inherit_compiled_paths(groups: &mut [Group], former: Vec<Group>) {
+pub fn inherit_compiled_paths(groups: &mut [RouteBucket], former: Vec<RouteBucket>) {
     let mut former_paths: FxHashMap<_, _> = former
         .into_iter()
         .filter(|group| !group.tests_only_prefix)

@@ -10,7 +10,7 @@ use kctl_protocol::routes::RouteKey;
 use serde_json::json;
 
 use super::candidate::Cohort;
-use super::group::{Group, Hosts, host_name};
+use super::group::{Hosts, RouteBucket, host_name};
 use super::inventory::{ParsedRoute, RankedRule};
 use super::keys::{combine, describe, hash};
 use crate::matching::condition::Test;
@@ -29,7 +29,7 @@ struct Member<'a> {
     host_id: Option<u64>,
 }
 
-pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<Group>, Cohorts) {
+pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<RouteBucket>, Cohorts) {
     let mut members = Vec::new();
     for (route_position, route) in routes.iter().enumerate() {
         members.extend(route.rules.iter().map(|ranked| Member {
@@ -50,7 +50,7 @@ pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<Group>, Cohorts) {
     (groups, routes_by_cohort)
 }
 
-fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> Group {
+fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> RouteBucket {
     let mut hosts = Hosts::default();
     for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
         if let Some(test) = &same_host[0].ranked.rule.host {
@@ -60,7 +60,7 @@ fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> Group {
         }
     }
     let all_routes = build_cohort(members, None, routes_by_cohort);
-    Group::new(members[0].group_id, members[0].ranked, all_routes, hosts)
+    RouteBucket::new(members[0].group_id, members[0].ranked, all_routes, hosts)
 }
 
 /// Builds the cohort of `members`. If it has several routes, `routes_by_cohort` records them.

@@ -11,7 +11,7 @@ use std::ops::Range;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
-use super::group::Group;
+use super::group::RouteBucket;
 use crate::matching::condition::Test;
 use crate::matching::pattern::Literals;
 
@@ -52,7 +52,7 @@ struct Literal<'a> {
 
 impl PathIndex {
     /// Also returns the groups, in the order that its positions refer to.
-    pub fn build(groups: Vec<Group>) -> (Self, Vec<Group>) {
+    pub fn build(groups: Vec<RouteBucket>) -> (Self, Vec<RouteBucket>) {
         let required: Vec<Literals> = groups.iter().map(find_literals).collect();
         let mut index = Self::default();
         let mut ordered = Vec::with_capacity(groups.len());
@@ -143,9 +143,9 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
 
 /// Lists the groups of each literal. `required` has the texts that each group needs in a path.
 fn group_by_literal(
-    groups: Vec<Group>,
+    groups: Vec<RouteBucket>,
     required: &[Literals],
-) -> BTreeMap<Literal<'_>, Vec<Group>> {
+) -> BTreeMap<Literal<'_>, Vec<RouteBucket>> {
     let mut frequencies: BTreeMap<Literal, usize> = BTreeMap::new();
     for literals in required {
         for literal in list_inner_literals(literals).chain([start_literal(literals)]) {
@@ -153,7 +153,7 @@ fn group_by_literal(
         }
     }
 
-    let mut by_literal: BTreeMap<_, Vec<Group>> = BTreeMap::new();
+    let mut by_literal: BTreeMap<_, Vec<RouteBucket>> = BTreeMap::new();
     for (group, literals) in groups.into_iter().zip(required) {
         let literal = choose_literal(literals, &frequencies);
         by_literal.entry(literal).or_default().push(group);
@@ -185,7 +185,7 @@ fn start_literal(literals: &Literals) -> Literal<'_> {
 
 /// Collects the texts that a path needs to pass all tests of `group`. If a path must have two
 /// starts, one begins with the other, as `/a/b` does with `/a`. `max` then keeps the longer.
-fn find_literals(group: &Group) -> Literals {
+fn find_literals(group: &RouteBucket) -> Literals {
     let mut all = Literals::default();
     for test in group.path_tests() {
         match test {

@@ -12,16 +12,16 @@ use super::protocols;
 use super::rank::{LIST_MATCHERS, Rank, traditional};
 use super::rewrites::{Rewrites, Rewritten};
 use super::router::Router;
-use super::rule::{self, Rule};
+use super::rule::{self, MatchRule};
 use crate::entities::store::mark_regex_paths;
-use crate::entities::{Kind, Query, Source, for_each_row, row};
+use crate::entities::{EntityKind, EntitySource, Query, for_each_row, row};
 use crate::matching::condition::Test;
-use crate::matching::route::Route;
+use crate::matching::route::MatchableRoute;
 use crate::matching::url::normalize;
 
 /// The routes of all workspaces, without those of disabled services.
 #[derive(Debug, Default)]
-pub struct Inventory {
+pub struct RouteInventory {
     routes: Vec<ParsedRoute>,
     row_count: usize,
     pub(super) router: Router,
@@ -65,7 +65,7 @@ pub(super) struct ParsedRoute {
 
 #[derive(Clone, Debug)]
 pub(super) struct RankedRule {
-    pub rule: Rule,
+    pub rule: MatchRule,
     pub rank: Rank,
     /// The hash of the tests that no log can answer, such as those of headers; `None` without any.
     pub hidden_tests: Option<u64>,
@@ -86,10 +86,10 @@ impl Identity {
     }
 }
 
-impl Inventory {
+impl RouteInventory {
     /// # Errors
     /// Those of the source.
-    pub async fn read(workspaces: &[impl Source], router: Router) -> Result<Self, Failure> {
+    pub async fn read(workspaces: &[impl EntitySource], router: Router) -> Result<Self, Failure> {
         let mut inventory = Self {
             router,
             ..Self::default()
@@ -125,7 +125,7 @@ impl Inventory {
 
     async fn add_workspace(
         &mut self,
-        source: &dyn Source,
+        source: &dyn EntitySource,
         workspace: usize,
     ) -> Result<(), Failure> {
         let services = read_services(source).await?;
@@ -140,7 +140,7 @@ impl Inventory {
                     .push(parse_route(row, service, workspace, self.router));
             }
         };
-        for_each_row(source, Query::All(Kind::Routes), add_route).await
+        for_each_row(source, Query::All(EntityKind::Routes), add_route).await
     }
 
     pub fn has_grpc_routes(&self) -> bool {
@@ -171,7 +171,7 @@ impl Inventory {
 }
 
 /// Returns the services by their ids.
-async fn read_services(source: &dyn Source) -> Result<BTreeMap<String, Service>, Failure> {
+async fn read_services(source: &dyn EntitySource) -> Result<BTreeMap<String, Service>, Failure> {
     let mut services = BTreeMap::new();
     let add = |row: Value| {
         let service = Service {
@@ -180,7 +180,7 @@ async fn read_services(source: &dyn Source) -> Result<BTreeMap<String, Service>,
         };
         services.insert(row::id(&row).to_owned(), service);
     };
-    for_each_row(source, Query::All(Kind::Services), add).await?;
+    for_each_row(source, Query::All(EntityKind::Services), add).await?;
     Ok(services)
 }
 
@@ -211,7 +211,7 @@ fn parse_route(
         has_paths: row["paths"][0].is_string(),
     };
     let rules = if entry.is_http {
-        list_rules(&Route::unchanged(row), router)
+        list_rules(&MatchableRoute::unchanged(row), router)
     } else {
         Vec::new()
     };
@@ -223,7 +223,7 @@ fn parse_route(
     }
 }
 
-fn list_rules(route: &Route, router: Router) -> Vec<RankedRule> {
+fn list_rules(route: &MatchableRoute, router: Router) -> Vec<RankedRule> {
     let mut rules: Vec<_> = rule::expand(&route.condition())
         .into_iter()
         .map(|rule| adapt_paths(rule, router))
@@ -239,7 +239,7 @@ fn list_rules(route: &Route, router: Router) -> Vec<RankedRule> {
 }
 
 /// Reads the paths of `rule` in the way of `router`.
-fn adapt_paths(mut rule: Rule, router: Router) -> Rule {
+fn adapt_paths(mut rule: MatchRule, router: Router) -> MatchRule {
     for test in &mut rule.path {
         match test {
             Test::Regex(pattern) if router.is_traditional() => pattern.anchor_alternatives(),
@@ -252,7 +252,7 @@ fn adapt_paths(mut rule: Rule, router: Router) -> Rule {
 
 /// Hashes what a request needs for `rule` and a log does not show. Routes that differ only in their
 /// paths get the same hash: a request passes the hidden tests of both or of neither.
-fn hash_hidden_tests(route: &Value, rule: &Rule, router: Router) -> Option<u64> {
+fn hash_hidden_tests(route: &Value, rule: &MatchRule, router: Router) -> Option<u64> {
     let mut hashes = Vec::new();
     let has_snis = route["snis"][0].is_string();
     if rule.has_hidden_tests || has_snis {

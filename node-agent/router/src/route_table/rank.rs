@@ -11,10 +11,10 @@ use std::ops::Not;
 use serde::Serialize;
 
 use super::router::{Calculation, Router};
-use super::rule::Rule;
+use super::rule::MatchRule;
 use crate::entities::row;
 use crate::matching::condition::Test;
-use crate::matching::route::Route;
+use crate::matching::route::MatchableRoute;
 use crate::matching::url::split_port;
 
 /// The kinds of matchers that are lists. Headers are the only other kind.
@@ -68,7 +68,7 @@ enum PathRank {
 
 impl Rank {
     /// The rank of `route` when it matches by the path of `rule`.
-    pub fn of(route: &Route, rule: &Rule, router: Router) -> Self {
+    pub fn of(route: &MatchableRoute, rule: &MatchRule, router: Router) -> Self {
         if let Some(priority) = route.priority() {
             return Self::Expression { priority };
         }
@@ -107,7 +107,7 @@ impl Rank {
 }
 
 impl PathRank {
-    fn of(route: &Route, rule: &Rule, router: Router) -> Self {
+    fn of(route: &MatchableRoute, rule: &MatchRule, router: Router) -> Self {
         let regex = Self::Regex {
             priority: route.row["regex_priority"].as_i64().unwrap_or_default(),
         };

@@ -52,7 +52,7 @@ impl LoggedRequest<'_> {
 }
 
 /// What a log shows of a request, in the form that Kong's router gets.
-pub struct Request<'a> {
+pub struct RouterRequest<'a> {
     /// Its method, or all methods if the log lacks it.
     pub methods: Methods,
     /// The method is known, but a plugin may have set it.
@@ -64,7 +64,7 @@ pub struct Request<'a> {
     pub path: &'a str,
 }
 
-impl Request<'_> {
+impl RouterRequest<'_> {
     /// Drops the values that an unknown plugin may have set.
     pub fn keep_only_original_values(mut self) -> Self {
         self.host = None;

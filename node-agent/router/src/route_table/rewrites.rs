@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::inventory::{ParsedRoute, RankedRule};
 use super::keys::{describe, hash};
 use super::rule::Methods;
-use crate::entities::{Kind, Query, Source, for_each_row, row};
+use crate::entities::{EntityKind, EntitySource, Query, for_each_row, row};
 use crate::matching::condition::Test;
 use crate::matching::url::split_port;
 
@@ -45,7 +45,7 @@ pub(super) struct Rewrites {
 }
 
 impl Rewrites {
-    pub async fn read(source: &dyn Source) -> Result<Self, Failure> {
+    pub async fn read(source: &dyn EntitySource) -> Result<Self, Failure> {
         let mut rewrites = Self::default();
         let add = |plugin: Value| {
             rewrites.row_count += 1;
@@ -58,7 +58,7 @@ impl Rewrites {
                     .insert(rewrite);
             }
         };
-        for_each_row(source, Query::All(Kind::Plugins), add).await?;
+        for_each_row(source, Query::All(EntityKind::Plugins), add).await?;
         Ok(rewrites)
     }
 

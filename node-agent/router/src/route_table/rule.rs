@@ -6,7 +6,7 @@
 //! one.
 
 use crate::matching::condition::{Case, Condition, Match, Test};
-use crate::matching::draft::Field;
+use crate::matching::draft::RequestField;
 
 /// Nested alternatives multiply. Beyond this number, a part of the condition becomes hidden.
 const MAX_RULES: usize = 1_024;
@@ -66,7 +66,7 @@ impl Methods {
 
 /// Matches a request that passes all of its tests.
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct MatchRule {
     pub methods: Methods,
     pub host: Option<Test>,
     /// The test of the host also accepts capitals.
@@ -78,7 +78,7 @@ pub struct Rule {
     pub has_hidden_tests: bool,
 }
 
-impl Rule {
+impl MatchRule {
     const ALWAYS: Self = Self {
         methods: Methods::ALL,
         host: None,
@@ -95,31 +95,34 @@ impl Rule {
         }
     }
 
-    fn from_test(field: &Field, case: Case, test: &Test) -> Self {
+    fn from_test(field: &RequestField, case: Case, test: &Test) -> Self {
         let mut rule = Self::ALWAYS;
         match (field, case, test) {
             // "Contains the empty text" only tests that the field is present, and every request has
             // a method and a path.
-            (Field::Method | Field::Path, _, Test::Contains(text)) if text.is_empty() => {}
-            (Field::Method, Case::Original, Test::Equals(method)) => {
+            (RequestField::Method | RequestField::Path, _, Test::Contains(text))
+                if text.is_empty() => {}
+            (RequestField::Method, Case::Original, Test::Equals(method)) => {
                 rule.methods = Methods::named(method.as_bytes());
             }
             // `$host` is in lower case, so it cannot answer a test with capitals.
-            (Field::Host, _, Test::Equals(text)) if has_capitals(text) => {
+            (RequestField::Host, _, Test::Equals(text)) if has_capitals(text) => {
                 rule.host = Some(Test::Equals(text.to_ascii_lowercase()));
                 rule.has_hidden_tests = true;
             }
-            (Field::Host, _, Test::Prefix(text) | Test::Suffix(text) | Test::Contains(text))
-                if has_capitals(text) =>
-            {
+            (
+                RequestField::Host,
+                _,
+                Test::Prefix(text) | Test::Suffix(text) | Test::Contains(text),
+            ) if has_capitals(text) => {
                 rule.host = Some(Test::Contains(text.to_ascii_lowercase()));
                 rule.has_hidden_tests = true;
             }
-            (Field::Host, ..) => {
+            (RequestField::Host, ..) => {
                 rule.host = Some(test.clone());
                 rule.ignores_host_case = matches!(case, Case::Lower);
             }
-            (Field::Path, Case::Original, _) => rule.path = vec![test.clone()],
+            (RequestField::Path, Case::Original, _) => rule.path = vec![test.clone()],
             _ => rule.has_hidden_tests = true,
         }
         rule
@@ -130,10 +133,10 @@ impl Rule {
         let mut rule = Self::ALWAYS;
         match condition {
             Condition::All(parts) if parts.len() == 1 => return Self::from_negation(&parts[0]),
-            Condition::Test(Field::Path, Case::Original, test) => {
+            Condition::Test(RequestField::Path, Case::Original, test) => {
                 rule.excluded_paths = vec![test.clone()];
             }
-            Condition::Test(Field::Method, Case::Original, Test::Equals(method))
+            Condition::Test(RequestField::Method, Case::Original, Test::Equals(method))
                 if USUAL_METHODS.contains(&method.as_str()) =>
             {
                 rule.methods = Methods::named(method.as_bytes()).complement();
@@ -170,26 +173,26 @@ fn has_capitals(text: &str) -> bool {
 }
 
 /// Each request that meets `condition` matches one of the rules.
-pub fn expand(condition: &Condition) -> Vec<Rule> {
+pub fn expand(condition: &Condition) -> Vec<MatchRule> {
     match condition {
         Condition::All(parts) => parts
             .iter()
             .map(expand)
-            .fold(vec![Rule::ALWAYS], intersect_pairwise),
+            .fold(vec![MatchRule::ALWAYS], intersect_pairwise),
         Condition::Any(parts) => merge_methods(parts.iter().flat_map(expand).collect()),
-        Condition::Not(inner) => vec![Rule::from_negation(inner)],
-        Condition::Test(field, case, test) => vec![Rule::from_test(field, *case, test)],
-        Condition::Unknown => vec![Rule::hidden()],
+        Condition::Not(inner) => vec![MatchRule::from_negation(inner)],
+        Condition::Test(field, case, test) => vec![MatchRule::from_test(field, *case, test)],
+        Condition::Unknown => vec![MatchRule::hidden()],
     }
 }
 
 /// Turns "(a or b) and (c or d)" into the alternatives ac, ad, bc and bd.
-fn intersect_pairwise(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
+fn intersect_pairwise(mut earlier: Vec<MatchRule>, later: Vec<MatchRule>) -> Vec<MatchRule> {
     let multiplies = earlier.len() > 1 && later.len() > 1;
     if multiplies && earlier.len() * later.len() > MAX_RULES {
         // Hide the earlier part, a route's hosts. Keep the later part, its paths, because they
         // decide which route Kong prefers.
-        earlier = vec![Rule::hidden()];
+        earlier = vec![MatchRule::hidden()];
     }
     earlier
         .iter()
@@ -198,16 +201,16 @@ fn intersect_pairwise(mut earlier: Vec<Rule>, later: Vec<Rule>) -> Vec<Rule> {
 }
 
 /// Merges alternatives such as "GET or POST" into one rule, unless one tests a host or a path.
-fn merge_methods(alternatives: Vec<Rule>) -> Vec<Rule> {
-    if alternatives.iter().any(Rule::tests_url) {
+fn merge_methods(alternatives: Vec<MatchRule>) -> Vec<MatchRule> {
+    if alternatives.iter().any(MatchRule::tests_url) {
         return alternatives;
     }
-    vec![Rule {
+    vec![MatchRule {
         methods: alternatives
             .iter()
             .map(|rule| rule.methods)
             .fold(Methods::NONE, Methods::union),
         has_hidden_tests: alternatives.iter().any(|rule| rule.has_hidden_tests),
-        ..Rule::ALWAYS
+        ..MatchRule::ALWAYS
     }]
 }

@@ -6,20 +6,20 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::entities::Store;
+use crate::entities::EntityStore;
 
-fn open(workspaces: &[Value]) -> Vec<Store> {
+fn open(workspaces: &[Value]) -> Vec<EntityStore> {
     let open_one = |file: &Value| {
         let mut file = file.clone();
         file["_format_version"] = json!("3.0");
-        Store::from_declarative(&file)
+        EntityStore::from_declarative(&file)
     };
     workspaces.iter().map(open_one).collect()
 }
 
-fn read(stores: &[Store], router: Router) -> RouteTable {
+fn read(stores: &[EntityStore], router: Router) -> RouteTable {
     RouteTable::new(
-        Inventory::read(stores, router)
+        RouteInventory::read(stores, router)
             .now_or_never()
             .unwrap()
             .unwrap(),

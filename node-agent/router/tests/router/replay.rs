@@ -5,8 +5,8 @@ use std::fmt;
 
 use futures_util::FutureExt as _;
 use kctl_protocol::routes::RouteKey;
-use kctl_router::entities::Store;
-use kctl_router::route_table::{Inventory, LoggedRequest, MethodSource, RouteTable, Router};
+use kctl_router::entities::EntityStore;
+use kctl_router::route_table::{LoggedRequest, MethodSource, RouteInventory, RouteTable, Router};
 use serde_json::{Value, json};
 
 #[derive(Default)]
@@ -60,11 +60,11 @@ fn build_table(title: &str, routes: &[&str]) -> RouteTable {
     let version = (major.parse().unwrap(), minor.parse().unwrap());
     let router = Router::of(version, |key| (key == "router_flavor").then_some(flavor));
     let routes: Vec<Value> = routes.iter().map(|line| line.parse().unwrap()).collect();
-    let stores = [Store::from_declarative(
+    let stores = [EntityStore::from_declarative(
         &json!({"_format_version": "3.0", "routes": routes}),
     )];
     RouteTable::new(
-        Inventory::read(&stores, router)
+        RouteInventory::read(&stores, router)
             .now_or_never()
             .unwrap()
             .unwrap(),

@@ -5,7 +5,7 @@
 //! Kong's without writing them.
 
 use async_trait::async_trait;
-use kctl_kong_config::exchange::{Answer, ConfigSet, Json, Question};
+use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet, Json, Question};
 use kctl_protocol::codec::chunks;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
@@ -21,7 +21,7 @@ use crate::leader::{self, LeaderClient};
 
 /// The port to the leader. Tests have their own implementation.
 #[async_trait]
-pub trait Exchange: Send + Sync {
+pub trait LeaderExchange: Send + Sync {
     /// Fetches the configurations that the task is about.
     async fn fetch_set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure>;
 
@@ -37,7 +37,7 @@ pub trait Exchange: Send + Sync {
     async fn send_answer(
         &self,
         question: u64,
-        answer: Result<Answer, Failure>,
+        answer: Result<ConfigAnswer, Failure>,
     ) -> Result<(), Failure>;
 }
 
@@ -70,7 +70,7 @@ impl LeaderClient {
 }
 
 #[async_trait]
-impl Exchange for LeaderClient {
+impl LeaderExchange for LeaderClient {
     async fn fetch_set(&self, task: &ConfigTask) -> Result<ConfigSet, Failure> {
         Ok(self.fetch_configs(self.config_request(task)).await?)
     }
@@ -98,7 +98,7 @@ impl Exchange for LeaderClient {
     async fn send_answer(
         &self,
         question: u64,
-        answer: Result<Answer, Failure>,
+        answer: Result<ConfigAnswer, Failure>,
     ) -> Result<(), Failure> {
         let failure = answer.as_ref().err().map(Into::into);
         let bytes = match answer {

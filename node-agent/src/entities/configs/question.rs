@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kctl_kong_config::compare::Change;
-use kctl_kong_config::exchange::{Answer, KongSnapshot, Question};
+use kctl_kong_config::compare::EntityChange;
+use kctl_kong_config::exchange::{ConfigAnswer, KongSnapshot, Question};
 use kctl_kong_config::secret::MASK;
 use kctl_protocol::codes::Code;
 use kctl_protocol::rehearsal::RehearsalReport;
@@ -18,8 +18,8 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::exchange::Exchange;
-use super::rehearsal::Rehearsals;
+use super::exchange::LeaderExchange;
+use super::rehearsal::ConfigRehearser;
 use super::validation::{KongChecks, list_unstorable};
 
 /// Time limit for downloading a question.
@@ -32,8 +32,8 @@ const NO_DIGEST: u64 = 0;
 #[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct Questions {
     gateway: Arc<dyn Configurations>,
-    exchange: Arc<dyn Exchange>,
-    rehearsals: Arc<Rehearsals>,
+    exchange: Arc<dyn LeaderExchange>,
+    rehearsals: Arc<ConfigRehearser>,
     /// Each question reads all plugin entities, so only one is compared at a time.
     permits: Arc<Semaphore>,
 }
@@ -41,8 +41,8 @@ pub struct Questions {
 impl Questions {
     pub fn new(
         gateway: Arc<dyn Configurations>,
-        exchange: Arc<dyn Exchange>,
-        rehearsals: Rehearsals,
+        exchange: Arc<dyn LeaderExchange>,
+        rehearsals: ConfigRehearser,
     ) -> Self {
         Self {
             gateway,
@@ -65,7 +65,7 @@ impl Questions {
         &self,
         id: u64,
         session_end: &CancellationToken,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ConfigAnswer, Failure> {
         let Ok(question) = timeout(FETCH_TIMEOUT, self.exchange.fetch_question(id)).await else {
             let message = "the leader did not send the request in time";
             return Err(Failure::new(Code::UNREACHABLE, message));
@@ -101,7 +101,7 @@ impl Questions {
     async fn compare(
         &self,
         mut question: Question,
-    ) -> Result<(Answer, Option<ChangeRehearsal>), Failure> {
+    ) -> Result<(ConfigAnswer, Option<ChangeRehearsal>), Failure> {
         let _permit = self.permits.acquire().await;
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
@@ -117,7 +117,7 @@ impl Questions {
         let mut coming_schemas = assumed_kong.schemas;
         coming_schemas.retain(|plugin, _| assumed_plugins.contains(plugin));
         let mut configs = answer.comparison.changes.clone();
-        configs.retain(Change::affects_requests);
+        configs.retain(EntityChange::affects_requests);
         let change = ChangeRehearsal {
             request,
             kong,
@@ -132,7 +132,7 @@ impl Questions {
         &self,
         question: Question,
         kong: &mut KongSnapshot,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ConfigAnswer, Failure> {
         let forecast = question
             .assumptions
             .apply_to(kong, &question.secrets, question.blind);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::Failure;
-use kctl_reconcile::gateway::{ChangeRehearsal, Changes};
+use kctl_reconcile::gateway::{ChangeRehearsal, PluginListChanges};
 use kctl_reconcile::wanted::ProvenPlugins;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -36,8 +36,8 @@ enum Obstacle {
 }
 
 #[expect(missing_debug_implementations, reason = "gateways have none")]
-pub struct Rehearsals {
-    gateway: Arc<dyn Changes>,
+pub struct ConfigRehearser {
+    gateway: Arc<dyn PluginListChanges>,
     artifacts: Arc<dyn ArtifactSource>,
     packages: Packages,
     /// The node's own public keys. If it has any, one of them must have signed each release.
@@ -45,9 +45,9 @@ pub struct Rehearsals {
     permits: Semaphore,
 }
 
-impl Rehearsals {
+impl ConfigRehearser {
     pub fn new(
-        gateway: Arc<dyn Changes>,
+        gateway: Arc<dyn PluginListChanges>,
         artifacts: Arc<dyn ArtifactSource>,
         packages: Packages,
         signers: BTreeSet<String>,

@@ -25,7 +25,7 @@ use kctl_reconcile::config_task::{FinishedTask, remaining_task};
 use kctl_reconcile::gateway::Configurations;
 use tokio::time::Instant;
 
-use super::exchange::Exchange;
+use super::exchange::LeaderExchange;
 use crate::entities::lease::{Lease, ensure_lease_lasts};
 use diff::RoundDiff;
 use reporting::{report_differences, report_healed_drift};
@@ -44,7 +44,7 @@ const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) struct ConfigWorker {
     gateway: Arc<dyn Configurations>,
     /// The connection to the leader.
-    exchange: Arc<dyn Exchange>,
+    exchange: Arc<dyn LeaderExchange>,
     /// The permission to write, which each acknowledged heartbeat renews.
     lease: Lease,
     is_passive: bool,
@@ -76,7 +76,7 @@ struct IdleRound {
 impl ConfigWorker {
     pub fn new(
         gateway: Arc<dyn Configurations>,
-        exchange: Arc<dyn Exchange>,
+        exchange: Arc<dyn LeaderExchange>,
         lease: Lease,
         is_passive: bool,
     ) -> Self {

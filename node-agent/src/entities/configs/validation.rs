@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::PackedJson;
-use kctl_kong_config::compare::Comparison;
-use kctl_kong_config::exchange::{Answer, Forecast, KongSnapshot, Question};
+use kctl_kong_config::compare::ConfigComparison;
+use kctl_kong_config::exchange::{ConfigAnswer, Forecast, KongSnapshot, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::scope::ScopeKind;
 use kctl_kong_config::secret::{Secrets, contains_mask};
@@ -51,7 +51,7 @@ impl KongChecks {
     pub async fn run(
         &self,
         gateway: &dyn Configurations,
-        answer: &Answer,
+        answer: &ConfigAnswer,
         kong: &KongSnapshot,
     ) -> Result<Vec<EntryProblem>, Failure> {
         // Both only read, so the failure of one may cancel the other.
@@ -65,7 +65,7 @@ impl KongChecks {
     async fn check_file(
         &self,
         gateway: &dyn Configurations,
-        answer: &Answer,
+        answer: &ConfigAnswer,
         kong: &KongSnapshot,
     ) -> Result<(), Failure> {
         let duty = Duty {
@@ -83,7 +83,7 @@ impl KongChecks {
     async fn validate(
         &self,
         gateway: &dyn Configurations,
-        comparison: &Comparison,
+        comparison: &ConfigComparison,
         kong: &KongSnapshot,
     ) -> Result<Vec<EntryProblem>, Failure> {
         if !self.needs_validation {
@@ -135,7 +135,7 @@ impl Validation<'_> {
 
 /// Plans one validation for each group of changes that differ only in their ids.
 fn plan_validations<'a>(
-    comparison: &'a Comparison,
+    comparison: &'a ConfigComparison,
     unchecked_entries: &BTreeSet<usize>,
 ) -> Vec<Validation<'a>> {
     let mut by_content: BTreeMap<String, Validation<'a>> = BTreeMap::new();
@@ -186,7 +186,10 @@ fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
 
 /// Kong's database demands a `config`, and Kong rejects any for a plugin that declares none. Its
 /// validator misses that, and the write would fail as a "primary key violation".
-pub(super) fn list_unstorable(comparison: &Comparison, kong: &KongSnapshot) -> Vec<EntryProblem> {
+pub(super) fn list_unstorable(
+    comparison: &ConfigComparison,
+    kong: &KongSnapshot,
+) -> Vec<EntryProblem> {
     let mut problems = Vec::new();
     for change in &comparison.changes {
         if !kong.declarative

@@ -7,9 +7,9 @@ use std::fs::TryLockError;
 use std::io;
 use std::time::Duration;
 
-use kctl_host::directory_lock::LockFile;
+use kctl_host::directory_lock::DirectoryLockFile;
 use kctl_host::durable;
-use kctl_host::guarded::{self, Place};
+use kctl_host::guarded::{self, GuardedPath};
 use kctl_kong::slot::{TREE_LUA_DIR, TREE_RECORDS_DIR};
 use kctl_protocol::codes::Code;
 use kctl_protocol::runtime::{Poller, TimedOut};
@@ -25,13 +25,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl RockTree<'_> {
     /// Locks the tree, because LuaRocks before 3.10 has no lock of its own.
-    pub(super) async fn lock(&self, work_dir: &WorkDir) -> Result<LockFile, Failure> {
+    pub(super) async fn lock(&self, work_dir: &WorkDir) -> Result<DirectoryLockFile, Failure> {
         let not_writable = |error| self.not_writable_failure(work_dir, &error);
         self.create_writable_dirs(work_dir).map_err(not_writable)?;
 
         let poller = Poller::every(POLL_INTERVAL).for_at_most(LOCK_TIMEOUT);
         let file = loop {
-            match LockFile::try_take(self.tree) {
+            match DirectoryLockFile::try_take(self.tree) {
                 Ok(file) => break file,
                 Err(TryLockError::Error(error)) => return Err(not_writable(error)),
                 Err(TryLockError::WouldBlock) => {}
@@ -56,7 +56,7 @@ impl RockTree<'_> {
         // directories that root has made in the tree. A failure shows in the write test below.
         if rights.drops_root() {
             for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
-                let _checked_below = Place::to_change(&self.tree.join(part))
+                let _checked_below = GuardedPath::to_change(&self.tree.join(part))
                     .and_then(|top| guarded::tree::hand_back(&top, rights));
             }
         }

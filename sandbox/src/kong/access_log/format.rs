@@ -13,7 +13,7 @@ pub const COMBINED: &str = "$remote_addr - $remote_user [$time_local] \"$request
     $body_bytes_sent \"$http_referer\" \"$http_user_agent\"";
 
 /// What nginx's variables say about a request.
-pub struct LoggedRequest {
+pub struct LogVariables {
     head: Parts,
     client: IpAddr,
     host: String,
@@ -24,7 +24,7 @@ pub struct LoggedRequest {
     pub upstream_status: Option<u16>,
 }
 
-impl LoggedRequest {
+impl LogVariables {
     pub fn begin(incoming: &Incoming) -> Self {
         let host = incoming.host();
         let host = host.rsplit_once(':').map_or(host, |(name, _)| name);
@@ -70,7 +70,7 @@ impl LoggedRequest {
     }
 }
 
-pub struct Format {
+pub struct AccessLogFormat {
     escape: Escape,
     text: String,
 }
@@ -82,7 +82,7 @@ enum Escape {
     None,
 }
 
-impl Format {
+impl AccessLogFormat {
     /// Takes the arguments of `log_format` that follow the name.
     pub fn parse(arguments: &[String]) -> Self {
         let (escape, parts) = match arguments.first().map(String::as_str) {
@@ -97,7 +97,7 @@ impl Format {
         }
     }
 
-    pub fn render(&self, request: &LoggedRequest) -> Vec<u8> {
+    pub fn render(&self, request: &LogVariables) -> Vec<u8> {
         let mut parts = self.text.split('$');
         let mut line = Vec::from(parts.next().unwrap_or_default());
         for part in parts {

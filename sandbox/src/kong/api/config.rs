@@ -11,11 +11,11 @@ use crate::kong::db::{ApiError, KINDS, ParseError};
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::Refusal;
 use crate::kong::lua::host::parse_config;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::{encoding, version};
 
 /// Shows or replaces the configuration.
-pub fn handle(node: &Rc<Node>, request: &Incoming) -> Answer {
+pub fn handle(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
     if node.store().is_database() {
         return Err(ApiError::plain(
             400,
@@ -29,7 +29,7 @@ pub fn handle(node: &Rc<Node>, request: &Incoming) -> Answer {
     }
 }
 
-fn show(node: &Node) -> Answer {
+fn show(node: &WorkerState) -> Answer {
     let data = node.store().read()?;
     let mut root = Map::from_iter([
         ("_format_version".to_owned(), json!("3.0")),
@@ -101,7 +101,7 @@ fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
 }
 
 /// Handles `POST /config`, and answers with the new entities.
-fn replace(node: &Rc<Node>, request: &Incoming) -> Answer {
+fn replace(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
     let query = body::parse_form(request.parts.uri.query().unwrap_or_default());
     let PostedConfig {
         text,

@@ -16,10 +16,10 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{Answer, body};
-use crate::kong::db::{ApiError, Data, PageQuery, Scope};
+use crate::kong::db::{ApiError, Data, PageQuery, ParentFilter};
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::Refusal;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 
 /// A table of Kong's datastore.
 #[derive(Clone, Copy)]
@@ -47,7 +47,7 @@ fn table_of(segment: &str) -> Option<Table> {
 }
 
 /// Like [`table_of`], but API keys exist only while the plugin `key-auth` is loaded.
-fn available_table(node: &Node, segment: &str) -> Option<Table> {
+fn available_table(node: &WorkerState, segment: &str) -> Option<Table> {
     let table = table_of(segment)?;
     if table.kind == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
         return None;
@@ -56,7 +56,7 @@ fn available_table(node: &Node, segment: &str) -> Option<Table> {
 }
 
 /// The table that a path segment names below a parent. `None` if Kong has no such path.
-fn nested_table(node: &Node, parent: Table, segment: &str) -> Option<Table> {
+fn nested_table(node: &WorkerState, parent: Table, segment: &str) -> Option<Table> {
     let child = available_table(node, segment)?;
     match (parent.kind, child.kind) {
         ("services", "routes" | "plugins")
@@ -75,7 +75,7 @@ struct Parent {
 
 /// A request to one collection, perhaps below a parent.
 struct Target<'a> {
-    node: &'a Node,
+    node: &'a WorkerState,
     request: &'a Incoming,
     kind: &'static str,
     parent: Option<Parent>,
@@ -84,7 +84,7 @@ struct Target<'a> {
 }
 
 /// Serves a path; `None` when it names no collection of Kong's.
-pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
+pub fn handle(node: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let (collection, rest) = segments.split_first()?;
     let table = available_table(node, collection)?;
     let target = Target {
@@ -122,7 +122,7 @@ pub fn handle(node: &Rc<Node>, request: &Incoming, segments: &[&str]) -> Option<
     })
 }
 
-fn find_parent(node: &Node, table: Table, key: &str) -> Result<Parent, ApiError> {
+fn find_parent(node: &WorkerState, table: Table, key: &str) -> Result<Parent, ApiError> {
     let data = read(node)?;
     let entity = data.find(table.kind, key).ok_or_else(ApiError::not_found)?;
     let id = entity["id"].as_str().ok_or_else(ApiError::not_found)?;
@@ -145,13 +145,13 @@ pub fn page_query(request: &Incoming) -> PageQuery {
     }
 }
 
-fn read(node: &Node) -> Result<Rc<Data>, ApiError> {
+fn read(node: &WorkerState) -> Result<Rc<Data>, ApiError> {
     Ok(node.store().read()?)
 }
 
 /// Serves a path like `/plugins/{id}/service`: the entity that a foreign key refers to.
 fn serve_foreign_key(
-    node: &Node,
+    node: &WorkerState,
     request: &Incoming,
     kind: &str,
     key: &str,
@@ -238,7 +238,7 @@ impl Target<'_> {
             return self.list_by_custom_id(custom_id);
         }
 
-        let scope: Scope<'_> = self
+        let scope: ParentFilter<'_> = self
             .parent
             .as_ref()
             .map(|parent| (parent.field, parent.id.as_str()));

@@ -6,11 +6,11 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{HeaderValue, header};
 
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::version;
 
 /// Answers a scrape. `None` if the plugin is not loaded: then the path does not exist.
-pub fn answer(node: &Node) -> Option<Response> {
+pub fn answer(node: &WorkerState) -> Option<Response> {
     if !node.engine.host().conf.has_plugin("prometheus") {
         return None;
     }
@@ -24,7 +24,7 @@ pub fn answer(node: &Node) -> Option<Response> {
 }
 
 /// Renders the metrics in Prometheus' text format.
-fn render(node: &Node) -> String {
+fn render(node: &WorkerState) -> String {
     let mut text = String::new();
 
     let is_reachable = !node.store().is_database() || node.store().is_reachable();
@@ -43,7 +43,7 @@ fn render(node: &Node) -> String {
     text
 }
 
-fn write_response_counts(text: &mut String, node: &Node) {
+fn write_response_counts(text: &mut String, node: &WorkerState) {
     let counts = node.shared.response_counts();
     if counts.is_empty() {
         return;

@@ -7,11 +7,11 @@ use axum::response::Response;
 use super::crud::log_thrown;
 use crate::kong::exchange::{Incoming, json_response};
 use crate::kong::lua::{CoroutineStop, drive};
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::proxy::LuaRequest;
 
 /// Lets the plugins' `api.lua` answer; `None` when none of them knows the path.
-pub(crate) async fn call(node: &Rc<Node>, request: &Incoming) -> Option<Response> {
+pub(crate) async fn call(node: &Rc<WorkerState>, request: &Incoming) -> Option<Response> {
     let lua_request = LuaRequest::new(node, request, None).ok()?;
     let thread = node.engine.coroutine("api").ok()?;
     match drive(&thread, lua_request.table()).await {

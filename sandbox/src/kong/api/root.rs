@@ -11,7 +11,7 @@ use super::{Answer, log_context};
 use crate::kong::db::ApiError;
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::host::hostname;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::version::{simulated, since};
 use crate::kong::{log, plugin_servers};
 
@@ -31,7 +31,7 @@ const SHARED_DICTS: [(&str, &str, &str); 11] = [
 ];
 
 /// Answers `GET /` with the fields that the simulated version of Kong has.
-pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
+pub fn root(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
     let host = node.engine.host();
     if hits_plugin_server_bug(node) {
         return Err(ApiError::unexpected());
@@ -61,7 +61,7 @@ pub fn root(node: &Rc<Node>, request: &Incoming) -> Answer {
 
 /// Whether `GET /` fails by a bug of Kong 3.9: the first worker, which runs the plugin servers,
 /// tries to encode a server's process as part of the configuration.
-fn hits_plugin_server_bug(node: &Node) -> bool {
+fn hits_plugin_server_bug(node: &WorkerState) -> bool {
     let host = node.engine.host();
     let is_first_worker = host.worker_id.get() == Some(0);
     since(3, 9, 0) && is_first_worker && plugin_servers::has_start_command(&host.conf)
@@ -86,7 +86,7 @@ fn add_pids(body: &mut Value, master: i32, workers: &[u64]) {
 }
 
 /// The loaded plugins: a list of names before Kong 0.9, then a map, and since 3.0 with versions.
-fn available_on_server(node: &Node) -> Result<Value, ApiError> {
+fn available_on_server(node: &WorkerState) -> Result<Value, ApiError> {
     let plugins = node
         .engine
         .loaded_plugins()
@@ -111,7 +111,7 @@ fn available_on_server(node: &Node) -> Result<Value, ApiError> {
 }
 
 /// Reads the workers' pids from shared memory. A failed reload erases them, which Kong logs here.
-fn worker_pids(node: &Node, request: &Incoming) -> Vec<u64> {
+fn worker_pids(node: &WorkerState, request: &Incoming) -> Vec<u64> {
     let mut pids = Vec::new();
     for number in 0..node.workers {
         match node.shared.worker(number) {
@@ -132,7 +132,7 @@ fn worker_pids(node: &Node, request: &Incoming) -> Vec<u64> {
 }
 
 /// Answers `GET /plugins/enabled` with the names of the loaded plugins.
-pub fn enabled(node: &Rc<Node>) -> Answer {
+pub fn enabled(node: &Rc<WorkerState>) -> Answer {
     let plugins = node
         .engine
         .loaded_plugins()
@@ -142,7 +142,7 @@ pub fn enabled(node: &Rc<Node>) -> Answer {
 }
 
 /// Answers `GET /status` with memory, connections, and the state of the datastore.
-pub fn status(node: &Rc<Node>) -> Value {
+pub fn status(node: &Rc<WorkerState>) -> Value {
     let dicts: Map<String, Value> = SHARED_DICTS
         .into_iter()
         .map(|(name, capacity, used)| {

@@ -8,7 +8,7 @@ use super::{Answer, body, crud};
 use crate::kong::db::{ApiError, KINDS};
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::complete;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 
 fn not_found(what: &str, name: &str) -> ApiError {
     ApiError::plain(404, &format!("No {what} named '{name}'"))
@@ -16,7 +16,7 @@ fn not_found(what: &str, name: &str) -> ApiError {
 
 /// Shows the schema of a loaded plugin. `kind` is `plugins` for the whole schema, or `configs` for
 /// that of its configuration alone.
-pub fn plugin(node: &Rc<Node>, kind: &str, name: &str) -> Answer {
+pub fn plugin(node: &Rc<WorkerState>, kind: &str, name: &str) -> Answer {
     // `validate` names the endpoint for validation, which allows only POST.
     if name == "validate" {
         return Err(ApiError::method_not_allowed());
@@ -31,7 +31,7 @@ pub fn plugin(node: &Rc<Node>, kind: &str, name: &str) -> Answer {
 }
 
 /// The schema of one of Kong's own entities.
-pub fn entity(node: &Rc<Node>, name: &str) -> Answer {
+pub fn entity(node: &Rc<WorkerState>, name: &str) -> Answer {
     let schema = node
         .engine
         .schema("entities", name)
@@ -42,7 +42,7 @@ pub fn entity(node: &Rc<Node>, name: &str) -> Answer {
 }
 
 /// Validates an entity without storing it.
-pub fn validate(node: &Rc<Node>, request: &Incoming, kind: &str) -> Answer {
+pub fn validate(node: &Rc<WorkerState>, request: &Incoming, kind: &str) -> Answer {
     if !KINDS.contains(&kind) {
         return Err(not_found("entity", kind));
     }

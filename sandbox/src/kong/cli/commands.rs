@@ -9,14 +9,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::args::Args;
-use super::{CommandError, Outcome, Output, loading, verbose};
-use crate::kong::conf::{Conf, DEFAULT_FILES, Sources};
+use super::{CommandError, Outcome, PrintedLines, loading, verbose};
+use crate::kong::conf::{ConfSources, DEFAULT_FILES, EffectiveConf};
 use crate::kong::{log, prefix, version};
 
 const DRAIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `kong version`.
-pub fn version(args: &Args, output: &mut Output) -> Outcome {
+pub fn version(args: &Args, output: &mut PrintedLines) -> Outcome {
     if args.all {
         output.print(format!(
             "Kong: {}\nngx_lua: 10026\nnginx: 1025003\nLua: LuaJIT 2.1-20231117",
@@ -31,14 +31,14 @@ pub fn version(args: &Args, output: &mut Output) -> Outcome {
 }
 
 /// `kong check`: validates a file but does not check plugins.
-pub fn check(args: &Args, output: &mut Output) -> Outcome {
+pub fn check(args: &Args, output: &mut PrintedLines) -> Outcome {
     let path = args
         .words
         .first()
         .map_or_else(|| PathBuf::from(DEFAULT_FILES[0]), PathBuf::from);
-    let text = Conf::read_file(&path).map_err(|error| as_log_lines(vec![error]))?;
+    let text = EffectiveConf::read_file(&path).map_err(|error| as_log_lines(vec![error]))?;
     verbose::print_source(args, &path);
-    let conf = Conf::load(&Sources {
+    let conf = EffectiveConf::load(&ConfSources {
         text: Some(&text),
         environment: true,
         prefix: None,
@@ -57,7 +57,7 @@ fn as_log_lines(errors: Vec<String>) -> CommandError {
 }
 
 /// `kong prepare`: regenerates the prefix and sends no signal.
-pub fn prepare(args: &Args, output: &mut Output) -> Outcome {
+pub fn prepare(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::conf(args)?;
     create_prefix(&conf, output)?;
     prefix::prepare(&conf, args.template.as_deref()).map_err(|error| {
@@ -70,7 +70,7 @@ pub fn prepare(args: &Args, output: &mut Output) -> Outcome {
 }
 
 /// Creates the missing files of a prefix. If the prefix itself was missing, the output says so.
-pub fn create_prefix(conf: &Conf, output: &mut Output) -> Outcome {
+pub fn create_prefix(conf: &EffectiveConf, output: &mut PrintedLines) -> Outcome {
     let prefix = conf.prefix();
     let is_new = prefix::create(conf).map_err(|error| {
         format!(
@@ -88,7 +88,7 @@ pub fn create_prefix(conf: &Conf, output: &mut Output) -> Outcome {
 }
 
 /// `kong health`: only checks whether the pid file's process is alive.
-pub fn health(args: &Args, output: &mut Output) -> Outcome {
+pub fn health(args: &Args, output: &mut PrintedLines) -> Outcome {
     let prefix = loading::prefix(args)?;
     let location = prefix.display();
     if !prefix.exists() {
@@ -108,7 +108,7 @@ pub fn health(args: &Args, output: &mut Output) -> Outcome {
 }
 
 /// `kong drain`: sends a request to the first status listener; exits 0 even if that fails.
-pub fn drain(args: &Args, output: &mut Output) -> Outcome {
+pub fn drain(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::prefix_conf(args)?;
     let Some(address) = conf
         .listeners("status_listen")

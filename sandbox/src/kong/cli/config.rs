@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use super::args::Args;
-use super::{Outcome, Output, commands, loading};
-use crate::kong::lua::{Engine, Host, Phase, paths};
+use super::{Outcome, PrintedLines, commands, loading};
+use crate::kong::lua::{Engine, LuaHost, VmPhase, paths};
 
 /// Runs the command.
-pub fn run(args: &Args, output: &mut Output) -> Outcome {
+pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
     let verb = args.words.first().map(String::as_str);
     let file = args.words.get(1);
     let file = match (verb, file) {
@@ -26,10 +26,10 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
 
     // The work is done in a Lua VM, because the plugins' schemas are Lua code.
     let search = paths::command_line(&conf);
-    let host = Rc::new(Host::new(
+    let host = Rc::new(LuaHost::new(
         conf,
         uuid::Uuid::new_v4().to_string(),
-        Phase::Cli,
+        VmPhase::Cli,
         Some(file),
     ));
     host.worker_id.set(Some(0));

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use super::args::Args;
-use super::{Outcome, Output};
+use super::{Outcome, PrintedLines};
 
 /// Runs the command. The stand-in's hybrid mode uses no TLS, so a unique secret in each file is
 /// enough.
-pub fn run(args: &Args, output: &mut Output) -> Outcome {
+pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
     if args.words.first().is_none_or(|verb| verb != "gen_cert") {
         return Err("missing or unknown command for kong hybrid".into());
     }

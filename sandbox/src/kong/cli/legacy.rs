@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use rustix::process::Signal;
 
 use super::lifecycle;
-use crate::kong::conf::{Conf, yaml};
+use crate::kong::conf::{EffectiveConf, yaml};
 use crate::kong::nginx::signaller;
 use crate::kong::{prefix, version};
 
@@ -66,10 +66,10 @@ fn config_path(words: &[String]) -> PathBuf {
 }
 
 /// Returns the settings in the file, and its text for nginx.conf.
-fn read_config(path: &Path) -> Result<(Conf, String), String> {
+fn read_config(path: &Path) -> Result<(EffectiveConf, String), String> {
     let text = std::fs::read_to_string(path)
         .map_err(|_| format!("No configuration file at: {}", path.display()))?;
-    let conf = Conf::from_yaml(&text).map_err(|errors| errors.join("\n"))?;
+    let conf = EffectiveConf::from_yaml(&text).map_err(|errors| errors.join("\n"))?;
     Ok((conf, yaml::nginx(&text)))
 }
 

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::args::Args;
-use super::{Outcome, Output, commands, loading};
-use crate::kong::conf::Conf;
-use crate::kong::db::{Store, UNREACHABLE};
+use super::{Outcome, PrintedLines, commands, loading};
+use crate::kong::conf::EffectiveConf;
+use crate::kong::db::{DatastoreHandle, UNREACHABLE};
 use crate::kong::nginx::{self, signaller};
 use crate::kong::{enterprise, lua, prefix};
 
@@ -29,19 +29,19 @@ const MAX_WAIT_SECS: f64 = 3600.0;
 const MAX_TIMEOUT_SECS: f64 = 86_400.0;
 
 /// `kong start`.
-pub fn start(args: &Args, output: &mut Output) -> Outcome {
+pub fn start(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::conf(args)?;
     start_with(&conf, args, output)
 }
 
-fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
+fn start_with(conf: &EffectiveConf, args: &Args, output: &mut PrintedLines) -> Outcome {
     let prefix = conf.prefix();
     if prefix::running_master(&prefix).is_some() {
         return Err(format!("Kong is already running in {}", prefix.display()).into());
     }
     commands::create_prefix(conf, output)?;
     prefix::prepare(conf, args.template.as_deref())?;
-    let store = Store::new(conf);
+    let store = DatastoreHandle::new(conf);
     if store.is_database() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
@@ -54,7 +54,7 @@ fn start_with(conf: &Conf, args: &Args, output: &mut Output) -> Outcome {
 
 /// Starts nginx. In daemon mode, this returns once the master runs. `yaml_file` is the file that
 /// the master of a Kong before 0.9 reads.
-pub fn launch(conf: &Conf, prefix: &Path, yaml_file: Option<&Path>) -> Result<(), String> {
+pub fn launch(conf: &EffectiveConf, prefix: &Path, yaml_file: Option<&Path>) -> Result<(), String> {
     let mut command = nginx::command(prefix);
     if let Some(file) = yaml_file {
         command.env("KONG_CONF", file);
@@ -94,7 +94,7 @@ fn start_daemon(mut command: Command) -> Result<(), String> {
 ///
 /// The real command is so slow that the master is gone when it returns. This imitation waits
 /// briefly instead, so that a `kong start` right after it does not find the old master.
-pub fn stop(args: &Args, output: &mut Output) -> Outcome {
+pub fn stop(args: &Args, output: &mut PrintedLines) -> Outcome {
     let prefix = loading::prefix(args)?;
     signal_master(&prefix, Signal::TERM)?;
     wait_for_exit(&prefix, STOP_WAIT);
@@ -113,7 +113,7 @@ fn signal_master(prefix: &Path, signal: Signal) -> Result<(), String> {
 }
 
 /// `kong quit`: serves on for `--wait` seconds, and then gives open requests `--timeout` seconds.
-pub fn quit(args: &Args, output: &mut Output) -> Outcome {
+pub fn quit(args: &Args, output: &mut PrintedLines) -> Outcome {
     let prefix = loading::prefix(args)?;
     if let Some(wait) = args.wait
         && prefix::running_master(&prefix).is_some()
@@ -145,7 +145,7 @@ pub fn wait_for_exit(prefix: &Path, limit: Duration) -> bool {
 }
 
 /// `kong restart`: stop if it runs, then start; a start that fails leaves nothing running.
-pub fn restart(args: &Args, output: &mut Output) -> Outcome {
+pub fn restart(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::conf(args)?;
     let prefix = conf.prefix();
     if signal_master(&prefix, Signal::TERM).is_ok() {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::args::Args;
 use super::verbose;
-use crate::kong::conf::{Conf, DEFAULT_FILES, Sources, is_installed};
+use crate::kong::conf::{ConfSources, DEFAULT_FILES, EffectiveConf, is_installed};
 use crate::kong::prefix;
 
 /// The file of `-c`, or the first default file that exists.
@@ -22,8 +22,8 @@ fn file(args: &Args) -> Option<PathBuf> {
     args.conf.clone().or_else(default)
 }
 
-fn from_text(text: Option<&str>, prefix: Option<&Path>) -> Result<Conf, String> {
-    Conf::load(&Sources {
+fn from_text(text: Option<&str>, prefix: Option<&Path>) -> Result<EffectiveConf, String> {
+    EffectiveConf::load(&ConfSources {
         text,
         environment: true,
         prefix,
@@ -33,11 +33,13 @@ fn from_text(text: Option<&str>, prefix: Option<&Path>) -> Result<Conf, String> 
 
 /// Text of the configuration file, if there is one.
 pub fn text(args: &Args) -> Result<Option<String>, String> {
-    file(args).map(|path| Conf::read_file(&path)).transpose()
+    file(args)
+        .map(|path| EffectiveConf::read_file(&path))
+        .transpose()
 }
 
 /// The configuration from file, environment and arguments.
-pub fn conf(args: &Args) -> Result<Conf, String> {
+pub fn conf(args: &Args) -> Result<EffectiveConf, String> {
     let text = text(args)?;
     if let Some(file) = file(args) {
         verbose::print_source(args, &file);
@@ -48,13 +50,13 @@ pub fn conf(args: &Args) -> Result<Conf, String> {
 }
 
 /// Like [`conf`], but with `text` in place of the file.
-pub fn conf_from_text(text: &str, args: &Args) -> Result<Conf, String> {
+pub fn conf_from_text(text: &str, args: &Args) -> Result<EffectiveConf, String> {
     from_text(Some(text), args.prefix.as_deref())
 }
 
 /// The configuration of a command that only looks at a prefix: what `.kong_env` says wins over any
 /// file.
-pub fn prefix_conf(args: &Args) -> Result<Conf, String> {
+pub fn prefix_conf(args: &Args) -> Result<EffectiveConf, String> {
     let from_args = conf(args)?;
     let prefix = from_args.prefix();
     match std::fs::read_to_string(prefix::kong_env(&prefix)) {

@@ -5,26 +5,26 @@
 use std::io;
 
 use super::args::Args;
-use super::{CommandError, Outcome, Output, loading};
-use crate::kong::conf::Conf;
-use crate::kong::db::migrations::{Names, State};
-use crate::kong::db::{Store, UNREACHABLE};
+use super::{CommandError, Outcome, PrintedLines, loading};
+use crate::kong::conf::EffectiveConf;
+use crate::kong::db::migrations::{MigrationState, Names};
+use crate::kong::db::{DatastoreHandle, UNREACHABLE};
 
 /// The exit codes with which `kong migrations list` reports pending and new migrations.
 const EXIT_PENDING: u8 = 4;
 const EXIT_NEW: u8 = 5;
 
 /// Runs the command.
-pub fn run(args: &Args, output: &mut Output) -> Outcome {
+pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::conf(args)?;
-    let store = Store::new(&conf);
+    let store = DatastoreHandle::new(&conf);
     if store.is_database() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }
     let state = if store.is_database() {
-        State::of(&conf, &store)?
+        MigrationState::of(&conf, &store)?
     } else {
-        State::default()
+        MigrationState::default()
     };
     match args.words.first().map(String::as_str) {
         Some("list") => return list(&state, output),
@@ -49,17 +49,22 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
     Ok(())
 }
 
-fn run_new(conf: &Conf, store: &Store, state: &State, output: &mut Output) -> io::Result<()> {
+fn run_new(
+    conf: &EffectiveConf,
+    store: &DatastoreHandle,
+    state: &MigrationState,
+    output: &mut PrintedLines,
+) -> io::Result<()> {
     let now_pending = store.write(|data| Ok::<_, io::Error>(state.up(data)))?;
     print_processed(conf, &state.new, &now_pending, output);
     Ok(())
 }
 
 fn finish_pending(
-    conf: &Conf,
-    store: &Store,
-    state: &State,
-    output: &mut Output,
+    conf: &EffectiveConf,
+    store: &DatastoreHandle,
+    state: &MigrationState,
+    output: &mut PrintedLines,
 ) -> io::Result<()> {
     if state.pending.is_empty() {
         return Ok(());
@@ -73,7 +78,7 @@ fn finish_pending(
     Ok(())
 }
 
-fn list(state: &State, output: &mut Output) -> Outcome {
+fn list(state: &MigrationState, output: &mut PrintedLines) -> Outcome {
     output.print("Executed migrations:\n                 core: 000_base, 024_380_to_390");
     for (plugin, names) in &state.executed {
         output.print(format!("{plugin:>21}: {}", names.join(", ")));
@@ -101,7 +106,12 @@ fn list(state: &State, output: &mut Output) -> Outcome {
 }
 
 /// Prints the migrations that ran. Those in `now_pending` still need `kong migrations finish`.
-fn print_processed(conf: &Conf, processed: &Names, now_pending: &Names, output: &mut Output) {
+fn print_processed(
+    conf: &EffectiveConf,
+    processed: &Names,
+    now_pending: &Names,
+    output: &mut PrintedLines,
+) {
     let mut count = 0;
     for (plugin, names) in processed {
         output.print(format!(

@@ -2,13 +2,13 @@
 //! succeeds.
 
 use super::args::Args;
-use super::{Outcome, Output, loading, verbose};
-use crate::kong::db::{Store, UNREACHABLE};
+use super::{Outcome, PrintedLines, loading, verbose};
+use crate::kong::db::{DatastoreHandle, UNREACHABLE};
 use crate::kong::nginx::signaller;
 use crate::kong::{prefix, version};
 
 /// Runs the command.
-pub fn run(args: &Args, output: &mut Output) -> Outcome {
+pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
     // This first load locates the prefix. Only the final configuration is printed.
     let quiet_args = Args {
         verbose: false,
@@ -45,7 +45,7 @@ pub fn run(args: &Args, output: &mut Output) -> Outcome {
         format!("preparing nginx prefix directory at {}", prefix.display())
     });
     prefix::prepare(&conf, args.template.as_deref())?;
-    let store = Store::new(&conf);
+    let store = DatastoreHandle::new(&conf);
     if version::since(3, 0, 0) && store.is_database() && !store.is_reachable() {
         return Err(UNREACHABLE.into());
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::args::Args;
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::{log, version};
 
 /// Prints a line if `--v` or `--vv` is given.
@@ -44,7 +44,7 @@ pub fn print_source(args: &Args, file: &Path) {
 }
 
 /// Prints the resulting configuration.
-pub fn print_configuration(args: &Args, conf: &Conf) {
+pub fn print_configuration(args: &Args, conf: &EffectiveConf) {
     verbose(args, || {
         format!("prefix in use: {}", conf.prefix().display())
     });

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kctl_net::tls::write_private;
 
-use super::{Conf, grammar};
+use super::{EffectiveConf, grammar};
 
 /// The paths of a server's certificates, and those of their keys in the same order.
 struct CertificateFiles {
@@ -17,7 +17,7 @@ struct CertificateFiles {
     keys: Vec<String>,
 }
 
-impl Conf {
+impl EffectiveConf {
     /// The settings for the certificates and the keys of `proxy`, `admin` or `status`.
     pub fn certificate_settings(server: &str) -> [String; 2] {
         // Kong's settings for the proxy have no prefix: `ssl_cert`, but `admin_ssl_cert`.

@@ -3,11 +3,11 @@
 
 use kctl_protocol::name::is_bundled_in;
 
-use crate::kong::version::{self, Version};
+use crate::kong::version::{self, StandInVersion};
 
 /// How Kong reads a setting's text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SettingKind {
     /// Taken as written.
     Text,
     /// A Lua number.
@@ -18,7 +18,7 @@ pub enum Kind {
     List,
 }
 
-use Kind::{Bool, List, Number, Text};
+use SettingKind::{Bool, List, Number, Text};
 
 /// The settings of Kong Enterprise that the stand-in knows.
 pub const ENTERPRISE_SETTINGS: [&str; 4] = [
@@ -29,7 +29,7 @@ pub const ENTERPRISE_SETTINGS: [&str; 4] = [
 ];
 
 /// Every setting that has a default.
-pub const DEFAULTS: &[(&str, Kind, &str)] = &[
+pub const DEFAULTS: &[(&str, SettingKind, &str)] = &[
     ("_debug_pg_ttl_cleanup_interval", Number, "300"),
     ("admin_access_log", Text, "logs/admin_access.log"),
     ("admin_error_log", Text, "logs/error.log"),
@@ -204,7 +204,7 @@ pub const DEFAULTS: &[(&str, Kind, &str)] = &[
 ];
 
 /// Settings without a default.
-pub const OPTIONAL: &[(&str, Kind)] = &[
+pub const OPTIONAL: &[(&str, SettingKind)] = &[
     ("admin_gui_api_url", Text),
     ("admin_gui_origin", List),
     ("admin_gui_ssl_cert", List),
@@ -338,7 +338,7 @@ pub const DERIVED_PATHS: &[(&str, &str)] = &[
 
 /// The plugins that `bundled` stands for in the simulated version, in Kong's order.
 pub fn bundled() -> impl Iterator<Item = &'static str> {
-    let Version { major, minor, .. } = version::simulated();
+    let StandInVersion { major, minor, .. } = version::simulated();
     let open_source = BUNDLED_PLUGINS
         .iter()
         .copied()

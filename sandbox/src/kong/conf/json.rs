@@ -3,10 +3,10 @@
 
 use serde_json::{Map, Value, json};
 
-use super::listen::Listener;
+use super::listen::ListenSetting;
 use crate::kong::version::since;
 
-use super::{Conf, Kind, LISTEN_SETTINGS, defaults, grammar, kind};
+use super::{EffectiveConf, LISTEN_SETTINGS, SettingKind, defaults, grammar, kind};
 
 /// Values that are never shown.
 const SECRETS: [&str; 5] = [
@@ -37,12 +37,16 @@ const BLOCKS: [&str; 16] = [
     "wasm_wasmtime",
 ];
 
-impl Conf {
+impl EffectiveConf {
     /// The `configuration` object of `GET /`.
     pub fn to_json(&self) -> Value {
         let mut object = self.typed_settings();
         for key in LISTEN_SETTINGS {
-            let listeners: Vec<Value> = self.listeners(key).iter().map(Listener::to_json).collect();
+            let listeners: Vec<Value> = self
+                .listeners(key)
+                .iter()
+                .map(ListenSetting::to_json)
+                .collect();
             object.insert(key.replace("_listen", "_listeners"), lua_list(listeners));
         }
         for secret in SECRETS {
@@ -72,7 +76,7 @@ impl Conf {
         // A list that is not set appears as an empty Lua table. The next loop overwrites those that
         // are set.
         for (key, kind) in defaults::OPTIONAL {
-            if *kind == Kind::List {
+            if *kind == SettingKind::List {
                 object.insert((*key).to_owned(), json!({}));
             }
         }
@@ -136,13 +140,13 @@ fn lua_list(items: Vec<impl Into<Value>>) -> Value {
 /// Converts the text of a setting to its JSON type.
 fn typed_value(key: &str, value: &str) -> Value {
     match kind(key) {
-        Some(Kind::Bool) => json!(value == "true"),
-        Some(Kind::Number) => match (value.parse::<i64>(), value.parse::<f64>()) {
+        Some(SettingKind::Bool) => json!(value == "true"),
+        Some(SettingKind::Number) => match (value.parse::<i64>(), value.parse::<f64>()) {
             (Ok(integer), _) => json!(integer),
             (_, Ok(float)) => json!(float),
             _ => json!(value),
         },
-        Some(Kind::List) => lua_list(grammar::items(value)),
+        Some(SettingKind::List) => lua_list(grammar::items(value)),
         _ if key.ends_with("_ssl_enabled") => json!(value == "true"),
         _ => json!(value),
     }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 /// One address a server listens on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listener {
-    pub address: Address,
+pub struct ListenSetting {
+    pub address: ListenAddress,
     /// Text form as `GET /` shows it.
     pub text: String,
     /// Flags after the address: `ssl`, `http2`, `reuseport`, …
@@ -18,14 +18,14 @@ pub struct Listener {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Address {
+pub enum ListenAddress {
     Tcp(SocketAddr),
     /// Such as `unix:8000`. Kong takes that for a host and a port, and nginx for the Unix socket
     /// `8000` in its working directory.
     Unix(u16),
 }
 
-impl Address {
+impl ListenAddress {
     fn parse(text: &str) -> Option<Self> {
         if let Some(number) = text.strip_prefix("unix:") {
             return number.parse().ok().map(Self::Unix);
@@ -42,7 +42,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => address.fmt(f),
@@ -73,7 +73,7 @@ fn syntax_error(key: &str) -> String {
 }
 
 /// Reads a listen setting; `off` anywhere means nothing is listened on.
-pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
+pub fn parse(key: &str, value: &str) -> Result<Vec<ListenSetting>, String> {
     let mut listeners = Vec::new();
     for entry in value.split(',').map(str::trim) {
         let mut words = entry.split_whitespace();
@@ -87,13 +87,13 @@ pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
         if !flags.iter().all(|flag| is_known_flag(flag)) {
             return Err(syntax_error(key));
         }
-        let address = Address::parse(address).ok_or_else(|| syntax_error(key))?;
+        let address = ListenAddress::parse(address).ok_or_else(|| syntax_error(key))?;
         let ssl = flags.iter().any(|flag| flag == "ssl");
         let text = std::iter::once(address.to_string())
             .chain(flags.iter().cloned())
             .collect::<Vec<_>>()
             .join(" ");
-        listeners.push(Listener {
+        listeners.push(ListenSetting {
             address,
             text,
             flags,
@@ -103,14 +103,14 @@ pub fn parse(key: &str, value: &str) -> Result<Vec<Listener>, String> {
     Ok(listeners)
 }
 
-impl Listener {
+impl ListenSetting {
     /// The shape of `configuration.*_listeners[]` in `GET /`.
     pub fn to_json(&self) -> Value {
         let has = |name: &str| self.flags.iter().any(|flag| flag == name);
         let backlog = self.flags.iter().find(|flag| flag.starts_with("backlog="));
         let (ip, port) = match self.address {
-            Address::Tcp(address) => (address.ip().to_string(), address.port()),
-            Address::Unix(number) => ("unix".to_owned(), number),
+            ListenAddress::Tcp(address) => (address.ip().to_string(), address.port()),
+            ListenAddress::Unix(number) => ("unix".to_owned(), number),
         };
         // Kong's keys are the Lua patterns with which it matches the flags.
         json!({

@@ -1,7 +1,7 @@
 //! Checks and normalises each setting of the simulated Kong, after defaults, file and environment
 //! have been merged. Errors have Kong's wording.
 
-use super::{Kind, Settings, default_settings, grammar, kind};
+use super::{SettingKind, Settings, default_settings, grammar, kind};
 use crate::kong::version;
 
 const LOG_LEVELS: [&str; 8] = [
@@ -15,7 +15,7 @@ pub fn drop_empty_values(values: &mut Settings) {
         if !value.is_empty() {
             return true;
         }
-        kind(key) == Some(Kind::List) && defaults.contains_key(key)
+        kind(key) == Some(SettingKind::List) && defaults.contains_key(key)
     });
 }
 
@@ -23,15 +23,15 @@ pub fn drop_empty_values(values: &mut Settings) {
 pub fn normalize_values(values: &mut Settings, errors: &mut Vec<String>) {
     for (key, value) in values {
         match kind(key) {
-            Some(Kind::Bool) => match value.to_ascii_lowercase().as_str() {
+            Some(SettingKind::Bool) => match value.to_ascii_lowercase().as_str() {
                 "on" | "true" => *value = "true".to_owned(),
                 "off" | "false" => *value = "false".to_owned(),
                 _ => errors.push(format!("{key} is not a boolean: '{value}'")),
             },
-            Some(Kind::Number) if value.parse::<f64>().is_err() => {
+            Some(SettingKind::Number) if value.parse::<f64>().is_err() => {
                 errors.push(format!("{key} is not a number: '{value}'"));
             }
-            Some(Kind::List) => *value = grammar::items(value).join(","),
+            Some(SettingKind::List) => *value = grammar::items(value).join(","),
             _ => {}
         }
     }

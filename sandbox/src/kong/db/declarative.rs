@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Data, KINDS, lua_text};
 use crate::kong::encoding;
-use tree::Tree;
+use tree::EntityTree;
 
 /// Why a declarative configuration was refused.
 #[derive(Debug)]
@@ -122,7 +122,7 @@ pub fn parse(text: &str, apply_schema: &mut CompleteEntityFn<'_>) -> Result<Data
     let root = parse_top_level_object(text)?;
 
     let mut errors = root_errors(&root);
-    let mut tree = Tree::new(&root);
+    let mut tree = EntityTree::new(&root);
     let has_root_errors = !errors.is_empty();
     let entity_errors = tree
         .complete(has_root_errors, apply_schema)

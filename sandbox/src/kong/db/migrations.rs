@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use mlua::{Lua, Table};
 
-use super::{Data, Store};
-use crate::kong::conf::{Conf, bundled};
+use super::{Data, DatastoreHandle};
+use crate::kong::conf::{EffectiveConf, bundled};
 use crate::kong::lua::paths;
 use crate::kong::raw;
 
@@ -24,7 +24,7 @@ pub type Names = BTreeMap<String, Vec<String>>;
 
 /// How far a datastore is with the migrations of the listed plugins.
 #[derive(Debug, Default)]
-pub struct State {
+pub struct MigrationState {
     pub executed: Names,
     pub pending: Names,
     pub new: Names,
@@ -32,12 +32,12 @@ pub struct State {
     new_with_teardown: Names,
 }
 
-impl State {
+impl MigrationState {
     /// Compares the migrations on the Lua path with those that the datastore has recorded.
     ///
     /// # Errors
     /// The database is down, or a plugin's list does not load.
-    pub fn of(conf: &Conf, store: &Store) -> Result<Self, String> {
+    pub fn of(conf: &EffectiveConf, store: &DatastoreHandle) -> Result<Self, String> {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
         let search = paths::command_line(conf);
         let path = search.path;

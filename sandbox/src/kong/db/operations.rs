@@ -3,11 +3,11 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{ApiError, Data, KINDS, Store, lua_text};
+use super::{ApiError, Data, DatastoreHandle, KINDS, lua_text};
 use crate::kong::{encoding, version};
 
 /// Limits a list to the entities of one parent: `("service", id)`.
-pub type Scope<'a> = Option<(&'a str, &'a str)>;
+pub type ParentFilter<'a> = Option<(&'a str, &'a str)>;
 
 /// The query of a list request.
 #[derive(Debug, Default)]
@@ -87,7 +87,12 @@ impl Data {
     }
 
     /// A page of entities in id order.
-    pub fn page(&self, kind: &str, scope: Scope<'_>, query: &PageQuery) -> Result<Page, ApiError> {
+    pub fn page(
+        &self,
+        kind: &str,
+        scope: ParentFilter<'_>,
+        query: &PageQuery,
+    ) -> Result<Page, ApiError> {
         let size = match &query.size {
             None => DEFAULT_PAGE_SIZE,
             Some(text) => parse_page_size(text)?,
@@ -220,7 +225,7 @@ impl Data {
     }
 }
 
-impl Store {
+impl DatastoreHandle {
     /// Whether the Admin API may write here.
     pub fn is_writable(&self) -> bool {
         self.is_database()

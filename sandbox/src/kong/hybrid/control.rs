@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::{Hello, plugin_versions};
 use crate::kong::db::{ApiError, Data, KINDS, PageQuery};
 use crate::kong::exchange::Incoming;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::{encoding, log};
 
 /// The table of data planes. It is not part of the configuration.
@@ -41,7 +41,7 @@ fn unix_time() -> u64 {
 }
 
 /// Answers a data plane. It gets the configuration only if it does not have it yet and can run it.
-pub fn answer_poll(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>, ApiError> {
+pub fn answer_poll(node: &Rc<WorkerState>, request: &Incoming) -> Result<Option<String>, ApiError> {
     let hello: Hello = serde_json::from_slice(&request.body)
         .map_err(|_| ApiError::plain(400, "unknown data plane"))?;
 
@@ -69,7 +69,7 @@ pub fn answer_poll(node: &Rc<Node>, request: &Incoming) -> Result<Option<String>
 /// Updates the row of a data plane, and logs a refusal. Does nothing while the row is current,
 /// because data planes poll several times a second.
 fn record_data_plane(
-    node: &Node,
+    node: &WorkerState,
     data: &Data,
     hello: &Hello,
     ip: &str,
@@ -133,7 +133,7 @@ fn log_refusal(hello: &Hello, ip: &str, reason: &str) {
 }
 
 /// `GET /clustering/data-planes`.
-pub fn data_planes(node: &Rc<Node>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
+pub fn data_planes(node: &Rc<WorkerState>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
     if node.engine.host().conf.text("role") != "control_plane" {
         let message = "this endpoint is only available when Kong is configured to run as Control \
                        Plane for the cluster";
@@ -194,7 +194,11 @@ fn find_referenced<'a>(data: &'a Data, kind: &str, reference: &Value) -> Option<
 
 /// Finds the first configured plugin that the data plane cannot run. Plugins that the control plane
 /// has not loaded are not checked.
-fn find_incompatibility(node: &Node, config: &Value, hello: &Hello) -> Option<Incompatibility> {
+fn find_incompatibility(
+    node: &WorkerState,
+    config: &Value,
+    hello: &Hello,
+) -> Option<Incompatibility> {
     let versions = plugin_versions(node)?;
     config["plugins"].as_array()?.iter().find_map(|row| {
         let name = row["name"].as_str()?;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::{Hello, OUTLET, plugin_versions};
 use crate::kong::db::Data;
 use crate::kong::lua::host::{hostname, parse_config};
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::{encoding, log, version};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the configuration of a data plane equal to that of its control plane. One worker does this
 /// for the node.
-pub fn follow_control_plane(node: &Rc<Node>) {
+pub fn follow_control_plane(node: &Rc<WorkerState>) {
     let node = Rc::clone(node);
     spawn_local(async move {
         let control_plane = node
@@ -49,7 +49,7 @@ pub fn follow_control_plane(node: &Rc<Node>) {
 }
 
 /// Fetches the control plane's configuration. `None` if it sends no new one, or does not answer.
-async fn fetch_config(node: &Node, client: &reqwest::Client, url: &str) -> Option<String> {
+async fn fetch_config(node: &WorkerState, client: &reqwest::Client, url: &str) -> Option<String> {
     let host = node.engine.host();
     let labels = host.conf.text("cluster_dp_labels");
     let hello = Hello {
@@ -72,7 +72,7 @@ async fn fetch_config(node: &Node, client: &reqwest::Client, url: &str) -> Optio
     }
 }
 
-fn apply_config(node: &Node, text: &str) -> Result<(), String> {
+fn apply_config(node: &WorkerState, text: &str) -> Result<(), String> {
     let parsed = parse_config(node.engine.lua(), text).map_err(|error| error.text)?;
     // The parser gives a configuration without entities a hash of zeros. The control plane compares
     // with the hash of the text, and would send that configuration again and again.

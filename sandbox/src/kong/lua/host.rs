@@ -12,7 +12,7 @@ use std::time::UNIX_EPOCH;
 
 use mlua::{FromLuaMulti, IntoLuaMulti, Lua, Result, Table, Value as LuaValue};
 
-use super::host_state::{Host, Phase};
+use super::host_state::{LuaHost, VmPhase};
 use super::json;
 
 pub use init::parse_config;
@@ -21,7 +21,7 @@ pub use process::{hostname, request_log_context};
 /// The Lua module while its functions are registered.
 struct HostModule<'a> {
     lua: &'a Lua,
-    host: &'a Rc<Host>,
+    host: &'a Rc<LuaHost>,
     table: &'a Table,
 }
 
@@ -30,7 +30,7 @@ impl HostModule<'_> {
     fn define<A: FromLuaMulti, R: IntoLuaMulti>(
         &self,
         name: &str,
-        function: impl Fn(&Lua, &Host, A) -> Result<R> + 'static,
+        function: impl Fn(&Lua, &LuaHost, A) -> Result<R> + 'static,
     ) -> Result<()> {
         let host = Rc::clone(self.host);
         let function = self
@@ -41,7 +41,7 @@ impl HostModule<'_> {
 }
 
 /// Builds the table of host functions.
-pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
+pub fn functions(lua: &Lua, host: &Rc<LuaHost>) -> Result<Table> {
     let table = lua.create_table()?;
     table.set("null", LuaValue::NULL)?;
     let version = crate::kong::version::simulated();
@@ -52,7 +52,7 @@ pub fn functions(lua: &Lua, host: &Rc<Host>) -> Result<Table> {
         [version.major, version.minor, version.patch],
     )?;
     table.set("array_mt", json::array_metatable(lua)?)?;
-    table.set("in_cli", host.phase.get() == Phase::Cli)?;
+    table.set("in_cli", host.phase.get() == VmPhase::Cli)?;
 
     let module = HostModule {
         lua,

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use regex::Regex;
 
-use crate::kong::conf::Conf;
-use crate::kong::db::{Data, Store};
+use crate::kong::conf::EffectiveConf;
+use crate::kong::db::{Data, DatastoreHandle};
 
 /// Where a VM runs, which decides what Kong's own interfaces answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub enum VmPhase {
     /// The command line: no datastore, no requests.
     Cli,
     /// The master's init_by_lua.
@@ -22,17 +22,17 @@ pub enum Phase {
 
 /// What the Lua side can read and change in its process.
 #[derive(Debug)]
-pub struct Host {
+pub struct LuaHost {
     /// The node's configuration.
-    pub conf: Conf,
+    pub conf: EffectiveConf,
     /// The same, as `GET /` shows it.
     pub conf_json: serde_json::Value,
     /// The node's datastore.
-    pub store: Store,
+    pub store: DatastoreHandle,
     /// Id of the node, constant over reloads.
     pub node_id: String,
     /// Where the VM runs.
-    pub phase: Cell<Phase>,
+    pub phase: Cell<VmPhase>,
     /// Number of this worker. As in nginx, it is 0 in the first init of a master and absent in a
     /// reload.
     pub worker_id: Cell<Option<u64>>,
@@ -50,10 +50,15 @@ pub struct Host {
     pub(super) regexes: RefCell<HashMap<String, Regex>>,
 }
 
-impl Host {
+impl LuaHost {
     /// A host for one VM.
-    pub fn new(conf: Conf, node_id: String, phase: Phase, parse_file: Option<PathBuf>) -> Self {
-        let store = Store::new(&conf);
+    pub fn new(
+        conf: EffectiveConf,
+        node_id: String,
+        phase: VmPhase,
+        parse_file: Option<PathBuf>,
+    ) -> Self {
+        let store = DatastoreHandle::new(&conf);
         Self {
             conf_json: conf.to_json(),
             conf,

@@ -4,7 +4,7 @@
 //! patterns separated by `;`, in which `?` stands for the module's name.
 
 use super::KONG_LUA;
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 
 /// Search paths of a VM.
 #[derive(Debug, Clone)]
@@ -67,7 +67,7 @@ pub fn nginx(package_path: &str, package_cpath: &str) -> SearchPaths {
 }
 
 /// Paths for the command line, which looks into its working directory and never expands `;;`.
-pub fn command_line(conf: &Conf) -> SearchPaths {
+pub fn command_line(conf: &EffectiveConf) -> SearchPaths {
     let configured = conf.text("lua_package_path");
     let inherited = std::env::var("LUA_PATH")
         .map(|path| format!("{};", user_part(&path)))
@@ -84,13 +84,13 @@ pub fn command_line(conf: &Conf) -> SearchPaths {
 
 /// `lua_package_path` as `nginx-kong.conf` has it: the `LUA_PATH` of the command line's environment
 /// leaks in.
-pub fn rendered_path(conf: &Conf) -> String {
+pub fn rendered_path(conf: &EffectiveConf) -> String {
     let from_environment = std::env::var("LUA_PATH").unwrap_or_default();
     format!("{};{from_environment};;", conf.text("lua_package_path"))
 }
 
 /// `lua_package_cpath` as `nginx-kong.conf` has it.
-pub fn rendered_cpath(conf: &Conf) -> String {
+pub fn rendered_cpath(conf: &EffectiveConf) -> String {
     let from_environment = std::env::var("LUA_CPATH").unwrap_or_default();
     format!("{};{from_environment};;", conf.text("lua_package_cpath"))
 }

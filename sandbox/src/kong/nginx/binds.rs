@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::socket::Socket;
 use super::tls::Tls;
-use crate::kong::conf::Conf;
-use crate::kong::conf::listen::Address;
+use crate::kong::conf::EffectiveConf;
+use crate::kong::conf::listen::ListenAddress;
 use crate::kong::template;
 
 /// Which of Kong's servers answers on a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Server {
+pub enum ServerKind {
     /// The proxy.
     Proxy,
     /// The Admin API.
@@ -26,9 +26,9 @@ pub enum Server {
 #[derive(Debug, Clone)]
 pub struct BoundSocket {
     /// The server that answers here.
-    pub server: Server,
+    pub server: ServerKind,
     /// Its address.
-    pub address: Address,
+    pub address: ListenAddress,
     /// The socket. A reload reuses it if the address stays the same.
     pub socket: Rc<Socket>,
     /// Present on a listener with the flag `ssl`.
@@ -37,8 +37,8 @@ pub struct BoundSocket {
 
 /// A listener that the configuration asks for.
 struct Endpoint {
-    server: Server,
-    address: Address,
+    server: ServerKind,
+    address: ListenAddress,
     tls: Option<Tls>,
 }
 
@@ -49,7 +49,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Opens every listener of a configuration, and reuses the `inherited` sockets of the previous one.
 /// Passes each error to `report_error`.
 pub fn open(
-    conf: &Conf,
+    conf: &EffectiveConf,
     inherited: &[BoundSocket],
     mut report_error: impl FnMut(&str),
 ) -> Result<Vec<BoundSocket>, ()> {
@@ -73,21 +73,25 @@ pub fn open(
 }
 
 /// Lists the listeners of the node's role, and loads their certificates.
-fn configured_endpoints(conf: &Conf) -> Result<Vec<Endpoint>, String> {
+fn configured_endpoints(conf: &EffectiveConf) -> Result<Vec<Endpoint>, String> {
     let mut endpoints = Vec::new();
     let role = conf.text("role");
     for (server, key, is_served) in [
-        (Server::Proxy, "proxy_listen", role != "control_plane"),
-        (Server::Admin, "admin_listen", role != "data_plane"),
-        (Server::Status, "status_listen", true),
-        (Server::Cluster, "cluster_listen", role == "control_plane"),
+        (ServerKind::Proxy, "proxy_listen", role != "control_plane"),
+        (ServerKind::Admin, "admin_listen", role != "data_plane"),
+        (ServerKind::Status, "status_listen", true),
+        (
+            ServerKind::Cluster,
+            "cluster_listen",
+            role == "control_plane",
+        ),
     ] {
         if !is_served {
             continue;
         }
         for listener in conf.listeners(key) {
             // The stand-in's data planes poll over plain HTTP.
-            let tls = if listener.ssl && server != Server::Cluster {
+            let tls = if listener.ssl && server != ServerKind::Cluster {
                 let tls = Tls::load(conf, key.trim_end_matches("_listen"))
                     .map_err(|error| format!("cannot load certificate for {key}: {error}"))?;
                 Some(tls)
@@ -105,8 +109,8 @@ fn configured_endpoints(conf: &Conf) -> Result<Vec<Endpoint>, String> {
     // The servers of a custom template answer like the Status API.
     for address in template::listeners(conf) {
         endpoints.push(Endpoint {
-            server: Server::Status,
-            address: Address::Tcp(address),
+            server: ServerKind::Status,
+            address: ListenAddress::Tcp(address),
             tls: None,
         });
     }
@@ -134,10 +138,10 @@ fn open_endpoint(endpoint: &Endpoint, inherited: &[BoundSocket]) -> Result<Bound
 }
 
 /// Removes the files of Unix sockets, so that the next start can bind them again.
-pub fn remove_socket_files(conf: &Conf) {
+pub fn remove_socket_files(conf: &EffectiveConf) {
     for endpoint in configured_endpoints(conf).unwrap_or_default() {
         // For `unix:8000`, nginx creates the socket file `8000` in its working directory.
-        if let Address::Unix(number) = endpoint.address {
+        if let ListenAddress::Unix(number) = endpoint.address {
             // The file may be gone already if its directory was cleaned up.
             let _ = std::fs::remove_file(number.to_string());
         }

@@ -1,18 +1,18 @@
 //! A cycle, in nginx's terms: one loaded configuration, with its Lua VM and its open sockets.
 //!
 //! The master builds a cycle at its start and at each reload, and forks its workers from it. The
-//! VM's [`Host`] is the Rust state behind its `ngx` and `kong` modules.
+//! VM's [`LuaHost`] is the Rust state behind its `ngx` and `kong` modules.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::binds::BoundSocket;
-use crate::kong::conf::{Conf, Sources};
+use crate::kong::conf::{ConfSources, EffectiveConf};
 use crate::kong::db::Data;
 use crate::kong::directives::parse_duration;
 use crate::kong::lua::paths::SearchPaths;
-use crate::kong::lua::{Engine, Host, Phase};
+use crate::kong::lua::{Engine, LuaHost, VmPhase};
 use crate::kong::shm::{MAX_WORKERS, SharedMemory};
 use crate::kong::{prefix, template, version};
 
@@ -28,7 +28,7 @@ end
 #[derive(Debug)]
 pub struct Cycle {
     /// Settings as `.kong_env` had them.
-    pub conf: Conf,
+    pub conf: EffectiveConf,
     /// The VM with all plugins loaded.
     pub engine: Rc<Engine>,
     /// Open sockets.
@@ -57,17 +57,17 @@ pub enum CycleError {
 
 /// Reads the configuration that the command line left in the prefix. The master's environment does
 /// not count.
-pub fn read_conf(prefix: &Path) -> Result<Conf, String> {
+pub fn read_conf(prefix: &Path) -> Result<EffectiveConf, String> {
     if version::is_before_0_9() {
         // These versions are the exception: a variable of the master names their YAML file.
         let path = std::env::var("KONG_CONF").unwrap_or_default();
-        let text = Conf::read_file(path.as_ref())?;
-        return Conf::from_yaml(&text).map_err(|errors| errors.join("\n"));
+        let text = EffectiveConf::read_file(path.as_ref())?;
+        return EffectiveConf::from_yaml(&text).map_err(|errors| errors.join("\n"));
     }
     let path = prefix::kong_env(prefix);
     let text = std::fs::read_to_string(&path)
         .map_err(|error| format!("open() \"{}\" failed ({error})", path.display()))?;
-    Conf::load(&Sources {
+    EffectiveConf::load(&ConfSources {
         text: Some(&text),
         environment: false,
         prefix: Some(prefix),
@@ -80,7 +80,7 @@ impl Cycle {
     /// load, so even a failed reload erases it.
     pub fn init(
         prefix: &Path,
-        conf: Conf,
+        conf: EffectiveConf,
         shared: SharedMemory,
         node_id: &str,
         trigger: Trigger,
@@ -125,7 +125,7 @@ impl Cycle {
 
 /// Stores the results of Kong's init phase. It runs only after a success, so a failed init keeps
 /// the old declarative configuration.
-fn commit_init(prefix: &Path, host: &Host, shared: SharedMemory) -> Result<(), CycleError> {
+fn commit_init(prefix: &Path, host: &LuaHost, shared: SharedMemory) -> Result<(), CycleError> {
     if let Some(data) = host.parsed_declarative.take() {
         host.store
             .write(|stored| replace_entities(stored, data))
@@ -142,13 +142,22 @@ fn commit_init(prefix: &Path, host: &Host, shared: SharedMemory) -> Result<(), C
         .map_err(|error| CycleError::Conf(error.to_string()))
 }
 
-fn new_init_host(conf: &Conf, node_id: &str) -> Host {
+fn new_init_host(conf: &EffectiveConf, node_id: &str) -> LuaHost {
     let file_to_parse = None;
-    Host::new(conf.clone(), node_id.to_owned(), Phase::Init, file_to_parse)
+    LuaHost::new(
+        conf.clone(),
+        node_id.to_owned(),
+        VmPhase::Init,
+        file_to_parse,
+    )
 }
 
 /// The stand-in proxies no streams, but loads the plugins for them in a second VM, as Kong does.
-fn init_stream_subsystem(conf: &Conf, node_id: &str, search: &SearchPaths) -> Result<(), String> {
+fn init_stream_subsystem(
+    conf: &EffectiveConf,
+    node_id: &str,
+    search: &SearchPaths,
+) -> Result<(), String> {
     let host = new_init_host(conf, node_id);
     let engine = Engine::new(Rc::new(host), search).map_err(|error| error.to_string())?;
     engine
@@ -174,7 +183,7 @@ fn write_token(path: &PathBuf, token: &str) -> std::io::Result<()> {
 }
 
 /// The configured number of workers, or one for each core with `auto`.
-fn worker_count(conf: &Conf) -> usize {
+fn worker_count(conf: &EffectiveConf) -> usize {
     let setting = conf.text("nginx_main_worker_processes");
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     setting

@@ -17,8 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::socket::Acceptor;
-use super::tls::{Tls, Transport};
+use super::socket::WorkerSocket;
+use super::tls::{ClientTransport, Tls};
 
 /// How long to wait for the first byte of a connection.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,17 +26,17 @@ const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Accepts connections until the worker drains.
 #[derive(Debug)]
 pub struct DrainingListener {
-    listener: Acceptor,
+    listener: WorkerSocket,
     tls: Option<Tls>,
     /// TLS handshakes run as tasks, so that a slow client does not delay the others.
-    handshakes: JoinSet<io::Result<(Connection, SocketAddr)>>,
+    handshakes: JoinSet<io::Result<(TrackedStream, SocketAddr)>>,
     draining: watch::Receiver<bool>,
     /// The number of accepted connections that have not sent their first byte.
     idle_count: watch::Sender<usize>,
 }
 
 impl DrainingListener {
-    pub fn new(listener: Acceptor, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
+    pub fn new(listener: WorkerSocket, tls: Option<Tls>, draining: watch::Receiver<bool>) -> Self {
         Self {
             listener,
             tls,
@@ -71,10 +71,10 @@ impl DrainingListener {
 }
 
 impl Listener for DrainingListener {
-    type Io = Connection;
+    type Io = TrackedStream;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Connection, SocketAddr) {
+    async fn accept(&mut self) -> (TrackedStream, SocketAddr) {
         loop {
             let is_open = self.is_open();
             // All arms are cancel-safe. Handshakes that have begun also finish during a drain.
@@ -91,16 +91,16 @@ impl Listener for DrainingListener {
                 (stream, peer) = self.listener.accept(), if is_open => {
                     let idle_guard = Some(IdleGuard::begin(&self.idle_count));
                     let Some(tls) = self.tls.clone() else {
-                        let connection = Connection {
+                        let connection = TrackedStream {
                             stream,
-                            transport: Transport::Plain,
+                            transport: ClientTransport::Plain,
                             idle_guard,
                         };
                         return (connection, peer);
                     };
                     self.handshakes.spawn(async move {
                         let (stream, transport) = tls.accept(stream).await?;
-                        Ok((Connection { stream, transport, idle_guard }, peer))
+                        Ok((TrackedStream { stream, transport, idle_guard }, peer))
                     });
                 }
                 // `accept` cannot report an end. The server stops through `closing` instead.
@@ -116,18 +116,18 @@ impl Listener for DrainingListener {
 
 /// The client's address, and how it is connected.
 #[derive(Clone, Copy, Debug)]
-pub struct Peer(pub SocketAddr, pub Transport);
+pub struct ClientPeer(pub SocketAddr, pub ClientTransport);
 
-impl Connected<IncomingStream<'_, DrainingListener>> for Peer {
+impl Connected<IncomingStream<'_, DrainingListener>> for ClientPeer {
     fn connect_info(stream: IncomingStream<'_, DrainingListener>) -> Self {
         Self(*stream.remote_addr(), stream.io().transport)
     }
 }
 
 /// A stream that reports its first byte.
-pub struct Connection {
+pub struct TrackedStream {
     stream: Io,
-    transport: Transport,
+    transport: ClientTransport,
     /// Dropped at the first read.
     idle_guard: Option<IdleGuard>,
 }
@@ -148,7 +148,7 @@ impl Drop for IdleGuard {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for TrackedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -162,7 +162,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for TrackedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use super::{Cycle, CycleError, Trigger, Worker, binds, cycle};
+use super::{Cycle, CycleError, Trigger, WorkerSetup, binds, cycle};
 use crate::kong::raw::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use crate::kong::shm::SharedMemory;
 use crate::kong::{access_log, log, prefix, raw, version};
@@ -221,7 +221,7 @@ impl Master<'_> {
     fn spawn(&mut self, number: usize) {
         match raw::fork_process() {
             Ok(raw::Fork::Child) => {
-                let worker = Worker {
+                let worker = WorkerSetup {
                     number,
                     cycle: &self.cycle,
                     shared: self.shared,

@@ -1,6 +1,6 @@
 //! Serves HTTP on a worker's sockets.
 //!
-//! axum's handlers must be `Send`, but the [`Node`] with its Lua VM is not. So a handler only reads
+//! axum's handlers must be `Send`, but the [`WorkerState`] with its Lua VM is not. So a handler only reads
 //! the request, and sends it as a [`Job`] to a local task that has the node.
 
 use std::net::SocketAddr;
@@ -14,12 +14,12 @@ use http::StatusCode;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
-use super::binds::{BoundSocket, Server};
-use super::draining::{DrainingListener, Peer};
-use super::tls::Transport;
-use crate::kong::access_log::{self, LoggedRequest};
-use crate::kong::exchange::{Incoming, Reply};
-use crate::kong::node::Node;
+use super::binds::{BoundSocket, ServerKind};
+use super::draining::{ClientPeer, DrainingListener};
+use super::tls::ClientTransport;
+use crate::kong::access_log::{self, LogVariables};
+use crate::kong::exchange::{Incoming, NodeReply};
+use crate::kong::node::WorkerState;
 use crate::kong::{api, proxy};
 
 /// Largest request body the stand-in reads; it keeps bodies in memory.
@@ -30,14 +30,14 @@ const NO_CERTIFICATE_PAGE: &str =
 /// A request on its way to the node.
 #[derive(Debug)]
 struct Job {
-    server: Server,
+    server: ServerKind,
     incoming: Incoming,
-    reply: oneshot::Sender<Reply>,
+    reply: oneshot::Sender<NodeReply>,
 }
 
 #[derive(Debug, Clone)]
 struct ListenerContext {
-    server: Server,
+    server: ServerKind,
     local: SocketAddr,
     jobs: mpsc::UnboundedSender<Job>,
 }
@@ -45,7 +45,7 @@ struct ListenerContext {
 /// Starts answering on all sockets. The future ends when `draining` was set and the last request is
 /// over.
 pub fn start(
-    node: &Rc<Node>,
+    node: &Rc<WorkerState>,
     listeners: &[BoundSocket],
     draining: &watch::Receiver<bool>,
 ) -> std::io::Result<impl Future<Output = ()> + use<>> {
@@ -64,7 +64,7 @@ pub fn start(
         let listener = DrainingListener::new(listener, bound.tls.clone(), draining.clone());
         let closing = listener.closing();
         servers.spawn(async move {
-            let service = app.into_make_service_with_connect_info::<Peer>();
+            let service = app.into_make_service_with_connect_info::<ClientPeer>();
             axum::serve(listener, service)
                 .with_graceful_shutdown(closing)
                 .await
@@ -82,22 +82,22 @@ pub fn start(
     Ok(async move { while servers.join_next().await.is_some() {} })
 }
 
-async fn run_job(node: Rc<Node>, job: Job) {
+async fn run_job(node: Rc<WorkerState>, job: Job) {
     node.shared.begin_request();
     let answer = match job.server {
-        Server::Admin => {
-            let mut log_entry = LoggedRequest::begin(&job.incoming);
+        ServerKind::Admin => {
+            let mut log_entry = LogVariables::begin(&job.incoming);
             let is_post = job.incoming.parts.method == http::Method::POST;
             let response = api::serve_admin(&node, job.incoming).await;
             log_entry.status = response.status().as_u16();
             if is_post {
                 access_log::write_for_admin_api(&node.engine.host().conf, &log_entry);
             }
-            Reply::Response(response)
+            NodeReply::Response(response)
         }
-        Server::Status => Reply::Response(api::serve_status(&node, job.incoming)),
-        Server::Proxy => proxy::handle(&node, job.incoming).await,
-        Server::Cluster => Reply::Response(api::serve_cluster(&node, &job.incoming)),
+        ServerKind::Status => NodeReply::Response(api::serve_status(&node, job.incoming)),
+        ServerKind::Proxy => proxy::handle(&node, job.incoming).await,
+        ServerKind::Cluster => NodeReply::Response(api::serve_cluster(&node, &job.incoming)),
     };
     node.shared.end_request();
     // The client may have gone.
@@ -107,7 +107,7 @@ async fn run_job(node: Rc<Node>, job: Job) {
 /// Reads a request, passes it to the node, and waits for the reply.
 async fn handle_request(
     State(context): State<ListenerContext>,
-    ConnectInfo(Peer(peer, transport)): ConnectInfo<Peer>,
+    ConnectInfo(ClientPeer(peer, transport)): ConnectInfo<ClientPeer>,
     request: Request,
 ) -> Response {
     let (parts, body) = request.into_parts();
@@ -115,9 +115,9 @@ async fn handle_request(
         return empty_response(StatusCode::PAYLOAD_TOO_LARGE);
     };
     let scheme = match transport {
-        Transport::Plain => "http",
-        Transport::Tls => "https",
-        Transport::Uncertified => {
+        ClientTransport::Plain => "http",
+        ClientTransport::Tls => "https",
+        ClientTransport::Uncertified => {
             return (StatusCode::BAD_REQUEST, Html(NO_CERTIFICATE_PAGE)).into_response();
         }
     };
@@ -139,9 +139,9 @@ async fn handle_request(
         return empty_response(StatusCode::INTERNAL_SERVER_ERROR);
     }
     match answer.await {
-        Ok(Reply::Response(response)) => response,
+        Ok(NodeReply::Response(response)) => response,
         // Unwinding the connection's task is the one way to close it without an answer.
-        Ok(Reply::Abort) => std::panic::resume_unwind(Box::new("connection closed")),
+        Ok(NodeReply::Abort) => std::panic::resume_unwind(Box::new("connection closed")),
         Err(_) => empty_response(StatusCode::INTERNAL_SERVER_ERROR),
     }
 }

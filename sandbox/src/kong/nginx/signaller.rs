@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rustix::process::{Signal, kill_process};
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::{log, prefix};
 
 /// Sends a signal to the master of a prefix. False when none runs there.
@@ -13,7 +13,7 @@ pub fn send(prefix: &Path, signal: Signal) -> bool {
 }
 
 /// Asks the master to reconfigure itself, with the line nginx leaves in the log.
-pub fn reload(conf: &Conf) -> bool {
+pub fn reload(conf: &EffectiveConf) -> bool {
     let prefix = conf.prefix();
     let log_path = log::path(&prefix, conf.text("proxy_error_log"));
     if log::open(&log_path, conf.text("log_level")).is_ok() {

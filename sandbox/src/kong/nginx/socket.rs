@@ -10,7 +10,7 @@ use axum::serve::Listener;
 use kctl_net::connection::Io;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
-use crate::kong::conf::listen::Address;
+use crate::kong::conf::listen::ListenAddress;
 
 /// Stands for both ends of a Unix socket, which have no IP address.
 const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -27,10 +27,10 @@ pub enum Socket {
 }
 
 impl Socket {
-    pub fn bind(address: Address) -> io::Result<Self> {
+    pub fn bind(address: ListenAddress) -> io::Result<Self> {
         match address {
-            Address::Tcp(address) => bind_tcp(&address).map(Self::Tcp),
-            Address::Unix(number) => {
+            ListenAddress::Tcp(address) => bind_tcp(&address).map(Self::Tcp),
+            ListenAddress::Unix(number) => {
                 // nginx reads `unix:8000` as the socket `8000` in its working directory.
                 let path = number.to_string();
                 let listener = UnixListener::bind(&path)?;
@@ -41,15 +41,15 @@ impl Socket {
     }
 
     /// Registers a copy with the event loop of a worker.
-    pub fn acceptor(&self) -> io::Result<Acceptor> {
+    pub fn acceptor(&self) -> io::Result<WorkerSocket> {
         match self {
             Self::Tcp(socket) => {
                 socket.set_nonblocking(true)?;
-                socket.try_clone()?.try_into().map(Acceptor::Tcp)
+                socket.try_clone()?.try_into().map(WorkerSocket::Tcp)
             }
             Self::Unix(socket) => {
                 socket.set_nonblocking(true)?;
-                socket.try_clone()?.try_into().map(Acceptor::Unix)
+                socket.try_clone()?.try_into().map(WorkerSocket::Unix)
             }
         }
     }
@@ -57,12 +57,12 @@ impl Socket {
 
 /// A worker's copy of a [`Socket`].
 #[derive(Debug)]
-pub enum Acceptor {
+pub enum WorkerSocket {
     Tcp(tokio::net::TcpListener),
     Unix(tokio::net::UnixListener),
 }
 
-impl Acceptor {
+impl WorkerSocket {
     /// Returns the next connection and its client. It is cancel-safe.
     pub async fn accept(&mut self) -> (Io, SocketAddr) {
         match self {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 
 /// How often a worker checks whether another one has received a declarative configuration. Kong
 /// announces that by an event; here each check costs one atomic load.
@@ -18,18 +18,22 @@ const MIN_INTERVAL_SECS: f64 = 0.05;
 const MAX_INTERVAL_SECS: f64 = 86_400.0;
 
 /// Starts the timers. They run until the worker ends.
-pub fn start(node: &Rc<Node>) {
+pub fn start(node: &Rc<WorkerState>) {
     if node.store().is_database() {
         start_polling_database(node);
         let interval = configured_interval(node, "worker_state_update_frequency");
-        repeat(node, interval, Node::rebuild_if_due);
+        repeat(node, interval, WorkerState::rebuild_if_due);
     } else {
-        repeat(node, SIBLING_CHECK_INTERVAL, Node::load_declarative_if_due);
+        repeat(
+            node,
+            SIBLING_CHECK_INTERVAL,
+            WorkerState::load_declarative_if_due,
+        );
     }
 }
 
 /// Polls for the writes of other nodes, which Kong calls cluster events.
-fn start_polling_database(node: &Rc<Node>) {
+fn start_polling_database(node: &Rc<WorkerState>) {
     let interval = configured_interval(node, "db_update_frequency");
     let propagation_secs = node.engine.host().conf.number("db_update_propagation");
     let propagation = Duration::from_secs_f64(propagation_secs.max(0.0));
@@ -42,7 +46,7 @@ fn start_polling_database(node: &Rc<Node>) {
     });
 }
 
-fn repeat(node: &Rc<Node>, interval: Duration, action: fn(&Node)) {
+fn repeat(node: &Rc<WorkerState>, interval: Duration, action: fn(&WorkerState)) {
     let node = Rc::clone(node);
     spawn_local(async move {
         loop {
@@ -52,7 +56,7 @@ fn repeat(node: &Rc<Node>, interval: Duration, action: fn(&Node)) {
     });
 }
 
-fn configured_interval(node: &Node, setting: &str) -> Duration {
+fn configured_interval(node: &WorkerState, setting: &str) -> Duration {
     let seconds = node.engine.host().conf.number(setting);
     Duration::from_secs_f64(seconds.clamp(MIN_INTERVAL_SECS, MAX_INTERVAL_SECS))
 }

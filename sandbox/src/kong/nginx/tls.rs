@@ -16,11 +16,11 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Transport {
+pub enum ClientTransport {
     Plain,
     Tls,
     /// TLS without the required client certificate. nginx completes the handshake and rejects each
@@ -38,7 +38,7 @@ pub struct Tls {
 impl Tls {
     /// Reads the settings of `proxy`, `admin` or `status`. Of several certificates, the server
     /// shows the last.
-    pub fn load(conf: &Conf, server: &str) -> Result<Self, Box<dyn Error>> {
+    pub fn load(conf: &EffectiveConf, server: &str) -> Result<Self, Box<dyn Error>> {
         // A directive of the server overrides that of the `http` block.
         let directive = |name: &str| {
             conf.get(&format!("nginx_{server}_{name}"))
@@ -56,7 +56,7 @@ impl Tls {
         };
 
         // Each setting is a comma-separated list of files; take the last.
-        let [cert, key] = Conf::certificate_settings(server)
+        let [cert, key] = EffectiveConf::certificate_settings(server)
             .map(|setting| conf.text(&setting).rsplit(',').next().unwrap_or_default());
         let chain = CertificateDer::pem_file_iter(cert)?.collect::<Result<_, _>>()?;
         // The stand-in offers one version only: TLS 1.3 if the setting lists it.
@@ -76,15 +76,15 @@ impl Tls {
     }
 
     /// Performs the handshake with a client.
-    pub async fn accept(&self, stream: Io) -> io::Result<(Io, Transport)> {
+    pub async fn accept(&self, stream: Io) -> io::Result<(Io, ClientTransport)> {
         let stream = TlsAcceptor::from(self.config.clone())
             .accept(stream)
             .await?;
         let (_, session) = stream.get_ref();
         let transport = if self.verifies_clients && session.peer_certificates().is_none() {
-            Transport::Uncertified
+            ClientTransport::Uncertified
         } else {
-            Transport::Tls
+            ClientTransport::Tls
         };
         Ok((Box::new(stream), transport))
     }

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use tokio::task::LocalSet;
 
 use super::Cycle;
-use crate::kong::lua::Phase;
-use crate::kong::node::Node;
+use crate::kong::lua::VmPhase;
+use crate::kong::node::WorkerState;
 use crate::kong::shm::SharedMemory;
 use crate::kong::{access_log, hybrid, log, plugin_servers, raw};
 
@@ -20,7 +20,7 @@ const EXIT_FATAL: i32 = 2;
 
 /// What a fork needs to become a worker.
 #[derive(Debug)]
-pub struct Worker<'a> {
+pub struct WorkerSetup<'a> {
     /// Its number among the workers of one reload, from 0.
     pub number: usize,
     /// The configuration, Lua VM and listening sockets that the master had at the fork. nginx calls
@@ -34,12 +34,12 @@ pub struct Worker<'a> {
     pub master: i32,
 }
 
-impl Worker<'_> {
+impl WorkerSetup<'_> {
     /// Serves until signalled; the result is the exit code.
     pub fn run(self) -> i32 {
         self.set_title("nginx: worker process");
         let host = self.cycle.engine.host();
-        host.phase.set(Phase::Worker);
+        host.phase.set(VmPhase::Worker);
         host.worker_id.set(u64::try_from(self.number).ok());
         let runtime = match tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -73,8 +73,8 @@ impl Worker<'_> {
     }
 
     /// Creates the worker's state, runs `init_worker`, and starts the background tasks.
-    fn start_node(&self) -> Rc<Node> {
-        let node = Rc::new(Node::new(
+    fn start_node(&self) -> Rc<WorkerState> {
+        let node = Rc::new(WorkerState::new(
             Rc::clone(&self.cycle.engine),
             self.shared,
             self.cycle.workers,

@@ -3,10 +3,10 @@
 //! A node is ready once it has built its router and its plugins iterator, the table of the plugins
 //! that run for a request. The master and the workers count these builds in shared memory.
 
-use super::Node;
+use super::WorkerState;
 use crate::kong::db::EMPTY_HASH;
 
-impl Node {
+impl WorkerState {
     /// Checks readiness as Kong's `/status/ready` does. The error is Kong's reason.
     pub fn check_ready(&self) -> Result<(), String> {
         if self.shared.is_draining() {

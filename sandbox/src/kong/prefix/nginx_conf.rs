@@ -7,12 +7,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::kong::conf::Conf;
+use crate::kong::conf::EffectiveConf;
 use crate::kong::lua::paths;
 use crate::kong::{access_log, version};
 
 /// Writes nginx's files. `custom_conf` is a rendered template, which replaces `nginx.conf`.
-pub fn write(conf: &Conf, prefix: &Path, custom_conf: Option<String>) -> io::Result<()> {
+pub fn write(conf: &EffectiveConf, prefix: &Path, custom_conf: Option<String>) -> io::Result<()> {
     let main_conf = custom_conf.unwrap_or_else(|| render_main_conf(conf));
     fs::write(prefix.join("nginx.conf"), main_conf)?;
     fs::write(prefix.join("nginx-kong.conf"), render_http_conf(conf))?;
@@ -33,7 +33,7 @@ pub fn write(conf: &Conf, prefix: &Path, custom_conf: Option<String>) -> io::Res
 }
 
 /// Renders the directives that `nginx_BLOCK_*` settings inject, one a line.
-fn injected_directives(conf: &Conf, block: &str) -> String {
+fn injected_directives(conf: &EffectiveConf, block: &str) -> String {
     let family = format!("nginx_{block}_");
     conf.settings()
         .filter_map(|(key, value)| {
@@ -43,7 +43,7 @@ fn injected_directives(conf: &Conf, block: &str) -> String {
         .collect()
 }
 
-fn listen_directives(conf: &Conf, setting: &str) -> String {
+fn listen_directives(conf: &EffectiveConf, setting: &str) -> String {
     conf.listeners(setting)
         .iter()
         .map(|listener| format!("    listen {};\n", listener.text))
@@ -51,7 +51,7 @@ fn listen_directives(conf: &Conf, setting: &str) -> String {
 }
 
 /// Renders `nginx.conf`.
-fn render_main_conf(conf: &Conf) -> String {
+fn render_main_conf(conf: &EffectiveConf) -> String {
     // Indent each directive, but not the closing brace that follows the last one.
     let events = injected_directives(conf, "events").replace('\n', "\n    ");
     format!(
@@ -85,7 +85,7 @@ struct ProxyLog {
     arguments: String,
 }
 
-fn render_proxy_log(conf: &Conf) -> ProxyLog {
+fn render_proxy_log(conf: &EffectiveConf) -> ProxyLog {
     let mut arguments = conf.text("proxy_access_log").to_owned();
     if !version::since(3, 5, 0) {
         return ProxyLog {
@@ -106,7 +106,7 @@ fn render_proxy_log(conf: &Conf) -> ProxyLog {
 }
 
 /// Renders `nginx-kong.conf`, the content of the `http` block.
-fn render_http_conf(conf: &Conf) -> String {
+fn render_http_conf(conf: &EffectiveConf) -> String {
     let ProxyLog {
         format: log_format,
         arguments: proxy_log,

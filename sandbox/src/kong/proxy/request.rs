@@ -16,7 +16,7 @@ use mlua::{FromLua, Lua, LuaString, Table, Value as LuaValue};
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::host::request_log_context;
 use crate::kong::lua::json;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::router::RouteMatch;
 
 /// The Lua table of one request.
@@ -52,7 +52,7 @@ impl Overrides {
 impl LuaRequest {
     /// Makes the table for a request; `route_match` is the route, for requests to the proxy.
     pub fn new(
-        node: &Rc<Node>,
+        node: &Rc<WorkerState>,
         request: &Incoming,
         route_match: Option<&RouteMatch>,
     ) -> mlua::Result<Self> {
@@ -195,7 +195,7 @@ impl LuaRequest {
     }
 
     /// Runs the body through the plugins.
-    pub fn filter_body(&self, node: &Node, body: &[u8]) -> Body {
+    pub fn filter_body(&self, node: &WorkerState, body: &[u8]) -> Body {
         let filtered = self.lua.create_string(body).and_then(|body| {
             node.engine
                 .call::<Option<LuaString>>("body_filter", (self.table(), body))

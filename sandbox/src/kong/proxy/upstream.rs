@@ -16,7 +16,7 @@ use http::{Method, StatusCode};
 
 use super::LuaRequest;
 use crate::kong::exchange::Incoming;
-use crate::kong::node::Node;
+use crate::kong::node::WorkerState;
 use crate::kong::router::RouteMatch;
 
 /// Kong's default for each timeout of a service.
@@ -83,7 +83,7 @@ pub struct Tunnel {
 
 impl Tunnel {
     /// Copies in both directions until one side closes.
-    pub fn start(self, node: &Node) {
+    pub fn start(self, node: &WorkerState) {
         node.tunnels.spawn_local(async move {
             let Ok(client) = self.client.await else {
                 return;

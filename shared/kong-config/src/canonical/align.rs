@@ -6,14 +6,14 @@
 use serde_json::Value;
 
 use super::canonical_elements;
-use crate::schema::Field;
+use crate::schema::SchemaField;
 use crate::secret::is_masked;
 
 /// For each wanted element, its counterpart: the live element that agrees in everything that is not
 /// masked, at the same position if possible; otherwise the one at the same position, if no other
 /// element claims it.
 pub(super) fn align<'a>(
-    element: &Field,
+    element: &SchemaField,
     wanted: &[Value],
     live: &'a [Value],
 ) -> Vec<Option<&'a Value>> {

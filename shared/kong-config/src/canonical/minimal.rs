@@ -3,14 +3,14 @@
 use serde_json::{Map, Value};
 
 use super::{canonicalize, default_value};
-use crate::schema::{Field, Kind, Record, Schema};
+use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 
 /// The configuration without defaults and old names. It has the same canonical form.
 pub fn minimize(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
     minimize_record(&schema.config, &canonicalize(schema, config))
 }
 
-fn minimize_record(record: &Record, config: &Map<String, Value>) -> Map<String, Value> {
+fn minimize_record(record: &RecordSchema, config: &Map<String, Value>) -> Map<String, Value> {
     let mut minimal = Map::new();
     for (name, field) in &record.fields {
         if let Some(value) = config.get(name)
@@ -22,14 +22,16 @@ fn minimize_record(record: &Record, config: &Map<String, Value>) -> Map<String, 
     minimal
 }
 
-fn minimize_value(field: &Field, value: &Value) -> Value {
+fn minimize_value(field: &SchemaField, value: &Value) -> Value {
     match (&field.kind, value) {
-        (Kind::Record(inner), Value::Object(map)) => Value::Object(minimize_record(inner, map)),
-        (Kind::Array(inner) | Kind::Set(inner), Value::Array(list)) => list
+        (FieldKind::Record(inner), Value::Object(map)) => {
+            Value::Object(minimize_record(inner, map))
+        }
+        (FieldKind::Array(inner) | FieldKind::Set(inner), Value::Array(list)) => list
             .iter()
             .map(|value| minimize_value(inner, value))
             .collect(),
-        (Kind::Map(values), Value::Object(map)) => map
+        (FieldKind::Map(values), Value::Object(map)) => map
             .iter()
             .map(|(key, value)| (key.clone(), minimize_value(values, value)))
             .collect(),

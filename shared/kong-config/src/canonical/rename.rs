@@ -5,12 +5,12 @@ use std::borrow::Cow;
 
 use serde_json::{Map, Value};
 
-use crate::schema::{Alias, AliasTarget, Record};
+use crate::schema::{Alias, AliasTarget, RecordSchema};
 
 /// The fields of a record under their present names. A value under the new name wins over the one
 /// under the old name.
 pub(super) fn apply_aliases<'a>(
-    record: &Record,
+    record: &RecordSchema,
     given: &'a Map<String, Value>,
 ) -> Cow<'a, Map<String, Value>> {
     if record.aliases.is_empty() || !given.keys().any(|name| record.aliases.contains_key(name)) {
@@ -32,7 +32,7 @@ pub(super) fn apply_aliases<'a>(
 }
 
 fn move_to_new_names(
-    record: &Record,
+    record: &RecordSchema,
     alias: &Alias,
     value: &Value,
     config: &mut Map<String, Value>,

@@ -6,7 +6,7 @@
 use serde_json::{Map, Value};
 
 use super::{align::align, is_unset, rename::apply_aliases};
-use crate::schema::{Field, Kind, Record, Schema};
+use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 use crate::secret::{contains_mask, is_masked};
 
 /// Builds the configuration to write. It has the user's values, with deprecated field names
@@ -38,7 +38,7 @@ struct ConfigBuilder {
 impl ConfigBuilder {
     fn build_record(
         &mut self,
-        record: &Record,
+        record: &RecordSchema,
         wanted: &Map<String, Value>,
         live: Option<&Map<String, Value>>,
         path: &str,
@@ -76,12 +76,17 @@ impl ConfigBuilder {
     }
 
     /// The live value of a generated field, or of a record that holds one.
-    fn copy_generated(&mut self, field: &Field, live: Option<&Value>, path: &str) -> Option<Value> {
+    fn copy_generated(
+        &mut self,
+        field: &SchemaField,
+        live: Option<&Value>,
+        path: &str,
+    ) -> Option<Value> {
         let live = live?;
         if field.is_generated() {
             return Some(live.clone());
         }
-        let Kind::Record(record) = &field.kind else {
+        let FieldKind::Record(record) = &field.kind else {
             return None;
         };
         // Kong leaves a missing optional record out, so it generates nothing in it.
@@ -103,7 +108,7 @@ impl ConfigBuilder {
     /// Copies one wanted value with its masks replaced. `field` is `None` if the schema lacks it.
     fn build_value(
         &mut self,
-        field: Option<&Field>,
+        field: Option<&SchemaField>,
         value: &Value,
         live: Option<&Value>,
         path: &str,
@@ -118,12 +123,9 @@ impl ConfigBuilder {
         }
 
         match (field.map(|field| &field.kind), value) {
-            (Some(Kind::Record(inner)), Value::Object(wanted)) => Value::Object(self.build_record(
-                inner,
-                wanted,
-                live.and_then(Value::as_object),
-                path,
-            )),
+            (Some(FieldKind::Record(inner)), Value::Object(wanted)) => Value::Object(
+                self.build_record(inner, wanted, live.and_then(Value::as_object), path),
+            ),
             (kind, Value::Object(wanted)) => self.build_map(kind, wanted, live, path),
             (kind, Value::Array(wanted)) => self.build_list(kind, wanted, live, path),
             _ => value.clone(),
@@ -132,13 +134,13 @@ impl ConfigBuilder {
 
     fn build_map(
         &mut self,
-        kind: Option<&Kind>,
+        kind: Option<&FieldKind>,
         wanted: &Map<String, Value>,
         live: Option<&Value>,
         path: &str,
     ) -> Value {
         let value_field = match kind {
-            Some(Kind::Map(field)) => Some(field.as_ref()),
+            Some(FieldKind::Map(field)) => Some(field.as_ref()),
             _ => None,
         };
         let mut map = Map::new();
@@ -152,14 +154,14 @@ impl ConfigBuilder {
 
     fn build_list(
         &mut self,
-        kind: Option<&Kind>,
+        kind: Option<&FieldKind>,
         wanted: &[Value],
         live: Option<&Value>,
         path: &str,
     ) -> Value {
-        let untyped = Field::default();
+        let untyped = SchemaField::default();
         let element = match kind {
-            Some(Kind::Array(element) | Kind::Set(element)) => element,
+            Some(FieldKind::Array(element) | FieldKind::Set(element)) => element,
             _ => &untyped,
         };
         // The user may have reordered the list, so find the live element for each wanted one.
@@ -184,20 +186,22 @@ impl ConfigBuilder {
 
 /// Whether an unset field is sent as null. Otherwise it is left out: Kong rejects null in a
 /// required field, and would store null instead of generating a value.
-fn accepts_null(field: &Field) -> bool {
+fn accepts_null(field: &SchemaField) -> bool {
     !field.required && !field.is_generated()
 }
 
 /// Whether a part of the list comes from Kong: a masked value, or a generated one that the user
 /// does not give.
-fn needs_live(element: &Field, list: &[Value]) -> bool {
+fn needs_live(element: &SchemaField, list: &[Value]) -> bool {
     list.iter().any(contains_mask) || has_generated_field(element)
 }
 
-fn has_generated_field(field: &Field) -> bool {
+fn has_generated_field(field: &SchemaField) -> bool {
     match &field.kind {
-        Kind::Array(inner) | Kind::Set(inner) | Kind::Map(inner) => has_generated_field(inner),
-        Kind::Record(record) => record
+        FieldKind::Array(inner) | FieldKind::Set(inner) | FieldKind::Map(inner) => {
+            has_generated_field(inner)
+        }
+        FieldKind::Record(record) => record
             .fields
             .values()
             .any(|field| field.is_generated() || has_generated_field(field)),

@@ -1,4 +1,4 @@
-//! The last step of a comparison: turns an entry and its live entity into a [`Change`], with the
+//! The last step of a comparison: turns an entry and its live entity into a [`EntityChange`], with the
 //! body to send to Kong and the list of fields that differ.
 //!
 //! An *entry* is a plugin configuration as the user wants it, and its *entity* is the one in Kong.
@@ -14,16 +14,16 @@ use super::entity::{build_body, comparable_form, default_form, is_written_alike}
 use super::live::Row;
 use super::matching::Match;
 use super::resolve::ResolvedEntry;
-use super::{Action, Change, Input};
+use super::{Action, ComparisonInput, EntityChange};
 use crate::canonical::build_writable;
 use crate::problem::EntryProblem;
-use crate::scope::Index;
+use crate::scope::ScopeIndex;
 use crate::secret::Secrets;
 use crate::unknown_fields;
 
 pub(super) struct ChangeBuilder<'a, 'b> {
-    input: &'b Input<'a>,
-    objects: &'b Index<'a>,
+    input: &'b ComparisonInput<'a>,
+    objects: &'b ScopeIndex<'a>,
     /// By plugin.
     secrets: BTreeMap<&'b str, Secrets>,
     /// For a plugin without a schema.
@@ -31,7 +31,7 @@ pub(super) struct ChangeBuilder<'a, 'b> {
 }
 
 impl<'a, 'b> ChangeBuilder<'a, 'b> {
-    pub fn new(input: &'b Input<'a>, objects: &'b Index<'a>) -> Self {
+    pub fn new(input: &'b ComparisonInput<'a>, objects: &'b ScopeIndex<'a>) -> Self {
         let secrets = input
             .schemas
             .iter()
@@ -45,7 +45,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
     }
 
     /// The creation or update for an entry; `None` if Kong already has it as described.
-    pub fn build_change(&self, pair: &Match) -> Result<Option<Change>, Vec<EntryProblem>> {
+    pub fn build_change(&self, pair: &Match) -> Result<Option<EntityChange>, Vec<EntryProblem>> {
         let wanted = &pair.wanted;
         let entry = wanted.entry;
         let live = pair.live.map(|row| row.fields.unpack());
@@ -76,7 +76,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             Some(live) if action == Action::Update => live.instance_name.clone(),
             _ => None,
         };
-        Ok(Some(Change {
+        Ok(Some(EntityChange {
             action,
             entry: Some(wanted.index),
             id: pair.id.clone(),
@@ -92,10 +92,10 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         }))
     }
 
-    pub fn build_deletion(&self, live: &Row) -> Change {
+    pub fn build_deletion(&self, live: &Row) -> EntityChange {
         let schema = self.input.schemas.get(&live.plugin);
         let entity = live.fields.unpack();
-        Change {
+        EntityChange {
             action: Action::Delete,
             entry: None,
             id: live.id.clone(),

@@ -17,9 +17,9 @@ use kctl_protocol::codes::Code;
 
 use super::live::{Row, RowIndex};
 use super::resolve::{ResolvedEntry, resolve};
-use super::{Input, derived_id};
+use super::{ComparisonInput, derived_id};
 use crate::problem::EntryProblem;
-use crate::scope::{Index, Scope};
+use crate::scope::{Scope, ScopeIndex};
 
 /// The field of a problem that concerns the entry as a whole.
 const WHOLE_ENTRY: &str = "";
@@ -57,8 +57,8 @@ impl Match<'_> {
 
 /// Validates the entries. Of two with the same scope or id, the later one gets the problem.
 pub(super) fn resolve_entries<'a>(
-    input: &Input<'a>,
-    objects: &Index,
+    input: &ComparisonInput<'a>,
+    objects: &ScopeIndex,
     problems: &mut Vec<EntryProblem>,
 ) -> ResolvedEntries<'a> {
     let mut numbered_entries = input.wanted.clone();
@@ -104,7 +104,7 @@ pub(super) fn resolve_entries<'a>(
 
 /// Gives each entry its id, and finds the live entities to delete.
 pub(super) fn match_entities<'a>(
-    input: &Input<'a>,
+    input: &ComparisonInput<'a>,
     live: &RowIndex<'a>,
     entries: ResolvedEntries<'a>,
     problems: &mut Vec<EntryProblem>,
@@ -161,7 +161,7 @@ pub(super) fn match_entities<'a>(
 /// Adds a pair whose entity has to be created, and deletes the live entities that are in its way.
 fn add_creation<'a>(
     pair: Match<'a>,
-    input: &Input<'a>,
+    input: &ComparisonInput<'a>,
     live: &RowIndex<'a>,
     matches: &mut Matches<'a>,
     problems: &mut Vec<EntryProblem>,

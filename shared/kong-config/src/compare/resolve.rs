@@ -8,19 +8,19 @@
 use kctl_protocol::codes::Code;
 use uuid::Uuid;
 
-use super::Input;
+use super::ComparisonInput;
 use crate::check::check;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
-use crate::scope::{Index, ResolveError, Scope};
+use crate::scope::{ResolveError, Scope, ScopeIndex};
 
 /// An entry without problems of its own.
 #[derive(Clone, Debug)]
 pub(super) struct ResolvedEntry<'a> {
     /// The caller's number of the entry.
     pub index: usize,
-    pub entry: &'a Entry,
+    pub entry: &'a ConfigEntry,
     pub schema: &'a Schema,
     /// Ids of the objects.
     pub scope: Scope,
@@ -42,10 +42,10 @@ impl ProblemCollector {
 }
 
 pub(super) fn resolve<'a>(
-    input: &Input<'a>,
-    objects: &Index,
+    input: &ComparisonInput<'a>,
+    objects: &ScopeIndex,
     index: usize,
-    entry: &'a Entry,
+    entry: &'a ConfigEntry,
 ) -> Result<ResolvedEntry<'a>, Vec<EntryProblem>> {
     let mut report = ProblemCollector {
         entry: index,
@@ -87,7 +87,11 @@ pub(super) fn resolve<'a>(
     }
 }
 
-fn resolve_scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) -> Scope {
+fn resolve_scope(
+    entry: &ConfigEntry,
+    objects: &ScopeIndex,
+    report: &mut ProblemCollector,
+) -> Scope {
     let mut scope = Scope::default();
     for (part, text) in entry.scope.parts() {
         match objects.find(part, text) {
@@ -109,7 +113,7 @@ fn resolve_scope(entry: &Entry, objects: &Index, report: &mut ProblemCollector) 
     scope
 }
 
-fn check_scope_is_allowed(entry: &Entry, schema: &Schema, report: &mut ProblemCollector) {
+fn check_scope_is_allowed(entry: &ConfigEntry, schema: &Schema, report: &mut ProblemCollector) {
     for (part, _) in entry
         .scope
         .parts()
@@ -124,7 +128,7 @@ fn check_scope_is_allowed(entry: &Entry, schema: &Schema, report: &mut ProblemCo
     }
 }
 
-fn parse_id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
+fn parse_id(entry: &ConfigEntry, report: &mut ProblemCollector) -> Option<String> {
     let text = entry.id.as_ref()?;
     match Uuid::try_parse(text) {
         // `try_parse` also accepts other notations, which differ in length.
@@ -142,7 +146,7 @@ fn parse_id(entry: &Entry, report: &mut ProblemCollector) -> Option<String> {
     }
 }
 
-fn check_instance_name(entry: &Entry, report: &mut ProblemCollector) {
+fn check_instance_name(entry: &ConfigEntry, report: &mut ProblemCollector) {
     let is_valid_char = |c: char| c.is_ascii_alphanumeric() || ".-_~".contains(c) || !c.is_ascii();
     let Some(name) = &entry.instance_name else {
         return;
@@ -161,7 +165,7 @@ fn is_valid_tag_char(c: char) -> bool {
     is_printable && !matches!(c, ',' | '/')
 }
 
-fn check_tags(entry: &Entry, report: &mut ProblemCollector) {
+fn check_tags(entry: &ConfigEntry, report: &mut ProblemCollector) {
     for tag in entry
         .tags
         .iter()
@@ -175,7 +179,12 @@ fn check_tags(entry: &Entry, report: &mut ProblemCollector) {
 
 /// Kong rejects a plugin whose protocols exclude its route, or all routes of its service. Kong's
 /// validation endpoint misses this. Only a write fails, and only if the entity names protocols.
-fn check_protocols(entry: &Entry, scope: &Scope, objects: &Index, report: &mut ProblemCollector) {
+fn check_protocols(
+    entry: &ConfigEntry,
+    scope: &Scope,
+    objects: &ScopeIndex,
+    report: &mut ProblemCollector,
+) {
     let Some(plugin_protocols) = &entry.protocols else {
         return;
     };

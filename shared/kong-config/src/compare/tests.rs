@@ -15,7 +15,7 @@ struct Fixture {
     delete: bool,
 }
 
-fn entry(value: Value) -> Entry {
+fn entry(value: Value) -> ConfigEntry {
     serde_json::from_value(value).unwrap()
 }
 
@@ -41,14 +41,14 @@ impl Fixture {
         fixture
     }
 
-    fn compare<const N: usize>(&self, wanted: [Value; N]) -> Comparison {
+    fn compare<const N: usize>(&self, wanted: [Value; N]) -> ConfigComparison {
         let wanted = wanted.map(entry);
         let schemas = self
             .kong
             .schemas
             .iter()
             .map(|(name, json)| (name.clone(), Schema::parse(json).unwrap()));
-        compare(&Input {
+        compare(&ComparisonInput {
             wanted: wanted.iter().enumerate().collect(),
             live: &self
                 .kong
@@ -74,7 +74,7 @@ impl Fixture {
     }
 }
 
-fn actions(comparison: &Comparison) -> Vec<(Action, &str)> {
+fn actions(comparison: &ConfigComparison) -> Vec<(Action, &str)> {
     comparison
         .changes
         .iter()
@@ -339,7 +339,7 @@ fn fields_that_an_entry_cannot_describe_are_kept() {
         Schema::parse(&fixture.kong.schemas["shapes"]).unwrap(),
     )]);
     let wanted = entry(json!({"name": "shapes", "enabled": false}));
-    let comparison = compare(&Input {
+    let comparison = compare(&ComparisonInput {
         wanted: vec![(0, &wanted)],
         live: &rows
             .clone()
@@ -365,7 +365,7 @@ fn a_deletion_tells_whether_its_entity_has_a_condition() {
     for condition in [None, Some("http.method == \"GET\"")] {
         let mut row = fixture.kong.rows().remove(0);
         row["condition"] = json!(condition);
-        let comparison = compare(&Input {
+        let comparison = compare(&ComparisonInput {
             wanted: Vec::new(),
             live: &[Row::new(row).unwrap()],
             schemas: &BTreeMap::new(),

@@ -7,7 +7,7 @@ use super::config::Converter;
 use super::known::HEADER_FIELDS;
 use super::node::Node;
 use super::problem::{DeckProblems, FatalError, FileLine};
-use super::{DeckProblem, Source, read_with_roots, to_plugin_fields};
+use super::{DeckProblem, DeckSource, read_with_roots, to_plugin_fields};
 
 /// Reads the files as [`super::read`] does. All plugins move to the top, with their shared
 /// configurations filled in; other entities stay nested.
@@ -15,7 +15,7 @@ use super::{DeckProblem, Source, read_with_roots, to_plugin_fields};
 /// # Errors
 /// Those of [`super::read`], and ambiguous values in other entities.
 pub fn read_gateway(
-    files: &[Source<'_>],
+    files: &[DeckSource<'_>],
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Value, Vec<DeckProblem>> {
     // The result is written to no gateway, so it does not matter for which one the files are.

@@ -1,4 +1,4 @@
-//! Turns one plugin of a decK file into an [`Entry`], and checks the names and types of its fields.
+//! Turns one plugin of a decK file into an [`ConfigEntry`], and checks the names and types of its fields.
 //!
 //! The entry also inherits from its surroundings: the file's `select_tags`, the entity that the
 //! plugin is nested in, and the shared configuration that `_config` names.
@@ -16,7 +16,7 @@ use super::node::{Key, Kind, Node};
 use super::problem::{self, DeckProblems, FIELD_INVALID, FileLine};
 use super::scalar::{Meaning, interpret_scalar};
 use crate::scope::{ScopeKind, by_custom_id};
-use crate::{Entry, Scope};
+use crate::{ConfigEntry, Scope};
 
 /// Reads a plugin into an entry. Also returns the line of each field, for later error messages.
 /// An invalid field is added to `problems`, and reading continues without it. `budget` limits how
@@ -26,7 +26,7 @@ pub(super) fn read(
     header: &Header,
     budget: &mut Budget,
     problems: &mut DeckProblems,
-) -> (Entry, LineTree) {
+) -> (ConfigEntry, LineTree) {
     let mut reader = PluginReader::new(plugin, header);
     for (key, node) in plugin.node.entries() {
         reader.read_field(&key.text, node, problems);
@@ -46,7 +46,7 @@ pub(super) fn read(
 /// What the fields of one plugin have said so far.
 struct PluginReader<'a> {
     plugin: &'a PluginNode<'a>,
-    entry: Entry,
+    entry: ConfigEntry,
     lines: LineTree,
     /// The content of `config`.
     own_config: &'a [(Key, Node)],
@@ -56,7 +56,7 @@ struct PluginReader<'a> {
 
 impl<'a> PluginReader<'a> {
     fn new(plugin: &'a PluginNode<'a>, header: &Header) -> Self {
-        let mut entry = Entry::new(String::new(), Scope::default());
+        let mut entry = ConfigEntry::new(String::new(), Scope::default());
         let select_tags = header.selection.tags_of(plugin.node.at.file);
         entry.tags.extend(select_tags.cloned());
         Self {

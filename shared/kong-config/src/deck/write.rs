@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use self::quote::{format_block_scalar, needs_escape, quote_if_needed};
 use super::PluginRequirement;
-use crate::Entry;
+use crate::ConfigEntry;
 
 /// Longer keys need YAML's explicit form `? key`.
 const MAX_KEY: usize = 1000;
@@ -18,13 +18,13 @@ const MAX_KEY: usize = 1000;
 /// Writes entries in a stable order, all at the top level, for `_format_version` 3.0.
 ///
 /// Reading the file gives the same entries, with `select_tags` added to each.
-pub fn write(entries: &[Entry], select_tags: &BTreeSet<String>) -> String {
+pub fn write(entries: &[ConfigEntry], select_tags: &BTreeSet<String>) -> String {
     let mut out = String::from("_format_version: \"3.0\"\n");
     if !select_tags.is_empty() {
         let info = Map::from_iter([("select_tags".to_owned(), json!(select_tags))]);
         write_field(&mut out, 0, "_info", &Value::Object(info));
     }
-    let mut entries: Vec<&Entry> = entries.iter().collect();
+    let mut entries: Vec<&ConfigEntry> = entries.iter().collect();
     entries.sort_by_key(|entry| (&entry.name, &entry.scope, &entry.instance_name, &entry.id));
     let plugins = entries
         .into_iter()
@@ -72,12 +72,12 @@ pub(crate) fn format_flow(value: &Value) -> String {
 }
 
 /// An entry as decK and Kong's declarative configurations write it.
-pub fn to_plugin_fields(entry: &Entry) -> Map<String, Value> {
+pub fn to_plugin_fields(entry: &ConfigEntry) -> Map<String, Value> {
     to_fields(entry, &BTreeSet::new())
 }
 
 /// The fields in the order in which people write them; what has its default is left out.
-fn to_fields(entry: &Entry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
+fn to_fields(entry: &ConfigEntry, select_tags: &BTreeSet<String>) -> Map<String, Value> {
     let text = |text: &Option<String>| text.clone().map(Value::String);
     let tags: Vec<&String> = entry.tags.difference(select_tags).collect();
     let config = Some(entry.config.unpack()).filter(|config| !config.is_empty());

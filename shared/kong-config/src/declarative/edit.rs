@@ -19,21 +19,21 @@ use serde_json::{Map, Value};
 use self::plan::Plan;
 use super::DeclarativeError;
 use super::document::{Document, Path};
-use super::entities::{Entities, Entity};
-use super::running::{Difference, DifferenceKind};
+use super::entities::{DeclaredEntities, DeclaredEntity};
+use super::running::{DifferenceKind, FileDifference};
 use super::splice::RowChange;
 use super::whole_config::fit_row;
 use crate::compare::{TAG, has_tag};
 use crate::deck::to_plugin_fields;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::schema::Schema;
 use crate::scope::ScopeKind;
 
 /// All that kctl may change in a declarative configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Edit {
+pub struct DeclarativeEdit {
     /// The entries to write. Each replaces the row with its plugin and scope, or is added.
-    pub put: Vec<Entry>,
+    pub put: Vec<ConfigEntry>,
     /// Ids in `put` that are new. They must not replace a row that the file's owner wrote.
     pub created: BTreeSet<String>,
     /// Ids of configurations to delete.
@@ -47,13 +47,13 @@ pub struct Edit {
     pub overwrites_file: bool,
 }
 
-/// For a field such as `service`, the position of that parent in [`Entities::all`].
+/// For a field such as `service`, the position of that parent in [`DeclaredEntities::all`].
 type Parents<'a> = BTreeMap<&'a str, usize>;
 
 /// The rows of a file, by their plugin's name and their parents.
-type RowsByScope<'a> = HashMap<(Option<&'a str>, Parents<'a>), Vec<&'a Entity<'a>>>;
+type RowsByScope<'a> = HashMap<(Option<&'a str>, Parents<'a>), Vec<&'a DeclaredEntity<'a>>>;
 
-impl Edit {
+impl DeclarativeEdit {
     /// The text with these changes. Kong reads every other value of it as before.
     ///
     /// # Errors
@@ -74,7 +74,10 @@ impl Edit {
 
     /// Takes the differences between the edited file and the running Kong, and removes those that
     /// this edit causes. The remaining ones would be side effects of loading the file.
-    pub fn drop_planned_differences(&self, mut differences: Vec<Difference>) -> Vec<Difference> {
+    pub fn drop_planned_differences(
+        &self,
+        mut differences: Vec<FileDifference>,
+    ) -> Vec<FileDifference> {
         let edited_ids: BTreeSet<_> = self
             .put
             .iter()
@@ -100,7 +103,7 @@ impl Edit {
 
     /// Decides which rows to replace, add and remove.
     fn plan(&self, document: &Document) -> Result<Plan, DeclarativeError> {
-        let entities = Entities::new(&document.value);
+        let entities = DeclaredEntities::new(&document.value);
         let rows_by_scope = group_by_scope(&entities);
         let mut plan = Plan::default();
 
@@ -147,12 +150,12 @@ impl Edit {
     /// one with its id, then one that would be removed anyway, then the first.
     fn choose_row<'a>(
         &self,
-        entry: &Entry,
-        rows: &[&'a Entity<'a>],
+        entry: &ConfigEntry,
+        rows: &[&'a DeclaredEntity<'a>],
         put_ids: &BTreeSet<&String>,
-    ) -> Option<&'a Entity<'a>> {
-        let has_same_id = |row: &&Entity| row.id == entry.id;
-        let is_obsolete = |row: &&Entity| self.is_obsolete(row, put_ids);
+    ) -> Option<&'a DeclaredEntity<'a>> {
+        let has_same_id = |row: &&DeclaredEntity| row.id == entry.id;
+        let is_obsolete = |row: &&DeclaredEntity| self.is_obsolete(row, put_ids);
         let with_same_id = rows.iter().copied().find(has_same_id);
         with_same_id
             .or_else(|| rows.iter().copied().find(is_obsolete))
@@ -161,7 +164,7 @@ impl Edit {
 
     /// Whether the row must not stay as it is. That includes a row whose id is in `put`: if its
     /// entry has moved to another scope, the entry gets a new row and the old one must go.
-    fn is_obsolete(&self, row: &Entity, put_ids: &BTreeSet<&String>) -> bool {
+    fn is_obsolete(&self, row: &DeclaredEntity, put_ids: &BTreeSet<&String>) -> bool {
         let Some(id) = &row.id else { return false };
         let is_withdrawn = self.withdraw.contains_key(id) && has_tag(row.fields);
         put_ids.contains(id) || self.delete.contains(id) || is_withdrawn
@@ -169,7 +172,7 @@ impl Edit {
 
     /// Whether `entry` may overwrite a row of the same plugin and scope. A new entry must not
     /// overwrite a row that the file's owner wrote, unless this edit deletes that row anyway.
-    fn may_replace(&self, entry: &Entry, row: &Entity) -> bool {
+    fn may_replace(&self, entry: &ConfigEntry, row: &DeclaredEntity) -> bool {
         if !contains_id(&self.created, entry.id.as_ref()) {
             return true;
         }
@@ -182,7 +185,7 @@ impl Edit {
 /// Kong loads next.
 ///
 /// # Errors
-/// As [`Edit::apply`].
+/// As [`DeclarativeEdit::apply`].
 pub fn refit(
     text: &str,
     ids: &BTreeSet<String>,
@@ -190,7 +193,7 @@ pub fn refit(
 ) -> Result<String, DeclarativeError> {
     let document = Document::parse(text)?;
     let mut plan = Plan::default();
-    for row in Entities::new(&document.value).plugins() {
+    for row in DeclaredEntities::new(&document.value).plugins() {
         if contains_id(ids, row.id.as_ref()) && has_tag(row.fields) {
             let schema = row.key().and_then(|plugin_name| schemas.get(plugin_name));
             plan.replace_if_changed(row, fit_and_order_row(row.fields.clone(), schema));
@@ -203,7 +206,7 @@ fn contains_id(ids: &BTreeSet<String>, id: Option<&String>) -> bool {
     id.is_some_and(|id| ids.contains(id))
 }
 
-fn group_by_scope<'a>(entities: &'a Entities<'a>) -> RowsByScope<'a> {
+fn group_by_scope<'a>(entities: &'a DeclaredEntities<'a>) -> RowsByScope<'a> {
     let mut rows: RowsByScope<'a> = HashMap::new();
     for row in entities.plugins() {
         let plugin_name = row.key();
@@ -215,14 +218,18 @@ fn group_by_scope<'a>(entities: &'a Entities<'a>) -> RowsByScope<'a> {
 }
 
 /// The position of a parent that has no id, nor a name from which Kong would derive one.
-fn find_nameless_parent(entities: &Entities, parents: &Parents) -> Option<usize> {
+fn find_nameless_parent(entities: &DeclaredEntities, parents: &Parents) -> Option<usize> {
     parents
         .values()
         .copied()
         .find(|position| entities.all[*position].id.is_none())
 }
 
-fn foreign_row_error(document: &Document, entry: &Entry, row: &Entity) -> DeclarativeError {
+fn foreign_row_error(
+    document: &Document,
+    entry: &ConfigEntry,
+    row: &DeclaredEntity,
+) -> DeclarativeError {
     let subject = entry.scope.subject(&entry.name);
     let message = format!("the file already has {subject}, which kctl does not manage");
     let hint = "remove it there, or reload Kong and take it over with --adopt";
@@ -232,8 +239,8 @@ fn foreign_row_error(document: &Document, entry: &Entry, row: &Entity) -> Declar
 /// The entities of the file that an entry is limited to.
 fn find_parents<'a>(
     document: &Document,
-    entities: &Entities,
-    entry: &Entry,
+    entities: &DeclaredEntities,
+    entry: &ConfigEntry,
 ) -> Result<Parents<'a>, DeclarativeError> {
     let mut parents = Parents::new();
     for (part, text) in entry.scope.parts() {
@@ -253,7 +260,7 @@ fn find_parents<'a>(
 /// Points at a nameless entity of that kind if there is one, because it may be the missing parent.
 fn missing_parent_error(
     document: &Document,
-    entities: &Entities,
+    entities: &DeclaredEntities,
     part: ScopeKind,
     message: String,
 ) -> DeclarativeError {
@@ -278,8 +285,8 @@ fn missing_parent_error(
 /// Turns an entry into a row. `nested_in` is the position of the parent in whose `plugins` list
 /// the row will be; the row needs no reference to that parent. `None` means the top-level list.
 fn build_row(
-    entry: &Entry,
-    entities: &Entities,
+    entry: &ConfigEntry,
+    entities: &DeclaredEntities,
     parents: &Parents,
     nested_in: Option<usize>,
 ) -> Map<String, Value> {

@@ -1,7 +1,7 @@
 //! Flattens the entities of a declarative configuration into one list.
 //!
 //! A file can attach a route to its service by nesting or by a reference. Here both become
-//! [`Entity::parents`]. A `position` is an index into the flat list.
+//! [`DeclaredEntity::parents`]. A `position` is an index into the flat list.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,7 +17,7 @@ const NAME_FIELDS: [&str; 6] = ["prefix", "name", "username", "custom_id", "grou
 const NON_ENTITY_LISTS: [&str; 4] = ["sources", "destinations", "filters", "partials"];
 
 #[derive(Debug)]
-pub struct Entity<'a> {
+pub struct DeclaredEntity<'a> {
     /// The name of its list, such as `routes`.
     pub kind: &'a str,
     pub fields: &'a Map<String, Value>,
@@ -34,8 +34,8 @@ pub struct Entity<'a> {
 }
 
 #[derive(Debug, Default)]
-pub struct Entities<'a> {
-    pub(super) all: Vec<Entity<'a>>,
+pub struct DeclaredEntities<'a> {
+    pub(super) all: Vec<DeclaredEntity<'a>>,
     /// Maps a reference such as `("service", "billing")` to a position. An entity is listed under
     /// its name, its custom id and its id.
     index: HashMap<(&'a str, String), usize>,
@@ -43,7 +43,7 @@ pub struct Entities<'a> {
     pub(super) old_format: bool,
 }
 
-impl<'a> Entity<'a> {
+impl<'a> DeclaredEntity<'a> {
     pub(super) fn text(&self, field: &str) -> Option<&'a str> {
         self.fields.get(field)?.as_str()
     }
@@ -78,7 +78,7 @@ impl<'a> Entity<'a> {
     }
 }
 
-impl<'a> Entities<'a> {
+impl<'a> DeclaredEntities<'a> {
     pub fn new(root: &'a Value) -> Self {
         let old_format = matches!(root["_format_version"].as_str(), Some("1.1" | "2.1"));
         let mut entities = Self {
@@ -114,16 +114,16 @@ impl<'a> Entities<'a> {
         self.old_format
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Entity<'a>> {
+    pub fn iter(&self) -> impl Iterator<Item = &DeclaredEntity<'a>> {
         self.all.iter()
     }
 
-    pub fn plugins(&self) -> impl Iterator<Item = &Entity<'a>> {
+    pub fn plugins(&self) -> impl Iterator<Item = &DeclaredEntity<'a>> {
         self.iter().filter(|entity| entity.is_plugin())
     }
 
     /// The names of the service, route and consumer that a plugin is limited to, for display.
-    pub fn scope(&self, plugin: &Entity) -> Scope {
+    pub fn scope(&self, plugin: &DeclaredEntity) -> Scope {
         Scope::from_fn(|part| {
             let Some(&position) = plugin.parents.get(part.as_str()) else {
                 // The file lacks that entity, so show the reference as it is written.
@@ -161,7 +161,7 @@ impl<'a> Entities<'a> {
                 if let Some(position) = nested_in {
                     parents.insert(singular(self.all[position].kind), position);
                 }
-                let mut entity = Entity {
+                let mut entity = DeclaredEntity {
                     kind,
                     fields,
                     id: None,
@@ -179,7 +179,7 @@ impl<'a> Entities<'a> {
 
     /// Appends an entity, and indexes it under every text that can refer to it. Returns its
     /// position.
-    fn insert(&mut self, entity: Entity<'a>) -> usize {
+    fn insert(&mut self, entity: DeclaredEntity<'a>) -> usize {
         let position = self.all.len();
         let references = [
             entity.key().map(str::to_owned),
@@ -194,7 +194,7 @@ impl<'a> Entities<'a> {
     }
 
     /// The id that Kong will give the entity, if that is predictable.
-    fn id_of(&self, entity: &Entity) -> Option<String> {
+    fn id_of(&self, entity: &DeclaredEntity) -> Option<String> {
         if let Some(id) = entity.text("id") {
             return Some(id.to_ascii_lowercase());
         }
@@ -207,7 +207,7 @@ impl<'a> Entities<'a> {
 
     /// Kong derives a plugin's id from its name and from its references to a service, route or
     /// consumer, exactly as the file spells them. For a nested plugin, that is the parent's id.
-    fn predict_plugin_id(&self, plugin: &Entity) -> Option<String> {
+    fn predict_plugin_id(&self, plugin: &DeclaredEntity) -> Option<String> {
         let mut written_scope = Scope::default();
         for part in ScopeKind::ALL {
             let text = if let Some(reference) = plugin.fields.get(part.as_str()) {

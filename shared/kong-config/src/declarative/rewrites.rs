@@ -11,8 +11,8 @@ use super::DeclarativeError;
 use super::document::Document;
 use super::edit::fit_and_order_row;
 use super::edit::plan::Plan;
-use super::entities::{Entities, Entity};
-use super::running::{Difference, DifferenceKind, Schemas, describe_subject, find_difference};
+use super::entities::{DeclaredEntities, DeclaredEntity};
+use super::running::{DifferenceKind, FileDifference, Schemas, describe_subject, find_difference};
 use super::splice::RowChange;
 use crate::compare::has_tag;
 
@@ -21,7 +21,7 @@ use crate::compare::has_tag;
 pub struct Rewrite {
     /// Names its plugin and its parents.
     place: String,
-    /// As in a [`Difference`].
+    /// As in a [`FileDifference`].
     subject: String,
     /// Its `config` in the file.
     pub config: Value,
@@ -31,7 +31,7 @@ pub struct Rewrite {
 
 impl Rewrite {
     /// Whether `difference` is only about the `config` of this entity.
-    pub fn explains(&self, difference: &Difference) -> bool {
+    pub fn explains(&self, difference: &FileDifference) -> bool {
         let DifferenceKind::Changed(fields) = &difference.kind else {
             return false;
         };
@@ -50,8 +50,8 @@ pub struct LoadedConfig {
 /// routes, services and consumers: removing these again could leave a route unprotected.
 pub fn find_rewrites(
     plugin: &str,
-    file: &Entities,
-    running: &Entities,
+    file: &DeclaredEntities,
+    running: &DeclaredEntities,
     schemas: &Schemas,
 ) -> Vec<Rewrite> {
     let mut loaded_by_place = group_by_place(plugin, running);
@@ -91,7 +91,7 @@ pub fn find_rewrites(
 /// The file cannot be read, or cannot be edited without changing something else.
 pub fn revert_rewrites(text: &str, rewrites: &[Rewrite]) -> Result<String, DeclarativeError> {
     let document = Document::parse(text)?;
-    let entities = Entities::new(&document.value);
+    let entities = DeclaredEntities::new(&document.value);
     let by_place: HashMap<_, _> = rewrites
         .iter()
         .map(|rewrite| (&rewrite.place, rewrite))
@@ -118,14 +118,14 @@ pub fn revert_rewrites(text: &str, rewrites: &[Rewrite]) -> Result<String, Decla
     plan.write_into(&document)
 }
 
-fn config_of(row: &Entity) -> Value {
+fn config_of(row: &DeclaredEntity) -> Value {
     row.fields.get("config").cloned().unwrap_or_default()
 }
 
 fn group_by_place<'a>(
     plugin: &str,
-    entities: &'a Entities<'a>,
-) -> BTreeMap<String, Vec<&'a Entity<'a>>> {
+    entities: &'a DeclaredEntities<'a>,
+) -> BTreeMap<String, Vec<&'a DeclaredEntity<'a>>> {
     let mut groups: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for row in entities.plugins().filter(|row| row.key() == Some(plugin)) {
         groups
@@ -137,7 +137,7 @@ fn group_by_place<'a>(
 }
 
 /// Identifies an entity without ids, which Kong may choose anew at each load.
-fn describe_place(entities: &Entities, entity: &Entity) -> String {
+fn describe_place(entities: &DeclaredEntities, entity: &DeclaredEntity) -> String {
     let mut parts = vec![describe_subject(entities, entity)];
     if entity.is_plugin() {
         parts.extend(list_parents(entities, entity));
@@ -152,7 +152,10 @@ fn describe_place(entities: &Entities, entity: &Entity) -> String {
 }
 
 /// The places of the route, service and consumer that a plugin is limited to.
-fn list_parents(entities: &Entities, plugin: &Entity) -> impl Iterator<Item = String> {
+fn list_parents(
+    entities: &DeclaredEntities,
+    plugin: &DeclaredEntity,
+) -> impl Iterator<Item = String> {
     let parents = plugin
         .parents
         .values()
@@ -181,8 +184,8 @@ plugins:
         let running = read(LOADED).unwrap();
         find_rewrites(
             "quota",
-            &Entities::new(&file),
-            &Entities::new(&running),
+            &DeclaredEntities::new(&file),
+            &DeclaredEntities::new(&running),
             &Schemas::default(),
         )
     }

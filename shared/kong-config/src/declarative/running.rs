@@ -10,7 +10,7 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 use super::document::parse_unquoted;
-use super::entities::{Entities, Entity, singular};
+use super::entities::{DeclaredEntities, DeclaredEntity, singular};
 use super::shorthand;
 use super::whole_config;
 use crate::canonical::{build_writable, canonicalize};
@@ -46,7 +46,7 @@ pub struct Schemas {
 
 /// An entity that would change if Kong loaded the file. It shows no value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Difference {
+pub struct FileDifference {
     pub kind: DifferenceKind,
     /// For people: `route pay of service billing`.
     pub subject: String,
@@ -65,8 +65,8 @@ pub enum DifferenceKind {
     ForOtherRelease,
 }
 
-impl Difference {
-    fn new(kind: DifferenceKind, subject: &str, entity: &Entity) -> Self {
+impl FileDifference {
+    fn new(kind: DifferenceKind, subject: &str, entity: &DeclaredEntity) -> Self {
         Self {
             kind,
             subject: subject.to_owned(),
@@ -76,7 +76,7 @@ impl Difference {
     }
 }
 
-impl fmt::Display for Difference {
+impl fmt::Display for FileDifference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let subject = &self.subject;
         match &self.kind {
@@ -94,10 +94,14 @@ impl fmt::Display for Difference {
 
 /// Lists what would change if Kong loaded `file` in place of `running`. The entities that Kong
 /// would lose come first.
-pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) -> Vec<Difference> {
+pub fn find_differences(
+    file: &DeclaredEntities,
+    running: &DeclaredEntities,
+    schemas: &Schemas,
+) -> Vec<FileDifference> {
     // Ids cannot pair the entities: many are random, or depend on how a reference is written.
     let mut unpaired = group_by_subject(running);
-    let compare = |written: &Entity, loaded: &Entity| {
+    let compare = |written: &DeclaredEntity, loaded: &DeclaredEntity| {
         find_difference(written, loaded, file.old_format, schemas)
     };
     let mut differences = Vec::new();
@@ -124,13 +128,13 @@ pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) 
                 None if can_expire(written) => None,
                 None => Some(DifferenceKind::OnlyInFile),
             };
-            differences.extend(kind.map(|kind| Difference::new(kind, &subject, written)));
+            differences.extend(kind.map(|kind| FileDifference::new(kind, &subject, written)));
         }
     }
     for (subject, group) in unpaired {
         for loaded in group {
             let kind = DifferenceKind::OnlyRunning;
-            differences.push(Difference::new(kind, &subject, loaded));
+            differences.push(FileDifference::new(kind, &subject, loaded));
         }
     }
     differences.sort_by(|a, b| a.kind.cmp(&b.kind));
@@ -138,7 +142,9 @@ pub fn find_differences(file: &Entities, running: &Entities, schemas: &Schemas) 
 }
 
 /// Several entities can have one subject if they have no names.
-fn group_by_subject<'a>(entities: &'a Entities<'a>) -> BTreeMap<String, Vec<&'a Entity<'a>>> {
+fn group_by_subject<'a>(
+    entities: &'a DeclaredEntities<'a>,
+) -> BTreeMap<String, Vec<&'a DeclaredEntity<'a>>> {
     let mut groups: BTreeMap<String, Vec<_>> = BTreeMap::new();
     for entity in entities.iter() {
         if !INTERNAL_KINDS.contains(&entity.kind) {
@@ -149,7 +155,7 @@ fn group_by_subject<'a>(entities: &'a Entities<'a>) -> BTreeMap<String, Vec<&'a 
     groups
 }
 
-fn plugin_name<'a>(entity: &Entity<'a>) -> Option<&'a str> {
+fn plugin_name<'a>(entity: &DeclaredEntity<'a>) -> Option<&'a str> {
     if entity.is_plugin() {
         entity.key()
     } else {
@@ -157,13 +163,13 @@ fn plugin_name<'a>(entity: &Entity<'a>) -> Option<&'a str> {
     }
 }
 
-fn can_expire(entity: &Entity) -> bool {
+fn can_expire(entity: &DeclaredEntity) -> bool {
     entity.fields.get("ttl").is_some_and(Value::is_number)
 }
 
 /// Describes an entity by its kind, name and parents, without ids.
-pub(super) fn describe_subject(entities: &Entities, entity: &Entity) -> String {
-    let describe = |entity: &Entity| match entity.name() {
+pub(super) fn describe_subject(entities: &DeclaredEntities, entity: &DeclaredEntity) -> String {
+    let describe = |entity: &DeclaredEntity| match entity.name() {
         Some(name) => format!("{} {name}", singular(entity.kind)),
         None => format!("one of the {}", entity.kind),
     };
@@ -182,8 +188,8 @@ pub(super) fn describe_subject(entities: &Entities, entity: &Entity) -> String {
 /// Compares two entities of one subject. Returns `None` if loading `written` results in `loaded`.
 /// `old_format` is true for a file whose `_format_version` is below 3.0.
 pub(super) fn find_difference(
-    written: &Entity,
-    loaded: &Entity,
+    written: &DeclaredEntity,
+    loaded: &DeclaredEntity,
     old_format: bool,
     schemas: &Schemas,
 ) -> Option<DifferenceKind> {
@@ -230,7 +236,7 @@ pub(super) fn find_difference(
 
 /// Whether a plugin's `config` was written for another release than the loaded one.
 fn is_for_other_release(
-    plugin: &Entity,
+    plugin: &DeclaredEntity,
     config: &Map<String, Value>,
     loaded_schema: Option<&Schema>,
 ) -> bool {
@@ -249,7 +255,7 @@ fn take_config(fields: &mut Map<String, Value>) -> Map<String, Value> {
 }
 
 /// The fields without references, nested entities, comments, and those that Kong sets itself.
-fn comparable_fields(entity: &Entity) -> Map<String, Value> {
+fn comparable_fields(entity: &DeclaredEntity) -> Map<String, Value> {
     let mut fields = entity.own_fields();
     fields.retain(|key, _| {
         let is_comment = key.starts_with('_');

@@ -4,26 +4,30 @@
 //! if it has the edit's former value. A third value is a conflict, and stays.
 
 use super::settings::set_field;
-use super::{ConfigEdit, Conflict, EditKind, FieldEdit, Settings};
-use crate::Entry;
+use super::{ConfigEdit, ConfigSettings, Conflict, EditKind, FieldEdit};
+use crate::ConfigEntry;
 use crate::compare::TAG;
 use crate::schema::Schema;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Replay {
+pub struct ReplayedEdits {
     /// The configuration with all edits that have no conflict; `None` if it does not exist then.
-    pub result: Option<Entry>,
+    pub result: Option<ConfigEntry>,
     pub conflicts: Vec<Conflict>,
 }
 
 /// Makes the edits of one configuration in `live`, in their order. Idempotent.
-pub fn replay(edits: &[&ConfigEdit], live: Option<&Entry>, schema: Option<&Schema>) -> Replay {
+pub fn replay(
+    edits: &[&ConfigEdit],
+    live: Option<&ConfigEntry>,
+    schema: Option<&Schema>,
+) -> ReplayedEdits {
     // Kong may have the first edits already. Their former values would then look like conflicts.
     let done = (1..edits.len() + 1)
         .rev()
         .find(|count| edits.len() > 1 && has_result(&edits[..*count], live, schema))
         .unwrap_or(0);
-    let mut replay = Replay {
+    let mut replay = ReplayedEdits {
         result: live.cloned(),
         conflicts: Vec::new(),
     };
@@ -51,9 +55,9 @@ pub fn replay(edits: &[&ConfigEdit], live: Option<&Entry>, schema: Option<&Schem
 /// Makes the edits in `live`, and overwrites conflicting values.
 pub fn force(
     edits: &[&ConfigEdit],
-    live: Option<&Entry>,
+    live: Option<&ConfigEntry>,
     schema: Option<&Schema>,
-) -> Option<Entry> {
+) -> Option<ConfigEntry> {
     edits
         .iter()
         .fold(live.cloned(), |entry, edit| match &edit.kind {
@@ -67,7 +71,7 @@ pub fn force(
         })
 }
 
-fn has_result(edits: &[&ConfigEdit], live: Option<&Entry>, schema: Option<&Schema>) -> bool {
+fn has_result(edits: &[&ConfigEdit], live: Option<&ConfigEntry>, schema: Option<&Schema>) -> bool {
     match (force(edits, live, schema), live) {
         (Some(result), Some(live)) => compare_whole(&result, live, schema).is_empty(),
         (result, live) => result.is_none() && live.is_none(),
@@ -77,7 +81,7 @@ fn has_result(edits: &[&ConfigEdit], live: Option<&Entry>, schema: Option<&Schem
 /// The paths of the fields that conflict. The empty path means the whole configuration.
 fn find_conflicts(
     edit: &ConfigEdit,
-    live: Option<&Entry>,
+    live: Option<&ConfigEntry>,
     schema: Option<&Schema>,
 ) -> Vec<Vec<String>> {
     let whole = vec![Vec::new()];
@@ -94,7 +98,7 @@ fn find_conflicts(
             compare_whole(&edit.entry, live, schema)
         }
         (EditKind::Update(fields), Some(live)) => {
-            let settings = Settings::of(live, schema);
+            let settings = ConfigSettings::of(live, schema);
             let conflicting = fields
                 .iter()
                 .filter(|field| has_third_value(&settings, field));
@@ -103,14 +107,18 @@ fn find_conflicts(
     }
 }
 
-fn compare_whole(expected: &Entry, live: &Entry, schema: Option<&Schema>) -> Vec<Vec<String>> {
+fn compare_whole(
+    expected: &ConfigEntry,
+    live: &ConfigEntry,
+    schema: Option<&Schema>,
+) -> Vec<Vec<String>> {
     if expected.scope != live.scope {
         return vec![Vec::new()];
     }
-    Settings::of(live, schema).list_differences(&Settings::of(expected, schema))
+    ConfigSettings::of(live, schema).list_differences(&ConfigSettings::of(expected, schema))
 }
 
-fn has_third_value(live: &Settings<'_>, field: &FieldEdit) -> bool {
+fn has_third_value(live: &ConfigSettings<'_>, field: &FieldEdit) -> bool {
     let FieldEdit {
         path,
         before,
@@ -125,11 +133,11 @@ fn has_third_value(live: &Settings<'_>, field: &FieldEdit) -> bool {
 }
 
 fn update<'a>(
-    entry: &Entry,
+    entry: &ConfigEntry,
     fields: impl Iterator<Item = &'a FieldEdit>,
     schema: Option<&Schema>,
-) -> Entry {
-    let mut settings = Settings::of(entry, schema);
+) -> ConfigEntry {
+    let mut settings = ConfigSettings::of(entry, schema);
     let mut config = entry.config.unpack();
     for FieldEdit { path, after, .. } in fields {
         settings = settings.with(path, after.as_ref());
@@ -142,7 +150,7 @@ fn update<'a>(
             set_field(&mut config, rest, after.as_ref());
         }
     }
-    let mut result = settings.write_into(&Entry {
+    let mut result = settings.write_into(&ConfigEntry {
         config: config.into(),
         ..entry.clone()
     });

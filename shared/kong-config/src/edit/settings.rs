@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::FieldEdit;
-use crate::Entry;
+use crate::ConfigEntry;
 use crate::canonical::{build_writable, minimize};
 use crate::compare::{TAG, comparable_form};
 use crate::fit::carry_over;
@@ -15,13 +15,13 @@ use crate::secret::child_path;
 /// All that can change in a configuration without making it another one, except kctl's tag. With a
 /// schema, each value has one spelling, and the defaults are filled in.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Settings<'a> {
+pub struct ConfigSettings<'a> {
     values: Value,
     schema: Option<&'a Schema>,
 }
 
-impl<'a> Settings<'a> {
-    pub fn of(entry: &Entry, schema: Option<&'a Schema>) -> Self {
+impl<'a> ConfigSettings<'a> {
+    pub fn of(entry: &ConfigEntry, schema: Option<&'a Schema>) -> Self {
         let values = json!({
             "enabled": entry.enabled,
             "instance_name": entry.instance_name,
@@ -86,7 +86,7 @@ impl<'a> Settings<'a> {
 
     /// Gives `entry` these settings. A field that has its value already keeps its spelling, and a
     /// value stays if the schema lacks its field.
-    pub fn write_into(&self, entry: &Entry) -> Entry {
+    pub fn write_into(&self, entry: &ConfigEntry) -> ConfigEntry {
         let own = Self::of(entry, self.schema);
         let mut result = entry.clone();
         let is_different = |name: &str| own.values[name] != self.values[name];

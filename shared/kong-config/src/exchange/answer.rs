@@ -28,28 +28,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 
 use super::pending::LiveConfigs;
-use super::{Answer, ConfigSet, KongSnapshot, Question, misspelt, set};
+use super::{ConfigAnswer, ConfigSet, KongSnapshot, Question, misspelt, set};
 use crate::PackedJson;
-use crate::compare::{Action, Change, Comparison, Input, compare};
+use crate::compare::{Action, ComparisonInput, ConfigComparison, EntityChange, compare};
 use crate::defaults;
 use crate::edit::ConfigEdit;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::problem::EntryProblem;
-use crate::scope::Index;
+use crate::scope::ScopeIndex;
 
 impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
-    pub fn answer(mut self, kong: &KongSnapshot) -> Answer {
-        let index = Index::new(&kong.objects);
+    pub fn answer(mut self, kong: &KongSnapshot) -> ConfigAnswer {
+        let index = ScopeIndex::new(&kong.objects);
         let unwritten_ids = &self.stored.changed & &self.stored.owned;
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
 
         // A question that only lists the configurations has no request to compare.
         if let Some(listing) = &self.list {
-            return Answer {
+            return ConfigAnswer {
                 listed: listing.list_configs(&self.stored, kong, &index),
-                ..Answer::default()
+                ..ConfigAnswer::default()
             };
         }
 
@@ -65,7 +65,7 @@ impl Question {
         let has_derived_entries = is_revert || !self.request.patches.is_empty();
         let expansion = self.expand_request(&live);
 
-        let mut entries: Vec<&Entry> = self.request.entries.iter().collect();
+        let mut entries: Vec<&ConfigEntry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
         // A stored entry that Kong cannot accept now must not block a request about other entries.
         let first_stored_number = self.request.entries.len();
@@ -106,7 +106,7 @@ impl Question {
             self.show_repeated_changes(&mut comparison, unwritten);
         }
 
-        Answer {
+        ConfigAnswer {
             comparison,
             set,
             unknown_secrets: self.find_unknown_secrets(kong),
@@ -118,7 +118,7 @@ impl Question {
             } else {
                 Vec::new()
             },
-            ..Answer::default()
+            ..ConfigAnswer::default()
         }
     }
 
@@ -140,13 +140,13 @@ impl Question {
 
     /// The writes of earlier revisions that an agent is about to make, and whether it will refuse
     /// one for a conflict.
-    fn find_unwritten(&mut self, kong: &KongSnapshot) -> (Vec<Change>, bool) {
+    fn find_unwritten(&mut self, kong: &KongSnapshot) -> (Vec<EntityChange>, bool) {
         if self.stored.changed.is_empty() {
             return (Vec::new(), false);
         }
         let mut rebased = self.stored.clone();
         let conflicts = rebased.rebase(kong);
-        let (Comparison { mut changes, .. }, unusable) =
+        let (ConfigComparison { mut changes, .. }, unusable) =
             rebased.compare_with(kong, &BTreeSet::new());
         let is_place_taken = unusable.iter().any(|(position, problem)| {
             let id = rebased.entries[*position].id.as_ref();
@@ -166,7 +166,11 @@ impl Question {
 
     /// A request that repeats an unwritten revision has no edits of its own. But Kong still differs
     /// from it, so it shows those changes, and waits for them.
-    fn show_repeated_changes(&self, comparison: &mut Comparison, unwritten: Vec<Change>) {
+    fn show_repeated_changes(
+        &self,
+        comparison: &mut ConfigComparison,
+        unwritten: Vec<EntityChange>,
+    ) {
         let requested_ids = comparison.ids.range(..self.request.entries.len());
         let mut requested_ids: BTreeSet<_> = requested_ids.map(|(_, id)| id.clone()).collect();
         for change in &comparison.changes {
@@ -181,7 +185,7 @@ impl Question {
             };
             if repeated_ids.contains(&change.id) {
                 comparison.unchanged = comparison.unchanged.saturating_sub(is_entry.into());
-                comparison.changes.push(Change {
+                comparison.changes.push(EntityChange {
                     entry: None,
                     ..change
                 });
@@ -193,7 +197,7 @@ impl Question {
     ///
     /// Also forgets an entry if another tool has created an entity with its id before kctl could.
     /// That can happen because ids are derived from plugin and scope.
-    fn align_with_kong(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
+    fn align_with_kong(&mut self, kong: &KongSnapshot, index: &ScopeIndex<'_>) {
         let current_set = self.stored.align_with_kong(kong);
         // The aligned set no longer owns the ids that another tool has taken.
         let taken_ids = &self.stored.owned - &current_set.owned;
@@ -235,7 +239,7 @@ impl Question {
     }
 
     /// The stored entries that the request neither replaces nor drops.
-    fn remaining_stored_entries(&self, index: &Index<'_>) -> Vec<&Entry> {
+    fn remaining_stored_entries(&self, index: &ScopeIndex<'_>) -> Vec<&ConfigEntry> {
         let request = &self.request;
         let requested_scopes: BTreeSet<_> = request
             .entries
@@ -270,9 +274,9 @@ impl Question {
     /// Kong was changed without kctl, and this request must not revert that.
     fn retain_requested_changes(
         &self,
-        comparison: &mut Comparison,
-        entries: &[&Entry],
-        index: &Index<'_>,
+        comparison: &mut ConfigComparison,
+        entries: &[&ConfigEntry],
+        index: &ScopeIndex<'_>,
     ) {
         let requested_count = self.request.entries.len();
         let remaining_ids: BTreeSet<&str> = entries[requested_count..]
@@ -321,15 +325,16 @@ impl Question {
     }
 }
 
-impl Answer {
+impl ConfigAnswer {
     /// Adds what another node needs for the same request, because its declarative file differs.
     pub fn add_other_node(&mut self, other: Self) {
         let set = &mut self.set;
         for mut edit in other.set.edits.into_iter().flatten() {
             let other_id = edit.id().to_owned();
             // An adopted entity can have another id on each node.
-            let is_in_place =
-                |entry: &&Entry| entry.name == edit.entry.name && entry.scope == edit.entry.scope;
+            let is_in_place = |entry: &&ConfigEntry| {
+                entry.name == edit.entry.name && entry.scope == edit.entry.scope
+            };
             if let Some(entry) = set.entries.iter().find(is_in_place)
                 && edit.action() != Action::Delete
             {
@@ -372,17 +377,17 @@ impl Answer {
 ///
 /// Returns the comparison, and the problem of each skipped entry by its number.
 pub(super) fn compare_usable(
-    mut wanted: Vec<(usize, &Entry)>,
+    mut wanted: Vec<(usize, &ConfigEntry)>,
     first_skippable: usize,
     owned: &BTreeSet<String>,
     kong: &KongSnapshot,
     adopt: bool,
-) -> (Comparison, BTreeMap<usize, EntryProblem>) {
+) -> (ConfigComparison, BTreeMap<usize, EntryProblem>) {
     let mut owned = owned.clone();
     let mut skipped = BTreeMap::new();
     // Skipping an entry can cause new problems for others, so repeat until there are none.
     loop {
-        let comparison = compare(&Input {
+        let comparison = compare(&ComparisonInput {
             wanted: wanted.clone(),
             live: &kong.rows,
             schemas: &kong.schemas,
@@ -414,7 +419,7 @@ pub(super) fn compare_usable(
 /// Removes the values that the running releases have no fields for. Records the original
 /// configuration of each entry that loses values. Of two entries with one id, the later one counts.
 fn fit_entries(
-    entries: &mut [Entry],
+    entries: &mut [ConfigEntry],
     kong: &KongSnapshot,
     configs_before_fit: &mut BTreeMap<String, PackedJson>,
 ) {
@@ -429,7 +434,7 @@ fn fit_entries(
 
 /// Removes differences in tags from the comparison. Entities that kctl does not manage lack its
 /// tag, so each of them would otherwise appear as changed.
-fn ignore_tag_changes(comparison: &mut Comparison) {
+fn ignore_tag_changes(comparison: &mut ConfigComparison) {
     for change in &mut comparison.changes {
         change.fields.retain(|field| field.path != "tags");
     }
@@ -441,7 +446,7 @@ fn ignore_tag_changes(comparison: &mut Comparison) {
 /// Forgets entries whose service, route or consumer is gone. Kong deleted their entities with it.
 fn forget_orphans(
     set: &mut ConfigSet,
-    entries: &[&Entry],
+    entries: &[&ConfigEntry],
     skipped: &BTreeMap<usize, EntryProblem>,
     live: &LiveConfigs<'_>,
 ) {

@@ -14,8 +14,10 @@ use crate::PackedJson;
 use crate::canonical::{canonicalize, minimize};
 use crate::compare::{Row, named_id};
 use crate::fit::{find_losses, fit};
-use crate::schema::{Kind, Record, Schema};
-use crate::scope::{DeclaredObject, Index, Object, Objects, ResolveError, Route, ScopeKind};
+use crate::schema::{FieldKind, RecordSchema, Schema};
+use crate::scope::{
+    DeclaredObject, Object, ResolveError, ScopeIndex, ScopeKind, ScopeObjects, ScopeRoute,
+};
 use crate::secret::Secrets;
 
 /// What will have changed in Kong before a request is applied.
@@ -52,7 +54,7 @@ impl DeclaredObject {
     /// the object gets a placeholder that is derived from `reference`, such as its name.
     ///
     /// An object that decK will rename is then listed twice, so both names lead to its id.
-    fn add_to(&self, objects: &mut Objects, reference: &str) {
+    fn add_to(&self, objects: &mut ScopeObjects, reference: &str) {
         let id = match &self.id {
             Some(id) => id.to_ascii_lowercase(),
             None => named_id(self.kind.as_str(), reference),
@@ -63,7 +65,7 @@ impl DeclaredObject {
             ScopeKind::Consumer => &mut objects.consumers,
             ScopeKind::ConsumerGroup => &mut objects.consumer_groups,
             ScopeKind::Route => {
-                return objects.routes.push(Route {
+                return objects.routes.push(ScopeRoute {
                     id,
                     name,
                     service: None,
@@ -107,11 +109,11 @@ impl Assumptions {
     }
 
     /// Adds the declared objects that Kong lacks, and returns their descriptions.
-    fn add_missing_objects(&self, objects: &mut Objects) -> Vec<String> {
+    fn add_missing_objects(&self, objects: &mut ScopeObjects) -> Vec<String> {
         if self.objects.is_empty() {
             return Vec::new();
         }
-        let index = Index::new(objects);
+        let index = ScopeIndex::new(objects);
         let mut missing = BTreeMap::new();
         for object in &self.objects {
             if let Some(reference) = object.references().next()
@@ -149,7 +151,7 @@ fn replace_schema(
     fill_in_unknown_types(&mut coming.config, &running.config);
     let all_secrets = Secrets::new(Some(&coming));
 
-    let index = Index::new(&kong.objects);
+    let index = ScopeIndex::new(&kong.objects);
     let mut inherited = Vec::new();
     for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
         let mut user_values = minimize(&running, &read_config(row));
@@ -198,14 +200,16 @@ fn find_dropped_values(
 
 /// A schema that was read without Kong has no types for the fields that it takes from Kong's
 /// modules. They are most likely those of the running release.
-fn fill_in_unknown_types(coming: &mut Record, running: &Record) {
+fn fill_in_unknown_types(coming: &mut RecordSchema, running: &RecordSchema) {
     for (name, field) in &mut coming.fields {
         let Some(known) = running.fields.get(name) else {
             continue;
         };
         match (&mut field.kind, &known.kind) {
-            (Kind::Record(coming), Kind::Record(running)) => fill_in_unknown_types(coming, running),
-            (Kind::Any, _) => *field = known.clone(),
+            (FieldKind::Record(coming), FieldKind::Record(running)) => {
+                fill_in_unknown_types(coming, running)
+            }
+            (FieldKind::Any, _) => *field = known.clone(),
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
 //! The JSON form in which sets, questions and answers are sent and stored.
 
-use super::{Answer, ConfigSet, Question};
+use super::{ConfigAnswer, ConfigSet, Question};
 
 /// Generic code is compiled where it is used. These methods are not generic, so they get this
 /// crate's optimisation even if the caller is optimised for size.
@@ -24,4 +24,4 @@ macro_rules! implement_json {
     };
 }
 
-implement_json!(Answer, ConfigSet, Question);
+implement_json!(ConfigAnswer, ConfigSet, Question);

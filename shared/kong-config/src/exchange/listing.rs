@@ -1,8 +1,8 @@
 //! Lists all plugin configurations: those in Kong, and those that kctl has stored but Kong lacks.
-//! Each gets a [`State`] that tells how Kong's version compares with the stored one.
+//! Each gets a [`SyncState`] that tells how Kong's version compares with the stored one.
 //!
 //! An *entry* is a configuration as kctl stores it; a *row* or *entity* is one in Kong. A *scope*
-//! limits it to a service, route or consumer, whose names and ids the [`Index`] translates.
+//! limits it to a service, route or consumer, whose names and ids the [`ScopeIndex`] translates.
 //!
 //! A [`Listing`] holds the user's options, not the result. Its `request` describes a client's
 //! request through Kong by a scope. Of each plugin, the configuration that Kong would use for that
@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use super::{ConfigSet, KongSnapshot, ListedConfig, Listing, State};
-use crate::compare::{Input, Row, compare};
-use crate::entry::Entry;
+use super::{ConfigSet, KongSnapshot, ListedConfig, Listing, SyncState};
+use crate::compare::{ComparisonInput, Row, compare};
+use crate::entry::ConfigEntry;
 use crate::export::export;
 use crate::schema::Schema;
-use crate::scope::{Index, Scope};
+use crate::scope::{Scope, ScopeIndex};
 use crate::secret::Secrets;
 use crate::{effective, unknown_fields};
 
@@ -33,7 +33,7 @@ impl<'a> Selection<'a> {
         scope: &Scope,
         stored: &'a ConfigSet,
         kong: &'a KongSnapshot,
-        index: &Index<'_>,
+        index: &ScopeIndex<'_>,
     ) -> Self {
         let scope = index.resolve_ids(scope);
         let live_ids = kong
@@ -56,7 +56,7 @@ impl<'a> Selection<'a> {
         }
     }
 
-    fn has_entry(&self, entry: &Entry) -> bool {
+    fn has_entry(&self, entry: &ConfigEntry) -> bool {
         self.has(entry.id.as_deref().unwrap_or_default())
     }
 }
@@ -74,7 +74,7 @@ impl Listing {
         &self,
         stored: &ConfigSet,
         kong: &KongSnapshot,
-        index: &Index<'_>,
+        index: &ScopeIndex<'_>,
     ) -> Vec<ListedConfig> {
         // With `exact_scope`, the request's scope also serves as a filter.
         let selection = match &self.request {
@@ -93,7 +93,7 @@ impl Listing {
         selection: &Selection<'_>,
         stored: &ConfigSet,
         kong: &KongSnapshot,
-        index: &Index<'_>,
+        index: &ScopeIndex<'_>,
     ) -> Vec<ListedConfig> {
         let states = find_managed_states(selection, stored, kong);
         let is_effective = match &self.request {
@@ -109,7 +109,7 @@ impl Listing {
             let id = row.id.as_str();
             configs.push(ListedConfig {
                 entry,
-                state: states.get(id).copied().unwrap_or(State::Foreign),
+                state: states.get(id).copied().unwrap_or(SyncState::Foreign),
                 effective: is_effective.get(id).copied(),
                 unknown_fields: unknown_fields::select(&row.fields.unpack())
                     .keys()
@@ -140,11 +140,11 @@ impl Listing {
             let secrets = self.fields_to_mask(kong.schemas.get(&entry.name));
             let config = secrets.masked_config(entry.config.unpack());
             configs.push(ListedConfig {
-                entry: Entry {
+                entry: ConfigEntry {
                     config,
                     ..entry.clone()
                 },
-                state: State::Missing,
+                state: SyncState::Missing,
                 effective: None,
                 unknown_fields: Vec::new(),
             });
@@ -157,12 +157,12 @@ impl Listing {
         &self,
         row: &Row,
         kong: &KongSnapshot,
-        index: &Index<'_>,
-    ) -> Option<Entry> {
+        index: &ScopeIndex<'_>,
+    ) -> Option<ConfigEntry> {
         let schema = kong.schemas.get(&row.plugin);
         let secrets = self.fields_to_mask(schema);
         let entry = export(&row.fields.unpack(), schema, &secrets, index)?;
-        Some(Entry {
+        Some(ConfigEntry {
             id: Some(row.id.clone()),
             ..entry
         })
@@ -182,14 +182,14 @@ fn find_managed_states(
     selection: &Selection<'_>,
     stored: &ConfigSet,
     kong: &KongSnapshot,
-) -> HashMap<String, State> {
+) -> HashMap<String, SyncState> {
     let wanted = stored
         .entries
         .iter()
         .enumerate()
         .filter(|(_, entry)| selection.has_entry(entry) && kong.schemas.contains_key(&entry.name))
         .collect();
-    let comparison = compare(&Input {
+    let comparison = compare(&ComparisonInput {
         wanted,
         live: &kong.rows,
         schemas: &kong.schemas,
@@ -200,18 +200,18 @@ fn find_managed_states(
     });
 
     let ids = stored.ids().into_iter();
-    let mut states: HashMap<_, _> = ids.map(|id| (id, State::InSync)).collect();
+    let mut states: HashMap<_, _> = ids.map(|id| (id, SyncState::InSync)).collect();
     for change in &comparison.changes {
         // Losing only kctl's tag is no drift: decK drops it whenever it writes the configuration.
         if !change.only_adds_tag()
             && let Some(state) = states.get_mut(&change.id)
         {
-            *state = State::Drift;
+            *state = SyncState::Drift;
         }
     }
     for problem in &comparison.problems {
         if let Some(id) = &stored.entries[problem.entry].id {
-            states.insert(id.clone(), State::Invalid);
+            states.insert(id.clone(), SyncState::Invalid);
         }
     }
     states
@@ -221,7 +221,7 @@ fn find_managed_states(
 /// specific one of the same plugin overrides it.
 fn find_effective<'a>(
     kong: &'a KongSnapshot,
-    index: &Index<'_>,
+    index: &ScopeIndex<'_>,
     request: &Scope,
 ) -> HashMap<&'a str, bool> {
     let request = resolve_request(request, kong, index);
@@ -248,14 +248,18 @@ fn find_effective<'a>(
 }
 
 /// Turns the names that describe a client's request into ids.
-fn resolve_request(request: &Scope, kong: &KongSnapshot, index: &Index<'_>) -> effective::Request {
+fn resolve_request(
+    request: &Scope,
+    kong: &KongSnapshot,
+    index: &ScopeIndex<'_>,
+) -> effective::RequestScope {
     let ids = index.resolve_ids(request);
     let route = kong
         .objects
         .routes
         .iter()
         .find(|route| Some(&route.id) == ids.route.as_ref());
-    effective::Request {
+    effective::RequestScope {
         // A request on a route also belongs to that route's service.
         service: ids
             .service

@@ -5,7 +5,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spelling::did_you_mean;
 
 use super::KongSnapshot;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::problem::EntryProblem;
 use crate::scope::{Object, ScopeKind};
 
@@ -23,7 +23,7 @@ pub struct SuggestableNames {
 /// The problems refer to `entries` by position.
 pub(super) fn add_suggestions(
     problems: &mut [EntryProblem],
-    entries: &[Entry],
+    entries: &[ConfigEntry],
     kong: &KongSnapshot,
 ) {
     for problem in problems.iter_mut().take(MAX_PROBLEMS) {
@@ -33,7 +33,7 @@ pub(super) fn add_suggestions(
     }
 }
 
-fn suggest(problem: &EntryProblem, entries: &[Entry], kong: &KongSnapshot) -> Option<String> {
+fn suggest(problem: &EntryProblem, entries: &[ConfigEntry], kong: &KongSnapshot) -> Option<String> {
     let entry = entries.get(problem.entry)?;
     match problem.code {
         Code::CONFIG_PLUGIN_NOT_ENABLED => {

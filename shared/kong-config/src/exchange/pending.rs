@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ConfigSet, KongSnapshot, Listing};
-use crate::Entry;
-use crate::compare::{Action, Change, Row, RowIndex, TAG, has_tag};
-use crate::edit::{ConfigEdit, Conflict, EditKind, Settings, replay};
+use crate::ConfigEntry;
+use crate::compare::{Action, EntityChange, Row, RowIndex, TAG, has_tag};
+use crate::edit::{ConfigEdit, ConfigSettings, Conflict, EditKind, replay};
 use crate::schema::Schema;
-use crate::scope::{Index, Scope};
+use crate::scope::{Scope, ScopeIndex};
 
 /// Finds Kong's version of a configuration.
 pub(crate) struct LiveConfigs<'a> {
     pub kong: &'a KongSnapshot,
-    pub index: Index<'a>,
+    pub index: ScopeIndex<'a>,
     rows: RowIndex<'a>,
 }
 
@@ -23,7 +23,7 @@ impl<'a> LiveConfigs<'a> {
     pub fn new(kong: &'a KongSnapshot) -> Self {
         Self {
             kong,
-            index: Index::new(&kong.objects),
+            index: ScopeIndex::new(&kong.objects),
             rows: RowIndex::new(&kong.rows),
         }
     }
@@ -43,7 +43,7 @@ impl<'a> LiveConfigs<'a> {
     /// The entity with the id of `edit`, or else the one in its place. An entity that one of the
     /// `edited_ids` has is left to its own edit.
     pub fn find(&self, edit: &ConfigEdit, edited_ids: &BTreeSet<&str>) -> Option<&'a Row> {
-        let Entry { name, scope, .. } = &edit.entry;
+        let ConfigEntry { name, scope, .. } = &edit.entry;
         let own = self.by_id(edit.id()).filter(|row| row.plugin == *name);
         own.or_else(|| {
             self.by_scope(name, scope)
@@ -52,7 +52,7 @@ impl<'a> LiveConfigs<'a> {
     }
 
     /// The entity with its secrets, and with kctl's tag if it has that.
-    pub fn export(&self, row: &Row) -> Option<Entry> {
+    pub fn export(&self, row: &Row) -> Option<ConfigEntry> {
         let mut entry = Listing::UNMASKED.export_row(row, self.kong, &self.index)?;
         entry.scope = self.index.to_portable(&row.scope);
         if has_tag(&row.fields.unpack()) {
@@ -62,15 +62,15 @@ impl<'a> LiveConfigs<'a> {
     }
 
     /// The edit that `change` makes. `entry` is kctl's version of the configuration afterwards.
-    pub fn record(&self, change: &Change, entry: Option<&Entry>) -> Option<ConfigEdit> {
+    pub fn record(&self, change: &EntityChange, entry: Option<&ConfigEntry>) -> Option<ConfigEdit> {
         let row = self.by_id(&change.id);
         let (kind, mut entry) = match change.action {
             Action::Delete => (EditKind::Delete, self.export(row?)?),
             Action::Create => (EditKind::Create, entry?.clone()),
             Action::Update => {
                 let schema = self.schema(&change.plugin);
-                let before = Settings::of_entity(&row?.fields.unpack(), schema);
-                let after = Settings::of_entity(&change.body.as_ref()?.unpack(), schema);
+                let before = ConfigSettings::of_entity(&row?.fields.unpack(), schema);
+                let after = ConfigSettings::of_entity(&change.body.as_ref()?.unpack(), schema);
                 (EditKind::Update(before.diff(&after)), entry?.clone())
             }
         };
@@ -146,7 +146,7 @@ impl ConfigSet {
         }
         for entry in &mut self.entries {
             if let Some((result, schema)) = entry.id.as_deref().and_then(|id| results.get(id)) {
-                *entry = Settings::of(result, Some(schema)).write_into(entry);
+                *entry = ConfigSettings::of(result, Some(schema)).write_into(entry);
                 entry.scope.clone_from(&result.scope);
             }
         }
@@ -156,7 +156,7 @@ impl ConfigSet {
 
 impl KongSnapshot {
     /// This Kong after the `changes`.
-    pub(super) fn with_changes(&self, changes: &[Change]) -> Self {
+    pub(super) fn with_changes(&self, changes: &[EntityChange]) -> Self {
         let changed_ids: BTreeSet<_> = changes.iter().map(|change| &change.id).collect();
         let mut kong = self.clone();
         kong.rows.retain(|row| !changed_ids.contains(&row.id));

@@ -17,14 +17,14 @@ use super::KongSnapshot;
 use super::answer::compare_usable;
 use super::pending::LiveConfigs;
 use crate::PackedJson;
-use crate::compare::{Comparison, Row, has_tag};
-use crate::declarative::Edit;
+use crate::compare::{ConfigComparison, Row, has_tag};
+use crate::declarative::DeclarativeEdit;
 use crate::defaults::{self, Defaults};
 use crate::edit::ConfigEdit;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::fit::carry_over;
 use crate::problem::EntryProblem;
-use crate::scope::{Index, Scope, ScopeKind};
+use crate::scope::{Scope, ScopeIndex, ScopeKind};
 
 /// By the id of a configuration: the ids of the objects that it is limited to.
 pub type Parents = BTreeMap<String, Scope>;
@@ -32,7 +32,7 @@ pub type Parents = BTreeMap<String, Scope>;
 /// One revision of a group's configurations. Every entry has an id.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ConfigSet {
-    pub entries: Vec<Entry>,
+    pub entries: Vec<ConfigEntry>,
     /// Ids that kctl manages in Kong: those of the entries, and those of entities to delete.
     pub owned: BTreeSet<String>,
     /// Ids of the entities that differ from the last revision that Kong had. An agent writes only
@@ -45,7 +45,7 @@ pub struct ConfigSet {
     /// The entities that Kong had before kctl managed them, by id, as they were then. An undo
     /// restores them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub adopted: BTreeMap<String, Entry>,
+    pub adopted: BTreeMap<String, ConfigEntry>,
     /// The ids that each entry's objects had when it was stored. They reveal a later rename.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parents: Parents,
@@ -84,7 +84,7 @@ pub struct DeletedConfig {
 
 impl ConfigSet {
     /// Drops entries. Their entities in Kong stay as they are.
-    pub fn forget(&mut self, is_gone: impl Fn(&Entry) -> bool) {
+    pub fn forget(&mut self, is_gone: impl Fn(&ConfigEntry) -> bool) {
         for id in self
             .entries
             .extract_if(.., |entry| is_gone(entry))
@@ -117,7 +117,7 @@ impl ConfigSet {
     /// Kong. Without this step, a write could overwrite the entity of another tool.
     pub fn align_with_kong(&self, kong: &KongSnapshot) -> Self {
         let mut set = self.clone();
-        let index = Index::new(&kong.objects);
+        let index = ScopeIndex::new(&kong.objects);
         follow_renames(&mut set.entries, &self.parents, kong, &index);
         for entry in &mut set.entries {
             self.recall_unknown_fields(entry);
@@ -134,7 +134,7 @@ impl ConfigSet {
         set
     }
 
-    pub(super) fn recall_unknown_fields(&self, entry: &mut Entry) {
+    pub(super) fn recall_unknown_fields(&self, entry: &mut ConfigEntry) {
         let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
         entry.unknown_fields = saved.cloned();
     }
@@ -145,7 +145,7 @@ impl ConfigSet {
         &self,
         kong: &KongSnapshot,
         suspended: &BTreeSet<String>,
-    ) -> (Comparison, BTreeMap<usize, EntryProblem>) {
+    ) -> (ConfigComparison, BTreeMap<usize, EntryProblem>) {
         let mut entries = self.entries.clone();
         for entry in &mut entries {
             entry.fit(&kong.schemas);
@@ -169,7 +169,7 @@ impl ConfigSet {
 
     /// Recognizes adopted entities by plugin and scope, and marks their ids as owned. Without a
     /// database, such an entity can have another id on each node.
-    fn own_adopted_entities_by_scope(&mut self, kong: &KongSnapshot, index: &Index<'_>) {
+    fn own_adopted_entities_by_scope(&mut self, kong: &KongSnapshot, index: &ScopeIndex<'_>) {
         let mut adopted_scopes = BTreeSet::new();
         for entry in &self.entries {
             if entry.id.as_ref().is_some_and(|id| self.is_adopted(id)) {
@@ -187,7 +187,7 @@ impl ConfigSet {
     /// writes them. Another id alone is no drift.
     pub(crate) fn follow_adopted_ids(&mut self, live: &LiveConfigs<'_>) {
         for position in 0..self.entries.len() {
-            let Entry {
+            let ConfigEntry {
                 id, name, scope, ..
             } = &self.entries[position];
             if let Some(id) = id.clone()
@@ -214,21 +214,21 @@ impl ConfigSet {
         &self,
         kong: &KongSnapshot,
         removed_plugins: &BTreeSet<String>,
-        is_wanted: impl Fn(&Entry) -> bool,
-    ) -> Edit {
-        let index = Index::new(&kong.objects);
-        let mut edit = Edit {
+        is_wanted: impl Fn(&ConfigEntry) -> bool,
+    ) -> DeclarativeEdit {
+        let index = ScopeIndex::new(&kong.objects);
+        let mut edit = DeclarativeEdit {
             created: self.created.clone(),
             delete: &self.owned - &self.ids(),
             schemas: kong.schemas.clone(),
-            ..Edit::default()
+            ..DeclarativeEdit::default()
         };
         for entry in &self.entries {
             let Some(id) = &entry.id else { continue };
             if removed_plugins.contains(&entry.name) {
                 edit.withdraw.insert(id.clone(), entry.name.clone());
             } else if is_wanted(entry) {
-                edit.put.push(Entry {
+                edit.put.push(ConfigEntry {
                     // Use names, because without a database the ids differ from node to node.
                     scope: index.to_portable(&entry.scope),
                     ..entry.clone()
@@ -252,7 +252,7 @@ impl ConfigSet {
                 .all(|entry| by_id.get(&entry.id) == Some(&entry))
     }
 
-    /// Before a comparison, [`Entry::fit`] removes the values for which a plugin's running release
+    /// Before a comparison, [`ConfigEntry::fit`] removes the values for which a plugin's running release
     /// has no field. This puts them back from `configs_before_fit`, which is keyed by id.
     pub(super) fn carry_over(
         &mut self,
@@ -272,12 +272,12 @@ impl ConfigSet {
     }
 
     /// The entries, and the configurations that pending edits are about.
-    pub fn list_named(&self) -> impl Iterator<Item = &Entry> {
+    pub fn list_named(&self) -> impl Iterator<Item = &ConfigEntry> {
         let edited = self.list_pending().map(|edit| &edit.entry);
         self.entries.iter().chain(edited)
     }
 
-    pub(crate) fn index_by_id(&self) -> BTreeMap<&str, &Entry> {
+    pub(crate) fn index_by_id(&self) -> BTreeMap<&str, &ConfigEntry> {
         self.entries
             .iter()
             .filter_map(|entry| Some((entry.id.as_deref()?, entry)))
@@ -301,10 +301,10 @@ impl ConfigSet {
 /// 2. By the name in the entry.
 /// 3. Through the entry's entity in Kong, which is attached to it.
 pub(super) fn follow_renames(
-    entries: &mut [Entry],
+    entries: &mut [ConfigEntry],
     parents: &Parents,
     kong: &KongSnapshot,
-    index: &Index,
+    index: &ScopeIndex,
 ) {
     let rows: HashMap<_, _> = kong.rows.iter().map(|row| (&row.id, row)).collect();
     for entry in entries {
@@ -315,10 +315,10 @@ pub(super) fn follow_renames(
 }
 
 pub(super) fn follow_rename(
-    entry: &mut Entry,
+    entry: &mut ConfigEntry,
     stored_scope: Option<&Scope>,
     entity: Option<&Row>,
-    index: &Index,
+    index: &ScopeIndex,
 ) {
     for kind in ScopeKind::ALL {
         let Some(reference) = entry.scope.get(kind) else {

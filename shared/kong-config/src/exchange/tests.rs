@@ -18,11 +18,11 @@ fn kong() -> KongSnapshot {
 }
 
 /// A request to configure `p` on a route.
-fn request(route: &str) -> Request {
+fn request(route: &str) -> ConfigRequest {
     let entry = json!({"name": "p", "scope": {"route": route}, "config": {"x": 1}});
-    Request {
+    ConfigRequest {
         entries: vec![serde_json::from_value(entry).unwrap()],
-        ..Request::default()
+        ..ConfigRequest::default()
     }
 }
 
@@ -165,7 +165,7 @@ fn an_adoption_affects_requests_only_with_another_value() {
         let config = json!({"x": value_in_kong});
         kong.add_row(&json!({"id": "1", "name": "p", "route": {"id": "a"}, "config": config}));
         let question = Question {
-            request: Request {
+            request: ConfigRequest {
                 adopt: true,
                 ..request("ra")
             },
@@ -177,7 +177,7 @@ fn an_adoption_affects_requests_only_with_another_value() {
 }
 
 /// Returns the entries before a deletion, and the set after it. Another tool had added a field.
-fn delete_entity_with_unknown_field() -> (Vec<Entry>, ConfigSet) {
+fn delete_entity_with_unknown_field() -> (Vec<ConfigEntry>, ConfigSet) {
     let mut created = Question {
         request: request("ra"),
         ..Question::default()
@@ -189,9 +189,9 @@ fn delete_entity_with_unknown_field() -> (Vec<Entry>, ConfigSet) {
     let mut with_row = kong();
     with_row.add_row(&row);
 
-    let request = Request {
+    let request = ConfigRequest {
         delete: created.set.owned.clone(),
-        ..Request::default()
+        ..ConfigRequest::default()
     };
     let mut deleted = Question {
         stored: created.set.clone(),
@@ -206,10 +206,10 @@ fn delete_entity_with_unknown_field() -> (Vec<Entry>, ConfigSet) {
 #[test]
 fn the_undo_of_a_deletion_restores_unknown_fields() {
     let (entries, stored) = delete_entity_with_unknown_field();
-    let request = Request {
+    let request = ConfigRequest {
         entries,
         parents: Some(Parents::new()),
-        ..Request::default()
+        ..ConfigRequest::default()
     };
     let undo = Question {
         stored,

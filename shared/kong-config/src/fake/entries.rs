@@ -1,4 +1,4 @@
-//! Generates random plugin configurations ([`Entry`]) for the property tests. Their values follow
+//! Generates random plugin configurations ([`ConfigEntry`]) for the property tests. Their values follow
 //! the schemas in `testdata/schemas.json`. Names and values come from small pools, so that two
 //! generated sets often overlap.
 
@@ -9,19 +9,19 @@ use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use super::{named_fields, replacement_path, schema_field};
-use crate::entry::Entry;
-use crate::scope::{Id, Object, Objects, Route, Scope};
+use crate::entry::ConfigEntry;
+use crate::scope::{Id, Object, Scope, ScopeObjects, ScopeRoute};
 
 const OBJECTS: [&str; 3] = ["a", "b", "c"];
 
 /// Services, routes and consumers `a` to `c`. The id of `a` is `a-id`.
-pub(crate) fn objects() -> Objects {
+pub(crate) fn objects() -> ScopeObjects {
     let object = |name: &str| Object {
         id: format!("{name}-id"),
         name: Some(name.to_owned()),
         custom_id: None,
     };
-    let route = |name: &str| Route {
+    let route = |name: &str| ScopeRoute {
         id: format!("{name}-id"),
         name: Some(name.to_owned()),
         service: Some(Id {
@@ -29,7 +29,7 @@ pub(crate) fn objects() -> Objects {
         }),
         protocols: ["http", "https"].map(str::to_owned).into(),
     };
-    Objects {
+    ScopeObjects {
         services: OBJECTS.map(object).into(),
         routes: OBJECTS.map(route).into(),
         consumers: OBJECTS.map(object).into(),
@@ -39,7 +39,7 @@ pub(crate) fn objects() -> Objects {
 
 /// Generates entries that one Kong could have together. In two such sets, the same id or instance
 /// name often belongs to different entries.
-pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<Entry>> {
+pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<ConfigEntry>> {
     let entry = proptest::strategy::Union::new(
         schemas
             .iter()
@@ -48,7 +48,7 @@ pub(crate) fn entries(schemas: &BTreeMap<String, Value>) -> BoxedStrategy<Vec<En
     vec(entry, 0..12).prop_map(without_conflicts).boxed()
 }
 
-fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
+fn any_entry(name: String, schema: &Value) -> BoxedStrategy<ConfigEntry> {
     let config = schema_field(schema, "config");
     let tags = proptest::collection::btree_set(proptest::sample::select(&["x", "y y"][..]), 0..2);
     let id = proptest::option::of(0..8_u8);
@@ -58,7 +58,7 @@ fn any_entry(name: String, schema: &Value) -> BoxedStrategy<Entry> {
 
     (identity, any_record(config.unwrap()), enabled, tags)
         .prop_map(
-            move |((scope, id, instance), config, enabled, tags)| Entry {
+            move |((scope, id, instance), config, enabled, tags)| ConfigEntry {
                 name: name.clone(),
                 id: id.map(|id| format!("00000000-0000-4000-8000-00000000000{id}")),
                 scope,
@@ -94,7 +94,7 @@ fn any_scope(schema: &Value) -> BoxedStrategy<Scope> {
 }
 
 /// Drops repeated scopes, ids and instance names, which Kong would reject.
-fn without_conflicts(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn without_conflicts(mut entries: Vec<ConfigEntry>) -> Vec<ConfigEntry> {
     let mut scopes = BTreeSet::new();
     let mut ids = BTreeSet::new();
     let mut names = BTreeSet::new();

@@ -6,12 +6,17 @@ use serde_json::json;
 use super::*;
 
 /// A change of the entity `id`, whose scope is a service of the same name.
-fn change(id: &str, action: Action, old_name: Option<&str>, new_name: Option<&str>) -> Change {
+fn change(
+    id: &str,
+    action: Action,
+    old_name: Option<&str>,
+    new_name: Option<&str>,
+) -> EntityChange {
     let scope = Scope {
         service: Some(id.to_owned()),
         ..Scope::default()
     };
-    Change {
+    EntityChange {
         action,
         entry: None,
         id: id.to_owned(),
@@ -29,7 +34,7 @@ fn change(id: &str, action: Action, old_name: Option<&str>, new_name: Option<&st
 }
 
 /// The writes as `id=instance name`, `id-` for deletions.
-fn describe_writes(changes: &[Change]) -> String {
+fn describe_writes(changes: &[EntityChange]) -> String {
     let writes = order(changes).into_iter().map(|write| match write.body {
         None => format!("{}-", write.id),
         Some(body) => {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use kctl_protocol::proto::v1::{ConfigChange, ConfigFieldChange};
 use serde_json::Value;
 
-use crate::Entry;
+use crate::ConfigEntry;
 use crate::compare::{FieldChange, TAG, diff};
-use crate::edit::{ConfigEdit, Conflict, EditKind, FieldEdit, Settings, force, replay};
+use crate::edit::{ConfigEdit, ConfigSettings, Conflict, EditKind, FieldEdit, force, replay};
 use crate::exchange::pending::group_by_id;
-use crate::exchange::{ConfigSet, ListedConfig, Request, Revert, State};
+use crate::exchange::{ConfigRequest, ConfigSet, ListedConfig, Revert, SyncState};
 use crate::review::overlap;
 use crate::secret::{Secrets, contains_mask};
 
@@ -29,7 +29,7 @@ pub fn derive_edits(
         .collect();
     let mut edits = Vec::new();
     for id in &after.changed {
-        let mut add = |kind, entry: &Entry, set: &ConfigSet| {
+        let mut add = |kind, entry: &ConfigEntry, set: &ConfigSet| {
             edits.push(ConfigEdit {
                 kind,
                 entry: entry.clone(),
@@ -66,8 +66,8 @@ pub fn derive_edits(
 /// One scope has several spellings, with names or with ids.
 fn is_same_scope(
     id: &str,
-    old: &Entry,
-    new: &Entry,
+    old: &ConfigEntry,
+    new: &ConfigEntry,
     before: &ConfigSet,
     after: &ConfigSet,
 ) -> bool {
@@ -77,7 +77,7 @@ fn is_same_scope(
 
 /// The entity as Kong had it, if this very revision has taken it over. A set also keeps the copies
 /// from earlier revisions.
-fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Option<&'a Entry> {
+fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Option<&'a ConfigEntry> {
     let original = after.adopted.get(id)?;
     let was_managed = before.owned.contains(id) && before.adopted.get(id) == Some(original);
     (!was_managed && !after.created.contains(id)).then_some(original)
@@ -86,11 +86,11 @@ fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Optio
 /// The entries have all values, but neither defaults nor what other writers had set. The `written`
 /// fields have those, but mask secrets, and their paths are ambiguous within maps and lists.
 fn derive_fields(
-    old: &Entry,
-    new: &Entry,
+    old: &ConfigEntry,
+    new: &ConfigEntry,
     written: Option<&[ConfigFieldChange]>,
 ) -> Vec<FieldEdit> {
-    let of_entries = Settings::of(old, None).diff(&Settings::of(new, None));
+    let of_entries = ConfigSettings::of(old, None).diff(&ConfigSettings::of(new, None));
     let Some(written) = written else {
         return of_entries;
     };
@@ -145,18 +145,21 @@ pub fn list_secret_fields(edit: &ConfigEdit) -> Vec<FieldChange> {
 
 /// Makes a request of whole entries for an agent that cannot revert. `listed` is that agent's list
 /// of all configurations, with secrets. Without schemas, a default never counts as a conflict.
-pub fn expand_without_agent(revert: &Revert, listed: &[ListedConfig]) -> (Request, Vec<Conflict>) {
+pub fn expand_without_agent(
+    revert: &Revert,
+    listed: &[ListedConfig],
+) -> (ConfigRequest, Vec<Conflict>) {
     let live: BTreeMap<_, _> = listed
         .iter()
-        .filter(|listed| !matches!(listed.state, State::Foreign | State::Missing))
+        .filter(|listed| !matches!(listed.state, SyncState::Foreign | SyncState::Missing))
         .filter_map(|listed| Some((listed.entry.id.as_deref()?, &listed.entry)))
         .collect();
-    let mut request = Request::default();
+    let mut request = ConfigRequest::default();
     let mut conflicts = Vec::new();
     for (id, chain) in group_by_id(&revert.edits) {
         // A listing has neither kctl's tag nor the spelling of the edit's scope.
         let present = live.get(id).map(|live| {
-            let mut entry = Entry::clone(live);
+            let mut entry = ConfigEntry::clone(live);
             entry.scope.clone_from(&chain[0].entry.scope);
             entry.tags.insert(TAG.to_owned());
             entry
@@ -166,9 +169,9 @@ pub fn expand_without_agent(revert: &Revert, listed: &[ListedConfig]) -> (Reques
             outcome.conflicts = vec![Conflict::new(&chain[0].entry, &[])];
             outcome.result.clone_from(&present);
         }
-        let has_drifted = listed
-            .iter()
-            .any(|listed| listed.entry.id.as_deref() == Some(id) && listed.state != State::InSync);
+        let has_drifted = listed.iter().any(|listed| {
+            listed.entry.id.as_deref() == Some(id) && listed.state != SyncState::InSync
+        });
         conflicts.extend(outcome.conflicts.into_iter().map(|conflict| Conflict {
             is_from_kctl: !has_drifted,
             ..conflict

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::exchange::{Answer, KongSnapshot, Question};
+use crate::exchange::{ConfigAnswer, KongSnapshot, Question};
 use crate::patch::Patch;
 use crate::schema::Schema;
 use crate::writes::{self, Duty, Writes};
@@ -49,7 +49,7 @@ impl Gateway {
         kong
     }
 
-    fn ask(&self, request: Request) -> Answer {
+    fn ask(&self, request: ConfigRequest) -> ConfigAnswer {
         let question = Question {
             stored: self.newest.clone(),
             request,
@@ -63,7 +63,7 @@ impl Gateway {
     }
 
     /// Stores a revision without writing it.
-    fn commit(&mut self, request: Request) -> Answer {
+    fn commit(&mut self, request: ConfigRequest) -> ConfigAnswer {
         let answer = self.ask(request);
         let shown = answer.comparison.changes.iter().map(|change| ConfigChange {
             action: change.action.into(),
@@ -106,29 +106,29 @@ impl Gateway {
         writes
     }
 
-    fn change(&mut self, request: Request) -> Answer {
+    fn change(&mut self, request: ConfigRequest) -> ConfigAnswer {
         let answer = self.commit(request);
         assert_eq!(self.write().refused, BTreeMap::new());
         answer
     }
 
-    fn apply(&mut self, config: Value) -> Answer {
+    fn apply(&mut self, config: Value) -> ConfigAnswer {
         let entry = json!({"name": "key-auth", "scope": {"route": "cart"}, "config": config});
-        self.change(Request {
+        self.change(ConfigRequest {
             entries: vec![serde_json::from_value(entry).unwrap()],
-            ..Request::default()
+            ..ConfigRequest::default()
         })
     }
 
     fn delete(&mut self) {
-        self.change(Request {
+        self.change(ConfigRequest {
             delete: self.newest.ids(),
-            ..Request::default()
+            ..ConfigRequest::default()
         });
     }
 
     /// The request that undoes revision `number`, while all later ones are in effect.
-    fn request_undo(&self, number: usize, overwrites: bool) -> Request {
+    fn request_undo(&self, number: usize, overwrites: bool) -> ConfigRequest {
         let (set, _) = &self.revisions[number - 1];
         let later = self.revisions[number..].iter();
         let undone = Undone {
@@ -162,14 +162,14 @@ fn build_patch() -> Patch {
     }
 }
 
-fn request_patch(patch: Patch) -> Request {
-    Request {
+fn request_patch(patch: Patch) -> ConfigRequest {
+    ConfigRequest {
         patches: vec![patch],
-        ..Request::default()
+        ..ConfigRequest::default()
     }
 }
 
-fn set(path: &str, value: impl Into<Value>) -> Request {
+fn set(path: &str, value: impl Into<Value>) -> ConfigRequest {
     request_patch(Patch {
         values: vec![(path.to_owned(), value.into())],
         ..build_patch()
@@ -201,7 +201,7 @@ proptest! {
         for (value, is_written) in &steps {
             gateway.commit(match value {
                 Some(value) => set("a", *value),
-                None => Request { delete: gateway.newest.ids(), ..Request::default() },
+                None => ConfigRequest { delete: gateway.newest.ids(), ..ConfigRequest::default() },
             });
             if *is_written {
                 prop_assert!(gateway.write_once().refused.is_empty());
@@ -391,7 +391,7 @@ fn a_return_deletes_an_adopted_configuration_only_if_the_target_had_deleted_it()
         entities: Gateway::with_config(json!({"a": 1})).entities,
         ..Gateway::default()
     };
-    gateway.change(Request {
+    gateway.change(ConfigRequest {
         adopt: true,
         ..set("a", 2)
     });

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::{Field, Kind, Record};
+use super::{FieldKind, RecordSchema, SchemaField};
 
 /// An old name of one or more fields.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Alias {
     /// Type of the value under the old name.
-    pub field: Field,
+    pub field: SchemaField,
     pub target: AliasTarget,
 }
 
@@ -58,8 +58,12 @@ const IGNORED_SUFFIXES: [&str; 4] = [
 
 impl Alias {
     /// Parses the shorthand field `name`. `fields` are the regular fields of the same record.
-    pub(super) fn parse(name: &str, definition: &Value, fields: &BTreeMap<String, Field>) -> Self {
-        let record = Record {
+    pub(super) fn parse(
+        name: &str,
+        definition: &Value,
+        fields: &BTreeMap<String, SchemaField>,
+    ) -> Self {
+        let record = RecordSchema {
             fields: fields.clone(),
             aliases: BTreeMap::new(),
         };
@@ -72,18 +76,18 @@ impl Alias {
             AliasTarget::Unknown
         };
         Self {
-            field: Field::parse(definition),
+            field: SchemaField::parse(definition),
             target,
         }
     }
 
     /// Translates a value of the old name for the field `new` at `path`, as Kong's functions do.
-    pub fn translate(&self, value: &Value, path: &[String], new: &Field) -> Value {
+    pub fn translate(&self, value: &Value, path: &[String], new: &SchemaField) -> Value {
         let new_name = path.last().map_or("", String::as_str);
         match (value, &new.kind, new_name) {
             // A list of `host:port` strings has become a list of records.
-            (Value::Array(list), Kind::Array(element), _) => match &element.kind {
-                Kind::Record(record) => list
+            (Value::Array(list), FieldKind::Array(element), _) => match &element.kind {
+                FieldKind::Record(record) => list
                     .iter()
                     .map(|value| split_address(value, record))
                     .collect(),
@@ -105,7 +109,7 @@ impl Alias {
 }
 
 /// The fields that replaced the old `name`, according to the first source that names any.
-fn find_new_paths(name: &str, definition: &Value, record: &Record) -> Vec<Vec<String>> {
+fn find_new_paths(name: &str, definition: &Value, record: &RecordSchema) -> Vec<Vec<String>> {
     let deprecation = &definition["deprecation"];
     let replacements = deprecation["replaced_with"]
         .as_array()
@@ -130,7 +134,7 @@ fn find_new_paths(name: &str, definition: &Value, record: &Record) -> Vec<Vec<St
 
 /// `"host:port"` as a record. Enterprise's `redis.sentinel_addresses` and `redis.cluster_addresses`
 /// became lists of records; one names the first field `host`, the other `ip`.
-fn split_address(value: &Value, record: &Record) -> Value {
+fn split_address(value: &Value, record: &RecordSchema) -> Value {
     let Some((host, port)) = value.as_str().and_then(|text| text.rsplit_once(':')) else {
         return value.clone();
     };
@@ -162,7 +166,7 @@ fn parse_path(value: Option<&Value>) -> Option<Vec<String>> {
 
 /// The fields of `record` that a message like "config.endpoint is deprecated, please use
 /// config.traces_endpoint instead" recommends.
-fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
+fn find_paths_in_message(message: &str, record: &RecordSchema) -> Vec<Vec<String>> {
     let Some((_, advice)) = message.split_once(" use ") else {
         return Vec::new();
     };
@@ -174,7 +178,7 @@ fn find_paths_in_message(message: &str, record: &Record) -> Vec<Vec<String>> {
 
 /// Finds the field of `record` that a word such as `config.redis.host` names. The record may be
 /// nested in `config`, so this tries `config.redis.host`, then `redis.host`, then `host`.
-fn find_field_path(word: &str, record: &Record) -> Option<Vec<String>> {
+fn find_field_path(word: &str, record: &RecordSchema) -> Option<Vec<String>> {
     let mut path: Vec<String> = word
         .trim_matches('.')
         .split('.')

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-fn record(config: Value) -> Record {
+fn record(config: Value) -> RecordSchema {
     Schema::parse(&json!({"fields": [{"config": config}]}))
         .unwrap()
         .config
@@ -40,12 +40,14 @@ fn types_defaults_and_flags_are_parsed() {
     let key_names = &schema.config.fields["key_names"];
     assert!(key_names.required);
     assert_eq!(key_names.default, Some(json!(["apikey"])));
-    assert!(matches!(&key_names.kind, Kind::Array(element) if element.kind == Kind::String));
+    assert!(
+        matches!(&key_names.kind, FieldKind::Array(element) if element.kind == FieldKind::String)
+    );
     assert_eq!(
         schema.config.fields["anonymous"],
-        Field {
-            kind: Kind::String,
-            ..Field::default()
+        SchemaField {
+            kind: FieldKind::String,
+            ..SchemaField::default()
         }
     );
 }

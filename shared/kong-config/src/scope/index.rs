@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::{CUSTOM_ID, Object, Objects, Route, Scope, ScopeKind, by_custom_id};
+use super::{CUSTOM_ID, Object, Scope, ScopeKind, ScopeObjects, ScopeRoute, by_custom_id};
 
 /// Finds objects by id and name.
 #[derive(Debug)]
-pub struct Index<'a> {
+pub struct ScopeIndex<'a> {
     names_by_kind: BTreeMap<ScopeKind, NameIndex<'a>>,
     /// Consumers, with their custom ids as names.
     custom_ids: NameIndex<'a>,
-    routes: HashMap<&'a str, &'a Route>,
+    routes: HashMap<&'a str, &'a ScopeRoute>,
     /// The protocols of all routes of each service.
     protocols_by_service: HashMap<&'a str, BTreeSet<&'a str>>,
 }
@@ -34,8 +34,8 @@ pub enum ResolveError {
     Ambiguous(Vec<String>),
 }
 
-impl<'a> Index<'a> {
-    pub fn new(objects: &'a Objects) -> Self {
+impl<'a> ScopeIndex<'a> {
+    pub fn new(objects: &'a ScopeObjects) -> Self {
         let names = |list: &'a [Object]| {
             NameIndex::new(
                 list.iter()
@@ -138,7 +138,7 @@ impl<'a> Index<'a> {
     }
 }
 
-fn collect_protocols_by_service(routes: &[Route]) -> HashMap<&str, BTreeSet<&str>> {
+fn collect_protocols_by_service(routes: &[ScopeRoute]) -> HashMap<&str, BTreeSet<&str>> {
     let mut protocols: HashMap<&str, BTreeSet<&str>> = HashMap::new();
     for route in routes {
         if let Some(service) = &route.service {
@@ -191,7 +191,7 @@ mod tests {
     const ROUTE_ID: &str = "90f2a524-66a2-4ceb-93ea-c05dac1375b1";
     const BOB_ID: &str = "ff881140-69f6-4ad7-b5d5-c200d8cb7f46";
 
-    fn objects() -> Objects {
+    fn objects() -> ScopeObjects {
         // Rows of Kong 3.9.1, shortened.
         serde_json::from_value(json!({
             "services": [
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_reference_is_a_name_or_an_id() {
         let objects = objects();
-        let index = Index::new(&objects);
+        let index = ScopeIndex::new(&objects);
         assert_eq!(index.find(ScopeKind::Service, "s1"), Ok(SERVICE_ID));
         assert_eq!(
             index.find(ScopeKind::Service, &SERVICE_ID.to_uppercase()),
@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn a_name_that_is_the_id_of_another_object_is_ambiguous() {
         let objects = objects();
-        let matches = Index::new(&objects).find(ScopeKind::Consumer, BOB_ID);
+        let matches = ScopeIndex::new(&objects).find(ScopeKind::Consumer, BOB_ID);
         assert!(matches!(matches, Err(ResolveError::Ambiguous(ids)) if ids.len() == 2));
     }
 
     #[test]
     fn the_protocols_are_those_of_the_route_or_of_all_routes_of_the_service() {
         let objects = objects();
-        let index = Index::new(&objects);
+        let index = ScopeIndex::new(&objects);
         let scope = |kind, id: &str| {
             let mut scope = Scope::default();
             scope.set(kind, Some(id.to_owned()));

@@ -7,11 +7,11 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::configs::Drift;
 use kctl_protocol::plural;
 
-use crate::compare::{Action, Change};
+use crate::compare::{Action, EntityChange};
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, DeletedConfig};
-use crate::scope::Route;
-use crate::{Entry, Scope};
+use crate::scope::ScopeRoute;
+use crate::{ConfigEntry, Scope};
 
 /// A schema does not say what a plugin is for, so its name has to: `key-auth`, `oauth2`,
 /// `openid-connect`.
@@ -29,7 +29,7 @@ pub enum Tense {
 }
 
 /// Describes a difference without any value, because values can be secret.
-pub fn describe(change: &Change, tense: Tense) -> String {
+pub fn describe(change: &EntityChange, tense: Tense) -> String {
     let [missing, left_over, differs] = match tense {
         Tense::Present => ["is missing in Kong", "is left over in Kong", "differs in"],
         Tense::Past => ["was missing", "was left over", "differed in"],
@@ -46,7 +46,7 @@ pub fn describe(change: &Change, tense: Tense) -> String {
 }
 
 /// Deeper parts of a path can be keys of a map, which are values.
-fn list_outer_fields(change: &Change) -> BTreeSet<String> {
+fn list_outer_fields(change: &EntityChange) -> BTreeSet<String> {
     let fields = change.fields.iter().filter(|field| !field.only_adds_tag());
     fields
         .map(|field| Vec::from_iter(field.path.split('.').take(2)).join("."))
@@ -71,7 +71,7 @@ impl<'a> Findings<'a> {
         }
     }
 
-    pub fn add_change(&mut self, change: &Change) {
+    pub fn add_change(&mut self, change: &EntityChange) {
         let mut drift = self.build(
             &change.plugin,
             &change.names,
@@ -88,7 +88,7 @@ impl<'a> Findings<'a> {
     }
 
     /// Adds an entry that Kong cannot have as it is, for the reason `code`.
-    pub fn add_unusable(&mut self, entry: &Entry, code: &Code, text: String) {
+    pub fn add_unusable(&mut self, entry: &ConfigEntry, code: &Code, text: String) {
         let index = &self.live.index;
         let names = index.to_portable(&index.resolve_ids(&entry.scope));
         let mut drift = self.build(&entry.name, &names, text);
@@ -130,7 +130,7 @@ impl<'a> Findings<'a> {
             .filter(|row| row.fields.to_value()["enabled"] != false)
             .map(|row| &row.scope)
             .collect();
-        let mut open_routes: Vec<&Route> = self.live.kong.objects.routes.iter().collect();
+        let mut open_routes: Vec<&ScopeRoute> = self.live.kong.objects.routes.iter().collect();
         open_routes.retain(|route| !guarded.iter().any(|scope| covers(scope, route)));
 
         for (drift, id) in self.drift.iter_mut().zip(&self.ids) {
@@ -180,7 +180,7 @@ fn is_authentication(plugin: &str) -> bool {
 }
 
 /// Whether a configuration with these ids runs for every request on the route.
-fn covers(scope: &Scope, route: &Route) -> bool {
+fn covers(scope: &Scope, route: &ScopeRoute) -> bool {
     let service = route.service.as_ref().map(|service| &service.id);
     scope.consumer.is_none()
         && scope.consumer_group.is_none()

@@ -4,7 +4,7 @@
 //!
 //! Comments in the test files say `# kept`; every one of them must survive an edit.
 
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::DeclarativeEdit;
 use proptest::prelude::*;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -14,18 +14,18 @@ use super::cases;
 const ID: &str = "00000000-0000-4000-8000-000000000001";
 
 /// An edit that configures the plugin `name` with the id [`ID`] and the one value `note`.
-fn put(name: &str, scope: Value, note: &str) -> Edit {
+fn put(name: &str, scope: Value, note: &str) -> DeclarativeEdit {
     let entry = json!({"name": name, "id": ID, "scope": scope, "config": {"note": note}});
-    Edit {
+    DeclarativeEdit {
         put: vec![serde_json::from_value(entry).unwrap()],
-        ..Edit::default()
+        ..DeclarativeEdit::default()
     }
 }
 
-fn delete() -> Edit {
-    Edit {
+fn delete() -> DeclarativeEdit {
+    DeclarativeEdit {
         delete: [ID.to_owned()].into(),
-        ..Edit::default()
+        ..DeclarativeEdit::default()
     }
 }
 
@@ -67,7 +67,7 @@ fn extract_rows(entity: &mut Value, plugin: &str, rows: &mut Vec<Value>) {
 }
 
 /// Applies the edit and deletes its entry again. Returns the text in between.
-fn assert_edit_round_trips(text: &str, edit: &Edit) -> String {
+fn assert_edit_round_trips(text: &str, edit: &DeclarativeEdit) -> String {
     let entry = &edit.put[0];
     let (other_values, _) = split_off_plugin(text, &entry.name);
 
@@ -184,7 +184,7 @@ fn a_row_with_kctls_tag_but_another_id_is_not_overwritten() {
     assert_edit_round_trips(text, &put("stamp", json!({}), "x"));
 
     // Creating `acl` collides with the existing row, which the error names by its line.
-    let create = Edit {
+    let create = DeclarativeEdit {
         created: [ID.to_owned()].into(),
         ..put("acl", json!({}), "x")
     };

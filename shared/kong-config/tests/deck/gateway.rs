@@ -1,6 +1,6 @@
 //! Reading all entities of several files as one gateway.
 
-use kctl_kong_config::deck::{Source, read_gateway};
+use kctl_kong_config::deck::{DeckSource, read_gateway};
 use serde_json::json;
 
 const SHOP: &str = r#"
@@ -21,7 +21,7 @@ services:
 
 #[test]
 fn files_merge_into_one_document_with_the_plugins_at_the_top() {
-    let files = [("shop", SHOP), ("docs", DOCS)].map(|(name, text)| Source {
+    let files = [("shop", SHOP), ("docs", DOCS)].map(|(name, text)| DeckSource {
         name,
         bytes: text.as_bytes(),
     });

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kctl_kong_config::deck::{DeckContents, DeckProblem, Source, read};
+use kctl_kong_config::deck::{DeckContents, DeckProblem, DeckSource, read};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -14,7 +14,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(60);
 
 fn read_within_time_limit(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
     let start = Instant::now();
-    let result = read(&[Source { name: "f", bytes }], &env);
+    let result = read(&[DeckSource { name: "f", bytes }], &env);
     let beginning = String::from_utf8_lossy(&bytes[..bytes.len().min(40)]);
     assert!(
         start.elapsed() < TIME_LIMIT,

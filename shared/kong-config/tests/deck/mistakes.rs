@@ -1,6 +1,6 @@
 //! Tests the code, line and message with which invalid decK files are rejected.
 
-use kctl_kong_config::deck::{Source, read};
+use kctl_kong_config::deck::{DeckSource, read};
 
 use super::{env, problem_lines, read_all, read_one, read_plugins};
 
@@ -192,7 +192,7 @@ fn kctls_own_extension_is_strict() {
 
 #[test]
 fn other_encodings_are_rejected_with_the_line() {
-    let source = Source {
+    let source = DeckSource {
         name: "latin1.yml",
         bytes: b"_format_version: \"3.0\"\n# caf\xe9\n",
     };

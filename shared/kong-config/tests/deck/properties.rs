@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::deck::{Source, read, write};
-use kctl_kong_config::{Entry, PackedJson, Scope};
+use kctl_kong_config::deck::{DeckSource, read, write};
+use kctl_kong_config::{ConfigEntry, PackedJson, Scope};
 use proptest::collection::{btree_set, vec};
 use proptest::option::of as optional;
 use proptest::prelude::*;
@@ -132,12 +132,12 @@ prop_compose! {
         protocols in optional(btree_set(any_name(), 0..3)),
         tags in btree_set(any_tag(), 0..3),
         ordering in optional(any_map()),
-    ) -> Entry {
+    ) -> ConfigEntry {
         let (service, route, consumer, consumer_group) = scope;
         let scope = Scope { service, route, consumer, consumer_group };
         let ordering = ordering.map(Value::Object);
         let config = PackedJson::from(config);
-        Entry {
+        ConfigEntry {
             name, id, scope, instance_name, config, enabled, protocols, tags, ordering,
             unknown_fields: None,
         }
@@ -145,7 +145,7 @@ prop_compose! {
 }
 
 /// Entries with different scopes, as Kong requires, each with the tags that select them.
-fn any_entries() -> impl Strategy<Value = (Vec<Entry>, BTreeSet<String>)> {
+fn any_entries() -> impl Strategy<Value = (Vec<ConfigEntry>, BTreeSet<String>)> {
     (vec(any_entry(), 0..5), btree_set(any_tag(), 0..3)).prop_map(|(mut entries, select_tags)| {
         let mut scopes = BTreeSet::new();
         entries.retain(|entry| scopes.insert((entry.name.clone(), entry.scope.clone())));
@@ -156,7 +156,7 @@ fn any_entries() -> impl Strategy<Value = (Vec<Entry>, BTreeSet<String>)> {
     })
 }
 
-fn sorted(mut entries: Vec<Entry>) -> Vec<Entry> {
+fn sorted(mut entries: Vec<ConfigEntry>) -> Vec<ConfigEntry> {
     entries.sort_by(|a, b| (&a.name, &a.scope).cmp(&(&b.name, &b.scope)));
     entries
 }
@@ -167,9 +167,9 @@ proptest! {
     #[test]
     fn reading_what_was_written_gives_the_same((entries, select_tags) in any_entries()) {
         let text = write(&entries, &select_tags);
-        let file = read(&[Source { name: "f", bytes: text.as_bytes() }], &|_| None);
+        let file = read(&[DeckSource { name: "f", bytes: text.as_bytes() }], &|_| None);
         let file = file.map_err(|problems| TestCaseError::fail(format!("{problems:#?}\n{text}")))?;
-        let read_back: Vec<Entry> = file.entries.into_iter().map(|located| located.entry).collect();
+        let read_back: Vec<ConfigEntry> = file.entries.into_iter().map(|located| located.entry).collect();
         prop_assert_eq!(sorted(read_back), sorted(entries), "{}", text);
         prop_assert_eq!(file.select_tags, select_tags);
     }
@@ -188,7 +188,7 @@ proptest! {
     /// decK and Kong use libyaml, or a translation of it, and serde_norway does too.
     #[test]
     fn libyaml_reads_what_was_written(config in any_map()) {
-        let entry = Entry {
+        let entry = ConfigEntry {
             name: "x".to_owned(),
             id: None,
             scope: Scope::default(),

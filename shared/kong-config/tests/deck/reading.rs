@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
-use kctl_kong_config::deck::{DeckContents, Source, read};
+use kctl_kong_config::deck::{DeckContents, DeckSource, read};
 use serde_json::{Value, json};
 
 use super::{env, read_all, read_one, read_plugins};
@@ -275,7 +275,7 @@ fn a_file_means_the_same_however_it_was_saved() {
             .into_bytes(),
     ] {
         let file = read(
-            &[Source {
+            &[DeckSource {
                 name: "kong.yml",
                 bytes: &bytes,
             }],

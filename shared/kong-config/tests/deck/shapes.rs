@@ -1,7 +1,7 @@
 //! Tests less common input: files of several teams, alternative spellings, and repeated long text.
 
 use kctl_kong_config::deck::DeckContents;
-use kctl_kong_config::declarative::{self, Entities, Schemas, find_differences};
+use kctl_kong_config::declarative::{self, DeclaredEntities, Schemas, find_differences};
 
 use super::{problem_lines, read_all, read_one, read_plugins};
 
@@ -135,8 +135,8 @@ basicauth_credentials: [{consumer: c, password: c3a0759193588607186ad63edccccbc6
     let describe_differences = |file: &str| {
         let [file, running] = [file, running].map(|text| declarative::read(text).unwrap());
         let differences = find_differences(
-            &Entities::new(&file),
-            &Entities::new(&running),
+            &DeclaredEntities::new(&file),
+            &DeclaredEntities::new(&running),
             &Schemas::default(),
         );
         differences

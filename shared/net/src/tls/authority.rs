@@ -19,7 +19,7 @@ mod restrictions;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use kctl_protocol::certificate::{Holder, Subject};
+use kctl_protocol::certificate::{CertificateHolder, CertificateSubject};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use rcgen::{
@@ -194,7 +194,7 @@ impl Authority {
     fn issue_test_chain(&self, hosts: &[&str]) -> Result<Vec<CertificateDer<'static>>, Fault> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid)?;
         parse_pem(&self.certify(
-            &Subject::Member(0).into(),
+            &CertificateSubject::Member(0).into(),
             &key,
             hosts,
             CERTIFICATE_LIFETIME,
@@ -223,7 +223,7 @@ impl Authority {
     /// `CERTIFICATE_INVALID`.
     pub fn issue(
         &self,
-        holder: &Holder,
+        holder: &CertificateHolder,
         request: &[u8],
         hosts: &[String],
         lifetime: Duration,
@@ -231,12 +231,12 @@ impl Authority {
         let request =
             CertificateSigningRequestParams::from_der(&request.into()).map_err(invalid)?;
         let hosts = match holder.subject {
-            Subject::Member(_) => {
+            CertificateSubject::Member(_) => {
                 let mut hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
                 hosts.push(MEMBER_DNS_NAME);
                 self.permitted_hosts(hosts)?
             }
-            Subject::Node(_) => Vec::new(),
+            CertificateSubject::Node(_) => Vec::new(),
         };
         self.certify(holder, &request.public_key, &hosts, lifetime)
     }
@@ -244,12 +244,12 @@ impl Authority {
     /// Signs a certificate for `key`, and returns the whole chain that its holder presents.
     fn certify(
         &self,
-        holder: &Holder,
+        holder: &CertificateHolder,
         key: &impl PublicKeyData,
         hosts: &[&str],
         lifetime: Duration,
     ) -> Result<String, Fault> {
-        let Holder {
+        let CertificateHolder {
             subject,
             installation,
         } = holder;
@@ -261,7 +261,7 @@ impl Authority {
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Subject::Member(_) = subject {
+        if let CertificateSubject::Member(_) = subject {
             params
                 .extended_key_usages
                 .push(ExtendedKeyUsagePurpose::ServerAuth);
@@ -322,7 +322,7 @@ mod tests {
             let (key, request) = new_key().unwrap();
             let chain = authorities[0]
                 .issue(
-                    &Subject::Member(1).into(),
+                    &CertificateSubject::Member(1).into(),
                     &request,
                     &[],
                     CERTIFICATE_LIFETIME,

@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::auth_service_client::AuthServiceClient;
@@ -55,7 +55,7 @@ pub fn join_token(configured: Option<&str>) -> Result<Option<Token>, Fault> {
 pub async fn request_certificate(
     network: Arc<dyn Network>,
     token: &Token,
-    subject: &Subject,
+    subject: &CertificateSubject,
     hosts: Vec<String>,
     nonce: String,
 ) -> Result<Material, Fault> {
@@ -91,7 +91,7 @@ pub async fn request_certificate(
 async fn ask_until_issued(
     dialer: &Dialer,
     member_urls: &[String],
-    subject: &Subject,
+    subject: &CertificateSubject,
     request: &CertifyRequest,
 ) -> Result<Certificate, Fault> {
     let mut members = member_urls.iter().cycle();

@@ -11,7 +11,7 @@ mod loaded;
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use kctl_protocol::certificate::{CertificateReport, Holder, Validity};
+use kctl_protocol::certificate::{CertificateHolder, CertificateReport, Validity};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::time::Timestamp;
@@ -102,7 +102,7 @@ impl Keys {
     }
 
     /// Whom this process's certificate identifies.
-    pub fn holder(&self) -> Option<Holder> {
+    pub fn holder(&self) -> Option<CertificateHolder> {
         let chain = parse_pem(&self.loaded().material.chain).ok()?;
         parse_holder(chain.first()?).ok()
     }

@@ -2,7 +2,7 @@
 //!
 //! An expired certificate is told apart from an invalid one, because a node may still renew it.
 
-use kctl_protocol::certificate::Holder;
+use kctl_protocol::certificate::CertificateHolder;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::time::Timestamp;
@@ -17,7 +17,7 @@ use super::{invalid, parse, parse_holder, validity};
 /// A certificate of one of the cluster's authorities, whose key the client owns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedCertificate {
-    pub holder: Holder,
+    pub holder: CertificateHolder,
     /// The [`super::fingerprint`] of its chain. The client chooses the chain, so this shows the
     /// progress of a rotation and grants nothing.
     pub authority: Digest,

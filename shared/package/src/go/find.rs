@@ -23,7 +23,7 @@ use super::file_name::stem;
 use super::source::GoFiles;
 use super::{Dump, ServerOptions};
 use crate::error::{parse_plugin_name, quote_name, quote_names};
-use crate::format::Format;
+use crate::format::ExecutableFormat;
 use crate::package::Package;
 use crate::path::full_path;
 use crate::source::MAX_LEFT_OUT;
@@ -159,7 +159,7 @@ impl GoFiles {
     fn group_by_plugin(&self) -> BTreeMap<&str, Vec<(Architecture, &String)>> {
         let mut plugins: BTreeMap<&str, Vec<(Architecture, &String)>> = BTreeMap::new();
         for (path, bytes) in &self.files {
-            if let Some(Format::Linux(architecture)) = Format::of(bytes) {
+            if let Some(ExecutableFormat::Linux(architecture)) = ExecutableFormat::of(bytes) {
                 plugins
                     .entry(stem(path))
                     .or_default()

@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use super::program::{Kind, Node, NodeId, Program};
+use super::program::{NodeId, Program, SyntaxKind, SyntaxNode};
 
 /// Bytes of a constant: a file may double one with each line, and no name or version is this long.
 pub(super) const MAX_CONSTANT: usize = 256;
@@ -29,20 +29,20 @@ impl Constants {
     }
 
     fn evaluate(&self, program: &Program<'_>, node: NodeId) -> Option<Rc<str>> {
-        let Node { kind, context, .. } = &program.nodes[node];
+        let SyntaxNode { kind, context, .. } = &program.nodes[node];
         match *kind {
-            Kind::Text(ref text) if text.len() <= MAX_CONSTANT => Some(text.as_str().into()),
-            Kind::Concat(ref parts) => self.join(parts),
-            Kind::LocalUse { .. } | Kind::Global { .. } => {
+            SyntaxKind::Text(ref text) if text.len() <= MAX_CONSTANT => Some(text.as_str().into()),
+            SyntaxKind::Concat(ref parts) => self.join(parts),
+            SyntaxKind::LocalUse { .. } | SyntaxKind::Global { .. } => {
                 self.0[program.last_assignment(node)?].clone()
             }
             // After `if debug then version = version .. "-dev" end`, either value is possible.
-            Kind::Assignment { target, value, .. }
+            SyntaxKind::Assignment { target, value, .. }
                 if context.is_in_if && extends_variable(program, target, value) =>
             {
                 None
             }
-            Kind::Assignment { value, .. } => self.0[value].clone(),
+            SyntaxKind::Assignment { value, .. } => self.0[value].clone(),
             _ => None,
         }
     }
@@ -61,7 +61,7 @@ impl Constants {
 
 fn extends_variable(program: &Program<'_>, target: NodeId, value: NodeId) -> bool {
     match (program.variable(target), program.kind(value)) {
-        (Some(variable), Kind::Concat(parts)) => parts
+        (Some(variable), SyntaxKind::Concat(parts)) => parts
             .iter()
             .any(|part| program.variable(*part) == Some(variable)),
         _ => false,

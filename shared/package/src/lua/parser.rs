@@ -8,8 +8,8 @@ mod expressions;
 mod statements;
 mod variables;
 
-use super::program::{Access, Context, Form, Kind, Node, NodeId, Program};
-use super::tokens::{KEYWORDS, Span, Token, tokenize};
+use super::program::{Form, NameUse, NodeId, Program, SyntaxContext, SyntaxKind, SyntaxNode};
+use super::tokens::{KEYWORDS, LuaToken, TokenSpan, tokenize};
 use variables::Variables;
 
 /// Limit for nested blocks and expressions. LuaJIT has the same.
@@ -49,7 +49,7 @@ pub fn add_file<'a>(program: &mut Program<'a>, file: &'a str, source: &'a [u8]) 
         texts,
         at: 0,
         depth: 0,
-        context: Context::default(),
+        context: SyntaxContext::default(),
         variables: Variables::default(),
         syntax: Syntax::Understood,
     };
@@ -60,8 +60,8 @@ pub fn add_file<'a>(program: &mut Program<'a>, file: &'a str, source: &'a [u8]) 
 struct Parser<'a, 'p> {
     program: &'p mut Program<'a>,
     file: &'a str,
-    tokens: Vec<Token<'a>>,
-    spans: Vec<Span>,
+    tokens: Vec<LuaToken<'a>>,
+    spans: Vec<TokenSpan>,
     /// Each token as in the source, so a string has its quotes.
     texts: Vec<&'a str>,
     /// The index of the next token.
@@ -69,7 +69,7 @@ struct Parser<'a, 'p> {
     /// The number of open blocks and expressions.
     depth: usize,
     /// Where the next node is: in which function, and whether in an `if` or a table.
-    context: Context,
+    context: SyntaxContext,
     variables: Variables<'a>,
     syntax: Syntax,
 }
@@ -82,12 +82,12 @@ impl<'a> Parser<'a, '_> {
         self.texts.get(index).copied().unwrap_or(END_OF_FILE)
     }
 
-    fn peek_token(&self) -> Option<&Token<'a>> {
+    fn peek_token(&self) -> Option<&LuaToken<'a>> {
         self.tokens.get(self.at)
     }
 
     fn is_at_name(&self) -> bool {
-        matches!(self.peek_token(), Some(Token::Name(name)) if !KEYWORDS.contains(name))
+        matches!(self.peek_token(), Some(LuaToken::Name(name)) if !KEYWORDS.contains(name))
     }
 
     fn advance(&mut self) -> &'a str {
@@ -149,14 +149,14 @@ impl<'a> Parser<'a, '_> {
 /// Adding nodes.
 impl<'a> Parser<'a, '_> {
     /// Adds a node at the token that was read last.
-    fn add(&mut self, kind: Kind<'a>) -> NodeId {
+    fn add(&mut self, kind: SyntaxKind<'a>) -> NodeId {
         self.add_from(self.at.saturating_sub(1), kind)
     }
 
     /// Adds a node that reaches from the token `start` to the one that was read last.
-    fn add_from(&mut self, start: usize, kind: Kind<'a>) -> NodeId {
-        let Span { line, bytes } = self.span_from(start);
-        self.program.nodes.push(Node {
+    fn add_from(&mut self, start: usize, kind: SyntaxKind<'a>) -> NodeId {
+        let TokenSpan { line, bytes } = self.span_from(start);
+        self.program.nodes.push(SyntaxNode {
             kind,
             file: self.file,
             line,
@@ -166,17 +166,17 @@ impl<'a> Parser<'a, '_> {
         self.program.nodes.len() - 1
     }
 
-    fn span_from(&self, start: usize) -> Span {
+    fn span_from(&self, start: usize) -> TokenSpan {
         match (
             self.spans.get(start),
             self.spans.get(self.at.saturating_sub(1)),
         ) {
-            (Some(first), Some(last)) => Span {
+            (Some(first), Some(last)) => TokenSpan {
                 line: last.line,
                 bytes: first.bytes.start..last.bytes.end,
             },
             // The file has no token there, because it is empty or ends too early.
-            _ => Span {
+            _ => TokenSpan {
                 line: 1,
                 bytes: 0..0,
             },
@@ -186,19 +186,19 @@ impl<'a> Parser<'a, '_> {
     /// Declares a local variable. Each links to the previous one that is still in scope (`outer`).
     fn declare(&mut self, name: &'a str) -> NodeId {
         let outer = self.variables.last_local();
-        let local = self.add(Kind::Local { name, outer });
+        let local = self.add(SyntaxKind::Local { name, outer });
         self.variables.declare(name, local);
         local
     }
 
     fn assign(&mut self, target: NodeId, value: NodeId, form: Form) {
         // The target was parsed as a read, before it turned out to be assigned to.
-        if let Kind::Global { access, .. } | Kind::Member { access, .. } =
+        if let SyntaxKind::Global { access, .. } | SyntaxKind::Member { access, .. } =
             &mut self.program.nodes[target].kind
         {
-            *access = Access::Write;
+            *access = NameUse::Write;
         }
-        let assignment = self.add(Kind::Assignment {
+        let assignment = self.add(SyntaxKind::Assignment {
             target,
             value,
             form,
@@ -238,7 +238,7 @@ mod tests {
         ];
         let source = format!("\u{feff}f({})", expected.join(", "));
         let (program, _) = parse(&source);
-        let Kind::Call { arguments, .. } = &program.nodes.last().unwrap().kind else {
+        let SyntaxKind::Call { arguments, .. } = &program.nodes.last().unwrap().kind else {
             panic!("{program:?}");
         };
         let texts = arguments

@@ -19,28 +19,28 @@ use std::ops::Range;
 /// An index into [`Program::nodes`].
 pub type NodeId = usize;
 
-/// The nodes of one or more files. Each file begins with its [`Kind::Result`].
+/// The nodes of one or more files. Each file begins with its [`SyntaxKind::Result`].
 #[derive(Debug, Default)]
 pub struct Program<'a> {
-    pub nodes: Vec<Node<'a>>,
+    pub nodes: Vec<SyntaxNode<'a>>,
 }
 
 #[derive(Debug)]
-pub struct Node<'a> {
-    pub kind: Kind<'a>,
+pub struct SyntaxNode<'a> {
+    pub kind: SyntaxKind<'a>,
     pub file: &'a str,
     /// The line of its last token, from 1.
     pub line: usize,
     /// For an expression, its bytes in the file. For any other node, the bytes of the token that
     /// the parser had just read.
     pub bytes: Range<usize>,
-    pub context: Context,
+    pub context: SyntaxContext,
 }
 
 /// What surrounds a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Context {
-    /// The [`Kind::Result`] of the innermost function, or else of the file.
+pub struct SyntaxContext {
+    /// The [`SyntaxKind::Result`] of the innermost function, or else of the file.
     pub result: NodeId,
     pub is_in_function: bool,
     /// Anywhere between an `if` and its `end`.
@@ -50,7 +50,7 @@ pub struct Context {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum NameUse {
     Read,
     /// A read that only tests the value, as in `if x then`.
     Test,
@@ -68,7 +68,7 @@ pub enum Variable<'a> {
 }
 
 #[derive(Debug)]
-pub enum Kind<'a> {
+pub enum SyntaxKind<'a> {
     /// An expression whose value does not matter, such as a sum.
     Other,
     /// A value that the analysis does not track, such as the second result of a call.
@@ -96,7 +96,7 @@ pub enum Kind<'a> {
         name: &'a str,
         /// The innermost `Local` in scope, where the list of the visible variables begins.
         scope: Option<NodeId>,
-        access: Access,
+        access: NameUse,
         /// See [`Program::last_assignment`].
         assignment: Option<NodeId>,
     },
@@ -104,7 +104,7 @@ pub enum Kind<'a> {
     Member {
         table: NodeId,
         name: &'a str,
-        access: Access,
+        access: NameUse,
         /// It is written as `["name"]`.
         is_quoted: bool,
     },
@@ -150,14 +150,14 @@ pub enum Form {
 }
 
 impl<'a> Program<'a> {
-    pub fn kind(&self, node: NodeId) -> &Kind<'a> {
+    pub fn kind(&self, node: NodeId) -> &SyntaxKind<'a> {
         &self.nodes[node].kind
     }
 
     /// The text of a string literal.
     pub fn text(&self, node: NodeId) -> Option<&str> {
         match self.kind(node) {
-            Kind::Text(text) => Some(text),
+            SyntaxKind::Text(text) => Some(text),
             _ => None,
         }
     }
@@ -165,9 +165,9 @@ impl<'a> Program<'a> {
     /// The variable that the node declares or uses.
     pub fn variable(&self, node: NodeId) -> Option<Variable<'a>> {
         match *self.kind(node) {
-            Kind::Local { .. } => Some(Variable::Local(node)),
-            Kind::LocalUse { local, .. } => Some(Variable::Local(local)),
-            Kind::Global { name, .. } => Some(Variable::Global(name)),
+            SyntaxKind::Local { .. } => Some(Variable::Local(node)),
+            SyntaxKind::LocalUse { local, .. } => Some(Variable::Local(local)),
+            SyntaxKind::Global { name, .. } => Some(Variable::Global(name)),
             _ => None,
         }
     }
@@ -176,8 +176,8 @@ impl<'a> Program<'a> {
     /// begins with `local ngx = ngx`.
     pub fn variable_name(&self, node: NodeId) -> Option<&'a str> {
         match *self.kind(node) {
-            Kind::Local { name, .. } | Kind::Global { name, .. } => Some(name),
-            Kind::LocalUse { local, .. } => self.variable_name(local),
+            SyntaxKind::Local { name, .. } | SyntaxKind::Global { name, .. } => Some(name),
+            SyntaxKind::LocalUse { local, .. } => self.variable_name(local),
             _ => None,
         }
     }
@@ -185,7 +185,7 @@ impl<'a> Program<'a> {
     /// `format` for the variable `format`, for `string.format` and for `text:format`.
     pub fn last_name(&self, node: NodeId) -> Option<&'a str> {
         match *self.kind(node) {
-            Kind::Member {
+            SyntaxKind::Member {
                 name,
                 is_quoted: false,
                 ..
@@ -197,7 +197,7 @@ impl<'a> Program<'a> {
     /// Both names of an expression like `os.exit`.
     pub fn dotted_name(&self, node: NodeId) -> Option<(&'a str, &'a str)> {
         match *self.kind(node) {
-            Kind::Member {
+            SyntaxKind::Member {
                 table,
                 name,
                 is_quoted: false,
@@ -211,11 +211,13 @@ impl<'a> Program<'a> {
     /// of the same `if`. `None` if there is none, or if it has [`Form::Other`].
     pub fn last_assignment(&self, node: NodeId) -> Option<NodeId> {
         let assignment = match *self.kind(node) {
-            Kind::LocalUse { assignment, .. } | Kind::Global { assignment, .. } => assignment?,
+            SyntaxKind::LocalUse { assignment, .. } | SyntaxKind::Global { assignment, .. } => {
+                assignment?
+            }
             _ => return None,
         };
         match self.kind(assignment) {
-            Kind::Assignment {
+            SyntaxKind::Assignment {
                 form: Form::Other, ..
             } => None,
             _ => Some(assignment),
@@ -227,7 +229,7 @@ impl<'a> Program<'a> {
         let mut next = scope;
         from_fn(move || {
             let local = next?;
-            let Kind::Local { name, outer } = *self.kind(local) else {
+            let SyntaxKind::Local { name, outer } = *self.kind(local) else {
                 return None;
             };
             next = outer;

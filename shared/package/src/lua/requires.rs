@@ -2,13 +2,13 @@
 //!
 //! A file can try a module in one of Lua's protected calls, `pcall` and `xpcall`.
 //!
-//! A [`Program`] is the parsed file, as a list of nodes. Each function has one [`Kind::Result`]
+//! A [`Program`] is the parsed file, as a list of nodes. Each function has one [`SyntaxKind::Result`]
 //! node, which serves as its id: every node inside the function has it in `context.result`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::constants::Constants;
-use super::program::{Kind, NodeId, Program};
+use super::program::{NodeId, Program, SyntaxKind};
 
 /// A call of `require`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,8 +84,12 @@ impl RightOperands {
         let mut operands = Self::default();
         for node in &program.nodes {
             match node.kind {
-                Kind::Either(_, right) => operands.of_or.insert(program.nodes[right].bytes.start),
-                Kind::Both(_, right) => operands.of_and.insert(program.nodes[right].bytes.start),
+                SyntaxKind::Either(_, right) => {
+                    operands.of_or.insert(program.nodes[right].bytes.start)
+                }
+                SyntaxKind::Both(_, right) => {
+                    operands.of_and.insert(program.nodes[right].bytes.start)
+                }
                 _ => continue,
             };
         }
@@ -94,8 +98,8 @@ impl RightOperands {
 }
 
 /// Recognizes `require(m)`, `pcall(require, m)` and `xpcall(require, handler, m)`.
-fn read_call(program: &Program<'_>, kind: &Kind<'_>) -> Option<RequireCall> {
-    let Kind::Call {
+fn read_call(program: &Program<'_>, kind: &SyntaxKind<'_>) -> Option<RequireCall> {
+    let SyntaxKind::Call {
         function: callee,
         arguments,
     } = kind
@@ -122,7 +126,7 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
     let mut protected_variables = BTreeSet::new();
     let mut called_variables = BTreeSet::new();
     for node in &program.nodes {
-        let Kind::Call {
+        let SyntaxKind::Call {
             function,
             arguments,
         } = &node.kind
@@ -142,7 +146,7 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
     // In `local function try() … end pcall(try)`, `try` counts unless it is also called directly.
     let only_protected = &protected_variables - &called_variables;
     for node in &program.nodes {
-        if let Kind::Assignment { target, value, .. } = node.kind
+        if let SyntaxKind::Assignment { target, value, .. } = node.kind
             && let Some(variable) = program.variable(target)
             && only_protected.contains(&variable)
         {
@@ -153,7 +157,7 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
     functions
         .into_iter()
         .filter_map(|function| match program.kind(function) {
-            Kind::Function { result, .. } => Some(*result),
+            SyntaxKind::Function { result, .. } => Some(*result),
             _ => None,
         })
         .collect()

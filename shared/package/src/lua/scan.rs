@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::constants::Constants;
 use super::parser::add_file;
-use super::program::{Access, Form, Kind, Node, NodeId, Program};
+use super::program::{Form, NameUse, NodeId, Program, SyntaxKind, SyntaxNode};
 use super::requires::{self, Require};
 use super::tokens::stream_tokens;
 
@@ -37,7 +37,7 @@ struct Field {
 /// A name, or a member of one, that a chunk reads: `loadstring`, `os.exit`, or the NAME of
 /// `ngx.shared.NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mention {
+pub struct GlobalRead {
     pub name: String,
     /// From 1.
     pub line: usize,
@@ -50,9 +50,9 @@ pub struct Scan {
     /// Every call of `require`.
     pub requires: Vec<Require>,
     /// Every use of one of [`WATCHED_FUNCTIONS`] that is not a field of something else.
-    pub mentions: Vec<Mention>,
+    pub mentions: Vec<GlobalRead>,
     /// Every use of `ngx.shared.NAME` in which the name is a constant.
-    pub dicts: Vec<Mention>,
+    pub dicts: Vec<GlobalRead>,
     /// The modules that the chunk puts into `package.loaded` or `package.preload`.
     pub defined_modules: Vec<String>,
 }
@@ -150,15 +150,15 @@ fn split_member<'a>(
     node: NodeId,
 ) -> Option<(NodeId, &'a str)> {
     match *program.kind(node) {
-        Kind::Member { table, name, .. } => Some((table, name)),
-        Kind::Element { table, key } => Some((table, constants.get(key?)?)),
+        SyntaxKind::Member { table, name, .. } => Some((table, name)),
+        SyntaxKind::Element { table, key } => Some((table, constants.get(key?)?)),
         _ => None,
     }
 }
 
 fn read_field(program: &Program<'_>, constants: &Constants, node: NodeId) -> Option<Field> {
-    let Node { kind, context, .. } = &program.nodes[node];
-    let Kind::Assignment {
+    let SyntaxNode { kind, context, .. } = &program.nodes[node];
+    let SyntaxKind::Assignment {
         target,
         value,
         form: Form::Single,
@@ -177,24 +177,24 @@ fn read_field(program: &Program<'_>, constants: &Constants, node: NodeId) -> Opt
 
 /// The NAME of `package.loaded[NAME] = …` or `package.preload[NAME] = …`.
 fn read_defined_module(program: &Program<'_>, node: NodeId) -> Option<String> {
-    let Kind::Assignment { target, value, .. } = *program.kind(node) else {
+    let SyntaxKind::Assignment { target, value, .. } = *program.kind(node) else {
         return None;
     };
-    let Kind::Member { table, name, .. } = *program.kind(target) else {
+    let SyntaxKind::Member { table, name, .. } = *program.kind(target) else {
         return None;
     };
     match (program.dotted_name(table)?, program.kind(value)) {
         // `nil` only makes Lua load the module again.
-        (_, Kind::Nil) => None,
+        (_, SyntaxKind::Nil) => None,
         (("package", "loaded" | "preload"), _) => Some(name.replace('/', ".")),
         _ => None,
     }
 }
 
 /// Returns a mention if the node is one of the [`WATCHED_FUNCTIONS`].
-fn read_mention(program: &Program<'_>, node: NodeId) -> Option<Mention> {
+fn read_mention(program: &Program<'_>, node: NodeId) -> Option<GlobalRead> {
     let name = match *program.kind(node) {
-        Kind::Global { name, access, .. } if access != Access::Write => name.to_owned(),
+        SyntaxKind::Global { name, access, .. } if access != NameUse::Write => name.to_owned(),
         _ => match program.dotted_name(node)? {
             ("_G", name) => name.to_owned(),
             (library, member) => format!("{library}.{member}"),
@@ -203,7 +203,7 @@ fn read_mention(program: &Program<'_>, node: NodeId) -> Option<Mention> {
     let line = program.nodes[node].line;
     WATCHED_FUNCTIONS
         .contains(&name.as_str())
-        .then_some(Mention { name, line })
+        .then_some(GlobalRead { name, line })
 }
 
 /// Finds the nodes whose value is `ngx.shared`, also through variables.
@@ -222,9 +222,9 @@ fn find_ngx_shared(program: &Program<'_>) -> BTreeSet<NodeId> {
 /// The node from which an assignment, an `or` or a variable takes its value.
 fn value_origin(program: &Program<'_>, node: NodeId) -> Option<NodeId> {
     match *program.kind(node) {
-        Kind::Assignment { value, .. } => Some(value),
+        SyntaxKind::Assignment { value, .. } => Some(value),
         // As in `ngx.shared or {}`.
-        Kind::Either(left, _fallback) => Some(left),
+        SyntaxKind::Either(left, _fallback) => Some(left),
         _ => program.last_assignment(node),
     }
 }
@@ -235,9 +235,9 @@ fn read_dict(
     constants: &Constants,
     shared: &BTreeSet<NodeId>,
     node: NodeId,
-) -> Option<Mention> {
+) -> Option<GlobalRead> {
     let (table, name) = split_member(program, constants, node)?;
-    shared.contains(&table).then(|| Mention {
+    shared.contains(&table).then(|| GlobalRead {
         name: name.to_owned(),
         line: program.nodes[table].line,
     })

@@ -10,7 +10,7 @@ pub const KEYWORDS: [&str; 21] = [
 ];
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Token<'a> {
+pub enum LuaToken<'a> {
     /// An identifier or a keyword.
     Name(&'a str),
     /// A string literal, with its common escapes decoded.
@@ -25,19 +25,19 @@ pub enum Token<'a> {
 
 /// Where a token is in its chunk.
 #[derive(Clone, Debug)]
-pub struct Span {
+pub struct TokenSpan {
     /// From 1.
     pub line: usize,
     pub bytes: Range<usize>,
 }
 
 /// The tokens, and the span of each.
-pub fn tokenize(source: &[u8]) -> (Vec<Token<'_>>, Vec<Span>) {
+pub fn tokenize(source: &[u8]) -> (Vec<LuaToken<'_>>, Vec<TokenSpan>) {
     stream_tokens(source).unzip()
 }
 
 /// Yields one token at a time. A list of them can take fifty times the memory of the source.
-pub fn stream_tokens(source: &[u8]) -> impl Iterator<Item = (Token<'_>, Span)> {
+pub fn stream_tokens(source: &[u8]) -> impl Iterator<Item = (LuaToken<'_>, TokenSpan)> {
     let mut line = 1;
     let mut rest = source;
     // Skip a shebang line.
@@ -49,7 +49,7 @@ pub fn stream_tokens(source: &[u8]) -> impl Iterator<Item = (Token<'_>, Span)> {
         while !rest.is_empty() {
             let (token, len) = read_token(rest);
             let start = source.len() - rest.len();
-            let span = Span {
+            let span = TokenSpan {
                 line,
                 bytes: start..start + len,
             };
@@ -65,29 +65,32 @@ pub fn stream_tokens(source: &[u8]) -> impl Iterator<Item = (Token<'_>, Span)> {
 
 /// Reads the token at the start of `rest`, which is not empty, and returns it with its length.
 /// White space and comments have a length, but no token.
-fn read_token(rest: &[u8]) -> (Option<Token<'_>>, usize) {
+fn read_token(rest: &[u8]) -> (Option<LuaToken<'_>>, usize) {
     match rest[0] {
         b if b.is_ascii_whitespace() => (None, 1),
         b'-' if rest.starts_with(b"--") => (None, comment_len(rest)),
         b'[' => match read_long_string(rest) {
-            Some((text, len)) => (Some(Token::Text(text)), len),
-            None => (Some(Token::Sign(b'[')), 1),
+            Some((text, len)) => (Some(LuaToken::Text(text)), len),
+            None => (Some(LuaToken::Sign(b'[')), 1),
         },
         b'"' | b'\'' => read_quoted_string(rest),
         b if b.is_ascii_alphabetic() || b == b'_' => {
             let len = count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'_');
-            (std::str::from_utf8(&rest[..len]).ok().map(Token::Name), len)
+            (
+                std::str::from_utf8(&rest[..len]).ok().map(LuaToken::Name),
+                len,
+            )
         }
         b if b.is_ascii_digit() => (
-            Some(Token::Other),
+            Some(LuaToken::Other),
             count_while(rest, |b| b.is_ascii_alphanumeric() || b == b'.'),
         ),
-        b'.' if rest.starts_with(b"...") => (Some(Token::Other), 3),
-        b'.' if rest.starts_with(b"..") => (Some(Token::Concat), 2),
-        b'=' | b'~' | b'<' | b'>' if rest.get(1) == Some(&b'=') => (Some(Token::Other), 2),
-        b'=' => (Some(Token::Assign), 1),
-        b'+' | b'-' | b'*' | b'/' | b'%' | b'^' | b'#' | b'<' | b'>' => (Some(Token::Other), 1),
-        b => (Some(Token::Sign(b)), 1),
+        b'.' if rest.starts_with(b"...") => (Some(LuaToken::Other), 3),
+        b'.' if rest.starts_with(b"..") => (Some(LuaToken::Concat), 2),
+        b'=' | b'~' | b'<' | b'>' if rest.get(1) == Some(&b'=') => (Some(LuaToken::Other), 2),
+        b'=' => (Some(LuaToken::Assign), 1),
+        b'+' | b'-' | b'*' | b'/' | b'%' | b'^' | b'#' | b'<' | b'>' => (Some(LuaToken::Other), 1),
+        b => (Some(LuaToken::Sign(b)), 1),
     }
 }
 
@@ -155,8 +158,8 @@ fn decode_escape(source: &[u8]) -> Option<(u8, usize)> {
 }
 
 /// Reads a quoted string, and returns its token and its length in the source. A string that does
-/// not end on its line becomes [`Token::Other`].
-fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
+/// not end on its line becomes [`LuaToken::Other`].
+fn read_quoted_string(source: &[u8]) -> (Option<LuaToken<'_>>, usize) {
     let quote = source[0];
     let mut text = Vec::new();
     let mut at = 1;
@@ -164,7 +167,7 @@ fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
     while let Some(&b) = source.get(at) {
         at += 1;
         match b {
-            b'\n' => return (Some(Token::Other), at),
+            b'\n' => return (Some(LuaToken::Other), at),
             // `\z` skips white space, including line breaks.
             b'\\' if source.get(at) == Some(&b'z') => {
                 at += 1 + count_while(&source[at + 1..], |b| b.is_ascii_whitespace());
@@ -178,12 +181,12 @@ fn read_quoted_string(source: &[u8]) -> (Option<Token<'_>>, usize) {
             }
             b if b == quote => {
                 return (
-                    Some(Token::Text(String::from_utf8_lossy(&text).into_owned())),
+                    Some(LuaToken::Text(String::from_utf8_lossy(&text).into_owned())),
                     at,
                 );
             }
             b => text.push(b),
         }
     }
-    (Some(Token::Other), source.len())
+    (Some(LuaToken::Other), source.len())
 }

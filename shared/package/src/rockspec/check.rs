@@ -4,7 +4,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
 use self::Shape::{Bool, Fields, Open, Table, Text, Texts};
-use super::value::{Key, RockspecGlobals, Value};
+use super::value::{Key, RockspecGlobals, RockspecValue};
 use crate::error::{packing_error, quote_name};
 
 /// What a field may hold.
@@ -107,7 +107,7 @@ fn check_globals(globals: &RockspecGlobals) -> Result<(), String> {
 
     let version = globals
         .get("version")
-        .and_then(Value::text)
+        .and_then(RockspecValue::text)
         .unwrap_or_default();
     if !is_rock_version(version) {
         return Err(format!(
@@ -200,14 +200,16 @@ fn is_rock_version(text: &str) -> bool {
     })
 }
 
-fn check_shape(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
+fn check_shape(name: &str, value: &RockspecValue, shape: Shape) -> Result<(), String> {
     let wrong_type = |wanted: &str| Err(format!("{name} is a {}, not a {wanted}", value.kind()));
     match (shape, value) {
-        (Text, Value::Text(_)) | (Bool, Value::Bool(_)) | (Table, Value::Table(_)) => Ok(()),
+        (Text, RockspecValue::Text(_))
+        | (Bool, RockspecValue::Bool(_))
+        | (Table, RockspecValue::Table(_)) => Ok(()),
         (Text, _) => wrong_type("string"),
         (Bool, _) => wrong_type("boolean"),
-        (Texts, Value::Table(entries)) => check_strings(name, entries),
-        (Fields(fields) | Open(fields), Value::Table(entries)) => {
+        (Texts, RockspecValue::Table(entries)) => check_strings(name, entries),
+        (Fields(fields) | Open(fields), RockspecValue::Table(entries)) => {
             let allows_unknown = matches!(shape, Open(_));
             check_table(name, entries, fields, allows_unknown)
         }
@@ -216,7 +218,7 @@ fn check_shape(name: &str, value: &Value, shape: Shape) -> Result<(), String> {
 }
 
 /// Only `platforms`, which holds overrides for each system, may be something other than a string.
-fn check_strings(name: &str, entries: &[(Key, Value)]) -> Result<(), String> {
+fn check_strings(name: &str, entries: &[(Key, RockspecValue)]) -> Result<(), String> {
     for (key, value) in entries {
         if value.text().is_none() && *key != Key::Name("platforms".into()) {
             return Err(format!(
@@ -230,7 +232,7 @@ fn check_strings(name: &str, entries: &[(Key, Value)]) -> Result<(), String> {
 
 fn check_table(
     name: &str,
-    entries: &[(Key, Value)],
+    entries: &[(Key, RockspecValue)],
     fields: &[(&str, Shape)],
     allows_unknown: bool,
 ) -> Result<(), String> {

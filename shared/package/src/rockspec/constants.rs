@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use super::value::{Key, RockspecGlobals, Value};
+use super::value::{Key, RockspecGlobals, RockspecValue};
 use crate::error::{packing_error, quote_name};
-use crate::lua::{KEYWORDS, Span, Token, tokenize};
+use crate::lua::{KEYWORDS, LuaToken, TokenSpan, tokenize};
 
 /// Bytes of a rockspec. Its tokens take some fifty times as much memory.
 const MAX_SOURCE: usize = 128 << 10;
@@ -71,14 +71,14 @@ pub(crate) fn read(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> 
 #[derive(Default)]
 struct Reader<'a> {
     source: &'a [u8],
-    tokens: &'a [Token<'a>],
-    spans: &'a [Span],
+    tokens: &'a [LuaToken<'a>],
+    spans: &'a [TokenSpan],
     /// Index of the next token.
     at: usize,
     depth: usize,
     copied_bytes: usize,
-    locals: BTreeMap<&'a str, Value>,
-    globals: BTreeMap<&'a str, Value>,
+    locals: BTreeMap<&'a str, RockspecValue>,
+    globals: BTreeMap<&'a str, RockspecValue>,
 }
 
 impl<'a> Reader<'a> {
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    fn read_expression(&mut self) -> Option<Value> {
+    fn read_expression(&mut self) -> Option<RockspecValue> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
             return None;
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         let mut value = self.read_conjunction()?;
         while self.eat("or") {
             let other = self.read_conjunction()?;
-            if value == Value::Bool(false) {
+            if value == RockspecValue::Bool(false) {
                 value = other;
             }
         }
@@ -116,18 +116,18 @@ impl<'a> Reader<'a> {
         Some(value)
     }
 
-    fn read_conjunction(&mut self) -> Option<Value> {
+    fn read_conjunction(&mut self) -> Option<RockspecValue> {
         let mut value = self.read_comparison()?;
         while self.eat("and") {
             let other = self.read_comparison()?;
-            if value != Value::Bool(false) {
+            if value != RockspecValue::Bool(false) {
                 value = other;
             }
         }
         Some(value)
     }
 
-    fn read_comparison(&mut self) -> Option<Value> {
+    fn read_comparison(&mut self) -> Option<RockspecValue> {
         let left = self.read_concatenation()?;
         if !self.eat("==") {
             return Some(left);
@@ -135,20 +135,20 @@ impl<'a> Reader<'a> {
         // Only strings are compared; any other operand needs Lua.
         let left_text = left.text()?;
         let right = self.read_concatenation()?;
-        Some(Value::Bool(left_text == right.text()?))
+        Some(RockspecValue::Bool(left_text == right.text()?))
     }
 
-    fn read_concatenation(&mut self) -> Option<Value> {
+    fn read_concatenation(&mut self) -> Option<RockspecValue> {
         let mut value = self.read_operand()?;
         while self.eat("..") {
             let left = coerce_to_text(value)?;
             let right = coerce_to_text(self.read_operand()?)?;
-            value = Value::Text(left + &right);
+            value = RockspecValue::Text(left + &right);
         }
         Some(value)
     }
 
-    fn read_operand(&mut self) -> Option<Value> {
+    fn read_operand(&mut self) -> Option<RockspecValue> {
         if self.eat("{") {
             return self.read_table();
         }
@@ -159,19 +159,21 @@ impl<'a> Reader<'a> {
         }
 
         let token_text = self.token_text(self.at)?;
-        let token: &'a Token<'a> = self.tokens.get(self.at)?;
+        let token: &'a LuaToken<'a> = self.tokens.get(self.at)?;
         let value = match token {
-            Token::Text(text) if has_only_simple_escapes(token_text) => Value::Text(text.clone()),
-            Token::Name("true") => Value::Bool(true),
-            Token::Name("false") => Value::Bool(false),
-            Token::Name(name) => self.copy_variable(name)?,
+            LuaToken::Text(text) if has_only_simple_escapes(token_text) => {
+                RockspecValue::Text(text.clone())
+            }
+            LuaToken::Name("true") => RockspecValue::Bool(true),
+            LuaToken::Name("false") => RockspecValue::Bool(false),
+            LuaToken::Name(name) => self.copy_variable(name)?,
             _ => parse_whole_number(token_text)?,
         };
         self.at += 1;
         Some(value)
     }
 
-    fn copy_variable(&mut self, name: &str) -> Option<Value> {
+    fn copy_variable(&mut self, name: &str) -> Option<RockspecValue> {
         let value = self.locals.get(name).or_else(|| self.globals.get(name))?;
         self.copied_bytes += size(value);
         if self.copied_bytes > MAX_COPIED {
@@ -181,7 +183,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a table after its `{`.
-    fn read_table(&mut self) -> Option<Value> {
+    fn read_table(&mut self) -> Option<RockspecValue> {
         let mut list = Vec::new();
         let mut fields = BTreeMap::new();
         while !self.eat("}") {
@@ -209,7 +211,7 @@ impl<'a> Reader<'a> {
         let fields = fields
             .into_iter()
             .map(|(key, value)| (Key::Name(key), value));
-        Some(Value::Table(list.chain(fields).collect()))
+        Some(RockspecValue::Table(list.chain(fields).collect()))
     }
 
     /// Whether the next entry of a table begins with a key, as `["a.b"] = 1` and `a = 1` do.
@@ -228,7 +230,7 @@ impl<'a> Reader<'a> {
 
     fn read_name(&mut self) -> Option<&'a str> {
         match self.tokens.get(self.at)? {
-            Token::Name(name) if !KEYWORDS.contains(name) => {
+            LuaToken::Name(name) if !KEYWORDS.contains(name) => {
                 self.at += 1;
                 Some(name)
             }
@@ -252,17 +254,17 @@ impl<'a> Reader<'a> {
 }
 
 /// Converts an operand of `..`, which Lua allows to be a string or a number.
-fn coerce_to_text(value: Value) -> Option<String> {
+fn coerce_to_text(value: RockspecValue) -> Option<String> {
     match value {
-        Value::Text(text) => Some(text),
-        Value::Number(number) => Some(number.to_string()),
+        RockspecValue::Text(text) => Some(text),
+        RockspecValue::Number(number) => Some(number.to_string()),
         _ => None,
     }
 }
 
-fn parse_whole_number(literal: &[u8]) -> Option<Value> {
+fn parse_whole_number(literal: &[u8]) -> Option<RockspecValue> {
     let number: u32 = std::str::from_utf8(literal).ok()?.parse().ok()?;
-    Some(Value::Number(number.into()))
+    Some(RockspecValue::Number(number.into()))
 }
 
 /// Whether a string literal has only escapes that the tokenizer decodes exactly as Lua does.
@@ -273,11 +275,11 @@ fn has_only_simple_escapes(literal: &[u8]) -> bool {
 }
 
 /// Roughly the bytes of a copy.
-fn size(value: &Value) -> usize {
-    let entry = |(key, value): &(Key, Value)| match key {
+fn size(value: &RockspecValue) -> usize {
+    let entry = |(key, value): &(Key, RockspecValue)| match key {
         Key::Name(name) => name.len() + size(value),
         Key::Index(_) => size(value),
     };
     let entries: usize = value.table().unwrap_or_default().iter().map(entry).sum();
-    size_of::<(Key, Value)>() + value.text().map_or(0, str::len) + entries
+    size_of::<(Key, RockspecValue)>() + value.text().map_or(0, str::len) + entries
 }

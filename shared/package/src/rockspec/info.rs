@@ -4,7 +4,7 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use super::{Evaluator, Rockspec, RockspecGlobals, Value, for_linux};
+use super::{Evaluator, Rockspec, RockspecGlobals, RockspecValue, for_linux};
 use crate::error::{packing_error, quote_name};
 
 const MAX_LICENSE_CHARS: usize = 80;
@@ -61,7 +61,7 @@ impl RockspecInfo {
         let license = globals
             .get("description")
             .and_then(|d| d.get("license"))
-            .and_then(Value::text);
+            .and_then(RockspecValue::text);
         let needs_compiler = spec.native.map(|module| {
             packing_error(
                 Code::NATIVE_NOT_ALLOWED,

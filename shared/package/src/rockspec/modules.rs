@@ -7,7 +7,7 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use super::value::{Key, RockspecGlobals, Value};
+use super::value::{Key, RockspecGlobals, RockspecValue};
 use super::{COPIED_LUA_DIR, Rockspec, for_linux};
 use crate::error::{packing_error, quote_name};
 use crate::path;
@@ -23,15 +23,18 @@ const MISPLACED: [&str; 4] = [
 /// Fills in the modules of `spec`. Also records mistakes, and why kctl cannot follow a rockspec
 /// that runs commands.
 pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
-    let empty = Value::Table(Vec::new());
+    let empty = RockspecValue::Table(Vec::new());
     let build = globals.get("build").unwrap_or(&empty);
-    let build_type = build.get("type").and_then(Value::text).unwrap_or("builtin");
+    let build_type = build
+        .get("type")
+        .and_then(RockspecValue::text)
+        .unwrap_or("builtin");
     spec.refusal = reject_commands(&spec.stem, globals, build_type).err();
 
     // Since format 3.0, LuaRocks searches for the modules itself if the rockspec lists none.
     let is_format_3 = globals
         .get("rockspec_format")
-        .and_then(Value::text)
+        .and_then(RockspecValue::text)
         .is_some_and(|f| f.starts_with("3."));
     spec.autodetects_modules =
         is_format_3 && matches!(build_type, "builtin" | "module") && build.get("modules").is_none();
@@ -57,7 +60,7 @@ fn reject_commands(stem: &str, globals: &RockspecGlobals, build_type: &str) -> R
     }
     let hooks = globals
         .get("hooks")
-        .and_then(Value::table)
+        .and_then(RockspecValue::table)
         .unwrap_or_default();
     if !hooks.is_empty() {
         let message = format!("{stem}.rockspec has a hook, which runs commands");
@@ -67,11 +70,11 @@ fn reject_commands(stem: &str, globals: &RockspecGlobals, build_type: &str) -> R
 }
 
 /// Adds the modules of `build` itself, or of its override for one platform.
-fn read_section(spec: &mut Rockspec, section: &Value, build_type: &str) {
+fn read_section(spec: &mut Rockspec, section: &RockspecValue, build_type: &str) {
     // A copied directory named `lua` ends up on the Lua path.
     let copied_dirs = section
         .get("copy_directories")
-        .and_then(Value::table)
+        .and_then(RockspecValue::table)
         .unwrap_or_default();
     if copied_dirs.iter().any(|(_, dir)| dir.text() == Some("lua")) {
         spec.unnamed_files.push(COPIED_LUA_DIR.into());
@@ -99,13 +102,13 @@ fn read_section(spec: &mut Rockspec, section: &Value, build_type: &str) {
 }
 
 /// Adds one entry of `build.modules` or `build.install.lua`.
-fn add_module(spec: &mut Rockspec, key: &Key, value: &Value) {
+fn add_module(spec: &mut Rockspec, key: &Key, value: &RockspecValue) {
     // LuaRocks expects a list of files only for the sources of a C module. A list with a single Lua
     // file is a common mistake, so it counts as a Lua module here.
     let sources = value.get("sources").unwrap_or(value);
     let files: Vec<&str> = match sources {
-        Value::Text(file) => vec![file.as_str()],
-        Value::Table(list) => list.iter().filter_map(|(_, v)| v.text()).collect(),
+        RockspecValue::Text(file) => vec![file.as_str()],
+        RockspecValue::Table(list) => list.iter().filter_map(|(_, v)| v.text()).collect(),
         _ => return,
     };
 

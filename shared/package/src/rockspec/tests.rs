@@ -4,12 +4,12 @@ use kctl_protocol::fault::Fault;
 
 use super::*;
 
-fn text(s: &str) -> Value {
-    Value::Text(s.into())
+fn text(s: &str) -> RockspecValue {
+    RockspecValue::Text(s.into())
 }
 
-fn table(fields: &[(&str, Value)]) -> Value {
-    Value::Table(
+fn table(fields: &[(&str, RockspecValue)]) -> RockspecValue {
+    RockspecValue::Table(
         fields
             .iter()
             .map(|(k, v)| (Key::Name((*k).into()), v.clone()))
@@ -17,8 +17,8 @@ fn table(fields: &[(&str, Value)]) -> Value {
     )
 }
 
-fn list(items: &[&str]) -> Value {
-    Value::Table(
+fn list(items: &[&str]) -> RockspecValue {
+    RockspecValue::Table(
         (1..)
             .zip(items)
             .map(|(at, v)| (Key::Index(at), text(v)))
@@ -27,7 +27,7 @@ fn list(items: &[&str]) -> Value {
 }
 
 /// A valid rockspec with some globals replaced or added; `None` removes one.
-fn globals(changes: &[(&str, Option<Value>)]) -> RockspecGlobals {
+fn globals(changes: &[(&str, Option<RockspecValue>)]) -> RockspecGlobals {
     let mut globals = vec![
         ("package".to_owned(), text("kong-plugin-x")),
         ("version".to_owned(), text("1.0.0-1")),
@@ -44,18 +44,18 @@ fn globals(changes: &[(&str, Option<Value>)]) -> RockspecGlobals {
     }
 }
 
-fn read(changes: &[(&str, Option<Value>)]) -> Result<Rockspec, Fault> {
+fn read(changes: &[(&str, Option<RockspecValue>)]) -> Result<Rockspec, Fault> {
     Rockspec::of("", "kong-plugin-x-1.0.0-1", &globals(changes))
 }
 
 #[test]
 fn rockspecs_that_luarocks_rejects_are_rejected() {
-    let cases: &[(&str, Option<Value>)] = &[
+    let cases: &[(&str, Option<RockspecValue>)] = &[
         ("package", None),
         ("version", None),
         ("source", None),
         ("build", None),
-        ("package", Some(Value::Number(1.0))),
+        ("package", Some(RockspecValue::Number(1.0))),
         ("version", Some(text("1.0.0"))),
         ("version", Some(text("1_0-1"))),
         ("source", Some(text("git://x"))),
@@ -68,14 +68,17 @@ fn rockspecs_that_luarocks_rejects_are_rejected() {
         ("dependencies", Some(text("lua >= 5.1"))),
         (
             "dependencies",
-            Some(Value::Table(vec![(Key::Index(1), Value::Bool(true))])),
+            Some(RockspecValue::Table(vec![(
+                Key::Index(1),
+                RockspecValue::Bool(true),
+            )])),
         ),
         ("description", Some(table(&[("author", text("x"))]))),
         ("build", Some(text("builtin"))),
         ("build", Some(table(&[("copy_directories", text("doc"))]))),
         ("build_dependencies", Some(list(&["x"]))),
         ("rockspec_format", Some(text("9.0"))),
-        ("rockspec_format", Some(Value::Number(3.0))),
+        ("rockspec_format", Some(RockspecValue::Number(3.0))),
     ];
     for (field, value) in cases {
         let error = read(&[(field, value.clone())]).unwrap_err();
@@ -147,7 +150,7 @@ fn the_file_name_must_match_the_package() {
 }
 
 /// The files of the plugin `x` with this `build`, each as "INSTALLED_PATH SOURCE".
-fn modules(build: &[(&str, Value)]) -> Vec<String> {
+fn modules(build: &[(&str, RockspecValue)]) -> Vec<String> {
     let spec = read(&[("build", Some(table(build)))]).unwrap();
     spec.files("x")
         .map(|(to, from)| format!("{to} {from}"))

@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Value {
+pub enum RockspecValue {
     Text(String),
     Number(f64),
     Bool(bool),
     /// In Lua's order: the list part first.
-    Table(Vec<(Key, Value)>),
+    Table(Vec<(Key, RockspecValue)>),
     /// Anything else; Lua's name of its type.
     Other(String),
 }
@@ -26,18 +26,18 @@ pub enum Key {
 /// The globals of a rockspec that was run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RockspecGlobals {
-    pub globals: Vec<(String, Value)>,
+    pub globals: Vec<(String, RockspecValue)>,
     /// Names that it read although nothing had assigned them.
     pub undefined: Vec<String>,
 }
 
 impl RockspecGlobals {
-    pub fn get(&self, name: &str) -> Option<&Value> {
+    pub fn get(&self, name: &str) -> Option<&RockspecValue> {
         self.globals.iter().find(|(n, _)| n == name).map(|(_, v)| v)
     }
 }
 
-impl Value {
+impl RockspecValue {
     pub fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),

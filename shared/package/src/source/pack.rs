@@ -1,4 +1,4 @@
-//! Makes a package of the [`Sources`] that were read from a directory or archive (the *tree*).
+//! Makes a package of the [`FoundPlugins`] that were read from a directory or archive (the *tree*).
 //!
 //! This step chooses the version, and the *extra modules*: Lua files outside the plugin's directory
 //! that are installed with it.
@@ -9,7 +9,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::version::compare;
 
-use super::{LoadedPackage, MAX_LEFT_OUT, Sources, VersionHints};
+use super::{FoundPlugins, LoadedPackage, MAX_LEFT_OUT, VersionHints};
 use crate::error::{packing_error, quote_names};
 use crate::layout::{ChosenPlugin, ExtraModule, Outcome, RockspecVersion};
 use crate::options::LoadOptions;
@@ -17,7 +17,7 @@ use crate::package::Package;
 use crate::version::{is_version, split_revision, without_revision};
 use crate::{extras, naming};
 
-impl Sources {
+impl FoundPlugins {
     /// Makes the package. Its version is that of the options, else the one that the sources give.
     /// Without either, it is `0.0.0-<digest>`.
     ///

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use kctl_package::{
-    Evaluator, Key, LoadOptions, Package, RockspecGlobals, Value, load, packing_error, read,
+    Evaluator, Key, LoadOptions, Package, RockspecGlobals, RockspecValue, load, packing_error, read,
 };
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -68,7 +68,7 @@ impl Evaluator for Lua {
             Key::Index(_) => None,
         };
         let globals = match all {
-            Value::Table(entries) => entries.into_iter().filter_map(named).collect(),
+            RockspecValue::Table(entries) => entries.into_iter().filter_map(named).collect(),
             _ => Vec::new(),
         };
         Ok(RockspecGlobals {
@@ -78,10 +78,10 @@ impl Evaluator for Lua {
     }
 }
 
-fn convert_value(value: &mlua::Value) -> Value {
+fn convert_value(value: &mlua::Value) -> RockspecValue {
     match value {
-        mlua::Value::String(text) => Value::Text(text.to_string_lossy()),
-        mlua::Value::Boolean(flag) => Value::Bool(*flag),
+        mlua::Value::String(text) => RockspecValue::Text(text.to_string_lossy()),
+        mlua::Value::Boolean(flag) => RockspecValue::Bool(*flag),
         mlua::Value::Table(table) => {
             let entries = table.pairs::<mlua::Value, mlua::Value>().map(|entry| {
                 let (key, value) = entry.unwrap();
@@ -91,11 +91,12 @@ fn convert_value(value: &mlua::Value) -> Value {
                 };
                 (key, convert_value(&value))
             });
-            Value::Table(entries.collect())
+            RockspecValue::Table(entries.collect())
         }
-        other => other
-            .as_f64()
-            .map_or_else(|| Value::Other(other.type_name().into()), Value::Number),
+        other => other.as_f64().map_or_else(
+            || RockspecValue::Other(other.type_name().into()),
+            RockspecValue::Number,
+        ),
     }
 }
 

@@ -1,7 +1,7 @@
 //! All stable codes with their class, meaning, cause and remedy, as `kctl explain` shows them.
 //!
 //! Each family has a text file under `codes/`, with one line for each code. The build script turns
-//! every line into a variant of [`Code`] and an [`Entry`].
+//! every line into a variant of [`Code`] and an [`CodeEntry`].
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -54,7 +54,7 @@ pub enum Topic {
 
 /// One line of the catalogue.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
-pub struct Entry {
+pub struct CodeEntry {
     pub code: Code,
     #[serde(skip)]
     pub class: Class,
@@ -72,8 +72,8 @@ pub struct Entry {
 
 impl Code {
     /// `None` for a code of another version.
-    pub fn entry(&self) -> Option<&'static Entry> {
-        static BY_CODE: LazyLock<BTreeMap<&Code, &Entry>> =
+    pub fn entry(&self) -> Option<&'static CodeEntry> {
+        static BY_CODE: LazyLock<BTreeMap<&Code, &CodeEntry>> =
             LazyLock::new(|| all().map(|entry| (&entry.code, entry)).collect());
         BY_CODE.get(self).copied()
     }
@@ -93,12 +93,12 @@ impl Code {
 }
 
 /// All codes, by family.
-pub fn all() -> impl Iterator<Item = &'static Entry> {
+pub fn all() -> impl Iterator<Item = &'static CodeEntry> {
     CATALOGUE.iter()
 }
 
 /// Looks up what a person typed: in upper or lower case, with `-`, blanks or `_`.
-pub fn find(code: &str) -> Option<&'static Entry> {
+pub fn find(code: &str) -> Option<&'static CodeEntry> {
     Code::parse(&normalize(code)).entry()
 }
 

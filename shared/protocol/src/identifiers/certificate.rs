@@ -16,26 +16,26 @@ use crate::word_enum;
 
 /// The text form is the common name in the certificate: `member/1` or `node/kong-1`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Subject {
+pub enum CertificateSubject {
     Member(u64),
     Node(NodeId),
 }
 
 /// The identity of the machine that presents a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holder {
-    pub subject: Subject,
+pub struct CertificateHolder {
+    pub subject: CertificateSubject,
     /// Hash of the nonce, the random id of the agent installation that the certificate was issued
     /// to. It tells two machines with one node id apart. Members and certificates from an operator
     /// have none.
     pub installation: Option<Digest>,
 }
 
-impl Holder {
+impl CertificateHolder {
     /// The agent of `node` whose state directory has this nonce.
     pub fn agent(node: NodeId, nonce: &str) -> Self {
         Self {
-            subject: Subject::Node(node),
+            subject: CertificateSubject::Node(node),
             installation: Some(Digest::of(nonce.as_bytes())),
         }
     }
@@ -49,8 +49,8 @@ impl Holder {
     }
 }
 
-impl From<Subject> for Holder {
-    fn from(subject: Subject) -> Self {
+impl From<CertificateSubject> for CertificateHolder {
+    fn from(subject: CertificateSubject) -> Self {
         Self {
             subject,
             installation: None,
@@ -58,7 +58,7 @@ impl From<Subject> for Holder {
     }
 }
 
-impl fmt::Display for Subject {
+impl fmt::Display for CertificateSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Member(id) => write!(f, "member/{id}"),
@@ -67,7 +67,7 @@ impl fmt::Display for Subject {
     }
 }
 
-impl FromStr for Subject {
+impl FromStr for CertificateSubject {
     type Err = Fault;
 
     fn from_str(text: &str) -> Result<Self, Fault> {

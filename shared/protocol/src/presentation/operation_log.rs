@@ -8,7 +8,7 @@ use crate::proto::v1::{OperationView, StepView};
 
 /// One event.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Line {
+pub struct EventLine {
     #[serde(with = "crate::time::rfc3339")]
     pub at: Option<Timestamp>,
     /// Empty for the operation as a whole.
@@ -23,7 +23,7 @@ pub struct Line {
 }
 
 /// The events of one operation, or of all operations of a batch.
-pub fn collect_lines(views: &[OperationView]) -> Vec<Line> {
+pub fn collect_lines(views: &[OperationView]) -> Vec<EventLine> {
     let is_batch = views.len() > 1;
     let mut lines = Vec::new();
     for view in views {
@@ -36,12 +36,12 @@ pub fn collect_lines(views: &[OperationView]) -> Vec<Line> {
             };
             lines.extend(step_lines(step, &title));
         }
-        lines.extend(view.notes.iter().map(|note| Line {
+        lines.extend(view.notes.iter().map(|note| EventLine {
             at: note.created_at,
             node: note.node.clone(),
             what: note.verb.clone(),
             message: note.reason.clone(),
-            ..Line::default()
+            ..EventLine::default()
         }));
         if view.finished_at.is_some() {
             lines.push(end_line(view));
@@ -53,44 +53,44 @@ pub fn collect_lines(views: &[OperationView]) -> Vec<Line> {
     lines
 }
 
-fn start_line(view: &OperationView) -> Line {
+fn start_line(view: &OperationView) -> EventLine {
     let request = format!(
         "{} {} {}",
         view.verb(),
         view.plugins.join(","),
         view.version
     );
-    Line {
+    EventLine {
         at: view.created_at,
         what: request.trim().into(),
         message: view.reason.clone(),
-        ..Line::default()
+        ..EventLine::default()
     }
 }
 
-fn end_line(view: &OperationView) -> Line {
+fn end_line(view: &OperationView) -> EventLine {
     let error = view.error.clone().unwrap_or_default();
-    Line {
+    EventLine {
         at: view.finished_at,
         what: view.phase.clone(),
         code: error.code,
         message: error.message,
-        ..Line::default()
+        ..EventLine::default()
     }
 }
 
 /// The start and the end of the step on each node, then the end of the whole step.
-fn step_lines(step: &StepView, title: &str) -> Vec<Line> {
+fn step_lines(step: &StepView, title: &str) -> Vec<EventLine> {
     let mut lines = Vec::new();
     for node in &step.nodes {
-        lines.push(Line {
+        lines.push(EventLine {
             at: node.started_at,
             node: node.node.clone(),
             step: title.into(),
             what: "begins".into(),
-            ..Line::default()
+            ..EventLine::default()
         });
-        lines.push(Line {
+        lines.push(EventLine {
             at: node.finished_at,
             node: node.node.clone(),
             step: title.into(),
@@ -99,12 +99,12 @@ fn step_lines(step: &StepView, title: &str) -> Vec<Line> {
             message: node.message.clone(),
         });
     }
-    lines.push(Line {
+    lines.push(EventLine {
         at: step.finished_at,
         step: title.into(),
         what: step.phase.to_lowercase(),
         message: step.summary.clone(),
-        ..Line::default()
+        ..EventLine::default()
     });
 
     // An event without a time has not happened yet.

@@ -11,7 +11,7 @@ use crate::codes::Code;
 use crate::operation::StepKind;
 use crate::plural;
 use crate::proto::v1::{EntityView, RemovePreview};
-use crate::report::{Line, Mark};
+use crate::report::{Mark, ReportLine};
 
 /// How many `kubectl` commands are listed; the rest are counted.
 const MAX_COMMANDS: usize = 10;
@@ -24,7 +24,7 @@ pub fn describe_removal(preview: &RemovePreview) -> String {
 }
 
 /// The plan in one line. It has details only if the removal needs more than kctl's usual steps.
-pub fn summarize_removal(full_preview: &RemovePreview) -> Line {
+pub fn summarize_removal(full_preview: &RemovePreview) -> ReportLine {
     let preview = &deduplicate(full_preview);
     let RemovePreview {
         plugin,
@@ -43,7 +43,7 @@ pub fn summarize_removal(full_preview: &RemovePreview) -> Line {
         format!("{plugin} {version}, {}", describe_uses(preview))
     };
     let needs_user = describe_deletion_by_user(&full_preview.entities, true).is_some();
-    let line = Line::new(Mark::Remove, text);
+    let line = ReportLine::new(Mark::Remove, text);
     if !needs_user && preview.orderings.is_empty() && preview.unknown.is_none() {
         return line;
     }

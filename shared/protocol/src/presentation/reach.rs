@@ -1,7 +1,7 @@
 //! Counts the nodes on which a plugin runs right now.
 //!
 //! The cluster's status counts a node once its agent has verified that Kong loaded the plugin. That
-//! Kong or agent may have stopped since. [`Reach`] corrects the count for display: it moves such
+//! Kong or agent may have stopped since. [`NodeReach`] corrects the count for display: it moves such
 //! nodes from `running` to `down` or `unknown`.
 
 use crate::node_state::NodeState;
@@ -42,7 +42,7 @@ pub fn state_on<'a>(node: &NodeView, plugin: &'a NodePluginView) -> &'a str {
 
 /// How many of the nodes that should run a plugin do so, are down, or do not report.
 #[derive(Clone, Copy, Debug)]
-pub struct Reach<'a> {
+pub struct NodeReach<'a> {
     pub plugin: &'a PluginView,
     pub running: u32,
     pub down: u32,
@@ -51,7 +51,7 @@ pub struct Reach<'a> {
     not_serving: [u32; 2],
 }
 
-impl<'a> Reach<'a> {
+impl<'a> NodeReach<'a> {
     /// Counts the nodes of each plugin, in the order of `plugins`.
     pub fn all(plugins: &'a [PluginView], nodes: &[NodeView]) -> Vec<Self> {
         let down_or_unknown: Vec<_> = nodes

@@ -15,7 +15,7 @@ mod view;
 use std::collections::BTreeSet;
 
 use crate::codes::Code;
-use crate::level::Level;
+use crate::level::FeatureLevel;
 use crate::name::PluginName;
 use crate::proto::v1::OperationView;
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
@@ -27,12 +27,12 @@ pub use self::summary::{describe_outcome, describe_warnings, qualify_success, su
 
 /// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
-    describe_failure_at(Level::SIX, plugin, report)
+    describe_failure_at(FeatureLevel::SIX, plugin, report)
 }
 
 /// Like [`describe_failure`], with only the options that a cluster of this `level` takes.
 pub fn describe_failure_at(
-    level: Level,
+    level: FeatureLevel,
     plugin: &PluginName,
     report: &RehearsalReport,
 ) -> Option<Failure> {
@@ -48,7 +48,7 @@ pub fn describe_failure_at(
 }
 
 /// What the user can do about the failed rehearsals of one command.
-pub fn advise_on_failures(level: Level, operations: &[OperationView]) -> String {
+pub fn advise_on_failures(level: FeatureLevel, operations: &[OperationView]) -> String {
     let failures = operations
         .iter()
         .flat_map(|operation| &operation.rehearsal)
@@ -62,7 +62,10 @@ pub fn advise_on_failures(level: Level, operations: &[OperationView]) -> String 
 
 /// `accept_values` has an item for each failure: the value of `--accept` that allows it, or `None`
 /// if only `rehearsal` does.
-fn advise(level: Level, accept_values: impl Iterator<Item = Option<&'static str>>) -> String {
+fn advise(
+    level: FeatureLevel,
+    accept_values: impl Iterator<Item = Option<&'static str>>,
+) -> String {
     // These values help only if they cover every failure, so a single `None` makes this `None`.
     let effects: Option<BTreeSet<_>> = accept_values.collect();
     match effects {
@@ -72,7 +75,9 @@ fn advise(level: Level, accept_values: impl Iterator<Item = Option<&'static str>
                 Vec::from_iter(effects).join(",")
             )
         }
-        None if level < Level::SIX => "To install it anyway, add --no-traffic-check".to_owned(),
+        None if level < FeatureLevel::SIX => {
+            "To install it anyway, add --no-traffic-check".to_owned()
+        }
         None => "To install it anyway, add --accept rehearsal".to_owned(),
     }
 }

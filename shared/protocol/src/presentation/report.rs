@@ -18,7 +18,7 @@ use crate::word_enum;
 
 /// How much a report says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Detail {
+pub enum ReportDetail {
     Brief,
     /// Also what went well, and figures that prove nothing.
     Full,
@@ -66,7 +66,7 @@ impl Mark {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct ReportLine {
     pub mark: Mark,
     pub text: String,
     /// The code of a problem; otherwise empty.
@@ -75,7 +75,7 @@ pub struct Line {
     pub details: Vec<String>,
 }
 
-impl Line {
+impl ReportLine {
     pub fn new(mark: Mark, text: impl Into<String>) -> Self {
         Self {
             mark,
@@ -107,7 +107,7 @@ impl Line {
     }
 }
 
-impl fmt::Display for Line {
+impl fmt::Display for ReportLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.to_rows().join("\n"))
     }
@@ -116,14 +116,14 @@ impl fmt::Display for Line {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The differences, the warnings, and what was not checked.
-    pub lines: Vec<Line>,
-    pub results: Vec<Line>,
+    pub lines: Vec<ReportLine>,
+    pub results: Vec<ReportLine>,
     /// Commands with their purpose, such as `undo: kctl undo 7`.
     pub next: Vec<String>,
 }
 
-impl From<Vec<Line>> for Report {
-    fn from(lines: Vec<Line>) -> Self {
+impl From<Vec<ReportLine>> for Report {
+    fn from(lines: Vec<ReportLine>) -> Self {
         Self {
             lines,
             ..Self::default()
@@ -134,7 +134,7 @@ impl From<Vec<Line>> for Report {
 impl Report {
     pub fn of_result(mark: Mark, text: impl Into<String>) -> Self {
         Self {
-            results: vec![Line::new(mark, text)],
+            results: vec![ReportLine::new(mark, text)],
             ..Self::default()
         }
     }
@@ -146,7 +146,7 @@ impl Report {
         for line in &self.lines {
             rows.extend(line.to_rows().iter().map(indent));
         }
-        rows.extend(self.results.iter().flat_map(Line::to_rows));
+        rows.extend(self.results.iter().flat_map(ReportLine::to_rows));
         rows.extend(self.next.iter().map(indent));
         rows
     }
@@ -166,7 +166,10 @@ pub fn group_by_key<K: PartialEq, V>(pairs: impl IntoIterator<Item = (K, V)>) ->
 
 /// Takes pairs of a line and a name, and returns each line once. A line begins with its names,
 /// unless it holds for all `total` names.
-pub fn merge_lines(lines: impl IntoIterator<Item = (Line, String)>, total: usize) -> Vec<Line> {
+pub fn merge_lines(
+    lines: impl IntoIterator<Item = (ReportLine, String)>,
+    total: usize,
+) -> Vec<ReportLine> {
     let mut merged = Vec::new();
     for (mut line, mut names) in group_by_key(lines) {
         names.dedup();

@@ -12,7 +12,7 @@ const COLUMNS: [&str; 4] = ["Requests", "4xx", "5xx", "Time"];
 const UNCERTAIN_MARK: &str = "*";
 
 #[derive(Debug, Default)]
-pub struct RouteTable {
+pub struct RouteResultTable {
     /// The titles of [`RouteRow::figures`].
     pub columns: &'static [&'static str],
     pub rows: Vec<RouteRow>,
@@ -27,7 +27,7 @@ pub struct RouteRow {
     pub figures: Vec<String>,
 }
 
-impl RouteTable {
+impl RouteResultTable {
     /// Empty until a node runs the new release.
     pub fn new(operation: &OperationView) -> Self {
         let Some(routes) = &operation.routes else {

@@ -2,14 +2,14 @@
 //!
 //! Hints cross the wire and the disk as plain strings, also from older members, so a command
 //! travels inside its sentence. [`SuggestedCommand`] writes a command, [`find_commands`] finds it
-//! in a text again, and [`Mention::parse`] restores its structure.
+//! in a text again, and [`CommandMention::parse`] restores its structure.
 
 mod notation;
 
 use std::fmt::{self, Display};
 
 use crate::proto::v1::OperationView;
-pub use notation::{Mention, before_commands, find_commands, shorten};
+pub use notation::{CommandMention, before_commands, find_commands, shorten};
 
 /// The top-level commands that need a second word, as in `plugin install`.
 const COMMANDS_WITH_VERB: [&str; 9] = [

@@ -7,7 +7,7 @@
 //! so a new grant makes the leader send the spec again. A field that changes only together with a
 //! grant therefore reaches the agent even if it is not hashed.
 //!
-//! An agent's feature [`Level`] says which fields its version knows.
+//! An agent's feature [`FeatureLevel`] says which fields its version knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use super::{Grant, Purpose, ReleaseRef, Runtime};
 use crate::configs::{ConfigTask, Finishing, SecretFields};
 use crate::digest::Digest;
 use crate::fault::Fault;
-use crate::level::Level;
+use crate::level::FeatureLevel;
 use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
@@ -168,8 +168,8 @@ impl NodeSpec {
     /// The spec without the parts that an agent of `level` does not know. It would compute another
     /// hash and reject the spec.
     #[must_use]
-    pub fn at_level(mut self, level: Level) -> Self {
-        if level < Level::TWO {
+    pub fn at_level(mut self, level: FeatureLevel) -> Self {
+        if level < FeatureLevel::TWO {
             self.configs = None;
             self.secrets = SecretFields::new();
             self.signed = SignaturePolicy::default();
@@ -177,17 +177,17 @@ impl NodeSpec {
                 plugin.force_config = false;
             }
         }
-        if level < Level::FOUR {
+        if level < FeatureLevel::FOUR {
             // These agents do not know `runtime`, so present every release as Lua. An agent then
             // rejects only the artifact of a release in Go, and follows the rest of the spec.
             for plugin in self.plugins.values_mut() {
                 plugin.mark_releases_as_lua();
             }
         }
-        if level < Level::SIX {
+        if level < FeatureLevel::SIX {
             self.more_tasks.clear();
         }
-        if level < Level::SEVEN
+        if level < FeatureLevel::SEVEN
             && let Some(task) = &mut self.configs
         {
             task.keeps_edits = false;

@@ -46,7 +46,7 @@ pub struct RehearsalReport {
     /// How many differences are beyond that limit.
     pub omitted: u32,
     /// What was not rehearsed; at most [`Self::MAX_GAPS`].
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<RehearsalGap>,
     /// `None` if they were not measured: for a plugin in Go, or by an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_lines: Option<ChangedLines>,
@@ -96,7 +96,7 @@ impl RehearsalReport {
     pub fn not_rehearsed(configurations: u32, reason: impl Into<String>) -> Self {
         Self {
             configurations,
-            gaps: vec![Gap {
+            gaps: vec![RehearsalGap {
                 place: String::new(),
                 reason: reason.into(),
             }],
@@ -199,14 +199,14 @@ word_enum! {
 
 /// A part that was not rehearsed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gap {
+pub struct RehearsalGap {
     /// Such as `route pay and 3 more`; empty for the whole rehearsal.
     pub place: String,
     /// Such as `my-auth needs the network`.
     pub reason: String,
 }
 
-impl fmt::Display for Gap {
+impl fmt::Display for RehearsalGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.place.is_empty() {
             write!(f, "{}: ", self.place)?;

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use counts::{RouteCounts, TIME_BOUNDS_MS};
 pub use ledger::RouteLedger;
 pub use protocol::RouteProtocol;
-pub use series::{MAX_SPANS, Series, Span};
+pub use series::{MAX_SPANS, Span, SpanSeries};
 pub use trails::{LaterReport, MAX_LISTED_TRAILS, MAX_OVERTIME_MS, RouteTrail, WatchedSets};
 
 /// Most routes that a report lists for one change, and most pools.
@@ -111,7 +111,7 @@ pub struct RouteLabel {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteReport {
     /// Every answer of the node, whether its route is known or not.
-    pub all: Series,
+    pub all: SpanSeries,
     /// By the keys of [`RouteWatches`]. A key is missing until the agent has looked its routes up.
     pub watches: BTreeMap<String, WatchedRoutes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,7 +127,7 @@ pub struct WatchedRoutes {
     #[serde(default)]
     pub stream_route_count: u32,
     /// The sum over the routes with [`RouteLabel::is_certain`], listed or not.
-    pub total: Series,
+    pub total: SpanSeries,
     /// Routes that have had requests: those whose answers changed most, and then the busiest.
     pub listed: BTreeMap<RouteKey, RouteTraffic>,
     /// The same for each [`Pool`], which is certain if a member is. Empty from agents before 0.5.0.
@@ -142,5 +142,5 @@ pub struct WatchedRoutes {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteTraffic {
     pub label: RouteLabel,
-    pub series: Series,
+    pub series: SpanSeries,
 }

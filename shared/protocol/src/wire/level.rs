@@ -1,6 +1,6 @@
 //! Feature levels: what a build can store, replicate and follow.
 //!
-//! A cluster uses a level only when all its members support it. Raise [`Level::SUPPORTED`] with
+//! A cluster uses a level only when all its members support it. Raise [`FeatureLevel::SUPPORTED`] with
 //! every release that adds a log command, a replicated field, a rule of `apply`, or a part of the
 //! spec's hash.
 
@@ -13,9 +13,9 @@ use crate::fault::Fault;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Level(pub u32);
+pub struct FeatureLevel(pub u32);
 
-impl Level {
+impl FeatureLevel {
     /// The first build of 0.1.0.
     pub const ONE: Self = Self(1);
     /// The second build of 0.1.0: plugin configurations, signatures, tokens and certificates. It
@@ -66,13 +66,13 @@ impl Level {
     }
 }
 
-impl Default for Level {
+impl Default for FeatureLevel {
     fn default() -> Self {
         Self::ONE
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for FeatureLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }

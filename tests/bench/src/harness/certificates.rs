@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kctl_net::tls::{Authority, Material, new_key};
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 
 const VALIDITY: Duration = Duration::from_secs(86_400);
 
 /// Issues a certificate like those of members and agents. `subject` is `member/ID` or `node/ID`.
 pub fn issue(authority: &Authority, subject: &str) -> Material {
-    let subject: Subject = subject.parse().unwrap();
+    let subject: CertificateSubject = subject.parse().unwrap();
     let (key, request) = new_key().unwrap();
     let chain = authority
         .issue(&subject.into(), &request, &["127.0.0.1".into()], VALIDITY)

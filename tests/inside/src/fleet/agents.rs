@@ -1,6 +1,6 @@
 //! Simulated agents without a Kong, so that thousands fit into one process.
 //!
-//! Each runs the real agent's [`Session`] against real members. It answers every spec (the desired
+//! Each runs the real agent's [`AgentSession`] against real members. It answers every spec (the desired
 //! state of its node) at once with a status in which the change is done and verified. An
 //! [`ExpectedRelease`] records how fast a release reaches them all.
 //!
@@ -16,9 +16,9 @@ use kctl_net::network::{Dialer, Tcp, dialer};
 use kctl_node_agent::artifact_source::ArtifactSource as _;
 use kctl_node_agent::certificates::Certificates;
 use kctl_node_agent::leader::CurrentMember;
-use kctl_node_agent::members::Members;
+use kctl_node_agent::members::KnownMembers;
 use kctl_node_agent::packages::Packages;
-use kctl_node_agent::session::{Downloads, Identity, Session};
+use kctl_node_agent::session::{AgentSession, Downloads, SessionIdentity};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{
@@ -296,8 +296,8 @@ impl Agent {
         });
         let (current, current_receiver) = watch::channel(CurrentMember::default());
 
-        let session = Session {
-            identity: Identity {
+        let session = AgentSession {
+            identity: SessionIdentity {
                 node,
                 group: "default".into(),
                 nonce: format!("{number:032x}"),
@@ -307,7 +307,7 @@ impl Agent {
             },
             // Nothing can be created below this path, so the agents keep no list of members between
             // runs.
-            members: Members::open(cluster.urls(), Path::new("/dev/null"), dialer.clone()),
+            members: KnownMembers::open(cluster.urls(), Path::new("/dev/null"), dialer.clone()),
             certificates,
             dialer: dialer.clone(),
             specs,

@@ -12,7 +12,7 @@ use kctl_net::network::Timeouts;
 use kctl_net::tls::Bearer;
 use kctl_protocol::proto::v1::ClusterRequest;
 use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
-use kctl_stand_in::dev::access::{Access, load_admin_credentials};
+use kctl_stand_in::dev::access::{DevCredentials, load_admin_credentials};
 use kctl_tests::cluster::kctl_binary;
 use kctl_tests::daemon::free_addresses;
 use kctl_tests::resources::{ChildGuard, raise_open_files};
@@ -52,7 +52,7 @@ struct Addresses {
 pub struct Members {
     dir: PathBuf,
     /// Absent in a cluster without encryption.
-    pub access: Option<Access>,
+    pub access: Option<DevCredentials>,
     /// By gRPC URL.
     running: BTreeMap<String, Member>,
 }
@@ -62,7 +62,7 @@ impl Members {
         // The members inherit the limit.
         raise_open_files();
         fs::create_dir_all(dir).unwrap();
-        let access = encrypted.then(|| Access::new(dir).unwrap());
+        let access = encrypted.then(|| DevCredentials::new(dir).unwrap());
         let mut members = Self {
             dir: dir.to_owned(),
             access,
@@ -180,7 +180,7 @@ impl Members {
         let tls = self
             .access
             .as_ref()
-            .map(Access::member_toml)
+            .map(DevCredentials::member_toml)
             .unwrap_or_default();
         let text = format!(
             "id = {id}\n\

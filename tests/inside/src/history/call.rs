@@ -9,7 +9,7 @@ use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::audit::Audit;
 use kctl_state::state::model::{NodeFacts, Release};
-use kctl_state::state::operation::{Operation, Step, StepKind};
+use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -143,7 +143,7 @@ fn build_install(id: &str, plugin: &PluginName, request: &str) -> Operation {
         "request_id": request, "request_body": id, "reason": "",
         "created_at": Timestamp(1), "finished_at": null,
         "phase": "Pending", "error": null,
-        "steps": [Step::new(StepKind::Stage, 0, [])], "cursor": 0,
+        "steps": [OperationStep::new(StepKind::Stage, 0, [])], "cursor": 0,
         "applier": null, "entities": {}, "rerecorded": 0,
     });
     serde_json::from_value(operation).unwrap()

@@ -8,14 +8,14 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::TrafficReport;
 use kctl_reconcile::gateway::TrafficSample;
 use kctl_reconcile::reconcile::NodeObservation;
-use kctl_reconcile::traffic::recorder::Recorder;
+use kctl_reconcile::traffic::recorder::TrafficRecorder;
 
 use crate::clients::list_changed_routes;
 use crate::machine::Machine;
 
 #[derive(Debug)]
 pub struct Monitor {
-    pub recorder: Recorder,
+    pub recorder: TrafficRecorder,
     routes: Arc<RouteSet>,
     /// What the leader has asked for.
     route_watches: RouteWatches,
@@ -26,7 +26,7 @@ pub struct Monitor {
 impl Monitor {
     pub fn new(now: Timestamp) -> Self {
         Self {
-            recorder: Recorder::new(now),
+            recorder: TrafficRecorder::new(now),
             routes: Arc::new(list_changed_routes()),
             route_watches: RouteWatches::new(),
             position: None,

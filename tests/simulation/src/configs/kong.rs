@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 use kctl_kong_config::compare::{TAG, derived_id};
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::schema::Schema;
-use kctl_kong_config::scope::Route;
-use kctl_kong_config::{Entry, Scope};
+use kctl_kong_config::scope::ScopeRoute;
+use kctl_kong_config::{ConfigEntry, Scope};
 use kctl_protocol::name::PluginName;
 use serde_json::{Map, Value, json};
 
@@ -140,7 +140,7 @@ impl Row {
         row
     }
 
-    pub fn of_entry(entry: &Entry) -> Self {
+    pub fn of_entry(entry: &ConfigEntry) -> Self {
         let place = Place::of_scope(&entry.name, &entry.scope);
         let mut row = Self::of_config(place, &entry.config.unpack());
         row.values.insert(ENABLED, json!(entry.enabled));
@@ -158,7 +158,7 @@ impl Row {
     }
 
     /// The row as a user's file describes it: without an id, and without defaults.
-    pub fn to_entry(&self) -> Entry {
+    pub fn to_entry(&self) -> ConfigEntry {
         let defaults = Self::with_defaults(self.place);
         let mut config = Map::new();
         for field in [LIMIT, WINDOW] {
@@ -166,7 +166,7 @@ impl Row {
                 config.insert(name_in_config(field).to_owned(), self.values[field].clone());
             }
         }
-        Entry {
+        ConfigEntry {
             name: self.place.plugin.to_owned(),
             id: None,
             scope: self.place.scope(),
@@ -261,7 +261,7 @@ impl Kong {
             }
         }
         for (name, id) in ROUTES.into_iter().zip(ROUTE_IDS) {
-            snapshot.objects.routes.push(Route {
+            snapshot.objects.routes.push(ScopeRoute {
                 id: id.to_owned(),
                 name: Some(name.to_owned()),
                 service: None,

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::{Action, EntityChange};
 use kctl_protocol::configs::ConfigTask;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::NodeId;
@@ -52,7 +52,7 @@ pub struct ShownField {
 
 /// Lists what `changes` tell a user. A creation or deletion covers all fields, and shows those that
 /// differ from their defaults.
-pub fn list_shown_fields(changes: &[Change]) -> Vec<ShownField> {
+pub fn list_shown_fields(changes: &[EntityChange]) -> Vec<ShownField> {
     let mut changes = Vec::from_iter(changes);
     // A row is deleted before its id is used again.
     changes.sort_by_key(|change| change.action);

@@ -9,14 +9,14 @@ use std::collections::BTreeSet;
 use kctl_admission::change::plan_undo;
 use kctl_admission::configs::ensure_loaded_everywhere;
 use kctl_admission::revision::{list_lasting_revisions, list_revertible_plugins, record_edits};
-use kctl_kong_config::compare::Change;
+use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::edit::Conflict;
-use kctl_kong_config::exchange::{Answer, ConfigSet, Json as _, Question, Request};
+use kctl_kong_config::exchange::{ConfigAnswer, ConfigRequest, ConfigSet, Json as _, Question};
 use kctl_kong_config::patch::Patch;
 use kctl_kong_config::revert::{self, Undone};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::proto::v1;
-use kctl_state::state::configs::{ConfigRevision, Edits, is_outdated, is_suspended};
+use kctl_state::state::configs::{ConfigRevision, RevisionEdits, is_outdated, is_suspended};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::RequestKey;
 use kctl_views::ViewSources;
@@ -88,7 +88,7 @@ pub struct Plan {
     pub kong_version: u64,
     /// The rows that lacked kctl's tag then.
     pub untagged_ids: BTreeSet<String>,
-    pub changes: Vec<Change>,
+    pub changes: Vec<EntityChange>,
     pub shown: Vec<ShownField>,
     pub set: ConfigSet,
     /// Whether it changes the stored set or Kong.
@@ -96,7 +96,7 @@ pub struct Plan {
     /// kctl has printed the command as a fix.
     pub is_fix: bool,
     pub reverts: Option<u32>,
-    /// This and the next field are as in [`Edits`].
+    /// This and the next field are as in [`RevisionEdits`].
     meets_drift: BTreeSet<String>,
     has_former_edits: bool,
 }
@@ -122,7 +122,7 @@ impl Plan {
                 ConfigCommand::UndoNewest { .. } => Some(self.base - 1),
                 _ => None,
             },
-            edits: Some(Edits {
+            edits: Some(RevisionEdits {
                 is_repair: matches!(self.command, ConfigCommand::Restore(_)),
                 meets_drift: self.meets_drift.clone(),
                 has_former_edits: self.has_former_edits,
@@ -214,8 +214,11 @@ impl Planner<'_> {
     }
 
     /// Also returns the revision that the request reverts.
-    fn build_request(&self, command: &ConfigCommand) -> Result<(Request, Option<u32>), Refusal> {
-        let mut request = Request::default();
+    fn build_request(
+        &self,
+        command: &ConfigCommand,
+    ) -> Result<(ConfigRequest, Option<u32>), Refusal> {
+        let mut request = ConfigRequest::default();
         match command {
             ConfigCommand::Set(place, field, value) => {
                 let mut patch = build_patch(*place);
@@ -275,7 +278,12 @@ impl Planner<'_> {
         Ok((step.reverts.unwrap(), step.plugins.clone()))
     }
 
-    fn request_revert(&self, number: u32, plugins: &BTreeSet<String>, overwrites: bool) -> Request {
+    fn request_revert(
+        &self,
+        number: u32,
+        plugins: &BTreeSet<String>,
+        overwrites: bool,
+    ) -> ConfigRequest {
         let plan_of =
             |number| &self.store.plans[&self.record.configs.revision(number).unwrap().set];
         let lasting = list_lasting_revisions(self.sources, &group(), number, plugins);
@@ -291,7 +299,7 @@ impl Planner<'_> {
         revert::take_back(undone, plugins, overwrites)
     }
 
-    fn request_return(&self, number: u32) -> Result<Request, Refusal> {
+    fn request_return(&self, number: u32) -> Result<ConfigRequest, Refusal> {
         let target = self.record.configs.revision(number);
         let target = target.ok_or_else(|| Refusal::Rejected("no longer kept".to_owned()))?;
         let mut old_set = self.store.load_set(target.set);
@@ -323,7 +331,7 @@ impl Planner<'_> {
     }
 
     /// Asks the agent. The entries of suspended plugins stay in the set, but are not compared.
-    fn compare(&self, mut stored: ConfigSet, request: Request) -> Answer {
+    fn compare(&self, mut stored: ConfigSet, request: ConfigRequest) -> ConfigAnswer {
         let suspended: Vec<_> = stored
             .entries
             .extract_if(.., |entry| self.is_suspended(&entry.name))

@@ -4,7 +4,7 @@
 //! proposes it as a revision. So other users and other writers can come in between.
 
 use kctl_admission::configs::ensure_not_busy;
-use kctl_kong_config::compare::{Action, Change};
+use kctl_kong_config::compare::{Action, EntityChange};
 use kctl_state::state::Command;
 use kctl_state::state::configs::is_suspended;
 use kctl_state::state::maintenance::GroupChange;
@@ -271,7 +271,7 @@ fn describe_plan(plan: &Plan) -> String {
     format!("{:?}: {}", plan.command, changes.join(", "))
 }
 
-fn describe_change(change: &Change) -> String {
+fn describe_change(change: &EntityChange) -> String {
     let place = Place::of_scope(&change.plugin, &change.names);
     let mut text = format!("{:?} {place:?} {}", change.action, change.id);
     for field in &change.fields {

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_tests::daemon::Daemon;
 use kctl_tests::output::assert_contains;
 use kctl_tests::pipeline::{Pipeline, parse_document};
@@ -49,7 +49,7 @@ fn apply_works_under_either_leader_and_can_be_undone_after_the_upgrade() {
     pipeline.apply(&[]).ok();
 
     let read_level = || cluster.try_json(&["status"])?["cluster"]["feature_level"].as_u64();
-    let has_history = read_level() >= Some(Level::SIX.0.into());
+    let has_history = read_level() >= Some(FeatureLevel::SIX.0.into());
 
     let _new_member = replace_member(&cluster, NEW_MEMBER);
     for (commit, leader) in [(2, OLD_MEMBER), (3, NEW_MEMBER)] {
@@ -65,7 +65,7 @@ fn apply_works_under_either_leader_and_can_be_undone_after_the_upgrade() {
 
     let _other_members = [1, OLD_MEMBER].map(|id| replace_member(&cluster, id));
     until("the feature level of this build", || {
-        (read_level()? == u64::from(Level::SUPPORTED.0)).then_some(())
+        (read_level()? == u64::from(FeatureLevel::SUPPORTED.0)).then_some(())
     });
     wait_for_agent(&cluster);
     let history = cluster.json(&["history"]).to_string();

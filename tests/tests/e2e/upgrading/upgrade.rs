@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
@@ -94,7 +94,7 @@ fn install_on_mixed_cluster(upgrade: &Upgrade, former_level: u64) {
     let cluster = &upgrade.cluster;
     let source = upgrade.write_plugin("mixed");
     let install = ["plugin", "install", source.as_str(), "--all-nodes"];
-    if former_level >= Level::THREE.0.into() {
+    if former_level >= FeatureLevel::THREE.0.into() {
         cluster.kctl(&install).ok();
         assert_eq!(upgrade.level(), former_level);
         return;
@@ -135,7 +135,7 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
 
     // Builds below level 3 report none.
     let former_level = upgrade.level();
-    let reports_level = former_level >= Level::THREE.0.into();
+    let reports_level = former_level >= FeatureLevel::THREE.0.into();
     let _traffic = Clients::start(&upgrade.cluster.nodes());
 
     // Start an install and a removal that pause after each wave, so that they span the upgrade.
@@ -169,13 +169,13 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
     upgrade.replace_member(2);
     upgrade.make_leader(3);
     upgrade.replace_agent("kong-2");
-    assert!(upgrade.level() < Level::SUPPORTED.0.into());
+    assert!(upgrade.level() < FeatureLevel::SUPPORTED.0.into());
 
     // New members with an old agent.
     upgrade.promote(&operations);
     upgrade.replace_member(3);
     until("the level to rise", || {
-        (upgrade.level() == u64::from(Level::SUPPORTED.0)).then_some(())
+        (upgrade.level() == u64::from(FeatureLevel::SUPPORTED.0)).then_some(())
     });
     upgrade.cluster.kctl(&secret_fields).ok();
     upgrade
@@ -241,7 +241,7 @@ fn a_value_in_a_stored_error_is_masked_after_the_upgrade() {
         cluster,
         released_kctl,
     };
-    if upgrade.level() < Level::THREE.0.into() {
+    if upgrade.level() < FeatureLevel::THREE.0.into() {
         return skip("this release reports no errors of plugins");
     }
     let install = |source: &str| format!("plugin install {source} --all-nodes");

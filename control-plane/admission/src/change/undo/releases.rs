@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
-use kctl_rollout::undo::{Obstacle, Verdict};
+use kctl_rollout::undo::{UndoObstacle, UndoVerdict};
 use kctl_state::state::changes::ChangeStep;
-use kctl_state::state::changes::effects::{Effect, Part, history_of};
+use kctl_state::state::changes::effects::{ChangePart, PartEffect, history_of};
 use kctl_state::state::operation::Operation;
 use kctl_state::state::target::Target;
 
@@ -20,18 +20,18 @@ impl Planner<'_> {
     pub(super) fn add_returns_and_removals(
         &self,
         plan: &mut ChangePlan,
-        effects: &[Effect<'_>],
+        effects: &[PartEffect<'_>],
     ) -> Result<(), Fault> {
         let mut returns = v1::ChangeStepRequest::default();
         let mut removals = v1::ChangeStepRequest::default();
         let mut releases = BTreeSet::new();
         for effect in effects {
-            let Part::Release(operation) = effect.part else {
+            let ChangePart::Release(operation) = effect.part else {
                 continue;
             };
             match self.history.judge(effect) {
-                Verdict::Nothing => continue,
-                Verdict::Refused(obstacle) => self.pass_obstacle(operation, obstacle)?,
+                UndoVerdict::Nothing => continue,
+                UndoVerdict::Refused(obstacle) => self.pass_obstacle(operation, obstacle)?,
                 _ => {}
             }
             if let Some(former) = operation.former_release() {
@@ -57,20 +57,24 @@ impl Planner<'_> {
     }
 
     /// Fails unless the request overwrites what stands in the way.
-    fn pass_obstacle(&self, operation: &Operation, obstacle: Obstacle<'_>) -> Result<(), Fault> {
+    fn pass_obstacle(
+        &self,
+        operation: &Operation,
+        obstacle: UndoObstacle<'_>,
+    ) -> Result<(), Fault> {
         let plugin = &operation.plugin;
         let (later, subject) = match obstacle {
-            Obstacle::Replaced(_) | Obstacle::Configured(_) if self.request.overwrite => {
+            UndoObstacle::Replaced(_) | UndoObstacle::Configured(_) if self.request.overwrite => {
                 return Ok(());
             }
-            Obstacle::Replaced(later) => {
+            UndoObstacle::Replaced(later) => {
                 // An undo may have replaced the release, or a change that the history has forgotten.
                 let last = history_of(self.group, plugin).last();
                 let last = last.and_then(|last| self.group.change_of_operation(&last.operation));
                 (later.or(last), format!("the release of {plugin}"))
             }
-            Obstacle::Configured(later) => (Some(later), format!("configurations of {plugin}")),
-            Obstacle::Adopted => {
+            UndoObstacle::Configured(later) => (Some(later), format!("configurations of {plugin}")),
+            UndoObstacle::Adopted => {
                 let message = format!(
                     "change {} took over a copy of {plugin} that kctl had not installed, and cannot restore it",
                     self.undone.number
@@ -78,7 +82,7 @@ impl Planner<'_> {
                 let removal = hybrid::removal_hint(&self.sources, self.name, plugin);
                 return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal));
             }
-            Obstacle::Forgotten | Obstacle::ReturnsToHarm => {
+            UndoObstacle::Forgotten | UndoObstacle::ReturnsToHarm => {
                 return Err(self.explain_forgotten(plugin.as_str()));
             }
         };
@@ -147,7 +151,11 @@ impl Planner<'_> {
         }
     }
 
-    fn warn_of_later_values(&self, effect: &Effect<'_>, operation: &Operation) -> Option<String> {
+    fn warn_of_later_values(
+        &self,
+        effect: &PartEffect<'_>,
+        operation: &Operation,
+    ) -> Option<String> {
         let later = self
             .history
             .find_later_configuration(effect, operation)?

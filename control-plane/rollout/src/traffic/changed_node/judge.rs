@@ -6,8 +6,8 @@ use kctl_state::state::model::ClusterState;
 use super::ChangedNode;
 use crate::traffic::node_traffic::NodeTraffic;
 use crate::traffic::verdict;
-use crate::traffic::verdict::change::Change;
-use crate::traffic::verdict::finding::{Certainty, Finding, Harm, sort_findings};
+use crate::traffic::verdict::change::NodeChangeTraffic;
+use crate::traffic::verdict::finding::{Certainty, Harm, TrafficFinding, sort_findings};
 use crate::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
 
 /// Finds what is or may be worse on the node since a change of `group`, gravest first. The `peers`
@@ -17,7 +17,7 @@ pub(in crate::traffic) fn judge(
     group: &GroupName,
     node: &ChangedNode<'_>,
     peers: &[NodeTraffic<'_>],
-) -> Vec<Finding> {
+) -> Vec<TrafficFinding> {
     let mut findings = judge_whole_node(node, peers);
     findings.extend(
         node.traffic
@@ -36,9 +36,9 @@ pub(in crate::traffic) fn judge(
     findings
 }
 
-fn judge_whole_node(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Finding> {
+fn judge_whole_node(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<TrafficFinding> {
     let peer_histories: Vec<_> = peers.iter().map(|peer| peer.history).collect();
-    let mut findings = verdict::judge(Change {
+    let mut findings = verdict::judge(NodeChangeTraffic {
         node: node.traffic.history,
         at: node.changed_at,
         from: node.changed_at,
@@ -66,7 +66,7 @@ fn judge_changed_routes(
     node: &ChangedNode<'_>,
     routes: NodeRoutes<'_>,
     peers: &[NodeTraffic<'_>],
-) -> Vec<Finding> {
+) -> Vec<TrafficFinding> {
     let mut peer_routes: Vec<_> = peers
         .iter()
         .filter_map(|peer| peer.select_routes(&node.key))
@@ -89,7 +89,7 @@ fn judge_changed_routes(
     // Most workers get a configuration well before `served_at`, so harm may be clear sooner.
     if node.served_at > node.changed_at {
         let early_findings = judge_routes(since_change);
-        findings.extend(early_findings.into_iter().filter(Finding::is_clear));
+        findings.extend(early_findings.into_iter().filter(TrafficFinding::is_clear));
     }
     // There are peers, but none has figures by route. An upstream may be failing for them too.
     if peer_routes.is_empty() && !peers.is_empty() {
@@ -105,7 +105,10 @@ fn judge_changed_routes(
 /// Merges both lists, with the findings on routes first, because they say where the harm is. If a
 /// harm is clear on the node, but a route needs more requests to prove it, the node's finding
 /// quotes that route's figures.
-fn locate_on_routes(mut on_node: Vec<Finding>, mut on_routes: Vec<Finding>) -> Vec<Finding> {
+fn locate_on_routes(
+    mut on_node: Vec<TrafficFinding>,
+    mut on_routes: Vec<TrafficFinding>,
+) -> Vec<TrafficFinding> {
     for finding in on_node.iter_mut().filter(|finding| finding.is_clear()) {
         if let Some(route) = on_routes
             .iter()

@@ -1,7 +1,7 @@
 //! Decides which recent change is to blame for a [`Turn`], the moment at which a route's responses
 //! got worse.
 //!
-//! The candidates are operations and revisions of configurations ([`Part`]). Agents name each by
+//! The candidates are operations and revisions of configurations ([`ChangePart`]). Agents name each by
 //! the key of its watch.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::routes::Span;
 use kctl_protocol::spec::Purpose;
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::changes::effects::{self, Effect, Part};
+use kctl_state::state::changes::effects::{self, ChangePart, PartEffect};
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{OperationKind, StepKind};
 
@@ -76,7 +76,7 @@ pub(super) fn list<'a>(
         });
         is_watched |= recent.has_passed();
         let own = history.list_own(recent.part);
-        if own.iter().any(Effect::only_adopts) {
+        if own.iter().any(PartEffect::only_adopts) {
             continue;
         }
         let lasting = own.iter().filter(|effect| effect.undone_by.is_none());
@@ -94,8 +94,8 @@ pub(super) fn list<'a>(
 }
 
 /// A release reaches no client before its first wave.
-fn find_start(part: Part<'_>) -> Timestamp {
-    if let Part::Release(operation) = part
+fn find_start(part: ChangePart<'_>) -> Timestamp {
+    if let ChangePart::Release(operation) = part
         && let Some(wave) = operation.steps_of(StepKind::Enable).next()
         && let Some(at) = wave
             .nodes
@@ -112,13 +112,13 @@ fn find_start(part: Part<'_>) -> Timestamp {
 struct History<'a> {
     state: &'a ClusterState,
     group: &'a Group,
-    effects: Vec<Effect<'a>>,
+    effects: Vec<PartEffect<'a>>,
     delay_ms: u64,
     now: Timestamp,
 }
 
 impl<'a> History<'a> {
-    fn list_own(&self, part: Part<'_>) -> Vec<Effect<'a>> {
+    fn list_own(&self, part: ChangePart<'_>) -> Vec<PartEffect<'a>> {
         self.effects
             .iter()
             .filter(|effect| effect.part.is(part))
@@ -127,15 +127,15 @@ impl<'a> History<'a> {
     }
 
     /// Since when all requests meet the part.
-    fn find_arrival(&self, part: Part<'_>) -> Option<Timestamp> {
+    fn find_arrival(&self, part: ChangePart<'_>) -> Option<Timestamp> {
         match part {
-            Part::Release(operation) => operation.finished_at,
-            Part::Configs(revision) => find_served_at(revision, self.delay_ms),
+            ChangePart::Release(operation) => operation.finished_at,
+            ChangePart::Configs(revision) => find_served_at(revision, self.delay_ms),
         }
     }
 
     /// `own` has the effects of `part`. A part that was rolled back has none.
-    fn find_fate(&self, part: Part<'a>, own: &[Effect<'a>]) -> Fate {
+    fn find_fate(&self, part: ChangePart<'a>, own: &[PartEffect<'a>]) -> Fate {
         match own.iter().find(|effect| effect.undone_by.is_none()) {
             Some(undo) if undo.is_undo() => {
                 let oldest = self
@@ -162,18 +162,18 @@ impl<'a> History<'a> {
     }
 
     /// What has taken `part` back. An operation rolls itself back.
-    fn find_revert(&self, part: Part<'a>, own: &[Effect<'a>]) -> Option<Part<'a>> {
+    fn find_revert(&self, part: ChangePart<'a>, own: &[PartEffect<'a>]) -> Option<ChangePart<'a>> {
         let undo = self.effects.iter().find(|undo| {
             own.iter()
                 .any(|effect| effect.undone_by == Some(undo.change.number))
         });
         match (undo, part) {
             (Some(undo), _) => Some(undo.part),
-            (None, Part::Configs(revision)) if revision.harm().is_some() => self
+            (None, ChangePart::Configs(revision)) if revision.harm().is_some() => self
                 .group
                 .configs
                 .revision(revision.number + 1)
-                .map(Part::Configs),
+                .map(ChangePart::Configs),
             (None, _) => Some(part),
         }
     }
@@ -200,12 +200,12 @@ impl Cause<'_> {
         };
         match self.recent.part {
             _ if self.fate != Fate::Lasts => true,
-            Part::Release(operation) => {
+            ChangePart::Release(operation) => {
                 operation.policy.accept.contains(&option)
                     || matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue)
                     || (operation.kind == OperationKind::Remove && harm != Harm::Slowness)
             }
-            Part::Configs(revision) => {
+            ChangePart::Configs(revision) => {
                 harm == Harm::Admissions || (harm == Harm::Rejections && !revision.checks_denials())
             }
         }
@@ -238,7 +238,7 @@ impl Cause<'_> {
     /// Whether it is a release that may send a rare route to a wrong upstream. On a busier route,
     /// the rollout has told that from an outage, by the nodes that did not have the release yet.
     fn may_misdirect(&self, turn: &Turn) -> bool {
-        let Part::Release(operation) = self.recent.part else {
+        let ChangePart::Release(operation) = self.recent.part else {
             return false;
         };
         let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
@@ -252,7 +252,7 @@ impl Cause<'_> {
 
     /// Whether its own watch has found this harm.
     fn is_known_for(&self, harm: Harm) -> bool {
-        let Part::Configs(revision) = self.recent.part else {
+        let ChangePart::Configs(revision) = self.recent.part else {
             return false;
         };
         harm == Harm::Rejections
@@ -298,13 +298,13 @@ pub(super) fn find_first_configuration(changes: &[&Cause<'_>]) -> Option<Timesta
     lasting.retain(|cause| cause.is_watched && cause.fate == Fate::Lasts);
     let release = lasting
         .iter()
-        .rfind(|cause| matches!(cause.recent.part, Part::Release(_)))?;
+        .rfind(|cause| matches!(cause.recent.part, ChangePart::Release(_)))?;
     let first = lasting
         .iter()
         .find(|cause| cause.shares_plugin_with(release))?;
     match first.recent.part {
-        Part::Configs(_) => first.served_at,
-        Part::Release(_) => None,
+        ChangePart::Configs(_) => first.served_at,
+        ChangePart::Release(_) => None,
     }
 }
 

@@ -13,7 +13,7 @@ use kctl_protocol::attention::join_names;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::{LaterReport, RouteCounts, RouteKey, RouteTrail, Span};
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::changes::effects::Part;
+use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::configs::Denials;
 use kctl_state::state::model::ClusterState;
 
@@ -23,7 +23,7 @@ use crate::route_watches::recent;
 use crate::traffic::node_traffic::NodeTraffic;
 use crate::traffic::traffic_report;
 use crate::traffic::verdict::finding::Harm;
-use crate::traffic::verdict::routes::turn::{Gap, Turn, find_turns};
+use crate::traffic::verdict::routes::turn::{OmittedTime, Turn, find_turns};
 
 /// More nodes add nothing to the verdict on a route.
 const MAX_SUMMED_NODES: usize = 16;
@@ -36,7 +36,7 @@ const SUSPECTING_ONE_IN: usize = 4;
 pub struct RouteHarm<'a> {
     /// The group of the change. For data planes, it may be that of their control plane.
     pub group: &'a GroupName,
-    pub part: Part<'a>,
+    pub part: ChangePart<'a>,
     /// Of the route on which it began. Its figures name all routes.
     pub turn: Turn,
     /// Such as `route pay` or `service shop`.
@@ -48,7 +48,7 @@ impl RouteHarm<'_> {
     /// The number of the revision, if the harm is a lock-out by one.
     pub fn denying_revision(&self) -> Option<u32> {
         match (self.part, self.turn.harm) {
-            (Part::Configs(revision), Harm::Rejections) => Some(revision.number),
+            (ChangePart::Configs(revision), Harm::Rejections) => Some(revision.number),
             _ => None,
         }
     }
@@ -280,7 +280,7 @@ fn list_turns(
 fn collect_spans(
     listings: &[(NodeTraffic<'_>, &RouteTrail)],
     changes: &[&Cause<'_>],
-) -> (Vec<Span>, Vec<Gap>) {
+) -> (Vec<Span>, Vec<OmittedTime>) {
     let node_count = listings.len().min(MAX_SUMMED_NODES);
     let mut spans = Vec::new();
     let mut gaps = Vec::new();
@@ -294,7 +294,7 @@ fn collect_spans(
             };
             if changes.iter().any(|cause| cause.voids(&span)) {
                 let covered_ms = span.last.since(previous_end.unwrap_or(span.first));
-                gaps.push(Gap {
+                gaps.push(OmittedTime {
                     end: span.last,
                     // Each node adds its own gaps for the same time.
                     length_ms: covered_ms / node_count as u64,

@@ -13,7 +13,7 @@ use kctl_state::state::model::ClusterState;
 
 use super::{NodeTraffic, QUIET_MS};
 use crate::traffic::verdict;
-use crate::traffic::verdict::finding::{Certainty, Finding, Harm, Patience};
+use crate::traffic::verdict::finding::{Certainty, Harm, Patience, TrafficFinding};
 use crate::traffic::{lua_errors, reverts};
 
 /// How long peers get to show the same error.
@@ -37,7 +37,7 @@ impl NodeTraffic<'_> {
         group: &GroupName,
         changed_at: Timestamp,
         peers: &[Self],
-    ) -> Option<Finding> {
+    ) -> Option<TrafficFinding> {
         let error = self
             .report
             .errors
@@ -71,7 +71,7 @@ impl NodeTraffic<'_> {
             error.plugin,
             error.message()
         );
-        Some(Finding {
+        Some(TrafficFinding {
             harm: Harm::Throws,
             certainty,
             patience: Patience::OfNode,

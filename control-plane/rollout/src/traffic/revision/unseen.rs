@@ -11,8 +11,8 @@ use kctl_protocol::time::Timestamp;
 use super::waits::MAX_OUTAGE_MS;
 use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::node_traffic::{MAX_REPORT_AGE_MS, NodeTraffic};
-use crate::traffic::verdict::finding::Finding;
-use crate::traffic::watch::{Need, PartWatch};
+use crate::traffic::verdict::finding::TrafficFinding;
+use crate::traffic::watch::{PartWatch, WatchNeed};
 use crate::waiting::WaitingOn;
 
 pub(super) fn check(
@@ -49,10 +49,10 @@ pub(super) fn check(
 /// Watches a node again after a gap in its counts.
 fn check_restarted(watch: &PartWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
     let time = watch.time_since(node.served_at.max(node.traffic.complete_since()));
-    let is_harm_suspected = node.findings.iter().any(Finding::awaits_route);
+    let is_harm_suspected = node.findings.iter().any(TrafficFinding::awaits_route);
     let needs_more = node.needs_requests_after_gap(time.watched_ms())
         || (is_harm_suspected && !node.has_complete_counts());
-    (needs_more && !time.is_over()).then(|| time.wait_for(&Need::Requests, None))
+    (needs_more && !time.is_over()).then(|| time.wait_for(&WatchNeed::Requests, None))
 }
 
 fn check_log_fault(node: &ChangedNode<'_>, written_at: Timestamp) -> Option<WaitingOn> {

@@ -10,8 +10,8 @@ use crate::database;
 use crate::fleet::Liveness;
 use crate::propagation::wait_for_workers;
 use crate::traffic::ongoing::MAX_LATENESS_MS;
-use crate::traffic::verdict::finding::Finding;
-use crate::traffic::watch::{BRIEF_WATCH_MS, Need, PartWatch};
+use crate::traffic::verdict::finding::TrafficFinding;
+use crate::traffic::watch::{BRIEF_WATCH_MS, PartWatch, WatchNeed};
 use crate::waiting::WaitingOn;
 
 /// A watch waits at most this long for a node or its database.
@@ -74,10 +74,10 @@ pub(super) fn check_traffic(watch: &PartWatch<'_>, written_at: Timestamp) -> Opt
     let on_nodes = if is_overdue || watch.busy_nodes().next().is_none() {
         None
     } else if has_seen_enough(watch, written_at, served_at) {
-        let is_harm_suspected = watch.findings().any(Finding::awaits_node);
-        is_harm_suspected.then_some(Need::Proof)
+        let is_harm_suspected = watch.findings().any(TrafficFinding::awaits_node);
+        is_harm_suspected.then_some(WatchNeed::Proof)
     } else {
-        Some(Need::Requests)
+        Some(WatchNeed::Requests)
     };
     watch.check_traffic(served_at, on_nodes)
 }

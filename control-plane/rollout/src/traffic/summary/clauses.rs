@@ -2,7 +2,7 @@
 //! that change what a reader knows or does.
 
 use kctl_protocol::attention::join_names;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural::count;
 use kctl_protocol::traffic_notes::{TrafficNotes, TrafficVerdict};
 use kctl_state::state::model::ClusterState;
@@ -79,6 +79,6 @@ impl TrafficSummary {
             self.notes.verdict = TrafficVerdict::NoErrors;
         }
 
-        (state.feature_level >= Level::SEVEN).then(|| Box::new(self.notes))
+        (state.feature_level >= FeatureLevel::SEVEN).then(|| Box::new(self.notes))
     }
 }

@@ -8,7 +8,7 @@ use kctl_protocol::statistics::Share;
 
 use super::TrafficSummary;
 use crate::traffic::changed_node::ChangedNode;
-use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
+use crate::traffic::verdict::finding::{Certainty, Harm, TrafficFinding};
 use crate::traffic::verdict::routes::DRASTIC;
 
 /// Which of the nodes' requests can have run the change.
@@ -38,7 +38,7 @@ impl Exposure {
 
 pub(super) struct ReportedFinding<'a> {
     node: &'a str,
-    pub finding: &'a Finding,
+    pub finding: &'a TrafficFinding,
 }
 
 /// The most certain finding of each kind of harm, which stands for all others.
@@ -61,7 +61,7 @@ pub(super) fn select_findings<'a>(
     selected
 }
 
-fn is_worth_reporting(finding: &Finding, exposure: Exposure) -> bool {
+fn is_worth_reporting(finding: &TrafficFinding, exposure: Exposure) -> bool {
     // A node is always slow in the first moments after a reload. So mention suspected slowness only
     // if the leader would wait for more requests on a route because of it.
     if finding.harm == Harm::Slowness && finding.is_suspected() {

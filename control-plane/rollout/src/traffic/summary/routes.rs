@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural::count;
 use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_protocol::statistics::{Share, Significance};
@@ -17,7 +17,7 @@ use super::TrafficSummary;
 use super::findings::{Exposure, select_findings};
 use super::protocols::ProtocolGaps;
 use crate::traffic::changed_node::ChangedNode;
-use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes, Subject};
+use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes, TestedRequests};
 use crate::traffic::watch::predict_requests;
 
 /// A route's silence is hardly chance if it should have had this many requests.
@@ -128,7 +128,8 @@ impl<'a> RouteCoverage<'a> {
                 before: RouteCounts::default(),
                 since: RouteCounts::default(),
             });
-            visited.before += routes.measure_past(Subject::Route(*key), node.changed_at, &reverted);
+            visited.before +=
+                routes.measure_past(TestedRequests::Route(*key), node.changed_at, &reverted);
             visited.since += since;
         }
     }
@@ -156,7 +157,7 @@ impl<'a> RouteCoverage<'a> {
         if is_complete || self.has_requests_without_route {
             return;
         }
-        if self.is_watched_later && state.feature_level >= Level::SIX {
+        if self.is_watched_later && state.feature_level >= FeatureLevel::SIX {
             summary
                 .clauses
                 .push("still watching the routes for 10 minutes".to_owned());

@@ -4,13 +4,13 @@
 //! Each verified node reports a [`Watch`]: the requests, errors and probes that its agent has
 //! counted since it loaded the release. The [`PartWatch`] adds the comparison with the time before.
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural::count;
 use kctl_protocol::spec::KongRole;
 use kctl_protocol::spec::Purpose;
 use kctl_protocol::traffic::{LuaError, Watch};
-use kctl_state::state::operation::{Operation, Step, StepKind, TrafficCheck};
+use kctl_state::state::operation::{Operation, OperationStep, StepKind, TrafficCheck};
 
 use super::findings::Exposure;
 use super::measurements::{
@@ -30,12 +30,12 @@ use crate::traffic::{lua_errors, release};
 const UNCOUNTED: &str = "requests not counted (no access log or Status API)";
 
 /// Describes what was checked in `wave` and in the waves before it.
-pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> TrafficSummary {
+pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) -> TrafficSummary {
     let policy = &round.operation.policy;
     let mut reports = Vec::new();
     let mut silent_nodes = Vec::new();
     let waves = passed_waves(round.operation).chain([wave]);
-    for (node, entry) in waves.flat_map(Step::verified_nodes) {
+    for (node, entry) in waves.flat_map(OperationStep::verified_nodes) {
         if round.operation.has_departed(node) {
             continue;
         }
@@ -48,7 +48,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &Step) -> Traffi
 
     let mut summary = match policy.traffic {
         // Below this level, a member of the control plane is too old to check traffic.
-        TrafficCheck::Off if round.state.feature_level < Level::THREE => {
+        TrafficCheck::Off if round.state.feature_level < FeatureLevel::THREE => {
             TrafficSummary::unchecked(OLDER_MEMBER)
         }
         TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
@@ -260,7 +260,7 @@ fn describe_probes(reports: &[(&NodeId, &Watch)]) -> String {
 
 /// Whether `--bake` had an effect. It is the time for which a wave must stay healthy before the
 /// next step, so it does not apply to the last step.
-fn has_any_node_baked(operation: &Operation, current_wave: &Step) -> bool {
-    passed_waves(operation).any(Step::has_verified_nodes)
+fn has_any_node_baked(operation: &Operation, current_wave: &OperationStep) -> bool {
+    passed_waves(operation).any(OperationStep::has_verified_nodes)
         || (operation.has_next_step() && current_wave.has_verified_nodes())
 }

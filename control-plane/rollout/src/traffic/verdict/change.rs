@@ -20,7 +20,7 @@ pub const MIN_BASELINE_ANSWERS: u64 = 5;
 
 /// A change on one node, and the traffic to judge it by.
 #[derive(Clone, Copy, Debug)]
-pub struct Change<'a> {
+pub struct NodeChangeTraffic<'a> {
     /// The traffic of the changed node.
     pub node: History<'a>,
     /// When the change happened. The baseline ends here.
@@ -31,7 +31,7 @@ pub struct Change<'a> {
     pub peers: &'a [History<'a>],
 }
 
-impl<'a> Change<'a> {
+impl<'a> NodeChangeTraffic<'a> {
     /// The node's history up to the time that all peers have reported on. Only this part can make a
     /// finding clear: a peer's next report may show that it has the same trouble.
     pub(super) fn comparable_history(&self) -> History<'a> {

@@ -7,15 +7,15 @@
 use kctl_protocol::plural;
 use kctl_protocol::timeline::Counts;
 
-use super::change::{Change, measure_baseline, measure_just_before};
-use super::finding::{Certainty, Finding, Harm, Patience};
+use super::change::{NodeChangeTraffic, measure_baseline, measure_just_before};
+use super::finding::{Certainty, Harm, Patience, TrafficFinding};
 
 /// Crashes must exceed those of the baseline, and those of the peers, by this factor.
 const CRASH_FACTOR: u64 = 4;
 /// Fewer crashes give no rate that could be compared with an earlier one.
 const MIN_CRASHES_FOR_RATE: u64 = 3;
 
-pub(super) fn find_crashes(change: Change<'_>) -> Option<Finding> {
+pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
     let baseline = measure_baseline(change.node, change.at);
     let since = change.node.since(change.from);
     if since.crashes == 0
@@ -47,7 +47,7 @@ pub(super) fn find_crashes(change: Change<'_>) -> Option<Finding> {
     if !change.peers.is_empty() {
         figures += &format!(", {peer_crashes} on other nodes");
     }
-    Some(Finding {
+    Some(TrafficFinding {
         harm: Harm::Crashes,
         certainty,
         patience: Patience::OfNode,

@@ -95,7 +95,7 @@ pub enum Lockout {
 
 /// One way in which clients are served worse.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct TrafficFinding {
     pub harm: Harm,
     pub certainty: Certainty,
     pub patience: Patience,
@@ -105,7 +105,7 @@ pub struct Finding {
     pub figures: String,
 }
 
-impl Finding {
+impl TrafficFinding {
     pub fn is_clear(&self) -> bool {
         self.certainty == Certainty::Clear
     }
@@ -126,6 +126,6 @@ impl Finding {
 }
 
 /// Puts the gravest harm first, and of each harm the most certain finding.
-pub fn sort_findings(findings: &mut [Finding]) {
+pub fn sort_findings(findings: &mut [TrafficFinding]) {
     findings.sort_by_key(|finding| (finding.harm, Reverse(finding.certainty)));
 }

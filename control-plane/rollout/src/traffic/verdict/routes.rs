@@ -7,7 +7,7 @@
 //! - Each route, each pool of routes and their sum is tested for a rise by [`DRASTIC`] or more; see
 //!   [`rise`]. That needs only a handful of requests, however rarely they come.
 //!
-//! Times in a [`RouteChange`] are on the leader's clock, and those in a [`Series`] on its node's.
+//! Times in a [`RouteChange`] are on the leader's clock, and those in a [`SpanSeries`] on its node's.
 //!
 //! A `Span` sums a run of answers from the time `first` to `last`. *Peers* are nodes that did not
 //! get the change.
@@ -22,14 +22,14 @@ pub mod turn;
 use std::ops::Range;
 
 use kctl_protocol::routes::{
-    Pool, RouteCounts, RouteKey, RouteReport, Series, Span, WatchedRoutes,
+    Pool, RouteCounts, RouteKey, RouteReport, Span, SpanSeries, WatchedRoutes,
 };
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, Slice, Timeline};
 use kctl_protocol::traffic::TrafficReport;
 
-use super::change::{Change, measure_baseline};
-use super::finding::{Certainty, Finding, Harm, Lockout};
+use super::change::{NodeChangeTraffic, measure_baseline};
+use super::finding::{Certainty, Harm, Lockout, TrafficFinding};
 use super::{has_success_rate_risen, shares};
 use past::Stretch;
 use symptom::Symptom;
@@ -45,7 +45,7 @@ const MAX_MEAN_PAUSE_MS: u64 = 250;
 pub struct NodeRoutes<'a> {
     pub report: &'a TrafficReport,
     /// Every answer of the node.
-    pub all: &'a Series,
+    pub all: &'a SpanSeries,
     /// The answers on the routes of the change.
     pub watched: &'a WatchedRoutes,
     /// The end of the report's timeline, on the leader's clock.
@@ -54,7 +54,7 @@ pub struct NodeRoutes<'a> {
 
 /// The requests that one test is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum TestedRequests {
     Route(RouteKey),
     /// Routes that run the same code; see [`Pool`].
     Pool(RouteKey),
@@ -113,7 +113,7 @@ impl<'a> NodeRoutes<'a> {
     /// Sums the answers that show how the subject was served when the change came.
     pub fn measure_past(
         self,
-        subject: Subject,
+        subject: TestedRequests,
         at: Timestamp,
         reverted: &[Range<Timestamp>],
     ) -> RouteCounts {
@@ -131,10 +131,10 @@ impl<'a> NodeRoutes<'a> {
     }
 
     /// Returns `None` for a route or pool that the report does not list.
-    pub fn series(&self, subject: Subject) -> Option<&'a Series> {
+    pub fn series(&self, subject: TestedRequests) -> Option<&'a SpanSeries> {
         match subject {
-            Subject::Route(key) => Some(&self.watched.listed.get(&key)?.series),
-            Subject::Pool(key) => {
+            TestedRequests::Route(key) => Some(&self.watched.listed.get(&key)?.series),
+            TestedRequests::Pool(key) => {
                 let WatchedRoutes { pools, listed, .. } = self.watched;
                 // A node has no candidate pool until it is in doubt about a request.
                 let original = Pool::flip_candidate_key(key);
@@ -144,12 +144,12 @@ impl<'a> NodeRoutes<'a> {
                     .or_else(|| listed.get(&original))?;
                 Some(&traffic.series)
             }
-            Subject::Total => Some(&self.watched.total),
-            Subject::Node => Some(self.all),
+            TestedRequests::Total => Some(&self.watched.total),
+            TestedRequests::Node => Some(self.all),
         }
     }
 
-    fn spans(&self, subject: Subject) -> &'a [Span] {
+    fn spans(&self, subject: TestedRequests) -> &'a [Span] {
         self.series(subject).map_or(&[], |series| &series.spans)
     }
 
@@ -197,7 +197,7 @@ pub fn convert_to_node_time(
     }
 }
 
-/// Like a [`Change`], for the routes that it affects.
+/// Like a [`NodeChangeTraffic`], for the routes that it affects.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteChange<'a> {
     pub node: NodeRoutes<'a>,
@@ -211,16 +211,16 @@ pub struct RouteChange<'a> {
 }
 
 /// Finds everything that is or may be worse on the routes since the change.
-pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
+pub fn judge_routes(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     let listed = &change.node.watched.listed;
     let comparisons = count_comparisons(change);
 
     let mut findings = Vec::new();
     let mut explained_denials = 0;
     for (key, route) in listed {
-        for finding in rise::find_rises(change, Subject::Route(*key), comparisons) {
+        for finding in rise::find_rises(change, TestedRequests::Route(*key), comparisons) {
             if finding.harm == Harm::Admissions && finding.certainty == Certainty::Explained {
-                explained_denials += count_former_denials(change, Subject::Route(*key));
+                explained_denials += count_former_denials(change, TestedRequests::Route(*key));
             }
             findings.push(locate(finding, &format!("route {}", route.label.name)));
         }
@@ -229,11 +229,11 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<Finding> {
     findings.extend(judge_pools(change, explained_denials));
     findings.extend(judge_total(change, comparisons));
     // For the whole node, this tests only latency. Its statuses are judged elsewhere.
-    findings.extend(rise::find_rises(change, Subject::Node, comparisons));
+    findings.extend(rise::find_rises(change, TestedRequests::Node, comparisons));
     findings
 }
 
-fn count_former_denials(change: RouteChange<'_>, subject: Subject) -> u64 {
+fn count_former_denials(change: RouteChange<'_>, subject: TestedRequests) -> u64 {
     change
         .node
         .measure_past(subject, change.at, change.reverted)
@@ -243,13 +243,14 @@ fn count_former_denials(change: RouteChange<'_>, subject: Subject) -> u64 {
 
 /// A fix for one route makes denials vanish from its pool too. The fixed routes had
 /// `explained_denials` before the change.
-fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<Finding> {
+fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<TrafficFinding> {
     let pools = &change.node.watched.pools;
     let mut findings = Vec::new();
     for (key, pool) in pools {
-        for mut finding in rise::find_rises(change, Subject::Pool(*key), pools.len() as u64) {
+        for mut finding in rise::find_rises(change, TestedRequests::Pool(*key), pools.len() as u64)
+        {
             if finding.harm == Harm::Admissions
-                && 2 * explained_denials > count_former_denials(change, Subject::Pool(*key))
+                && 2 * explained_denials > count_former_denials(change, TestedRequests::Pool(*key))
             {
                 finding.certainty = Certainty::Explained;
             }
@@ -260,14 +261,14 @@ fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<Finding> 
 }
 
 /// Judges all routes of the change together.
-fn judge_total(change: RouteChange<'_>, comparisons: u64) -> Vec<Finding> {
+fn judge_total(change: RouteChange<'_>, comparisons: u64) -> Vec<TrafficFinding> {
     let listed = &change.node.watched.listed;
     let mut findings = judge_as_node(change);
     let place = match listed.first_key_value() {
         // The sum of a single route needs no second test for a drastic rise.
         Some((_, route)) if listed.len() == 1 => format!("route {}", route.label.name),
         _ => {
-            findings.extend(rise::find_rises(change, Subject::Total, comparisons));
+            findings.extend(rise::find_rises(change, TestedRequests::Total, comparisons));
             "its routes".to_owned()
         }
     };
@@ -291,15 +292,15 @@ fn count_comparisons(change: RouteChange<'_>) -> u64 {
 }
 
 /// Names the place in the finding's sentence.
-fn locate(finding: Finding, place: &str) -> Finding {
-    Finding {
+fn locate(finding: TrafficFinding, place: &str) -> TrafficFinding {
+    TrafficFinding {
         figures: format!("on {place}, {}", finding.figures),
         ..finding
     }
 }
 
 /// Judges the statuses of all routes together as if they were a node of their own.
-fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
+fn judge_as_node(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     let RouteChange { node, at, from, .. } = change;
     let answers = node.watched.total.since(node.node_time(from));
     if answers.client_errors == 0 && answers.server_errors == 0 {
@@ -335,7 +336,7 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
                 .up_to(peer.complete_until())
         })
         .collect();
-    let as_node = Change {
+    let as_node = NodeChangeTraffic {
         node: history,
         at,
         from,
@@ -347,7 +348,7 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<Finding> {
     if let Some(rejections) = shares::find_rejections(as_node)
         && !shares::is_wave_of_bots(as_node)
     {
-        findings.push(Finding {
+        findings.push(TrafficFinding {
             lockout: rejections.lockout.and(Some(Lockout::Total)),
             ..rejections
         });

@@ -1,6 +1,6 @@
 //! Finds a rise in the share of answers with 5xx or 4xx.
 //!
-//! A [`Change`] has the traffic of the changed `node`, and that of its `peers`: the nodes that did
+//! A [`NodeChangeTraffic`] has the traffic of the changed `node`, and that of its `peers`: the nodes that did
 //! not get the change. The change happened at the time `at`, and answers count as its effect from
 //! the time `from`. A [`Share`] is a number of errors (`hits`) among a `total` of answers.
 //!
@@ -25,8 +25,10 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History, JUST_BEFORE_MS};
 
 use self::evidence::Evidence;
-use super::change::{Change, MIN_BASELINE_ANSWERS, measure_baseline, measure_just_before};
-use super::finding::{Certainty, Finding, Harm, Lockout, Patience};
+use super::change::{
+    MIN_BASELINE_ANSWERS, NodeChangeTraffic, measure_baseline, measure_just_before,
+};
+use super::finding::{Certainty, Harm, Lockout, Patience, TrafficFinding};
 use super::routes::DRASTIC;
 
 /// The share of 5xx must rise by this much, because traffic is never quite the same for two
@@ -65,7 +67,7 @@ const BOTS_MIN_RECENT_SUCCESS_RATE: f64 = 0.25;
 
 /// Finds a rise of 5xx. Clients see all 5xx alike, so the finding describes the total if that rose.
 /// Kong's own 5xx tell the kind of harm, which matters because an outage can cause upstream errors.
-pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
+pub(super) fn find_server_errors(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
     let kong_rise = find_rise(change, ErrorClass::Kong5xx);
     let total_rise = find_rise(change, ErrorClass::All5xx);
     let (harm, rise) = match (total_rise, kong_rise) {
@@ -75,7 +77,7 @@ pub(super) fn find_server_errors(change: Change<'_>) -> Option<Finding> {
         (None, Some(kong)) => (Harm::ServerErrors, kong),
         (None, None) => return None,
     };
-    Some(Finding {
+    Some(TrafficFinding {
         harm,
         certainty: rise.certainty,
         patience: Patience::OfNode,
@@ -91,7 +93,7 @@ fn is_due_to_kong(total: &Rise, kong_alone: &Rise) -> bool {
 }
 
 /// Finds a rise of 4xx in place of successes.
-pub(super) fn find_rejections(change: Change<'_>) -> Option<Finding> {
+pub(super) fn find_rejections(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
     let rise = find_rise(change, ErrorClass::All4xx)?;
 
     // Bots that Kong rejects raise the share of 4xx, but harm no client. If there are peers,
@@ -101,7 +103,7 @@ pub(super) fn find_rejections(change: Change<'_>) -> Option<Finding> {
     } else {
         rise.certainty
     };
-    Some(Finding {
+    Some(TrafficFinding {
         harm: Harm::Rejections,
         certainty,
         patience: Patience::OfNode,
@@ -163,7 +165,7 @@ impl ErrorClass {
     }
 }
 
-/// A [`Finding`] whose kind of harm is not decided yet.
+/// A [`TrafficFinding`] whose kind of harm is not decided yet.
 struct Rise {
     certainty: Certainty,
     is_drastic: bool,
@@ -171,7 +173,7 @@ struct Rise {
 }
 
 /// Takes the steps that the top of this file lists. Returns `None` if the share has not risen.
-fn find_rise(change: Change<'_>, class: ErrorClass) -> Option<Rise> {
+fn find_rise(change: NodeChangeTraffic<'_>, class: ErrorClass) -> Option<Rise> {
     let own_since = class.share_in(change.node.since(change.from));
     if own_since.hits < MIN_ERRORS_TO_SUSPECT {
         return None;
@@ -231,7 +233,7 @@ fn measure_own_baseline(node: History<'_>, at: Timestamp, class: ErrorClass) -> 
     baseline
 }
 
-fn measure_peers_baseline(change: Change<'_>, class: ErrorClass) -> Share {
+fn measure_peers_baseline(change: NodeChangeTraffic<'_>, class: ErrorClass) -> Share {
     let baselines = change
         .peers
         .iter()
@@ -239,7 +241,7 @@ fn measure_peers_baseline(change: Change<'_>, class: ErrorClass) -> Share {
     class.share_in(baselines.sum())
 }
 
-fn measure_peers_since(change: Change<'_>, class: ErrorClass) -> Share {
+fn measure_peers_since(change: NodeChangeTraffic<'_>, class: ErrorClass) -> Share {
     let window_ms = change.node.until.since(change.from);
     let from = change.from.minus_ms(window_ms / PEER_WINDOW_SLACK_DIVISOR);
     class.share_in(change.peers.iter().map(|peer| peer.since(from)).sum())
@@ -306,7 +308,7 @@ pub(in crate::traffic) fn describe_rise(
 }
 
 /// Whether the 4xx answer additional requests, while about as many requests succeed as before.
-pub(super) fn is_wave_of_bots(change: Change<'_>) -> bool {
+pub(super) fn is_wave_of_bots(change: NodeChangeTraffic<'_>) -> bool {
     let baseline = measure_baseline(change.node, change.at);
     let since = change.node.since(change.from);
     let recent = change.node.last(JUST_BEFORE_MS);

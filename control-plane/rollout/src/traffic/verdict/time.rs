@@ -22,8 +22,8 @@ mod windows;
 use kctl_protocol::evidence::format_latency;
 use kctl_protocol::timeline::Counts;
 
-use super::change::Change;
-use super::finding::{Certainty, Finding, Harm, Patience};
+use super::change::NodeChangeTraffic;
+use super::finding::{Certainty, Harm, Patience, TrafficFinding};
 use baseline::Baseline;
 use peers::{LatencyRise, find_largest_peer_rise, is_hanging_alone};
 use windows::{
@@ -34,7 +34,7 @@ pub(super) use baseline::find_slow_limit_ms;
 pub use estimate::estimate_latency_ms;
 
 /// Takes the steps that the top of this file lists. Returns `None` if requests are not slower.
-pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
+pub(super) fn find_slowness(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
     let baseline = Baseline::measure(change)?;
 
     let is_lasting = is_lastingly_slow(change, &baseline);
@@ -71,7 +71,7 @@ pub(super) fn find_slowness(change: Change<'_>) -> Option<Finding> {
         return None;
     }
 
-    Some(Finding {
+    Some(TrafficFinding {
         harm: Harm::Slowness,
         certainty,
         patience: Patience::OfNode,

@@ -2,7 +2,7 @@
 //!
 //! A [`Span`] sums a run of the route's answers, and has the times of the first and the last.
 
-use kctl_protocol::routes::{ROUTE_WATCH_MS, Series, Span};
+use kctl_protocol::routes::{ROUTE_WATCH_MS, Span, SpanSeries};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{BURST_MS, REGULAR_BURSTS};
 
@@ -19,7 +19,7 @@ const PAUSE_REQUESTS: u64 = 30;
 /// How many requests to expect on a series of `node` in the `ms` after a change.
 pub fn predict_requests(
     node: NodeRoutes<'_>,
-    series: &Series,
+    series: &SpanSeries,
     changed_at: Timestamp,
     ms: u64,
 ) -> u64 {

@@ -12,7 +12,7 @@ use crate::waiting::WaitingOn;
 
 /// What a watch still waits for, ordered by how much that tells the user.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Need {
+pub enum WatchNeed {
     Requests,
     /// Each place is a route or a pool, such as "service shop".
     RequestsOn(Vec<String>),
@@ -43,17 +43,17 @@ impl WatchTime {
         self.watched_ms() >= self.limit_ms
     }
 
-    pub fn wait_for(self, need: &Need, node: Option<&NodeId>) -> WaitingOn {
+    pub fn wait_for(self, need: &WatchNeed, node: Option<&NodeId>) -> WaitingOn {
         // Every watch takes this long, and a node is often slow in its first moments.
         let extended_at = self.started_at.plus_ms(BRIEF_WATCH_MS);
         let mut since = self.started_at;
         let evidence = match need {
-            Need::Proof if self.now >= extended_at => {
+            WatchNeed::Proof if self.now >= extended_at => {
                 since = extended_at;
                 "more requests, to tell whether some unusual answers are chance".to_owned()
             }
-            Need::Requests | Need::Proof => "a few requests".to_owned(),
-            Need::RequestsOn(places) => format!("requests on {}", join_names(places)),
+            WatchNeed::Requests | WatchNeed::Proof => "a few requests".to_owned(),
+            WatchNeed::RequestsOn(places) => format!("requests on {}", join_names(places)),
         };
         let seconds = self.limit_ms.div_ceil(1000);
         let message = format!("waiting for {evidence}, for at most {seconds} s");

@@ -6,7 +6,7 @@
 
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::Need;
+use super::WatchNeed;
 
 /// The limit of a brief watch: enough to find what fails on one node alone.
 pub(in crate::traffic) const BRIEF_WATCH_MS: u64 = 1_500;
@@ -36,11 +36,11 @@ pub struct WatchProgress {
 
 impl WatchProgress {
     /// Returns what the wave still waits for on this node.
-    pub fn find_need(self, is_harm_suspected: bool) -> Option<Need> {
+    pub fn find_need(self, is_harm_suspected: bool) -> Option<WatchNeed> {
         if self.needs_more_traffic() {
-            return Some(Need::Requests);
+            return Some(WatchNeed::Requests);
         }
-        (is_harm_suspected && self.can_be_extended()).then_some(Need::Proof)
+        (is_harm_suspected && self.can_be_extended()).then_some(WatchNeed::Proof)
     }
 
     fn needs_more_traffic(self) -> bool {

@@ -17,9 +17,9 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 use super::sample::{Sample, WatchedNode};
-use super::{BRIEF_WATCH_MS, Need, WatchLength};
-use crate::traffic::verdict::finding::{Certainty, Finding, Harm};
-use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, Subject, list_likely_harms};
+use super::{BRIEF_WATCH_MS, WatchLength, WatchNeed};
+use crate::traffic::verdict::finding::{Certainty, Harm, TrafficFinding};
+use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, TestedRequests, list_likely_harms};
 
 /// The first seconds of rule 3.
 const SAMPLE_MS: u64 = 2_500;
@@ -44,7 +44,7 @@ pub struct RouteWatch<'a> {
     /// The nodes that the change waits for.
     pub nodes: &'a [WatchedNode<'a>],
     /// What the verdict has found on them.
-    pub findings: Vec<&'a Finding>,
+    pub findings: Vec<&'a TrafficFinding>,
     /// The nodes of earlier waves. The watch does not wait for evidence that they have given.
     pub earlier: &'a [WatchedNode<'a>],
     /// The kinds of harm whose proof would have consequences beyond a report.
@@ -56,16 +56,16 @@ pub struct RouteWatch<'a> {
 
 impl RouteWatch<'_> {
     /// Returns what the change still waits for. The caller limits the time.
-    pub fn find_need(&self) -> Option<Need> {
+    pub fn find_need(&self) -> Option<WatchNeed> {
         if !self.nodes.iter().any(|node| node.has_traffic(self.now)) {
             return None;
         }
-        let total = self.collect(Subject::Total);
+        let total = self.collect(TestedRequests::Total);
         let mut needs_proof = self.is_harm_suspected() || self.is_unusual(&total, total.before);
         let mut needs_more = self.nodes.iter().any(|node| self.awaits_statuses(node))
             || self.lacks_success(&total)
             || self.lacks_sample(&total, self.choose_total_sample_size())
-            || self.lacks_sample(&self.collect(Subject::Node), WATCH_REQUESTS);
+            || self.lacks_sample(&self.collect(TestedRequests::Node), WATCH_REQUESTS);
         let mut places = BTreeSet::new();
         for (subject, label) in self.list_routes_and_pools() {
             let sample = self.collect(subject);
@@ -80,18 +80,18 @@ impl RouteWatch<'_> {
                 needs_more |= lacks_sample;
             } else if lacks_sample || self.lacks_success(&sample) || self.lacks_denial(&sample) {
                 places.insert(match subject {
-                    Subject::Route(_) => format!("route {}", label.name),
+                    TestedRequests::Route(_) => format!("route {}", label.name),
                     _ => label.name.clone(),
                 });
             }
         }
 
         if needs_proof && self.watched_ms >= BRIEF_WATCH_MS {
-            Some(Need::Proof)
+            Some(WatchNeed::Proof)
         } else if places.is_empty() {
-            (needs_more || needs_proof).then_some(Need::Requests)
+            (needs_more || needs_proof).then_some(WatchNeed::Requests)
         } else {
-            Some(Need::RequestsOn(places.into_iter().collect()))
+            Some(WatchNeed::RequestsOn(places.into_iter().collect()))
         }
     }
 
@@ -101,18 +101,18 @@ impl RouteWatch<'_> {
             .any(|finding| finding.awaits_route() && self.relevant.contains(&finding.harm))
     }
 
-    fn collect(&self, subject: Subject) -> Sample {
+    fn collect(&self, subject: TestedRequests) -> Sample {
         Sample::collect(subject, self.nodes, self.earlier)
     }
 
-    fn list_routes_and_pools(&self) -> BTreeMap<Subject, &RouteLabel> {
+    fn list_routes_and_pools(&self) -> BTreeMap<TestedRequests, &RouteLabel> {
         let mut subjects = BTreeMap::new();
         for node in self.nodes {
             for (key, route) in &node.routes.watched.listed {
-                subjects.insert(Subject::Route(*key), &route.label);
+                subjects.insert(TestedRequests::Route(*key), &route.label);
             }
             for (key, pool) in &node.routes.watched.pools {
-                subjects.insert(Subject::Pool(*key), &pool.label);
+                subjects.insert(TestedRequests::Pool(*key), &pool.label);
             }
             if subjects.len() >= MAX_SUBJECTS {
                 break;
@@ -124,7 +124,10 @@ impl RouteWatch<'_> {
     /// Whether requests were counted whose statuses are still in the buffer of a log.
     fn awaits_statuses(&self, node: &WatchedNode<'_>) -> bool {
         let report = node.routes.report;
-        let has_statuses = node.sum_since(Subject::Node, node.served_at).answers() > 0;
+        let has_statuses = node
+            .sum_since(TestedRequests::Node, node.served_at)
+            .answers()
+            > 0;
         if !report.are_statuses_delayed || has_statuses || !node.has_traffic(self.now) {
             return false;
         }
@@ -209,7 +212,7 @@ impl RouteWatch<'_> {
 
     /// Whether more requests could lead to a verdict on this harm that matters.
     fn is_undecided(&self, harm: Harm) -> bool {
-        let is_decided = |finding: &&Finding| {
+        let is_decided = |finding: &&TrafficFinding| {
             finding.harm == harm
                 && match finding.certainty {
                     Certainty::Clear => true,

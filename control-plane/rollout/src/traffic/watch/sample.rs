@@ -8,7 +8,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::WATCH_MS;
 
 use super::forecast::{count_expected, predict_requests};
-use crate::traffic::verdict::routes::{NodeRoutes, Subject};
+use crate::traffic::verdict::routes::{NodeRoutes, TestedRequests};
 
 /// The pasts of more nodes cost time, and add nothing to a forecast.
 const MAX_PASTS: usize = 16;
@@ -47,7 +47,7 @@ impl WatchedNode<'_> {
             && count_expected(&routes.all.spans, routes.node_time(now), ROUTE_WATCH_MS) > 0
     }
 
-    pub(super) fn sum_since(&self, subject: Subject, time: Timestamp) -> RouteCounts {
+    pub(super) fn sum_since(&self, subject: TestedRequests, time: Timestamp) -> RouteCounts {
         let series = self.routes.series(subject);
         series
             .map(|series| series.since(self.routes.node_time(time)))
@@ -89,7 +89,7 @@ impl Sample {
     /// Sums the answers of the `nodes` that are waited for. The `earlier` nodes, which have passed
     /// their watch, add only to `served` and `served_ms`.
     pub fn collect(
-        subject: Subject,
+        subject: TestedRequests,
         nodes: &[WatchedNode<'_>],
         earlier: &[WatchedNode<'_>],
     ) -> Self {

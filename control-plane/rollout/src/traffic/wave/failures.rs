@@ -10,7 +10,7 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::traffic::Watch;
 use kctl_state::state::command::Command;
-use kctl_state::state::operation::{NodeStep, OnFailure, Operation, Step, Verdict};
+use kctl_state::state::operation::{NodeStep, NodeVerdict, OnFailure, Operation, OperationStep};
 use kctl_state::state::progress::settle_command;
 
 use super::{passed_waves, reported_watch};
@@ -23,7 +23,7 @@ use crate::{older_releases, on_failure};
 pub(crate) fn plan_stop(
     round: &PlanningRound<'_>,
     watch: &PartWatch<'_>,
-    wave: &Step,
+    wave: &OperationStep,
 ) -> Option<Command> {
     if watch.is_enforced {
         // Do not wait for the proof of a node whose workers crash or hang. It may never come.
@@ -32,7 +32,7 @@ pub(crate) fn plan_stop(
             let failure = failures.find(|failure| {
                 matches!(failure.code, Code::WORKERS_CRASH | Code::REQUESTS_SLOW)
             })?;
-            Some((node.clone(), Verdict::Failed(failure)))
+            Some((node.clone(), NodeVerdict::Failed(failure)))
         });
         if let Some(command) = settle_command(round.state, round.operation, verdicts.collect()) {
             return Some(command);
@@ -84,7 +84,7 @@ fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
 fn find_failures(
     round: &PlanningRound<'_>,
     watch: &PartWatch<'_>,
-    wave: &Step,
+    wave: &OperationStep,
 ) -> BTreeMap<NodeId, Failure> {
     wave.verified_nodes()
         .filter_map(|(node, entry)| Some((node.clone(), find_failure(round, watch, node, entry)?)))

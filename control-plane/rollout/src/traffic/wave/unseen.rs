@@ -5,11 +5,11 @@
 //! operation pauses, unless a probe has passed.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongState};
-use kctl_state::state::operation::{PauseCause, Step};
+use kctl_state::state::operation::{OperationStep, PauseCause};
 
 use super::{choose_watch_length, is_enforced, is_plugin_in_use, is_watched_wave, reported_watch};
 use crate::fleet::Liveness;
@@ -22,7 +22,7 @@ use crate::traffic::watch::WatchLength;
 const REPORT_DELAY_MS: u64 = 2_000;
 
 /// Returns what keeps a wave from passing although its watches are over.
-pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &Step) -> Option<Decision> {
+pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<Decision> {
     if !needs_evidence(round, wave) {
         return None;
     }
@@ -67,7 +67,7 @@ pub(super) fn is_down(round: &PlanningRound<'_>, node: &NodeId) -> bool {
 }
 
 /// Whether `wave` is the first that can show what the release does to clients.
-pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &Step) -> bool {
+pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &OperationStep) -> bool {
     is_watched_wave(round.operation, wave)
         && is_enforced(round.operation)
         && !round.operation.is_promoted()
@@ -78,7 +78,7 @@ pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &Step) -> bool {
 /// Pauses once. A person who resumes without mending the fault goes on without the check.
 fn pause_for_log_fault(round: &PlanningRound<'_>, node: &NodeId, fault: &str) -> Option<Decision> {
     // Below this level, a note would not record the cause of the pause.
-    if round.state.feature_level < Level::FIVE || Mutant::BlindWavePasses.is_planted() {
+    if round.state.feature_level < FeatureLevel::FIVE || Mutant::BlindWavePasses.is_planted() {
         return None;
     }
     let notes = &round.operation.interventions.notes;

@@ -5,7 +5,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
     AcceptConfigsRequest, ChangeDetails, DenialsView, SuggestedUndo, UndoChangeRequest,
 };
-use kctl_protocol::report::Line;
+use kctl_protocol::report::ReportLine;
 use kctl_protocol::report::plan::{describe_step, title_undo};
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -142,7 +142,7 @@ fn list_warnings(details: &ChangeDetails) -> Vec<String> {
     warnings
 }
 
-fn list_lines(details: &ChangeDetails) -> Vec<Line> {
+fn list_lines(details: &ChangeDetails) -> Vec<ReportLine> {
     let steps = details.change.iter().flat_map(|change| &change.steps);
     steps
         .zip(&details.steps)
@@ -157,7 +157,7 @@ fn list_terms(details: &ChangeDetails) -> Vec<String> {
         .iter()
         .flat_map(|step| &step.operations)
         .flat_map(|accepted| &accepted.operation);
-    let mut terms = Vec::from_iter(list_lines(details).iter().map(Line::to_string));
+    let mut terms = Vec::from_iter(list_lines(details).iter().map(ReportLine::to_string));
     for plan in plans {
         let nodes = plan.steps.iter().map(|step| step.nodes.len()).max();
         terms.push(format!("{} {nodes:?}", plan.digest));

@@ -5,10 +5,10 @@
 //! machine trades a join token for its certificate. In that command, `id` and `hash` identify the
 //! token.
 
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::time::Timestamp;
 
@@ -97,7 +97,7 @@ pub(in crate::state) fn change(
         } => {
             let token = state.access.find(&id, &hash, at.proposed_at)?;
             ensure_token_is_for_group(token, &group)?;
-            token.ensure_can_certify(state, &Subject::Node(node), &request_hash)?;
+            token.ensure_can_certify(state, &CertificateSubject::Node(node), &request_hash)?;
             state
                 .access
                 .tokens
@@ -161,7 +161,9 @@ fn is_at_token_limit(state: &ClusterState, now: Timestamp, limit: usize) -> bool
     match state.feature_level {
         // Older versions of kctl had one fixed limit, and also counted ended tokens. Their logs
         // must replay as they first did, so their feature levels keep that rule.
-        Level::ONE | Level::TWO => tokens.filter(|token| is_kept(token, now)).count() >= MAX_TOKENS,
+        FeatureLevel::ONE | FeatureLevel::TWO => {
+            tokens.filter(|token| is_kept(token, now)).count() >= MAX_TOKENS
+        }
         _ => tokens.filter(|token| token.is_valid(now)).count() >= limit,
     }
 }
@@ -225,7 +227,7 @@ fn revoke_token(state: &mut ClusterState, id: &str) -> Result<(), Rejection> {
 fn record_join(
     state: &mut ClusterState,
     token_id: &str,
-    subject: Subject,
+    subject: CertificateSubject,
     installation: Option<Digest>,
     request_hash: Digest,
 ) {
@@ -234,7 +236,7 @@ fn record_join(
     };
     token.count_use(request_hash);
     if let TokenPurpose::Nodes { group, .. } = &token.purpose
-        && let Subject::Node(node) = subject
+        && let CertificateSubject::Node(node) = subject
     {
         let admission = Admission {
             group: group.clone(),
@@ -247,7 +249,7 @@ fn record_join(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::access::{Access, Role};
+    use crate::state::access::{AccessState, Role};
 
     const NOW: Timestamp = Timestamp(10);
     const EXPIRED_TTL_MS: u64 = 5;
@@ -275,12 +277,12 @@ mod tests {
 
     fn state_with_tokens(count: usize, ttl_ms: u64) -> ClusterState {
         let mut state = ClusterState::at_supported_level();
-        state.access = Access {
+        state.access = AccessState {
             required: true,
             tokens: (0..count)
                 .map(|n| (n.to_string(), token(ORDINARY, ttl_ms)))
                 .collect(),
-            ..Access::default()
+            ..AccessState::default()
         };
         state
     }
@@ -317,7 +319,7 @@ mod tests {
     #[test]
     fn at_feature_level_one_expired_tokens_count_against_the_limit() {
         let mut state = state_with_tokens(MAX_TOKENS, EXPIRED_TTL_MS);
-        state.feature_level = Level::ONE;
+        state.feature_level = FeatureLevel::ONE;
         assert_eq!(
             try_create(&mut state, ORDINARY),
             Err(Code::TOO_MANY_TOKENS),
@@ -336,12 +338,12 @@ mod tests {
 
         assert!(
             change
-                .detail(Level::THREE)
+                .detail(FeatureLevel::THREE)
                 .starts_with("t: join as a member, 1 times, until")
         );
         assert!(
             change
-                .detail(Level::FOUR)
+                .detail(FeatureLevel::FOUR)
                 .starts_with("t: join as a member, 1 time, until")
         );
     }

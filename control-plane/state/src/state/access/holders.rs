@@ -5,7 +5,7 @@
 //! nonce, and is accepted while the node is registered with that installation. An expired
 //! certificate is verified as of its last valid moment, and allows only the call `Renew`.
 
-use kctl_protocol::certificate::{Holder, Subject};
+use kctl_protocol::certificate::{CertificateHolder, CertificateSubject};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
@@ -27,17 +27,17 @@ fn revoked(node: &NodeId, why: &str) -> Fault {
 ///
 /// # Errors
 /// `CERTIFICATE_REVOKED`.
-pub fn check_holder(state: &ClusterState, holder: &Holder) -> Result<(), Fault> {
+pub fn check_holder(state: &ClusterState, holder: &CertificateHolder) -> Result<(), Fault> {
     match &holder.subject {
-        Subject::Member(id) if is_removed_member(state, *id) => {
+        CertificateSubject::Member(id) if is_removed_member(state, *id) => {
             let message = format!("member {id} was removed from the cluster");
             Err(Fault::new(Code::CERTIFICATE_REVOKED, message)
                 .hint("let the machine join with a new id: kctl cluster token create"))
         }
-        Subject::Node(node) if state.gone.contains_key(node) => {
+        CertificateSubject::Node(node) if state.gone.contains_key(node) => {
             Err(revoked(node, "the node was decommissioned"))
         }
-        Subject::Node(node) if has_other_installation(state, node, holder) => {
+        CertificateSubject::Node(node) if has_other_installation(state, node, holder) => {
             let hint = format!("if this installation replaces it: kctl node approve {node}");
             Err(revoked(node, "the node is registered with another installation").hint(hint))
         }
@@ -53,7 +53,7 @@ fn is_removed_member(state: &ClusterState, id: u64) -> bool {
 }
 
 /// Whether the node is registered with another installation than the certificate names.
-fn has_other_installation(state: &ClusterState, node: &NodeId, holder: &Holder) -> bool {
+fn has_other_installation(state: &ClusterState, node: &NodeId, holder: &CertificateHolder) -> bool {
     state
         .nodes
         .get(node)
@@ -67,12 +67,12 @@ fn has_other_installation(state: &ClusterState, node: &NodeId, holder: &Holder) 
 /// `CERTIFICATE_REVOKED`, `WRONG_GROUPING`.
 pub fn check_agent(
     state: &ClusterState,
-    holder: &Holder,
+    holder: &CertificateHolder,
     group: &GroupName,
     nonce: &str,
 ) -> Result<(), Fault> {
     // Only a node's certificate is bound to an installation and a group.
-    let Subject::Node(node) = &holder.subject else {
+    let CertificateSubject::Node(node) = &holder.subject else {
         return Ok(());
     };
     if !holder.is_valid_for_nonce(nonce) {

@@ -11,7 +11,7 @@ use crate::state::access::AccessChange;
 use crate::state::changes;
 use crate::state::command::Command;
 use crate::state::model::ClusterState;
-use crate::state::operation::Verdict;
+use crate::state::operation::NodeVerdict;
 use crate::state::{access, maintenance, pruning};
 
 /// Whether the command only follows from an ephemeral node that comes or goes.
@@ -36,7 +36,7 @@ pub(super) fn is_due_to_ephemeral_node(state: &ClusterState, command: &Command) 
             verdicts,
             ..
         } => verdicts.iter().all(|(node, verdict)| {
-            *verdict == Verdict::Verified && has_arrived_during(state, operation, node)
+            *verdict == NodeVerdict::Verified && has_arrived_during(state, operation, node)
         }),
         // A node reports `RecordHealed` when it has restored plugin configurations. If the group
         // keeps these in a file on each node, every new node does that once.

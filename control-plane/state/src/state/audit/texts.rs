@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use kctl_protocol::audit::Subject;
+use kctl_protocol::audit::AuditSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 
@@ -41,7 +41,7 @@ pub(super) fn describe_start(operation: &Operation) -> AuditDraft {
         } else {
             operation.kind.as_str()
         },
-        subject: Subject {
+        subject: AuditSubject {
             group: operation.group.to_string(),
             plugin: operation.plugin.to_string(),
             ..operation_subject(&operation.id)
@@ -89,7 +89,11 @@ fn describe_pruning(
 /// Drafts one record for each plugin that loses releases, or a single one if none does.
 pub(super) fn describe_prune_batch(record: &PruneRecord, reason: &str) -> Vec<AuditDraft> {
     if record.releases.is_empty() {
-        let draft = AuditDraft::new("release.prune", Subject::default(), "no release".into());
+        let draft = AuditDraft::new(
+            "release.prune",
+            AuditSubject::default(),
+            "no release".into(),
+        );
         return vec![AuditDraft {
             request_id: record.request.id.clone(),
             ..draft.with_reason(reason)
@@ -122,7 +126,7 @@ pub(super) fn split_by_plugin(draft: AuditDraft, revision: &ConfigRevision) -> V
 
 /// Drafts the record of a command with the texts of feature level `level`. [`Command`] documents
 /// what each command does.
-pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
+pub(super) fn describe_command(command: &Command, level: FeatureLevel) -> AuditDraft {
     match command {
         Command::RegisterNode {
             node, group, boot, ..
@@ -230,7 +234,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             operation, node, ..
         } => AuditDraft::new(
             "operation.applier",
-            Subject {
+            AuditSubject {
                 node: node.to_string(),
                 ..operation_subject(operation)
             },
@@ -269,7 +273,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             plugin,
             version,
         } => {
-            let subject = Subject {
+            let subject = AuditSubject {
                 plugin: plugin.to_string(),
                 ..group_subject(group)
             };
@@ -278,12 +282,14 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
                 None => AuditDraft::new("plugin.unpin", subject, String::new()),
             }
         }
-        Command::MintSealingKey { .. } => {
-            AuditDraft::new("cluster.sealing-key", Subject::default(), String::new())
-        }
+        Command::MintSealingKey { .. } => AuditDraft::new(
+            "cluster.sealing-key",
+            AuditSubject::default(),
+            String::new(),
+        ),
         Command::ChangeSealingKey { sealing, .. } => AuditDraft::new(
             "cluster.sealing-key",
-            Subject::default(),
+            AuditSubject::default(),
             sealing.key.clone(),
         ),
         Command::FinishOperation {
@@ -314,7 +320,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             what,
         } => AuditDraft {
             verb: "operation.step-in",
-            subject: Subject {
+            subject: AuditSubject {
                 node: what.node().map(ToString::to_string).unwrap_or_default(),
                 ..operation_subject(operation)
             },
@@ -330,7 +336,7 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
             ..
         } => AuditDraft::new(
             "leftover.forget",
-            Subject {
+            AuditSubject {
                 plugin: plugin.to_string(),
                 ..group_node_subject(group, node)
             },
@@ -411,12 +417,12 @@ pub(super) fn describe_command(command: &Command, level: Level) -> AuditDraft {
         } => AuditDraft::new(change.verb(), group_subject(group), change.detail())
             .with_reason(reason),
         Command::ChangeAccess { change, reason } => {
-            AuditDraft::new(change.verb(), Subject::default(), change.detail(level))
+            AuditDraft::new(change.verb(), AuditSubject::default(), change.detail(level))
                 .with_reason(reason)
         }
         Command::RaiseFeatureLevel { level } => AuditDraft::new(
             "cluster.feature-level",
-            Subject::default(),
+            AuditSubject::default(),
             level.to_string(),
         ),
         Command::ApproveNode {
@@ -456,53 +462,53 @@ fn describe_step(
     AuditDraft::new(verb, operation_subject(operation), detail)
 }
 
-fn describe_advance(step: usize, summary: &str, level: Level) -> String {
+fn describe_advance(step: usize, summary: &str, level: FeatureLevel) -> String {
     // Members below level 4 write no colon, and the hash covers this text.
-    if level < Level::FOUR || summary.is_empty() {
+    if level < FeatureLevel::FOUR || summary.is_empty() {
         format!("step {step} is over {summary}")
     } else {
         format!("step {step} is over: {summary}")
     }
 }
 
-fn operation_subject(operation: &OperationId) -> Subject {
-    Subject {
+fn operation_subject(operation: &OperationId) -> AuditSubject {
+    AuditSubject {
         operation: operation.to_string(),
-        ..Subject::default()
+        ..AuditSubject::default()
     }
 }
 
-fn group_subject(group: &GroupName) -> Subject {
-    Subject {
+fn group_subject(group: &GroupName) -> AuditSubject {
+    AuditSubject {
         group: group.to_string(),
-        ..Subject::default()
+        ..AuditSubject::default()
     }
 }
 
-fn group_node_subject(group: &GroupName, node: &NodeId) -> Subject {
-    Subject {
+fn group_node_subject(group: &GroupName, node: &NodeId) -> AuditSubject {
+    AuditSubject {
         node: node.to_string(),
         ..group_subject(group)
     }
 }
 
-fn plugin_subject(plugin: &PluginName) -> Subject {
-    Subject {
+fn plugin_subject(plugin: &PluginName) -> AuditSubject {
+    AuditSubject {
         plugin: plugin.to_string(),
-        ..Subject::default()
+        ..AuditSubject::default()
     }
 }
 
-fn node_subject(node: &NodeId) -> Subject {
-    Subject {
+fn node_subject(node: &NodeId) -> AuditSubject {
+    AuditSubject {
         node: node.to_string(),
-        ..Subject::default()
+        ..AuditSubject::default()
     }
 }
 
-fn member_subject(id: u64) -> Subject {
-    Subject {
+fn member_subject(id: u64) -> AuditSubject {
+    AuditSubject {
         member: id.to_string(),
-        ..Subject::default()
+        ..AuditSubject::default()
     }
 }

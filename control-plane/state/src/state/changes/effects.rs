@@ -8,25 +8,25 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::time::Timestamp;
 
 use super::harm;
-use super::{Change, progress};
+use super::{ChangeRecord, progress};
 use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
 use crate::state::history::Revision;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, Phase};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Part<'a> {
+pub enum ChangePart<'a> {
     /// An install, an upgrade or a removal.
     Release(&'a Operation),
     Configs(&'a ConfigRevision),
 }
 
-impl Part<'_> {
+impl ChangePart<'_> {
     /// Whether two parts of one group are the same.
-    pub fn is(&self, other: Part<'_>) -> bool {
+    pub fn is(&self, other: ChangePart<'_>) -> bool {
         match (*self, other) {
-            (Part::Release(own), Part::Release(other)) => own.id == other.id,
-            (Part::Configs(own), Part::Configs(other)) => own.number == other.number,
+            (ChangePart::Release(own), ChangePart::Release(other)) => own.id == other.id,
+            (ChangePart::Configs(own), ChangePart::Configs(other)) => own.number == other.number,
             _ => false,
         }
     }
@@ -41,11 +41,11 @@ impl Part<'_> {
 
 /// What one part of a change did, or is doing, to one plugin.
 #[derive(Clone, Copy, Debug)]
-pub struct Effect<'a> {
-    pub change: &'a Change,
+pub struct PartEffect<'a> {
+    pub change: &'a ChangeRecord,
     /// The index of the part's step.
     pub step: usize,
-    pub part: Part<'a>,
+    pub part: ChangePart<'a>,
     pub plugin: &'a str,
     /// The change that took it back.
     pub undone_by: Option<u32>,
@@ -55,8 +55,8 @@ pub struct Effect<'a> {
 pub fn list<'a>(
     state: &'a ClusterState,
     group: &'a Group,
-    changes: &'a [Change],
-) -> Vec<Effect<'a>> {
+    changes: &'a [ChangeRecord],
+) -> Vec<PartEffect<'a>> {
     let mut effects: Vec<_> = changes
         .iter()
         .flat_map(|change| list_own(state, group, change))
@@ -64,7 +64,7 @@ pub fn list<'a>(
     effects
         .sort_by_key(|effect| Reverse((effect.part.began_at(), effect.change.number, effect.step)));
 
-    let mut later_undos: Vec<Effect<'_>> = Vec::new();
+    let mut later_undos: Vec<PartEffect<'_>> = Vec::new();
     for effect in &mut effects {
         let undo = later_undos
             .iter()
@@ -78,7 +78,7 @@ pub fn list<'a>(
 }
 
 /// The effects that last, in the same order. A change and its undo cancel out.
-pub fn list_lasting<'a>(effects: &[Effect<'a>]) -> Vec<Effect<'a>> {
+pub fn list_lasting<'a>(effects: &[PartEffect<'a>]) -> Vec<PartEffect<'a>> {
     effects
         .iter()
         .filter(|effect| effect.undone_by.is_none() && !effect.cancels_any(effects))
@@ -87,11 +87,15 @@ pub fn list_lasting<'a>(effects: &[Effect<'a>]) -> Vec<Effect<'a>> {
         .collect()
 }
 
-fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -> Vec<Effect<'a>> {
+fn list_own<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    change: &'a ChangeRecord,
+) -> Vec<PartEffect<'a>> {
     let mut effects = Vec::new();
     for (index, step) in change.steps.iter().enumerate() {
         let mut add = |part, plugin| {
-            effects.push(Effect {
+            effects.push(PartEffect {
                 change,
                 step: index,
                 part,
@@ -104,7 +108,7 @@ fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -
                 operation.phase,
                 Phase::Progressing | Phase::Paused | Phase::Succeeded
             ) {
-                add(Part::Release(operation), operation.plugin.as_str());
+                add(ChangePart::Release(operation), operation.plugin.as_str());
             }
         }
         if step.rollback.is_none()
@@ -113,35 +117,35 @@ fn list_own<'a>(state: &'a ClusterState, group: &'a Group, change: &'a Change) -
                 .and_then(|number| group.configs.revision(number))
         {
             for plugin in &step.plugins {
-                add(Part::Configs(revision), plugin.as_str());
+                add(ChangePart::Configs(revision), plugin.as_str());
             }
         }
     }
     effects
 }
 
-impl<'a> Effect<'a> {
+impl<'a> PartEffect<'a> {
     /// Whether kctl only took configurations over. That changes nothing for clients, and has no undo.
     pub fn only_adopts(&self) -> bool {
         match self.part {
-            Part::Configs(revision) => revision
+            ChangePart::Configs(revision) => revision
                 .edits
                 .as_ref()
                 .is_some_and(|edits| edits.only_adopts),
-            Part::Release(_) => false,
+            ChangePart::Release(_) => false,
         }
     }
 
     /// `None` for a release, and for a revision from below feature level 6.
     pub fn edits(&self) -> Option<&'a PluginEdits> {
         match self.part {
-            Part::Configs(revision) => revision.edits_of(self.plugin),
-            Part::Release(_) => None,
+            ChangePart::Configs(revision) => revision.edits_of(self.plugin),
+            ChangePart::Release(_) => None,
         }
     }
 
     /// Whether it is an undo that has taken one of `effects` back.
-    pub fn cancels_any(&self, effects: &[Effect<'_>]) -> bool {
+    pub fn cancels_any(&self, effects: &[PartEffect<'_>]) -> bool {
         effects.iter().any(|effect| {
             effect.plugin == self.plugin && effect.undone_by == Some(self.change.number)
         })
@@ -149,13 +153,15 @@ impl<'a> Effect<'a> {
 
     /// Whether it only brings back the values that kctl had set before.
     pub fn is_repair(&self) -> bool {
-        matches!(self.part, Part::Configs(revision) if revision.is_repair())
+        matches!(self.part, ChangePart::Configs(revision) if revision.is_repair())
     }
 
     pub fn is_undo(&self) -> bool {
         match self.part {
-            Part::Release(operation) => operation.undo_to.is_some() || self.change.undoes.is_some(),
-            Part::Configs(revision) => revision.is_undo(),
+            ChangePart::Release(operation) => {
+                operation.undo_to.is_some() || self.change.undoes.is_some()
+            }
+            ChangePart::Configs(revision) => revision.is_undo(),
         }
     }
 
@@ -163,21 +169,23 @@ impl<'a> Effect<'a> {
     pub fn has_ended_harm(&self, state: &ClusterState, group: &Group) -> bool {
         match self.part {
             _ if self.change.is_rescue => true,
-            Part::Release(operation) => operation.former_release().is_some_and(|former| {
+            ChangePart::Release(operation) => operation.former_release().is_some_and(|former| {
                 harm::find_rescue(state, group, &operation.plugin, former.release).is_some()
             }),
-            Part::Configs(revision) => has_ended_harm(&group.configs, revision),
+            ChangePart::Configs(revision) => has_ended_harm(&group.configs, revision),
         }
     }
 
-    fn takes_back(&self, group: &Group, earlier: &Effect<'_>) -> bool {
+    fn takes_back(&self, group: &Group, earlier: &PartEffect<'_>) -> bool {
         match (self.part, earlier.part) {
             _ if self.plugin != earlier.plugin => false,
-            (Part::Release(undo), Part::Release(operation)) if undo.phase == Phase::Succeeded => {
+            (ChangePart::Release(undo), ChangePart::Release(operation))
+                if undo.phase == Phase::Succeeded =>
+            {
                 self.change.undoes == Some(earlier.change.number)
                     || returns_to_before(group, undo, operation)
             }
-            (Part::Configs(undo), Part::Configs(revision)) => {
+            (ChangePart::Configs(undo), ChangePart::Configs(revision)) => {
                 undo.reverts == Some(revision.number)
                     || undo.undo_to.is_some_and(|to| to < revision.number)
             }

@@ -7,8 +7,8 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Purpose;
 
-use super::effects::{self, Part, history_of};
-use super::{Change, progress};
+use super::effects::{self, ChangePart, history_of};
+use super::{ChangeRecord, progress};
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind};
 
@@ -107,7 +107,7 @@ pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, 
         }
     }
     for effect in effects::list(state, group, &group.changes) {
-        if let Part::Configs(revision) = effect.part
+        if let ChangePart::Configs(revision) = effect.part
             && let Some(undo) = effect.undone_by.and_then(|undo| group.change(undo))
             && undo.is_rescue
             && blames(undo, effect.plugin)
@@ -121,7 +121,7 @@ pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, 
 }
 
 /// A rescue takes a whole change back, with the plugins that did no harm.
-fn blames(rescue: &Change, plugin: &str) -> bool {
+fn blames(rescue: &ChangeRecord, plugin: &str) -> bool {
     rescue.suspects.is_empty() || rescue.suspects.contains(plugin)
 }
 

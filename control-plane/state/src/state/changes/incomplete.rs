@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::change::{ChangeKind, ChangeStepState};
 
-use super::effects::{self, Effect, Part};
-use super::{Change, ChangeStep, progress};
+use super::effects::{self, ChangePart, PartEffect};
+use super::{ChangeRecord, ChangeStep, progress};
 use crate::state::model::{ClusterState, Group};
 
 /// Whether a part of the change is in effect, and a step is missing that no later change has made up
@@ -15,8 +15,8 @@ use crate::state::model::{ClusterState, Group};
 pub fn is_incomplete(
     state: &ClusterState,
     group: &Group,
-    change: &Change,
-    effects: &[Effect<'_>],
+    change: &ChangeRecord,
+    effects: &[PartEffect<'_>],
 ) -> bool {
     let mut missing = list_missing_steps(state, group, change).peekable();
     if missing.peek().is_none() || progress::is_running(state, group, change) {
@@ -35,14 +35,14 @@ pub fn is_incomplete(
     missing.any(|step| !is_made_up_for(step, change, effects))
 }
 
-fn is_in_effect(effects: &[Effect<'_>], change: u32) -> bool {
+fn is_in_effect(effects: &[PartEffect<'_>], change: u32) -> bool {
     let mut effects = effects.iter();
     effects.any(|effect| effect.change.number == change && effect.undone_by.is_none())
 }
 
 /// Whether a later change has repeated this one, or has replaced its missing steps. If that has
 /// stopped too, it is the incomplete one.
-fn is_taken_over(group: &Group, change: &Change, effects: &[Effect<'_>]) -> bool {
+fn is_taken_over(group: &Group, change: &ChangeRecord, effects: &[PartEffect<'_>]) -> bool {
     let is_repeated = group.changes.iter().any(|later| {
         let has_same_intent = later.intent.is_some() && later.intent == change.intent;
         later.number > change.number && has_same_intent && is_in_effect(effects, later.number)
@@ -63,7 +63,7 @@ pub fn list_replaced(
     plugins: &BTreeSet<String>,
 ) -> BTreeSet<u32> {
     let effects = effects::list(state, group, &group.changes);
-    let covers = |change: &Change| {
+    let covers = |change: &ChangeRecord| {
         let mut missing = list_missing_steps(state, group, change);
         (intent.is_some() && change.intent.as_ref() == intent)
             || missing.all(|step| step.plugins.is_subset(plugins))
@@ -79,7 +79,7 @@ pub fn list_replaced(
 fn list_missing_steps<'a>(
     state: &'a ClusterState,
     group: &'a Group,
-    change: &'a Change,
+    change: &'a ChangeRecord,
 ) -> impl Iterator<Item = &'a ChangeStep> {
     let steps = change.steps.iter().enumerate();
     steps.filter_map(move |(index, step)| {
@@ -89,11 +89,11 @@ fn list_missing_steps<'a>(
 }
 
 /// Whether later changes have decided on the release of each plugin of the step.
-fn is_made_up_for(step: &ChangeStep, change: &Change, effects: &[Effect<'_>]) -> bool {
+fn is_made_up_for(step: &ChangeStep, change: &ChangeRecord, effects: &[PartEffect<'_>]) -> bool {
     !step.writes_configs()
         && step.plugins.iter().all(|plugin| {
             effects.iter().any(|effect| {
-                matches!(effect.part, Part::Release(_))
+                matches!(effect.part, ChangePart::Release(_))
                     && effect.plugin == plugin
                     && effect.change.number > change.number
             })

@@ -4,7 +4,7 @@ use kctl_protocol::change::{ChangeKind, ChangeStepKind, ChangeStepState};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use super::{Change, ChangeStep};
+use super::{ChangeRecord, ChangeStep};
 use crate::state::configs::{ConfigRevision, Configs};
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, Phase};
@@ -18,7 +18,7 @@ pub enum Due {
 }
 
 /// Returns `None` while the change waits for a step, or has none left to start.
-pub fn find_due(state: &ClusterState, group: &Group, change: &Change) -> Option<Due> {
+pub fn find_due(state: &ClusterState, group: &Group, change: &ChangeRecord) -> Option<Due> {
     change.next_step()?;
     for (index, step) in change.steps[..change.started].iter().enumerate() {
         match step_state(state, group, change, index) {
@@ -35,7 +35,7 @@ pub fn find_due(state: &ClusterState, group: &Group, change: &Change) -> Option<
     Some(Due::Start)
 }
 
-pub fn is_running(state: &ClusterState, group: &Group, change: &Change) -> bool {
+pub fn is_running(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool {
     change.next_step().is_some()
         || (0..change.steps.len())
             .any(|index| step_state(state, group, change, index) == ChangeStepState::Running)
@@ -44,7 +44,7 @@ pub fn is_running(state: &ClusterState, group: &Group, change: &Change) -> bool 
 pub fn step_state(
     state: &ClusterState,
     group: &Group,
-    change: &Change,
+    change: &ChangeRecord,
     index: usize,
 ) -> ChangeStepState {
     let step = &change.steps[index];
@@ -81,13 +81,13 @@ pub fn step_state(
 pub fn list_operations_to_abort<'a>(
     state: &'a ClusterState,
     group: &Group,
-    undo: &Change,
+    undo: &ChangeRecord,
     step: &ChangeStep,
 ) -> Vec<&'a Operation> {
     let undone = undo.undoes.and_then(|number| group.change(number));
     undone
         .into_iter()
-        .flat_map(Change::operations)
+        .flat_map(ChangeRecord::operations)
         .filter_map(|id| state.operations.get(id))
         .filter(|operation| !operation.phase.has_ended())
         .filter(|operation| step.plugins.contains(operation.plugin.as_str()))

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::configs::HealReport;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::Purpose;
 
-use super::effects::Part;
-use super::{Change, ChangeStep, KEPT_CHANGES, forget_oldest, next_number};
+use super::effects::ChangePart;
+use super::{ChangeRecord, ChangeStep, KEPT_CHANGES, forget_oldest, next_number};
 use crate::state::LogStamp;
 use crate::state::command::Event;
 use crate::state::configs::{ConfigRevision, Configs};
@@ -21,7 +21,7 @@ use crate::state::operation::{Operation, OperationKind, RequestKey};
 
 /// Records the operations and revisions that a command of `author` has just added.
 pub(in crate::state) fn record_parts(state: &mut ClusterState, author: &str, events: &[Event]) {
-    if state.feature_level < Level::SIX {
+    if state.feature_level < FeatureLevel::SIX {
         return;
     }
     for event in events {
@@ -74,13 +74,13 @@ pub(in crate::state) fn record_repair(
     if healed.plugins.is_empty() || is_known {
         return;
     }
-    changes.push(Change {
+    changes.push(ChangeRecord {
         number: next_number(changes),
         author: node.to_string(),
         at: at.proposed_at,
         steps: vec![step],
         started: 1,
-        ..Change::new(ChangeKind::Repair, RequestKey::default(), String::new())
+        ..ChangeRecord::new(ChangeKind::Repair, RequestKey::default(), String::new())
     });
     forget_oldest(state, group);
 }
@@ -99,14 +99,18 @@ pub(in crate::state) fn record_earlier_changes(state: &mut ClusterState) {
 
 /// Derives changes from the kept operations and revisions, with the authors of the audit log. Each
 /// step of an earlier `apply` becomes a change of its own, because nothing links them.
-pub(super) fn reconstruct(state: &ClusterState, name: &GroupName, group: &Group) -> Vec<Change> {
+pub(super) fn reconstruct(
+    state: &ClusterState,
+    name: &GroupName,
+    group: &Group,
+) -> Vec<ChangeRecord> {
     let operations = state
         .operations
         .values()
         .filter(|operation| operation.group == *name);
-    let mut parts: Vec<_> = operations.map(Part::Release).collect();
-    parts.extend(group.configs.revisions.iter().map(Part::Configs));
-    parts.sort_by_key(Part::began_at);
+    let mut parts: Vec<_> = operations.map(ChangePart::Release).collect();
+    parts.extend(group.configs.revisions.iter().map(ChangePart::Configs));
+    parts.sort_by_key(ChangePart::began_at);
 
     let authors: BTreeMap<_, _> = state
         .audit
@@ -120,10 +124,10 @@ pub(super) fn reconstruct(state: &ClusterState, name: &GroupName, group: &Group)
     let mut changes = Vec::new();
     for part in parts {
         match part {
-            Part::Release(operation) => {
+            ChangePart::Release(operation) => {
                 add_operation(&mut changes, operation, author_of(operation.command_id()));
             }
-            Part::Configs(revision) => {
+            ChangePart::Configs(revision) => {
                 add_revision(
                     &mut changes,
                     &group.configs,
@@ -136,12 +140,12 @@ pub(super) fn reconstruct(state: &ClusterState, name: &GroupName, group: &Group)
     changes.split_off(changes.len().saturating_sub(KEPT_CHANGES))
 }
 
-fn add_operation(changes: &mut Vec<Change>, operation: &Operation, author: &str) {
+fn add_operation(changes: &mut Vec<ChangeRecord>, operation: &Operation, author: &str) {
     // A rehearsal changes nothing.
     if operation.policy.rehearsal_only {
         return;
     }
-    if find_step(changes, Part::Release(operation)).is_none() {
+    if find_step(changes, ChangePart::Release(operation)).is_none() {
         let (kind, step_kind) = match operation.kind {
             OperationKind::Remove => (ChangeKind::Remove, ChangeStepKind::Remove),
             _ if operation.undo_to.is_some() => (ChangeKind::Undo, ChangeStepKind::Return),
@@ -151,22 +155,22 @@ fn add_operation(changes: &mut Vec<Change>, operation: &Operation, author: &str)
             id: operation.command_id().to_owned(),
             body: operation.request_body.clone(),
         };
-        let change = Change {
+        let change = ChangeRecord {
             author: author.to_owned(),
             at: operation.created_at,
             is_rescue: operation.policy.purpose == Purpose::Rescue,
-            ..Change::new(kind, request, operation.reason.clone())
+            ..ChangeRecord::new(kind, request, operation.reason.clone())
         };
         push_with_one_step(changes, change, step_kind);
     }
-    if let Some(step) = find_step(changes, Part::Release(operation)) {
+    if let Some(step) = find_step(changes, ChangePart::Release(operation)) {
         step.plugins.insert(operation.plugin.to_string());
         step.operations.push(operation.id.clone());
     }
 }
 
 fn add_revision(
-    changes: &mut Vec<Change>,
+    changes: &mut Vec<ChangeRecord>,
     configs: &Configs,
     revision: &ConfigRevision,
     author: &str,
@@ -179,23 +183,23 @@ fn add_revision(
         return;
     }
 
-    if find_step(changes, Part::Configs(revision)).is_none() {
+    if find_step(changes, ChangePart::Configs(revision)).is_none() {
         let (kind, step_kind) = match revision.intent {
             _ if revision.is_undo() => (ChangeKind::Undo, ChangeStepKind::Revert),
             _ if revision.is_repair() => (ChangeKind::Repair, ChangeStepKind::Configure),
             Some(_) => (ChangeKind::Apply, ChangeStepKind::Configure),
             None => (ChangeKind::Configure, ChangeStepKind::Configure),
         };
-        let change = Change {
+        let change = ChangeRecord {
             author: author.to_owned(),
             at: revision.at,
             intent: revision.intent.clone(),
             is_rescue: revision.is_rescue,
-            ..Change::new(kind, revision.request.clone(), revision.reason.clone())
+            ..ChangeRecord::new(kind, revision.request.clone(), revision.reason.clone())
         };
         push_with_one_step(changes, change, step_kind);
     }
-    if let Some(step) = find_step(changes, Part::Configs(revision)) {
+    if let Some(step) = find_step(changes, ChangePart::Configs(revision)) {
         // A revert covers its plugins even if Kong never got the values that it takes back.
         if step.reverts.is_none() {
             let plugins = configs.list_edited_plugins(revision);
@@ -212,10 +216,10 @@ fn find_rolled_back_revision(configs: &Configs, revision: &ConfigRevision) -> Op
     (former.undo_due().is_some() && restores_state_before).then_some(former.number)
 }
 
-fn push_with_one_step(changes: &mut Vec<Change>, change: Change, kind: ChangeStepKind) {
+fn push_with_one_step(changes: &mut Vec<ChangeRecord>, change: ChangeRecord, kind: ChangeStepKind) {
     let mut step = ChangeStep::new(kind);
     step.request_ids.insert(change.request.id.clone());
-    changes.push(Change {
+    changes.push(ChangeRecord {
         number: next_number(changes),
         steps: vec![step],
         started: 1,
@@ -224,17 +228,20 @@ fn push_with_one_step(changes: &mut Vec<Change>, change: Change, kind: ChangeSte
 }
 
 /// A client may give an operation and a revision the same request id, so the kind counts too.
-fn find_step<'a>(changes: &'a mut [Change], part: Part<'_>) -> Option<&'a mut ChangeStep> {
+fn find_step<'a>(
+    changes: &'a mut [ChangeRecord],
+    part: ChangePart<'_>,
+) -> Option<&'a mut ChangeStep> {
     let (request_id, is_revision) = match part {
-        Part::Release(operation) => (operation.command_id(), false),
-        Part::Configs(revision) => (revision.request.id.as_str(), true),
+        ChangePart::Release(operation) => (operation.command_id(), false),
+        ChangePart::Configs(revision) => (revision.request.id.as_str(), true),
     };
     steps_mut(changes)
         .find(|step| step.writes_configs() == is_revision && step.request_ids.contains(request_id))
 }
 
 /// The steps of all changes, those of the newest first.
-fn steps_mut(changes: &mut [Change]) -> impl Iterator<Item = &mut ChangeStep> {
+fn steps_mut(changes: &mut [ChangeRecord]) -> impl Iterator<Item = &mut ChangeStep> {
     changes
         .iter_mut()
         .rev()

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::name::GroupName;
 
-use super::{ConfigRevision, Denials, Edit, has_lost_configs};
-use crate::state::changes::effects::{self, Effect, Part};
+use super::{ConfigRevision, Denials, EditSummary, has_lost_configs};
+use crate::state::changes::effects::{self, ChangePart, PartEffect};
 use crate::state::command::{Event, Rejection};
 use crate::state::model::{ClusterState, Group};
 use crate::state::rejections::unknown_group;
@@ -20,7 +20,7 @@ pub struct OpenDenials<'a> {
     pub revision: u32,
     pub figures: &'a str,
     /// The edits that may cause them and are in effect, by plugin.
-    pub suspects: BTreeMap<&'a str, Vec<&'a Edit>>,
+    pub suspects: BTreeMap<&'a str, Vec<&'a EditSummary>>,
     /// Later changes have edited its configurations, which may have ended the denials.
     pub may_have_ended: bool,
 }
@@ -66,7 +66,7 @@ struct History<'a> {
     state: &'a ClusterState,
     group: &'a Group,
     /// The effects that no undo has taken back, newest first.
-    lasting: Vec<Effect<'a>>,
+    lasting: Vec<PartEffect<'a>>,
     present: &'a BTreeMap<u32, Denials>,
 }
 
@@ -76,7 +76,7 @@ impl<'a> History<'a> {
         revision: &'a ConfigRevision,
         denials: &'a Denials,
     ) -> Option<OpenDenials<'a>> {
-        let mut suspects = BTreeMap::<&str, Vec<&Edit>>::new();
+        let mut suspects = BTreeMap::<&str, Vec<&EditSummary>>::new();
         let mut is_edited = false;
         let is_present = self.present.contains_key(&revision.number);
         for (plugin, edits) in &revision.edits.as_ref()?.by_plugin {
@@ -114,14 +114,14 @@ impl<'a> History<'a> {
         &self,
         revision: &ConfigRevision,
         plugin: &str,
-        edit: &Edit,
-    ) -> Option<Vec<&'a Edit>> {
+        edit: &EditSummary,
+    ) -> Option<Vec<&'a EditSummary>> {
         if has_lost_configs(self.state, self.group, plugin, revision.at) {
             return None;
         }
         let mut later_edits = Vec::new();
         for effect in self.lasting.iter().filter(|effect| effect.plugin == plugin) {
-            if effect.part.is(Part::Configs(revision)) {
+            if effect.part.is(ChangePart::Configs(revision)) {
                 return Some(later_edits);
             }
             let edits = effect.edits().into_iter().flat_map(|edits| &edits.first);

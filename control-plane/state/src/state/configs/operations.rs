@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::time::Timestamp;
 
@@ -101,7 +101,7 @@ pub(in crate::state) fn has_managed_configs(state: &ClusterState, operation: &Op
         return false;
     };
     let plugin = operation.plugin.as_str();
-    state.feature_level >= Level::FIVE
+    state.feature_level >= FeatureLevel::FIVE
         && group.configs.newest().is_some_and(|newest| {
             newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at)
         })
@@ -192,7 +192,7 @@ pub(in crate::state) fn end_operation(state: &mut ClusterState, operation: &Oper
     let plugin = operation.plugin.to_string();
     group.configs.finishing.remove(&plugin);
 
-    if state.feature_level >= Level::FIVE
+    if state.feature_level >= FeatureLevel::FIVE
         && let Some(at) = reinstalled_at(group, &plugin)
     {
         let Configs {

@@ -10,7 +10,7 @@ use kctl_protocol::spec::Failure;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::cursor::operation_mut;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Phase, Step, StepPhase};
+use crate::state::operation::{OperationStep, Phase, StepPhase};
 use crate::state::rollback::{RollbackCause, roll_back};
 use crate::state::{batch, lifecycle};
 
@@ -20,7 +20,7 @@ pub(super) fn abort(
     id: &OperationId,
     from: usize,
     reason: &str,
-    steps: Vec<Step>,
+    steps: Vec<OperationStep>,
 ) -> Result<Vec<Event>, Rejection> {
     if state.operation(id)?.policy.rehearsal_only {
         return end_rehearsal(state, at, id, reason);

@@ -13,7 +13,7 @@ use crate::state::command::{LogStamp, Rejection};
 use crate::state::cursor::operation_mut;
 use crate::state::entities;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Excuse, Operation, Verdict};
+use crate::state::operation::{Excuse, NodeVerdict, Operation};
 
 /// The command line with which a person lets the operation go on without `node`.
 pub fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
@@ -75,5 +75,10 @@ fn is_waited_for(operation: &Operation, node: &NodeId) -> bool {
     operation
         .open_steps()
         .filter_map(|step| step.nodes.get(node))
-        .any(|entry| !matches!(entry.verdict, Some(Verdict::Verified | Verdict::Excused)))
+        .any(|entry| {
+            !matches!(
+                entry.verdict,
+                Some(NodeVerdict::Verified | NodeVerdict::Excused)
+            )
+        })
 }

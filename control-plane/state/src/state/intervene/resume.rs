@@ -14,7 +14,7 @@ use super::{reject, suggest_excuse};
 use crate::state::command::Rejection;
 use crate::state::cursor::{operation_at_step, operation_mut};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, PauseCause, Phase, Step, StepKind};
+use crate::state::operation::{Operation, OperationStep, PauseCause, Phase, StepKind};
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
@@ -87,7 +87,7 @@ fn can_promote(operation: &Operation, index: usize) -> bool {
 
 /// Whether all nodes of the wave have a result. A pod may enter a finished wave during its pause,
 /// and gets no result until the pause ends. So among pods, a paused wave counts as finished.
-fn is_wave_finished(operation: &Operation, wave: &Step) -> bool {
+fn is_wave_finished(operation: &Operation, wave: &OperationStep) -> bool {
     let may_have_new_pods = operation.has_ephemeral_nodes() && operation.phase == Phase::Paused;
     may_have_new_pods || !wave.has_open_nodes()
 }

@@ -13,7 +13,9 @@ use crate::state::cursor::{operation_at_step, operation_mut, replace_remaining_s
 use crate::state::interning;
 use crate::state::maintenance;
 use crate::state::model::ClusterState;
-use crate::state::operation::{NodeStep, Operation, Phase, Rehearsal, Step, StepPhase};
+use crate::state::operation::{
+    NodeStep, Operation, OperationStep, Phase, RehearsalState, StepPhase,
+};
 use crate::state::rejections::superseded;
 
 /// Replaces the steps from the index `from` on with `steps`, which the leader has built.
@@ -22,7 +24,7 @@ pub(super) fn retry(
     at: LogStamp,
     id: &OperationId,
     from: usize,
-    mut steps: Vec<Step>,
+    mut steps: Vec<OperationStep>,
 ) -> Result<(), Rejection> {
     let operation = operation_at_step(state, id, from)?;
     ensure_can_retry(operation, from, &steps)?;
@@ -34,9 +36,9 @@ pub(super) fn retry(
     if operation
         .rehearsal
         .as_ref()
-        .is_some_and(Rehearsal::has_failed)
+        .is_some_and(RehearsalState::has_failed)
     {
-        operation.rehearsal = Some(Rehearsal::Due);
+        operation.rehearsal = Some(RehearsalState::Due);
     }
     unpause(operation);
     // The new steps may name nodes that have begun to leave since the leader built them.
@@ -45,7 +47,11 @@ pub(super) fn retry(
     Ok(())
 }
 
-fn ensure_can_retry(operation: &Operation, from: usize, steps: &[Step]) -> Result<(), Rejection> {
+fn ensure_can_retry(
+    operation: &Operation,
+    from: usize,
+    steps: &[OperationStep],
+) -> Result<(), Rejection> {
     let id = &operation.id;
     if operation.phase != Phase::Paused {
         return Err(Rejection::new(
@@ -74,7 +80,7 @@ fn ensure_can_retry(operation: &Operation, from: usize, steps: &[Step]) -> Resul
 
 /// Whether `steps` are the remaining steps on the same nodes. In the first, each node keeps its
 /// entry or starts over.
-fn is_valid_retry(operation: &Operation, from: usize, steps: &[Step]) -> bool {
+fn is_valid_retry(operation: &Operation, from: usize, steps: &[OperationStep]) -> bool {
     let remaining_steps = &operation.steps[from..];
     if steps.len() != remaining_steps.len() {
         return false;
@@ -87,7 +93,7 @@ fn is_valid_retry(operation: &Operation, from: usize, steps: &[Step]) -> bool {
 }
 
 /// Whether each node starts over in `new`, or has its entry of `old` where that is allowed.
-fn has_valid_entries(new: &Step, old: &Step, may_keep_entries: bool) -> bool {
+fn has_valid_entries(new: &OperationStep, old: &OperationStep, may_keep_entries: bool) -> bool {
     let mut pairs = new.nodes.values().zip(old.nodes.values());
     pairs.all(|(entry, old_entry)| {
         let starts_over = **entry == NodeStep::default();
@@ -95,7 +101,7 @@ fn has_valid_entries(new: &Step, old: &Step, may_keep_entries: bool) -> bool {
     })
 }
 
-fn is_pending_copy(new: &Step, old: &Step) -> bool {
+fn is_pending_copy(new: &OperationStep, old: &OperationStep) -> bool {
     new.phase == StepPhase::Pending
         && new.kind == old.kind
         && new.wave == old.wave

@@ -14,7 +14,7 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::spec::Failure;
 
-use crate::state::changes::Change;
+use crate::state::changes::ChangeRecord;
 use crate::state::churn;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::model::{ClusterState, DETAILED_OPERATIONS, KEPT_OPERATIONS, Plugin};
@@ -170,7 +170,7 @@ fn forget_oldest_operations(state: &mut ClusterState) {
         .groups
         .values()
         .flat_map(|group| &group.changes)
-        .flat_map(Change::operations)
+        .flat_map(ChangeRecord::operations)
         .collect();
     for oldest in state
         .ended

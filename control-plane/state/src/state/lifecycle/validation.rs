@@ -11,7 +11,7 @@ use kctl_protocol::version;
 
 use crate::state::command::Rejection;
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, OperationKind, Step, StepKind};
+use crate::state::operation::{Operation, OperationKind, OperationStep, StepKind};
 use crate::state::rejections::{locked, not_installed, superseded};
 use crate::state::target::Target;
 use crate::state::{catalogue, history, pin};
@@ -144,7 +144,7 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
 
 fn validate_steps(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let group = &operation.group;
-    if operation.steps.is_empty() || operation.steps.iter().any(Step::is_over) {
+    if operation.steps.is_empty() || operation.steps.iter().any(OperationStep::is_over) {
         return Err(Rejection::new(
             Code::INVALID_OPERATION,
             "an operation must start with steps that are all pending",

@@ -19,7 +19,7 @@ use super::{node_mut, unknown_node};
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::entities;
 use crate::state::model::{ClusterState, Decommissioning, Node, NodeTombstone};
-use crate::state::operation::{NodeStep, Operation, Phase, Verdict};
+use crate::state::operation::{NodeStep, NodeVerdict, Operation, Phase};
 use crate::state::rejections::superseded;
 
 /// Lets the node begin to leave. If a person has `attested` that its machine no longer exists, the
@@ -215,7 +215,7 @@ fn remove_from_operations(state: &mut ClusterState, at: LogStamp, node: &NodeId)
         .filter(|operation| !operation.phase.has_ended())
     {
         remove_from_open_steps(operation, at, node, |entry| {
-            is_deleted || entry.verdict != Some(Verdict::Verified)
+            is_deleted || entry.verdict != Some(NodeVerdict::Verified)
         });
     }
 }

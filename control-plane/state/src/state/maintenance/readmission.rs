@@ -18,7 +18,7 @@ use kctl_protocol::spec::Grant;
 use super::node_mut;
 use crate::state::command::{LogStamp, Rejection};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, Verdict};
+use crate::state::operation::{NodeVerdict, Operation};
 use crate::state::rejections::superseded;
 use crate::state::step_nodes;
 
@@ -90,7 +90,7 @@ pub(super) fn readmit(
 fn reset_progress(operation: &mut Operation, node: &NodeId) {
     for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {
         if let Some(entry) = step.nodes.get_mut(node)
-            && entry.verdict != Some(Verdict::Excused)
+            && entry.verdict != Some(NodeVerdict::Excused)
         {
             *entry = Arc::default();
         }
@@ -108,7 +108,7 @@ pub fn has_outdated_state(state: &ClusterState, node: &NodeId, generation: u64) 
         .live_operations()
         .flat_map(|operation| &operation.steps)
         .filter_map(|step| step.nodes.get(node))
-        .filter(|entry| entry.verdict == Some(Verdict::Verified))
+        .filter(|entry| entry.verdict == Some(NodeVerdict::Verified))
         .filter_map(|entry| entry.grant)
         // Earlier grants were for a former installation.
         .filter(|grant| *grant > since)

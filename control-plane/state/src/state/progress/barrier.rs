@@ -14,7 +14,9 @@ use kctl_protocol::traffic_notes::TrafficNotes;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::cursor::{operation_at_step, operation_mut, pass_barrier, superseded_in};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, OperationKind, Phase, Step, StepKind, StepPhase};
+use crate::state::operation::{
+    Operation, OperationKind, OperationStep, Phase, StepKind, StepPhase,
+};
 use crate::state::{batch, churn, configs, fence};
 
 pub(in crate::state) struct CheckedTraffic {
@@ -100,7 +102,7 @@ fn ensure_barrier_can_pass(
 fn ensure_step_succeeded(
     state: &ClusterState,
     operation: &Operation,
-    step: &Step,
+    step: &OperationStep,
 ) -> Result<(), Rejection> {
     let id = &operation.id;
     if let Some((node, _)) = step.open_nodes().next() {

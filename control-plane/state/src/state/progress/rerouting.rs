@@ -14,7 +14,7 @@ use kctl_protocol::spec::Failure;
 use crate::state::command::{Event, LogStamp, Rejection};
 use crate::state::cursor::{operation_at_step, replace_remaining_steps, superseded_in};
 use crate::state::model::ClusterState;
-use crate::state::operation::{Operation, OperationKind, Phase, Step};
+use crate::state::operation::{Operation, OperationKind, OperationStep, Phase};
 use crate::state::rollback::{self, RollbackCause};
 use crate::state::{batch, interning, maintenance, step_nodes};
 
@@ -26,7 +26,7 @@ pub(in crate::state) fn reroute(
     from: usize,
     phase: Phase,
     error: Option<Failure>,
-    mut steps: Vec<Step>,
+    mut steps: Vec<OperationStep>,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = operation_at_step(state, id, from)?;
 
@@ -80,8 +80,8 @@ pub(in crate::state) fn reroute(
 }
 
 /// Whether the operation may replace its remaining steps by `steps`, and enter `new_phase`.
-fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Step]) -> bool {
-    if steps.is_empty() || steps.iter().any(Step::is_over) {
+fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[OperationStep]) -> bool {
+    if steps.is_empty() || steps.iter().any(OperationStep::is_over) {
         return false;
     }
     match (operation.kind, new_phase) {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Access {
+pub struct AccessState {
     /// Requests need credentials.
     pub required: bool,
     /// Oldest first. The newest one issues certificates, and those of all are accepted.

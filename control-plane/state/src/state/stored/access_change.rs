@@ -1,7 +1,7 @@
 //! The commands that change tokens and certificate authorities, and their texts in the audit log.
 
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -85,7 +85,7 @@ impl AccessChange {
 
     /// The detail of the audit record. The audit log hashes it, so all members must use the same
     /// words: those of `level`, the feature level that the whole cluster supports.
-    pub(in crate::state) fn detail(&self, level: Level) -> String {
+    pub(in crate::state) fn detail(&self, level: FeatureLevel) -> String {
         match self {
             Self::Secure { id, token, .. }
             | Self::CreateToken { id, token }
@@ -101,12 +101,12 @@ impl AccessChange {
     }
 }
 
-fn describe_purpose(purpose: &TokenPurpose, level: Level) -> String {
+fn describe_purpose(purpose: &TokenPurpose, level: FeatureLevel) -> String {
     let is_single_use = matches!(
         purpose,
         TokenPurpose::Nodes { uses: 1, .. } | TokenPurpose::Members { uses: 1 }
     );
-    if level < Level::FOUR && is_single_use {
+    if level < FeatureLevel::FOUR && is_single_use {
         // The text ends in "1 time", where older members write "1 times".
         return format!("{purpose}s");
     }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use kctl_protocol::audit::{GENESIS, Record};
+use kctl_protocol::audit::{AuditEntry, GENESIS};
 use kctl_protocol::digest::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct Audit {
     /// Hash of the newest one.
     pub head: Digest,
     /// Oldest first, at most [`crate::state::audit::KEPT`].
-    pub recent: VecDeque<Arc<Record>>,
+    pub recent: VecDeque<Arc<AuditEntry>>,
 }
 
 impl Default for Audit {

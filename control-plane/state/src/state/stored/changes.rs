@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::operation::RequestKey;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
+pub struct ChangeRecord {
     /// From 1, never used again in the group.
     pub number: u32,
     pub kind: ChangeKind,
@@ -62,7 +62,7 @@ pub struct ChangeStep {
     pub rollback: Option<u32>,
 }
 
-impl Change {
+impl ChangeRecord {
     /// A change without steps. The state machine sets its number, author and time.
     pub fn new(kind: ChangeKind, request: RequestKey, reason: String) -> Self {
         Self {

@@ -8,7 +8,7 @@
 //! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
 //! its report, and a field `answer` holds that quoted grant.
 //!
-//! A feature [`Level`] is a version of behaviour that all members support.
+//! A feature [`FeatureLevel`] is a version of behaviour that all members support.
 
 mod event;
 
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::configs::HealReport;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::rehearsal::RehearsalReport;
@@ -27,14 +27,15 @@ use kctl_protocol::traffic_notes::TrafficNotes;
 use serde::{Deserialize, Serialize};
 
 use super::access_change::AccessChange;
-use super::changes::Change;
+use super::changes::ChangeRecord;
 use super::configs::{ConfigRevision, WatchOutcome};
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::members::MemberAddress;
 use super::model::{NodeFacts, Release, SealingKey};
 use super::operation::{
-    Intervention, Operation, PauseCause, Phase, Rehearser, RequestKey, Step, Verdict,
+    Intervention, NodeVerdict, Operation, OperationStep, PauseCause, Phase, RehearsingNode,
+    RequestKey,
 };
 use super::pruning::PruneRecord;
 use super::sealing::Sealing;
@@ -100,7 +101,7 @@ pub enum Command {
     /// Records a change whose steps the leader will start. From feature level 6.
     StartChange {
         group: GroupName,
-        change: Box<Change>,
+        change: Box<ChangeRecord>,
         /// For an undo: how many operations and revisions the undone change had in its plan.
         undone_parts: usize,
     },
@@ -129,14 +130,14 @@ pub enum Command {
     ConcludeRehearsal {
         operation: OperationId,
         step: usize,
-        rehearser: Option<Rehearser>,
+        rehearser: Option<RehearsingNode>,
         report: RehearsalReport,
     },
     /// Records the verdicts on nodes of the current step.
     Settle {
         operation: OperationId,
         step: usize,
-        verdicts: BTreeMap<NodeId, Verdict>,
+        verdicts: BTreeMap<NodeId, NodeVerdict>,
         /// Sum of the start numbers (`boot`) of the agents whose reports these verdicts rest on.
         /// Start numbers only grow, so the sum changes if any of them starts again. `None` in older
         /// logs.
@@ -166,7 +167,7 @@ pub enum Command {
         from: usize,
         phase: Phase,
         error: Option<Failure>,
-        steps: Vec<Step>,
+        steps: Vec<OperationStep>,
     },
     /// Chooses the node that works on plugin entities. It replaces the applier that has the grant
     /// `replaces`.
@@ -325,7 +326,7 @@ pub enum Command {
         reason: String,
     },
     /// All members support this level. It never falls again.
-    RaiseFeatureLevel { level: Level },
+    RaiseFeatureLevel { level: FeatureLevel },
     /// All members have a new key in their `sealing_key_file`.
     ChangeSealingKey {
         sealing: Sealing,

@@ -78,20 +78,20 @@ pub struct ConfigRevision {
     pub watch: Option<RevisionWatch>,
     /// What the revision changes in Kong. This and the next fields are set from feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub edits: Option<Edits>,
+    pub edits: Option<RevisionEdits>,
     /// The revision that this one takes back. Unlike with `undo_to`, later ones stay in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverts: Option<u32>,
     /// A person took configurations back while clients were harmed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rescue: bool,
-    /// See [`super::changes::Change::intent`].
+    /// See [`super::changes::ChangeRecord::intent`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub intent: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Edits {
+pub struct RevisionEdits {
     pub by_plugin: BTreeMap<String, PluginEdits>,
     /// The encrypted file with all edits and their values. Secrets are masked in it.
     pub values: Digest,
@@ -128,13 +128,13 @@ pub struct Edits {
 /// The configurations of one plugin that a revision creates, updates or deletes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginEdits {
-    pub first: Vec<Edit>,
+    pub first: Vec<EditSummary>,
     /// How many there are besides `first`.
     pub more: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Edit {
+pub struct EditSummary {
     /// Such as "service shop" or "global".
     pub scope: String,
     pub routes: RouteScope,
@@ -146,7 +146,7 @@ pub struct Edit {
     pub fields: BTreeSet<String>,
 }
 
-impl Edit {
+impl EditSummary {
     /// Whether it may overwrite what an `earlier` edit of the same configuration has set.
     pub fn may_replace(&self, earlier: &Self) -> bool {
         self.fields.is_empty()
@@ -192,7 +192,7 @@ pub struct RevisionWatch {
     /// From feature level 5. Below level 6, it is empty once the watch has an outcome.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub scopes: BTreeSet<RouteScope>,
-    /// The same scopes by [`Edit::scope`], if agents also report each on its own. That tells which
+    /// The same scopes by [`EditSummary::scope`], if agents also report each on its own. That tells which
     /// edits can have caused [`Denials`]. This and the next field are set from feature level 6.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub separate_scopes: BTreeMap<String, RouteScope>,
@@ -227,7 +227,7 @@ pub struct WatchOutcome {
 pub struct Denials {
     /// Such as "on route cart, 9 of 9 answers were 4xx since the change, 0 of 80 before".
     pub figures: String,
-    /// Each [`Edit::scope`] that is known to cover none of the denied routes.
+    /// Each [`EditSummary::scope`] that is known to cover none of the denied routes.
     pub unrelated_scopes: BTreeSet<String>,
 }
 

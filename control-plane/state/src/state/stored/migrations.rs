@@ -12,12 +12,12 @@ pub struct AppliedMigration {
     pub migration: Migration,
     /// The version of the release that ran it.
     pub version: String,
-    pub progress: Progress,
+    pub progress: MigrationProgress,
 }
 
 /// How much of a migration has run, from least to most.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Progress {
+pub enum MigrationProgress {
     /// Its rollout ended without showing whether it ran.
     Uncertain,
     /// Its release was taken back before the teardown ran.

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
@@ -23,9 +23,9 @@ use kctl_protocol::spec::Grant;
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::access::Access;
+use super::access::AccessState;
 use super::audit::Audit;
-use super::changes::Change;
+use super::changes::ChangeRecord;
 use super::command::LogStamp;
 use super::configs::Configs;
 use super::history::Revision;
@@ -83,10 +83,10 @@ pub struct ClusterState {
     #[serde(default)]
     pub gone: BTreeMap<NodeId, NodeTombstone>,
     #[serde(default)]
-    pub access: Access,
+    pub access: AccessState,
     /// The version of behaviour that all members support.
-    #[serde(default, skip_serializing_if = "Level::is_first")]
-    pub feature_level: Level,
+    #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
+    pub feature_level: FeatureLevel,
     /// Set once all members have the same key in a file. `sealing_key` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealing: Option<Sealing>,
@@ -132,8 +132,8 @@ impl Default for ClusterState {
             approved: BTreeMap::new(),
             audit: Audit::default(),
             gone: BTreeMap::new(),
-            access: Access::default(),
-            feature_level: Level::ONE,
+            access: AccessState::default(),
+            feature_level: FeatureLevel::ONE,
             sealing: None,
             prunes: Vec::new(),
         }
@@ -175,24 +175,24 @@ pub struct Group {
     pub migrations: BTreeMap<PluginName, Vec<AppliedMigration>>,
     /// What the latest commands did, oldest first. From feature level 6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub changes: Vec<Change>,
+    pub changes: Vec<ChangeRecord>,
     /// Limits each wait for traffic, unless a change has its own limit. From feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_watch_ms: Option<u64>,
 }
 
 impl Group {
-    pub fn change(&self, number: u32) -> Option<&Change> {
+    pub fn change(&self, number: u32) -> Option<&ChangeRecord> {
         self.changes.iter().rfind(|change| change.number == number)
     }
 
-    pub fn change_of_operation(&self, id: &OperationId) -> Option<&Change> {
+    pub fn change_of_operation(&self, id: &OperationId) -> Option<&ChangeRecord> {
         self.changes
             .iter()
             .rfind(|change| change.operations().any(|own| own == id))
     }
 
-    pub fn change_of_revision(&self, number: u32) -> Option<&Change> {
+    pub fn change_of_revision(&self, number: u32) -> Option<&ChangeRecord> {
         self.changes
             .iter()
             .rfind(|change| change.revisions().any(|own| own == number))

@@ -40,8 +40,8 @@ pub use intervention::{
 pub use kctl_protocol::operation::{OperationKind, Phase, StepKind, StepPhase};
 pub use place::decode_place;
 pub use policy::{Accepted, OnFailure, Policy, Preflight, TrafficCheck};
-pub use rehearsal::{Rehearsal, Rehearser};
-pub use step::{NodeStep, Step, Verdict};
+pub use rehearsal::{RehearsalState, RehearsingNode};
+pub use step::{NodeStep, NodeVerdict, OperationStep};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -67,7 +67,7 @@ pub struct Operation {
     pub phase: Phase,
     pub error: Option<Failure>,
     /// Steps are only ever appended; history is never edited.
-    pub steps: Vec<Step>,
+    pub steps: Vec<OperationStep>,
     /// Index of the step that runs or comes next; `steps.len()` when all are over.
     pub cursor: usize,
     pub applier: Option<Applier>,
@@ -116,7 +116,7 @@ pub struct Operation {
     /// The comparison of both releases on test requests in temporary Kongs, if one is needed.
     /// Clusters below feature level 5 never set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rehearsal: Option<Rehearsal>,
+    pub rehearsal: Option<RehearsalState>,
     /// Set if a group with a database gets another release. From feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrations: Option<Box<MigrationPlan>>,
@@ -165,7 +165,7 @@ impl Operation {
         }
     }
 
-    pub fn current_step(&self) -> Option<&Step> {
+    pub fn current_step(&self) -> Option<&OperationStep> {
         self.steps.get(self.cursor)
     }
 
@@ -192,12 +192,12 @@ impl Operation {
         self.applier.as_ref().map(|applier| &applier.node)
     }
 
-    pub fn steps_of(&self, kind: StepKind) -> impl DoubleEndedIterator<Item = &Step> {
+    pub fn steps_of(&self, kind: StepKind) -> impl DoubleEndedIterator<Item = &OperationStep> {
         self.steps.iter().filter(move |step| step.kind == kind)
     }
 
     /// The current step and those after it.
-    pub fn open_steps(&self) -> impl Iterator<Item = &Step> {
+    pub fn open_steps(&self) -> impl Iterator<Item = &OperationStep> {
         self.steps.iter().filter(|step| !step.is_over())
     }
 
@@ -222,7 +222,8 @@ impl Operation {
         }
         // An aborted removal ends as `Compensated` if it had to bring back the plugin or its
         // entities.
-        let brings_back = |step: &Step| matches!(step.kind, StepKind::Restore | StepKind::Attach);
+        let brings_back =
+            |step: &OperationStep| matches!(step.kind, StepKind::Restore | StepKind::Attach);
         if self.kind == OperationKind::Remove && self.steps.iter().any(brings_back) {
             Phase::Compensated
         } else {
@@ -242,7 +243,7 @@ impl Operation {
 
     /// Whether `steps` are all rollback steps, and cover every node that this install has
     /// dispatched. The leader may have planned them before more nodes were dispatched.
-    pub fn is_valid_rollback(&self, steps: &[Step]) -> bool {
+    pub fn is_valid_rollback(&self, steps: &[OperationStep]) -> bool {
         if self.kind == OperationKind::Remove || steps.is_empty() {
             return false;
         }
@@ -348,6 +349,6 @@ impl Operation {
     }
 }
 
-/// Separates the parts of a [`Step::summary`] such as "1/1 node runs it; traffic: 250 requests".
+/// Separates the parts of a [`OperationStep::summary`] such as "1/1 node runs it; traffic: 250 requests".
 /// Older members of the control plane split the summary at this text, so it must not change.
 pub const TRAFFIC_SEPARATOR: &str = "; traffic: ";

@@ -2,7 +2,7 @@
 //! MessagePack with field names.
 
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 
 use super::model::ClusterState;
 use crate::record;
@@ -24,7 +24,7 @@ impl ClusterState {
     /// # Errors
     /// `FEATURE_LEVEL`.
     pub fn check_level(bytes: &[u8]) -> Result<(), Fault> {
-        Level(bytes.first().copied().unwrap_or_default().into())
+        FeatureLevel(bytes.first().copied().unwrap_or_default().into())
             .check_supported("the cluster's state")
     }
 

@@ -14,7 +14,7 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::spec::Failure;
 use kctl_state::state::Command;
 use kctl_state::state::changes::progress::{self, Due};
-use kctl_state::state::configs::{ConfigRevision, Edit, Edits, PluginEdits};
+use kctl_state::state::configs::{ConfigRevision, EditSummary, PluginEdits, RevisionEdits};
 use kctl_state::state::model::Group;
 
 use crate::admission::{PLUGIN, digest_of, empty_release};
@@ -41,7 +41,7 @@ pub fn change_view(world: &World, number: u32) -> v1::ChangeView {
 pub fn next_revision(world: &World) -> ConfigRevision {
     let newest = stored_group(world).configs.newest();
     let number = newest.map_or(0, |newest| newest.number) + 1;
-    let edit = Edit {
+    let edit = EditSummary {
         fields: Default::default(),
         routes: Default::default(),
         scope: "global".into(),
@@ -51,7 +51,7 @@ pub fn next_revision(world: &World) -> ConfigRevision {
         first: vec![edit],
         more: 0,
     };
-    let edits = Edits {
+    let edits = RevisionEdits {
         by_plugin: BTreeMap::from([("cors".to_owned(), of_cors)]),
         values: digest_of(&format!("edits {number}")),
         variable_fields: BTreeMap::new(),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_admission::change::plan_undo;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::{
     ROUTE_WATCH_MS, RouteCounts, RouteKey, RouteLabel, RouteLedger, RouteReport, RouteScope,
@@ -21,7 +21,7 @@ use kctl_rollout::route_watches::{list_changes, recent};
 use kctl_rollout::waiting::WaitingReport;
 use kctl_state::state::Command;
 use kctl_state::state::configs::{
-    ConfigRevision, Edit, Edits, PluginEdits, RevisionWatch, WatchOutcome,
+    ConfigRevision, EditSummary, PluginEdits, RevisionEdits, RevisionWatch, WatchOutcome,
 };
 use kctl_state::state::maintenance::GroupChange;
 use kctl_state::state::operation::TrafficCheck;
@@ -65,7 +65,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
         watch.scopes.insert(routes.clone());
         watch.separate_scopes.insert(scope.clone(), routes);
         let edits = by_plugin.entry((*plugin).to_owned()).or_default();
-        edits.first.push(Edit {
+        edits.first.push(EditSummary {
             routes: Default::default(),
             scope,
             what: "created".into(),
@@ -73,7 +73,7 @@ fn edit(number: u32, configs: &[(&str, Option<RouteKey>)]) -> ConfigRevision {
         });
     }
     ConfigRevision {
-        edits: Some(Edits {
+        edits: Some(RevisionEdits {
             by_plugin,
             values: Digest::of(b""),
             variable_fields: Default::default(),
@@ -343,7 +343,7 @@ fn accepted_denials_are_no_problem_and_their_undo_is_no_rescue() {
         revisions: BTreeSet::from([1]),
         reason: String::new(),
     };
-    assert_eq!(accept.level(), Level::SIX);
+    assert_eq!(accept.level(), FeatureLevel::SIX);
     gateway.cluster.apply(accept).unwrap();
     assert!(gateway.list_fixes().is_empty());
     assert!(!gateway.is_undo_a_rescue());
@@ -357,7 +357,7 @@ fn a_group_can_have_denials_undone_from_level_six() {
         change: GroupChange::UndoDenials(true),
         reason: String::new(),
     };
-    assert_eq!(setting.level(), Level::SIX);
+    assert_eq!(setting.level(), FeatureLevel::SIX);
     gateway.cluster.apply(setting).unwrap();
 
     let outcome = gateway.change(edit_shop(1), DENIES_SHOP);
@@ -370,5 +370,5 @@ fn a_group_can_have_denials_undone_from_level_six() {
         revision: 1,
         outcome,
     };
-    assert_eq!(conclusion.level(), Level::SIX);
+    assert_eq!(conclusion.level(), FeatureLevel::SIX);
 }

@@ -6,8 +6,8 @@ use kctl_protocol::routes::{
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History, SLICE_MS, Slice, Timeline};
 use kctl_protocol::traffic::TrafficReport;
-use kctl_rollout::traffic::verdict::change::Change;
-use kctl_rollout::traffic::verdict::finding::{Finding, Harm};
+use kctl_rollout::traffic::verdict::change::NodeChangeTraffic;
+use kctl_rollout::traffic::verdict::finding::{Harm, TrafficFinding};
 use kctl_rollout::traffic::verdict::judge;
 use kctl_rollout::traffic::verdict::routes::{NodeRoutes, RouteChange, judge_routes};
 use kctl_rollout::traffic::watch::{
@@ -212,7 +212,7 @@ impl Rollout {
         self.timelines[node].ending_at(Timestamp(self.now))
     }
 
-    fn findings(&self, node: usize) -> Vec<Finding> {
+    fn findings(&self, node: usize) -> Vec<TrafficFinding> {
         let Some(at) = self.reloaded_at[node].map(Timestamp) else {
             return Vec::new();
         };
@@ -231,7 +231,7 @@ impl Rollout {
             return Vec::new();
         }
         let histories: Vec<_> = peers.iter().map(|peer| self.history(*peer)).collect();
-        let mut findings = judge(Change {
+        let mut findings = judge(NodeChangeTraffic {
             node: self.history(node),
             at,
             from: at,
@@ -251,12 +251,12 @@ impl Rollout {
     }
 
     /// Runs until `is_over`. Returns the first clear finding as an error.
-    pub fn run_until(&mut self, is_over: impl Fn(&Self) -> bool) -> Result<(), Finding> {
+    pub fn run_until(&mut self, is_over: impl Fn(&Self) -> bool) -> Result<(), TrafficFinding> {
         while !is_over(self) {
             self.tick();
             if let Some(finding) = (0..NODES)
                 .flat_map(|node| self.findings(node))
-                .find(Finding::is_clear)
+                .find(TrafficFinding::is_clear)
             {
                 return Err(finding);
             }
@@ -298,7 +298,7 @@ impl Rollout {
             };
             let on_node = self.findings(*node);
             if progress
-                .find_need(on_node.iter().any(Finding::awaits_node))
+                .find_need(on_node.iter().any(TrafficFinding::awaits_node))
                 .is_some()
             {
                 return false;
@@ -317,14 +317,14 @@ impl Rollout {
         watched_ms >= ROUTE_WATCH_MS || watch.find_need().is_none()
     }
 
-    pub fn run_first_wave(&mut self) -> Result<(), Finding> {
+    pub fn run_first_wave(&mut self) -> Result<(), TrafficFinding> {
         self.run_until(|rollout| rollout.now >= BASELINE_MS)?;
         self.reload(CANARY);
         self.run_until(|rollout| rollout.is_watch_over(&[CANARY], &[]))
     }
 
     /// Runs a whole rollout. Returns the finding that stops it as an error.
-    pub fn run(scenario: Scenario, rng: SmallRng) -> Result<(), Finding> {
+    pub fn run(scenario: Scenario, rng: SmallRng) -> Result<(), TrafficFinding> {
         let mut rollout = Self::new(scenario, rng);
         rollout.run_first_wave()?;
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use kctl_admission::Decision;
 use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
@@ -20,7 +20,9 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::runbook;
 use kctl_state::state::maintenance::{GroupChange, NodeChange};
 use kctl_state::state::model::Release;
-use kctl_state::state::operation::{Operation, OperationKind, Phase, Step, StepKind, TrafficCheck};
+use kctl_state::state::operation::{
+    Operation, OperationKind, OperationStep, Phase, StepKind, TrafficCheck,
+};
 use kctl_state::state::target::Target;
 use kctl_state::state::{ClusterState, Command, apply, ensure_no_conflict};
 use kctl_views::ViewSources;
@@ -55,7 +57,7 @@ impl World {
         for (node, agent) in &mut self.agents {
             agent.finds = report.clone();
             if let Some(report) = self.fleet.reports.get_mut(node) {
-                report.build.level = Some(Level::SUPPORTED);
+                report.build.level = Some(FeatureLevel::SUPPORTED);
             }
         }
     }
@@ -175,7 +177,7 @@ impl World {
             kind: OperationKind::Upgrade,
             previous: self.installed_release(),
             release: digest,
-            steps: vec![Step::new(StepKind::Stage, NO_WAVE, self.nodes())],
+            steps: vec![OperationStep::new(StepKind::Stage, NO_WAVE, self.nodes())],
             ..self.operation().clone()
         };
 
@@ -269,8 +271,8 @@ pub fn module_conflict(
         .map(|fault| fault.code.to_string())
 }
 
-fn attach_step() -> Step {
-    Step::new(StepKind::Attach, NO_WAVE, [])
+fn attach_step() -> OperationStep {
+    OperationStep::new(StepKind::Attach, NO_WAVE, [])
 }
 
 fn module_file(path: &str, content: &str) -> FileEntry {

@@ -14,7 +14,7 @@ use super::finding_message;
 use crate::isolated::LineSink;
 use crate::isolated::vm::{self, Budget};
 use crate::job::{ChildMessage, FileHeader, PluginJob};
-use crate::scan::Sources;
+use crate::scan::PluginTexts;
 use crate::target::KongTarget;
 
 /// The linter's own modules. All others are shared with the stand-in Kong.
@@ -29,7 +29,7 @@ const OWN_MODULES: [(&str, &str); 6] = [
 
 pub(super) fn create_host(
     lua: &Lua,
-    sources: &Sources<'_>,
+    sources: &PluginTexts<'_>,
     job: &PluginJob,
     files: &[Vec<u8>],
     sink: &LineSink,

@@ -2,12 +2,12 @@
 //!
 //! A *node* is an expression of the parsed plugin, and its *slot* holds its possible values. A call
 //! copies the values of each argument to the slot of its parameter, and yields those of the
-//! function's result. [`Flow::follow`] does a step for each value of a slot. [`Value::Library`] is
-//! a global such as `ngx.timer.at`, and [`Value::Foreign`] is the result of unknown code.
+//! function's result. [`Flow::follow`] does a step for each value of a slot. [`FlowValue::Library`] is
+//! a global such as `ngx.timer.at`, and [`FlowValue::Foreign`] is the result of unknown code.
 
-use kctl_package::lua::{Kind, NodeId};
+use kctl_package::lua::{NodeId, SyntaxKind};
 
-use super::{CONFIG, Flow, METATABLE, Slot, Value};
+use super::{CONFIG, Flow, FlowValue, METATABLE, Slot};
 use crate::typos::pdk::PHASES;
 
 const QUEUE: &str = "kong.tools.queue";
@@ -22,9 +22,9 @@ impl<'a> Flow<'a> {
         &mut self,
         function: NodeId,
         arguments: &[NodeId],
-    ) -> Vec<Value<'a>> {
+    ) -> Vec<FlowValue<'a>> {
         self.follow(Slot::Node(function), |flow, function| match function {
-            Value::Library(path) => flow.call_library(path, arguments),
+            FlowValue::Library(path) => flow.call_library(path, arguments),
             _ => flow.call(function, FROM_FIRST_PARAMETER, arguments),
         })
     }
@@ -40,11 +40,11 @@ impl<'a> Flow<'a> {
 
     /// Passes the arguments of `phase` to the handler's function `name`. The two differ only if
     /// the plugin has misspelt the phase.
-    pub(super) fn call_phase(&mut self, handler: Value<'a>, name: &'a str, phase: &str) {
+    pub(super) fn call_phase(&mut self, handler: FlowValue<'a>, name: &'a str, phase: &str) {
         let config = match phase {
             "init_worker" => None,
-            "configure" => Some(Value::ConfigList),
-            _ => Some(Value::Config(CONFIG)),
+            "configure" => Some(FlowValue::ConfigList),
+            _ => Some(FlowValue::Config(CONFIG)),
         };
         for function in self.read_member(handler, name) {
             let Some((parameters, _)) = self.find_signature(function) else {
@@ -61,12 +61,12 @@ impl<'a> Flow<'a> {
     /// Passes the arguments to the parameters after the first `skipped`, and returns the result.
     fn call(
         &mut self,
-        function: Value<'a>,
+        function: FlowValue<'a>,
         skipped: usize,
         arguments: &[NodeId],
-    ) -> Vec<Value<'a>> {
+    ) -> Vec<FlowValue<'a>> {
         let Some((parameters, result)) = self.find_signature(function) else {
-            return vec![Value::Foreign(self.current)];
+            return vec![FlowValue::Foreign(self.current)];
         };
         for (&parameter, &argument) in parameters.iter().skip(skipped).zip(arguments) {
             self.copy(argument, Slot::Node(parameter));
@@ -75,9 +75,9 @@ impl<'a> Flow<'a> {
     }
 
     /// The parameters and the result of one of the plugin's functions.
-    pub fn find_signature(&self, function: Value<'a>) -> Option<(&'a [NodeId], NodeId)> {
-        if let Value::Function(node) = function
-            && let Kind::Function { parameters, result } = self.program.kind(node)
+    pub fn find_signature(&self, function: FlowValue<'a>) -> Option<(&'a [NodeId], NodeId)> {
+        if let FlowValue::Function(node) = function
+            && let SyntaxKind::Function { parameters, result } = self.program.kind(node)
         {
             return Some((parameters, *result));
         }
@@ -85,14 +85,14 @@ impl<'a> Flow<'a> {
     }
 
     /// Imitates the functions of Lua and Kong whose result is known. Any other result is `Foreign`.
-    fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<Value<'a>> {
+    fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<FlowValue<'a>> {
         match (path, arguments) {
             ("require", &[name]) if self.program.text(name) == Some(QUEUE) => {
-                vec![Value::Library(QUEUE)]
+                vec![FlowValue::Library(QUEUE)]
             }
             ("require", &[name]) => match self.find_module(name) {
                 Some(module) => self.read(Slot::Node(module)),
-                None => vec![Value::Foreign(self.current)],
+                None => vec![FlowValue::Foreign(self.current)],
             },
             ("assert", &[value, ..]) => self.read(Slot::Node(value)),
             ("setmetatable", &[table, metatable]) => {
@@ -101,7 +101,7 @@ impl<'a> Flow<'a> {
             }
             _ => {
                 self.imitate_side_effects(path, arguments);
-                vec![Value::Foreign(self.current)]
+                vec![FlowValue::Foreign(self.current)]
             }
         }
     }
@@ -136,10 +136,10 @@ impl<'a> Flow<'a> {
     /// The node with the result of the module that the argument `name` of `require` names.
     fn find_module(&self, name: NodeId) -> Option<NodeId> {
         let module = match self.program.kind(name) {
-            Kind::Text(module) => module.replace('/', "."),
+            SyntaxKind::Text(module) => module.replace('/', "."),
             // As in `"kong.plugins." .. name .. ".access"`. All parts before the last are assumed
             // to give the prefix of the plugin's own modules.
-            Kind::Concat(parts) => {
+            SyntaxKind::Concat(parts) => {
                 let end = self.program.text(*parts.last()?)?;
                 format!("{}{}", self.module_prefix, end.trim_start_matches('.'))
             }

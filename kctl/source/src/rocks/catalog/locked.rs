@@ -6,15 +6,15 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{LockedRock, LockedSource, Requirement, RockFile, RockVersion, split_name};
 
-use super::{Catalog, Rock};
-use crate::download::Failure;
-use crate::host::Host;
-use crate::rocks::lock_file::LockFile;
-use crate::rocks::server::Server;
+use super::{Rock, RockCatalog};
+use crate::download::DownloadFailure;
+use crate::host::SourceHost;
+use crate::rocks::lock_file::RockLockFile;
+use crate::rocks::server::RocksServer;
 use crate::rocks::servers::Offer;
 
-impl Catalog {
-    pub(super) fn find_in_lock(&self, full_name: &str) -> Option<(&LockFile, &LockedRock)> {
+impl RockCatalog {
+    pub(super) fn find_in_lock(&self, full_name: &str) -> Option<(&RockLockFile, &LockedRock)> {
         let file = self.lock.as_ref()?;
         let (_namespace, name) = split_name(full_name);
         Some((file, file.lock.rock(name)?))
@@ -52,7 +52,7 @@ impl Catalog {
         &mut self,
         name: &str,
         file: &RockFile,
-        server: &Server,
+        server: &RocksServer,
         attempts: &mut FailedAttempts,
     ) -> Result<Option<Rock>, Fault> {
         let download = server
@@ -81,7 +81,7 @@ impl Catalog {
     }
 
     /// Lists all servers, each pointed at the rock's namespace. The lock's server comes first.
-    fn list_servers_for_locked(&self, name: &str, locked: &LockedRock) -> Vec<Server> {
+    fn list_servers_for_locked(&self, name: &str, locked: &LockedRock) -> Vec<RocksServer> {
         let (requested_namespace, _) = split_name(name);
         let namespace = requested_namespace.or(locked.namespace.as_deref());
         let (mut servers, other_servers): (Vec<_>, Vec<_>) = self
@@ -95,7 +95,11 @@ impl Catalog {
 
     /// The server that later upgrades will use. It stays the lock's server if a bundle has supplied
     /// the file, or if the command still uses that server.
-    pub(super) fn choose_server_to_record(&self, supplier: &Server, locked: &LockedRock) -> String {
+    pub(super) fn choose_server_to_record(
+        &self,
+        supplier: &RocksServer,
+        locked: &LockedRock,
+    ) -> String {
         let uses_locked_server = self.servers.all().any(|named| named.label == locked.server);
         if supplier.is_bundle() || uses_locked_server {
             locked.server.clone()
@@ -108,13 +112,13 @@ impl Catalog {
 /// What went wrong so far in the search for a locked rock.
 #[derive(Default)]
 struct FailedAttempts {
-    downloads: Vec<Failure>,
+    downloads: Vec<DownloadFailure>,
     first_wrong_digest: Option<Fault>,
 }
 
 impl FailedAttempts {
     /// Warns of the failures, after a later attempt has supplied `file`.
-    fn warn(&self, host: &dyn Host, file: &RockFile, lock_label: &str) {
+    fn warn(&self, host: &dyn SourceHost, file: &RockFile, lock_label: &str) {
         for failure in &self.downloads {
             host.report_skipped(&failure.fault.message);
         }
@@ -129,7 +133,7 @@ impl FailedAttempts {
             return fault;
         }
         match self.downloads.into_iter().next() {
-            Some(Failure { fault, .. }) => Fault {
+            Some(DownloadFailure { fault, .. }) => Fault {
                 message: format!("{}; {lock_label} names this file", fault.message),
                 ..fault
             },
@@ -139,7 +143,10 @@ impl FailedAttempts {
 }
 
 /// The only version of the rock that the lock allows. `None` if the lock lacks the rock.
-pub(super) fn find_locked_version(file: &LockFile, wanted: &Requirement) -> Option<RockVersion> {
+pub(super) fn find_locked_version(
+    file: &RockLockFile,
+    wanted: &Requirement,
+) -> Option<RockVersion> {
     let locked = file.lock.rock(&wanted.name)?;
     // The locks of kctl 0.2 name no namespaces, so an entry without one matches any `USER/NAME`.
     // The check of the digest still rejects the rock of another user.
@@ -157,7 +164,7 @@ pub(super) fn find_locked_digest(locked: &LockedRock, file: &RockFile) -> Digest
 
 /// Compares the sources that kctl has fetched for a rockspec with the lock.
 pub(super) fn ensure_source_matches_lock(
-    file: &LockFile,
+    file: &RockLockFile,
     source: &LockedSource,
     locked_source: &LockedSource,
 ) -> Result<(), Fault> {

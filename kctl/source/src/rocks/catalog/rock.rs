@@ -9,7 +9,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::RockOrigin;
 use kctl_rocks::{LockedRock, Requirement};
 
-use crate::rocks::server::{self, Server};
+use crate::rocks::server::{self, RocksServer};
 
 /// A downloaded rock.
 #[derive(Clone, Debug)]
@@ -19,8 +19,8 @@ pub struct Rock {
     pub info: RockspecInfo,
     /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was
     /// made from.
-    pub server: Server,
-    /// A rock; or a rockspec, until [`super::Catalog::fetch_with_sources`] has fetched its sources.
+    pub server: RocksServer,
+    /// A rock; or a rockspec, until [`super::RockCatalog::fetch_with_sources`] has fetched its sources.
     pub path: PathBuf,
 }
 

@@ -5,7 +5,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_rocks::{Manifest, Requirement, full_name};
+use kctl_rocks::{Requirement, ServerManifest, full_name};
 
 use super::Servers;
 use crate::rocks::servers::walk::ServerWalk;
@@ -87,7 +87,7 @@ impl Servers {
 
     fn list_similar_names(&self, wanted: &Requirement) -> Vec<String> {
         let names_on_servers = self.names(wanted);
-        Manifest::suggest_names(names_on_servers.into_iter(), &wanted.name)
+        ServerManifest::suggest_names(names_on_servers.into_iter(), &wanted.name)
             .into_iter()
             .map(|name| full_name(wanted.namespace.as_deref(), name))
             .collect()

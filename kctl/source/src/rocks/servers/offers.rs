@@ -10,8 +10,8 @@ use kctl_protocol::proto::v1::RockOrigin;
 use kctl_rocks::{Requirement, full_name};
 
 use super::{Offer, Servers};
-use crate::download::{Failure, FailureKind};
-use crate::rocks::server::Server;
+use crate::download::{DownloadFailure, FailureKind};
+use crate::rocks::server::RocksServer;
 
 /// On which servers to look for files that their manifests leave out.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -208,7 +208,7 @@ impl Servers {
         let mut offers = self.offers(wanted);
         offers.retain(|offer| Some(&offer.file.version) == wanted.version() && is_usable(offer));
 
-        let mut failures: Vec<(Server, Failure)> = Vec::new();
+        let mut failures: Vec<(RocksServer, DownloadFailure)> = Vec::new();
         for offer in offers {
             self.ensure_fallback_is_allowed(&failures, &offer.server)?;
 
@@ -225,7 +225,7 @@ impl Servers {
                     return Ok((offer, bytes));
                 }
                 // The server may have the file and withhold it, so no other offer may replace it.
-                Err(Failure {
+                Err(DownloadFailure {
                     kind: FailureKind::Unclear | FailureKind::Refused,
                     fault,
                 }) => return Err(fault),
@@ -243,8 +243,8 @@ impl Servers {
     /// another file.
     fn ensure_fallback_is_allowed(
         &self,
-        failures: &[(Server, Failure)],
-        next: &Server,
+        failures: &[(RocksServer, DownloadFailure)],
+        next: &RocksServer,
     ) -> Result<(), Fault> {
         for (failed, failure) in failures {
             if failed != next

@@ -3,33 +3,33 @@
 //! kctl asks only the origin for an installed rock, and all servers for any other. A failed server
 //! excludes the later ones, unless it looks like a dead mirror.
 //!
-//! An [`Index`] holds a server's manifest, or the failure to read it, or both if a later request to
+//! An [`RockIndex`] holds a server's manifest, or the failure to read it, or both if a later request to
 //! that server has failed.
 
 use kctl_protocol::fault::Fault;
-use kctl_rocks::{Manifest, Requirement};
+use kctl_rocks::{Requirement, ServerManifest};
 
 use super::{PinnedOrigin, Servers};
-use crate::download::Failure;
-use crate::rocks::index::Index;
-use crate::rocks::server::Server;
+use crate::download::DownloadFailure;
+use crate::rocks::index::RockIndex;
+use crate::rocks::server::RocksServer;
 
 /// The result of going through a rock's servers, as far as the manifests were read.
 #[derive(Default)]
 pub(super) struct ServerWalk<'a> {
     /// The servers that may supply the rock.
-    pub manifests: Vec<(Server, &'a Manifest)>,
+    pub manifests: Vec<(RocksServer, &'a ServerManifest)>,
     /// The servers that have failed so far.
-    pub failures: Vec<(Server, &'a Failure)>,
+    pub failures: Vec<(RocksServer, &'a DownloadFailure)>,
     /// The server at which the walk stopped, because its manifest is not downloaded yet.
-    pub next_unread: Option<Server>,
+    pub next_unread: Option<RocksServer>,
     /// The failure that excludes all later servers.
     pub blocking_error: Option<Fault>,
 }
 
 impl Servers {
     /// The servers to ask for a rock, each with the rock's namespace.
-    pub(super) fn list_servers_for(&self, wanted: &Requirement) -> Vec<Server> {
+    pub(super) fn list_servers_for(&self, wanted: &Requirement) -> Vec<RocksServer> {
         let origin = self.find_origin(wanted);
         let namespace = match origin {
             Some(origin) => origin.namespace.as_deref(),
@@ -84,8 +84,8 @@ impl Servers {
     /// After the last server, `next` is `None`.
     fn find_blocking_error(
         &self,
-        failures: &[(Server, &Failure)],
-        next: Option<&Server>,
+        failures: &[(RocksServer, &DownloadFailure)],
+        next: Option<&RocksServer>,
     ) -> Option<Fault> {
         failures
             .iter()
@@ -93,7 +93,7 @@ impl Servers {
     }
 
     /// Whether kctl may ask `server` for the rock, and that server's manifest was read.
-    pub(super) fn can_reach(&self, server: &Server, wanted: &Requirement) -> bool {
+    pub(super) fn can_reach(&self, server: &RocksServer, wanted: &Requirement) -> bool {
         self.walk_servers(wanted)
             .manifests
             .iter()
@@ -109,7 +109,7 @@ impl Servers {
             return Err(fault.clone());
         }
         while let Some(server) = self.walk_servers(wanted).next_unread {
-            let index = Index::read(&server, &self.http).await;
+            let index = RockIndex::read(&server, &self.http).await;
             self.indexes.insert(server.address(), index);
         }
 

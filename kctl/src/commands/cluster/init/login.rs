@@ -4,9 +4,9 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use kctl_client::context::{self, Context};
+use kctl_client::context::{self, ClusterContext};
 use kctl_client::global_flags::Global;
-use kctl_client::{CliError, Client, Outcome, query};
+use kctl_client::{CliError, Client, CommandOutcome, query};
 use kctl_net::tls::{Material, Token};
 use kctl_protocol::certificate::JoinRole;
 use kctl_protocol::codes::{Code, Topic};
@@ -30,7 +30,7 @@ const NODE_TOKEN_USES: u32 = 100;
 pub(crate) async fn find_admin_client(
     url: &str,
     certificates: &Material,
-) -> Outcome<Option<Client>> {
+) -> CommandOutcome<Option<Client>> {
     let stored_contexts = context::load_file()?.contexts.into_values();
     for stored_context in stored_contexts {
         let has_url = stored_context
@@ -40,7 +40,7 @@ pub(crate) async fn find_admin_client(
         if !has_url || stored_context.token.is_none() {
             continue;
         }
-        let client = Client::new(Context {
+        let client = Client::new(ClusterContext {
             endpoints: vec![url.into()],
             ca: Some(certificates.trusted.clone()),
             ..stored_context
@@ -57,7 +57,7 @@ pub(crate) async fn find_admin_client(
 }
 
 /// Logs in with the token that the leader writes into its data directory for one login.
-pub(crate) async fn log_in(global: &Global, url: &str, data_dir: &Path) -> Outcome {
+pub(crate) async fn log_in(global: &Global, url: &str, data_dir: &Path) -> CommandOutcome {
     let path = data_dir.join("admin-token");
     loop {
         // If the file is missing, create an empty one. The leader answers by writing a token there.

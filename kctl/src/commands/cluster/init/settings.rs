@@ -5,13 +5,13 @@ use std::path::Path;
 
 use kctl_client::paths::MEMBER_CONFIG;
 use kctl_control_plane::access::identity;
-use kctl_control_plane::config::Config;
+use kctl_control_plane::config::MemberConfig;
 use kctl_net::endpoint::host_of;
 use kctl_net::tls::Keys;
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_setup::address::{Host, port_of};
+use kctl_setup::address::{HostAddress, port_of};
 use kctl_setup::files;
 use kctl_setup::join::JoinToken;
 
@@ -25,11 +25,11 @@ const MEMBER_IDS: std::ops::Range<u64> = 100_000_000..1_000_000_000;
 
 /// The configuration that the machine has, if it agrees with the command line.
 pub(super) fn load_existing_config(
-    host: Option<&Host>,
+    host: Option<&HostAddress>,
     port: Option<u16>,
     wants_to_join: bool,
-) -> Result<Config, Fault> {
-    let config = Config::load(Path::new(MEMBER_CONFIG))?;
+) -> Result<MemberConfig, Fault> {
+    let config = MemberConfig::load(Path::new(MEMBER_CONFIG))?;
     if let Some(difference) = find_difference(&config, host, port, wants_to_join)? {
         return Err(conflict_error(difference, &start_over_hint(&config)));
     }
@@ -48,14 +48,14 @@ pub(super) fn load_existing_config(
 
 /// Describes how `config` contradicts the command line, if it does.
 fn find_difference(
-    config: &Config,
-    host: Option<&Host>,
+    config: &MemberConfig,
+    host: Option<&HostAddress>,
     port: Option<u16>,
     wants_to_join: bool,
 ) -> Result<Option<String>, Fault> {
     let id = config.id;
     let url = config.address()?.grpc;
-    let configured_host = Host::parse(host_of(&url)?)?;
+    let configured_host = HostAddress::parse(host_of(&url)?)?;
     let has_other_address = host.is_some_and(|host| *host != configured_host)
         || port.is_some_and(|port| Some(port) != port_of(&url));
 
@@ -78,20 +78,20 @@ fn find_difference(
 
 /// The configuration of a new member, and its text.
 pub(super) async fn generate_config(
-    host: Option<Host>,
+    host: Option<HostAddress>,
     port: u16,
     token: Option<&JoinToken>,
-) -> Result<(Config, String), Fault> {
+) -> Result<(MemberConfig, String), Fault> {
     let members_to_join = token.map(|token| token.token.members.as_slice());
     let host = match host {
         Some(host) => host,
-        None => Host::detect_from_route_to(members_to_join.unwrap_or_default()).await?,
+        None => HostAddress::detect_from_route_to(members_to_join.unwrap_or_default()).await?,
     };
     let listen = host.listen_address()?;
     let config_with_id = |id| {
         let text = files::member_config(id, &host, listen, port, members_to_join);
-        let config =
-            toml::from_str::<Config>(&text).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
+        let config = toml::from_str::<MemberConfig>(&text)
+            .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()));
         config.map(|config| (config, text))
     };
 
@@ -110,18 +110,18 @@ pub(super) async fn generate_config(
     }
     match certificate_subject {
         // An earlier run has failed after it got its certificate, so keep that id.
-        Some(Subject::Member(id)) => config_with_id(id),
+        Some(CertificateSubject::Member(id)) => config_with_id(id),
         _ => config_with_id(draw_member_id()),
     }
 }
 
 /// The owner of the certificate in the data directory; `None` if there is no certificate.
-fn read_certificate_subject(config: &Config) -> Result<Option<Subject>, Fault> {
+fn read_certificate_subject(config: &MemberConfig) -> Result<Option<CertificateSubject>, Fault> {
     let keys = Keys::new(identity::load_certificates(config)?)?;
     Ok(keys.holder().map(|holder| holder.subject))
 }
 
-fn leftover_data_error(config: &Config) -> Fault {
+fn leftover_data_error(config: &MemberConfig) -> Fault {
     let data_dir = config.data_dir.display();
     let message = format!("{data_dir} has the data of a member, but there is no {MEMBER_CONFIG}");
     let hint = format!("restore that file; or, to start over, delete {data_dir}");

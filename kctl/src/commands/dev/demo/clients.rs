@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_protocol::plural;
 use kctl_stand_in::dev::health;
 use tokio::task::JoinSet;
@@ -26,7 +26,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub fn start(urls: Vec<String>) -> Outcome<Self> {
+    pub fn start(urls: Vec<String>) -> CommandOutcome<Self> {
         let http = health::http_client()?;
         let pause = SHORTEST_PAUSE.max(PAUSE_PER_CLIENT * urls.len() as u32);
         let stop = CancellationToken::new();

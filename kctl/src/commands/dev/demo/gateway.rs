@@ -5,12 +5,12 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kctl_client::{CliError, Outcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::Poller;
-use kctl_stand_in::dev::plan::Node;
-use kctl_stand_in::dev::{Plan, health};
+use kctl_stand_in::dev::plan::DevNode;
+use kctl_stand_in::dev::{DevPlan, health};
 use reqwest::{Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -33,7 +33,7 @@ nginx_proxy_access_log = logs/kctl_access.log kctl
 
 /// Adds the log that `kctl doctor` recommends, because Kong's default log has no times. Call this
 /// before Kong starts.
-pub fn extend_access_logs(plan: &Plan) -> io::Result<()> {
+pub fn extend_access_logs(plan: &DevPlan) -> io::Result<()> {
     for node in &plan.nodes {
         let mut conf = File::options().append(true).open(&node.conf)?;
         conf.write_all(ACCESS_LOG_SETTINGS.as_bytes())?;
@@ -42,12 +42,12 @@ pub fn extend_access_logs(plan: &Plan) -> io::Result<()> {
 }
 
 pub(super) struct Gateway<'a> {
-    plan: &'a Plan,
+    plan: &'a DevPlan,
     http: reqwest::Client,
 }
 
 impl<'a> Gateway<'a> {
-    pub fn new(plan: &'a Plan) -> Outcome<Self> {
+    pub fn new(plan: &'a DevPlan) -> CommandOutcome<Self> {
         let http = health::http_client()?;
         Ok(Self { plan, http })
     }
@@ -57,7 +57,7 @@ impl<'a> Gateway<'a> {
     }
 
     /// Creates the route with its upstream, and waits until every node serves it.
-    pub async fn create_route(&self) -> Outcome {
+    pub async fn create_route(&self) -> CommandOutcome {
         let upstream = start_upstream().await?;
         let service = json!({"name": ROUTE, "url": upstream});
         self.create_entity("/services", &service).await?;
@@ -70,7 +70,7 @@ impl<'a> Gateway<'a> {
         Ok(())
     }
 
-    async fn create_entity(&self, path: &str, body: &Value) -> Outcome {
+    async fn create_entity(&self, path: &str, body: &Value) -> CommandOutcome {
         // A plan has at least one node.
         let url = format!("{}{path}", self.plan.nodes[0].admin);
         let request = self.http.post(&url).json(body).timeout(KONG_TIMEOUT);
@@ -82,7 +82,7 @@ impl<'a> Gateway<'a> {
         Err(self.not_proven_error(format!("{url}: {error}")))
     }
 
-    async fn wait_for_route(&self, node: &Node) -> Outcome {
+    async fn wait_for_route(&self, node: &DevNode) -> CommandOutcome {
         let poller = Poller::every(POLL_INTERVAL).for_at_most(KONG_TIMEOUT);
         let mut successes_in_a_row = 0;
         while successes_in_a_row < SUCCESSES_OF_READY_ROUTE {
@@ -98,7 +98,7 @@ impl<'a> Gateway<'a> {
     }
 
     /// Waits until every node answers with 200 and the plugin's header.
-    pub async fn wait_for_greeting(&self) -> Outcome {
+    pub async fn wait_for_greeting(&self) -> CommandOutcome {
         let poller = Poller::every(POLL_INTERVAL).for_at_most(KONG_TIMEOUT);
         for node in &self.plan.nodes {
             while !self.greets(node).await {
@@ -111,18 +111,18 @@ impl<'a> Gateway<'a> {
         Ok(())
     }
 
-    async fn greets(&self, node: &Node) -> bool {
+    async fn greets(&self, node: &DevNode) -> bool {
         let response = self.call_route(node).await;
         response.is_some_and(|response| response.headers().contains_key(GREETING_HEADER))
     }
 
     /// Returns the response if its status is 200.
-    async fn call_route(&self, node: &Node) -> Option<Response> {
+    async fn call_route(&self, node: &DevNode) -> Option<Response> {
         let response = self.http.get(route_url(node)).send().await.ok()?;
         (response.status() == StatusCode::OK).then_some(response)
     }
 
-    pub async fn check_good_release_runs(&self) -> Outcome {
+    pub async fn check_good_release_runs(&self) -> CommandOutcome {
         for node in &self.plan.nodes {
             let version = self.fetch_loaded_version(node).await?;
             // Kong reports no versions before 3.0.
@@ -134,7 +134,7 @@ impl<'a> Gateway<'a> {
         Ok(())
     }
 
-    pub async fn check_plugin_is_gone(&self) -> Outcome {
+    pub async fn check_plugin_is_gone(&self) -> CommandOutcome {
         for node in &self.plan.nodes {
             if self.fetch_loaded_version(node).await?.is_some() {
                 return Err(self.not_proven_error(format!("{} still runs {PLUGIN}", node.id)));
@@ -144,7 +144,7 @@ impl<'a> Gateway<'a> {
     }
 
     /// Retries, because a request can time out on a busy machine.
-    async fn fetch_loaded_version(&self, node: &Node) -> Result<Option<String>, Fault> {
+    async fn fetch_loaded_version(&self, node: &DevNode) -> Result<Option<String>, Fault> {
         let poller = Poller::every(POLL_INTERVAL).for_at_most(KONG_TIMEOUT);
         loop {
             let result = health::loaded_version(&self.http, &node.admin, PLUGIN).await;
@@ -161,7 +161,7 @@ impl<'a> Gateway<'a> {
     }
 }
 
-fn route_url(node: &Node) -> String {
+fn route_url(node: &DevNode) -> String {
     format!("{}/{ROUTE}", node.proxy)
 }
 

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::{env, io};
 
-use kctl_client::{CliError, Outcome, output};
+use kctl_client::{CliError, CommandOutcome, output};
 use tokio::process::Command;
 
 /// Begins a paragraph with a comment.
-pub(super) fn narrate(text: &str) -> Outcome {
+pub(super) fn narrate(text: &str) -> CommandOutcome {
     print_line(&format!("\n# {text}"))
 }
 
@@ -26,7 +26,7 @@ impl<'a> Shell<'a> {
     }
 
     /// Like [`Self::try_kctl`], for a command that must succeed.
-    pub async fn run_kctl(&self, arguments: &str) -> Outcome {
+    pub async fn run_kctl(&self, arguments: &str) -> CommandOutcome {
         if self.try_kctl(arguments).await?.success() {
             Ok(())
         } else {
@@ -35,7 +35,7 @@ impl<'a> Shell<'a> {
     }
 
     /// Runs kctl in the cluster's directory. Spaces separate the `arguments`.
-    pub async fn try_kctl(&self, arguments: &str) -> Outcome<ExitStatus> {
+    pub async fn try_kctl(&self, arguments: &str) -> CommandOutcome<ExitStatus> {
         print_line(&format!("$ kctl {arguments}"))?;
 
         let mut command = Command::new(&self.executable);
@@ -57,6 +57,6 @@ impl<'a> Shell<'a> {
     }
 }
 
-fn print_line(line: &str) -> Outcome {
+fn print_line(line: &str) -> CommandOutcome {
     output::print_folded(&format!("{line}\n"))
 }

@@ -4,10 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kctl_client::Outcome;
+use kctl_client::CommandOutcome;
 use kctl_client::paths::AGENT_CONFIG;
-use kctl_doctor::discovery::{self, Installation};
-use kctl_node_agent::config::{Config, KongSection};
+use kctl_doctor::discovery::{self, DiscoveredKong};
+use kctl_node_agent::config::{KongSection, NodeAgentConfig};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -21,10 +21,10 @@ use super::takeover::LocalPlugins;
 use crate::cli::NodeInitArgs;
 
 pub struct NodeSettings {
-    pub config: Config,
+    pub config: NodeAgentConfig,
     /// Whether agent.toml has to be written, and its text.
     pub file: AgentConfig,
-    pub kong: Installation,
+    pub kong: DiscoveredKong,
 }
 
 /// What the command line says about the node; `None` where it says nothing.
@@ -49,7 +49,7 @@ fn find_accepted_name(state_dir: &Path) -> Option<NodeId> {
 }
 
 impl NodeOptions {
-    pub fn of(args: &NodeInitArgs) -> Outcome<Self> {
+    pub fn of(args: &NodeInitArgs) -> CommandOutcome<Self> {
         let invalid = |fault: Fault| fault.hint("correct --name or --group");
         let absolute = |path: &Option<PathBuf>| path.as_ref().map(std::path::absolute).transpose();
         Ok(Self {
@@ -76,8 +76,8 @@ impl NodeOptions {
         })
     }
 
-    pub async fn generate_config(&self, token: &str) -> Outcome<NodeSettings> {
-        let parse = |text: &str| Config::parse(text, Path::new(AGENT_CONFIG));
+    pub async fn generate_config(&self, token: &str) -> CommandOutcome<NodeSettings> {
+        let parse = |text: &str| NodeAgentConfig::parse(text, Path::new(AGENT_CONFIG));
         let empty_file = "";
         let defaults = parse(empty_file)?;
         let kong = discovery::find_kong(&self.kong).await?;
@@ -107,7 +107,7 @@ impl NodeOptions {
     }
 
     /// Fails if `--name` differs from the name under which the cluster knows this machine.
-    fn choose_name(&self, defaults: Config) -> Result<NodeId, Fault> {
+    fn choose_name(&self, defaults: NodeAgentConfig) -> Result<NodeId, Fault> {
         let Some(accepted_name) = find_accepted_name(&defaults.state_dir) else {
             return Ok(self.name.clone().unwrap_or(defaults.node));
         };
@@ -121,7 +121,7 @@ impl NodeOptions {
                 defaults.state_dir.display()
             );
             // The error's hint tells the user how to remove the node of this configuration.
-            let former_config = Config {
+            let former_config = NodeAgentConfig {
                 node: accepted_name,
                 ..defaults
             };
@@ -131,8 +131,8 @@ impl NodeOptions {
     }
 
     /// Fails if agent.toml contradicts the command line. An ephemeral node gets the new token.
-    pub async fn load_existing_config(&self, token: &str) -> Outcome<NodeSettings> {
-        let config = Config::load(Path::new(AGENT_CONFIG))?;
+    pub async fn load_existing_config(&self, token: &str) -> CommandOutcome<NodeSettings> {
+        let config = NodeAgentConfig::load(Path::new(AGENT_CONFIG))?;
         let paths = config.kong()?;
         let configured_kong = KongSection {
             bin: Some(paths.bin),
@@ -160,7 +160,7 @@ impl NodeOptions {
     }
 
     /// The first setting of the machine that contradicts the command line.
-    fn find_difference(&self, config: &Config, kong: &KongSection) -> Option<String> {
+    fn find_difference(&self, config: &NodeAgentConfig, kong: &KongSection) -> Option<String> {
         if self.name.as_ref().is_some_and(|name| *name != config.node) {
             return Some(format!("this machine is node {}", config.node));
         }

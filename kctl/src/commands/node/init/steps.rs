@@ -1,5 +1,5 @@
 //! The steps of `kctl node init` that are specific to a node. [`kctl_setup`] calls those that the
-//! machine still needs, through [`Role`].
+//! machine still needs, through [`SetupRole`].
 //!
 //! When the node joins, it stores its spec in the agent's state file. The boot gate makes Kong's
 //! plugins match that before Kong starts.
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use kctl_client::query::get_node;
 use kctl_client::{Client, plain_note};
-use kctl_node_agent::boot_gate::{self, BootGateOptions, BootOutcome, NextStep, Obstacle};
+use kctl_node_agent::boot_gate::{self, BootGateOptions, BootObstacle, BootOutcome, NextStep};
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1::NodeView;
-use kctl_setup::execute::Role;
+use kctl_setup::execute::SetupRole;
 use kctl_setup::machine;
 use kctl_setup::service::POLL_INTERVAL;
 
@@ -24,7 +24,7 @@ use super::Node;
 /// How long the boot gate waits for a member before it uses the spec that `join` has just stored.
 const GATE_WAIT: Duration = Duration::from_secs(5);
 
-impl Role for Node {
+impl SetupRole for Node {
     async fn join(&self) -> Result<(), Fault> {
         let state_dir = &self.config.state_dir;
         // The agent would reject a state directory with another node's name.
@@ -74,13 +74,13 @@ impl Role for Node {
             Ok(report) => plain_note!("✔ Kong will start with {}", report.sentence),
             // Failures are only warnings, so that the agent still starts. An install through the
             // agent can then repair a Kong that is down.
-            Err(Obstacle::Other(fault)) => {
+            Err(BootObstacle::Other(fault)) => {
                 plain_note!(
                     "▲ the boot gate could not prepare Kong: {fault}\n  {}",
                     fault.hint
                 )
             }
-            Err(Obstacle::Plugin(fault)) => {
+            Err(BootObstacle::Plugin(fault)) => {
                 plain_note!(
                     "▲ the boot gate would not let Kong start: {fault}\n  {}",
                     fault.hint

@@ -16,17 +16,17 @@ use kctl_client::options::{FlowArgs, ProgressStyle};
 use kctl_client::paths::find_lua_dirs;
 use kctl_client::progress::{self, verdict};
 use kctl_client::query::get_node;
-use kctl_client::{Client, Outcome};
+use kctl_client::{Client, CommandOutcome};
 use kctl_host::durable;
-use kctl_host::guarded::{Place, find_other_owner};
+use kctl_host::guarded::{GuardedPath, find_other_owner};
 use kctl_kong_adapter::adapter_state::AdapterStateFile;
-use kctl_node_agent::config::Config;
+use kctl_node_agent::config::NodeAgentConfig;
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_reconcile::ledger_state::LedgerState;
-use kctl_setup::local::directory::{self, Directory};
+use kctl_setup::local::directory::{self, LocalDirectory};
 use kctl_setup::machine::write_error;
 
 use crate::commands::node::adopt;
@@ -37,7 +37,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub struct LocalPlugins {
-    pub directory: Directory,
+    pub directory: LocalDirectory,
     state: LedgerState,
 }
 
@@ -49,7 +49,7 @@ impl LocalPlugins {
         let Some(root) = lua_dirs.iter().find_map(|dir| directory::find_root_of(dir)) else {
             return Ok(None);
         };
-        let directory = Directory::lock(root)?;
+        let directory = LocalDirectory::lock(root)?;
         let state = Ledger::peek(&directory.agent())?;
 
         // Only `--local` itself can finish or roll back a change that it began.
@@ -67,7 +67,7 @@ impl LocalPlugins {
     /// Copies the state of `--local` to the agent. Then renames the old state directory, because a
     /// later `--local` command would use it and undo what the cluster has changed.
     #[expect(clippy::disallowed_methods, reason = "it reads the clock")]
-    pub fn hand_over(&self, agent: &Config) -> Result<(), Fault> {
+    pub fn hand_over(&self, agent: &NodeAgentConfig) -> Result<(), Fault> {
         let mut ledger = Ledger::lock(agent)?;
         let local_agent = self.directory.agent();
         let local_state_dir = self.directory.state();
@@ -79,10 +79,10 @@ impl LocalPlugins {
             })
             .map_err(|shortage| Fault::new(shortage.code, shortage.message))?;
 
-        // kctl runs as root, and the directory may belong to another user. `Place` keeps that
+        // kctl runs as root, and the directory may belong to another user. `GuardedPath` keeps that
         // user's symbolic links from redirecting the rename.
         let backup_name = format!("state.{}", jiff::Timestamp::now().as_second());
-        Place::to_change(&local_state_dir)
+        GuardedPath::to_change(&local_state_dir)
             .and_then(|place| {
                 durable::rename(
                     "takeover",
@@ -94,7 +94,7 @@ impl LocalPlugins {
     }
 
     /// Lets the cluster manage those of the plugins that its group does not have.
-    pub async fn adopt(&self, client: &Client, node: &NodeId) -> Outcome {
+    pub async fn adopt(&self, client: &Client, node: &NodeId) -> CommandOutcome {
         let call = get_node(client, node.as_str());
         let Ok(response) = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, call).await else {
             return Err(Fault::new(Code::UNREACHABLE, "no member of your context answers").into());
@@ -117,7 +117,7 @@ impl LocalPlugins {
     }
 }
 
-async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> Outcome {
+async fn adopt_and_wait(client: &Client, node: &NodeId, plugin: &str) -> CommandOutcome {
     let (_, accepted) = adopt::start(client, node.as_str(), plugin, &FlowArgs::default()).await?;
     let Some(operation) = accepted.operation else {
         // The cluster manages the plugin already.

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_client::global_flags::Format;
+use kctl_client::global_flags::OutputFormat;
 use kctl_client::query::{all_nodes, all_plugins};
-use kctl_client::{CliError, CommandContext, Outcome, plain_note, release};
+use kctl_client::{CliError, CommandContext, CommandOutcome, plain_note, release};
 use kctl_lint::{KongTarget, LintReport, UpgradeCheck, Verdict};
 use kctl_package::Package;
 use kctl_protocol::attention::join_names;
@@ -36,7 +36,7 @@ struct Release<'a> {
     nodes: Vec<&'a NodeView>,
 }
 
-pub(crate) async fn run(ctx: &CommandContext, args: &LintArgs) -> Outcome {
+pub(crate) async fn run(ctx: &CommandContext, args: &LintArgs) -> CommandOutcome {
     let group = args.cluster.group.as_deref();
     let name = args.source.name.as_deref();
     let mut plugins = all_plugins(&ctx.client).await?;
@@ -87,7 +87,7 @@ async fn check_group<'a>(
     plugins: &'a [PluginView],
     nodes: &'a [NodeView],
     only_plugin: Option<&str>,
-) -> Outcome<Vec<InstalledReport<'a>>> {
+) -> CommandOutcome<Vec<InstalledReport<'a>>> {
     let group_plugins = plugins.iter().filter(|plugin| plugin.group == group);
     let group_nodes: Vec<&NodeView> = nodes.iter().filter(|node| node.group == group).collect();
     let releases = download_releases(ctx, group_plugins, &group_nodes).await?;
@@ -107,7 +107,7 @@ fn check_releases<'a>(
     group: &'a str,
     releases: &[Release<'a>],
     only_plugin: Option<&str>,
-) -> Outcome<Vec<InstalledReport<'a>>> {
+) -> CommandOutcome<Vec<InstalledReport<'a>>> {
     // A plugin may require the modules of any other plugin in its group.
     let packages: Vec<&Package> = releases.iter().map(|release| &release.package).collect();
     let mut reports = Vec::new();
@@ -132,7 +132,7 @@ fn print_reports(
     reports: &[InstalledReport<'_>],
     nodes: &[NodeView],
     group_count: usize,
-) -> Outcome {
+) -> CommandOutcome {
     let silent_nodes: Vec<&NodeView> = nodes.iter().filter(|node| is_silent(node)).collect();
     if !silent_nodes.is_empty() {
         let silent_nodes = join_names(&ids(&silent_nodes));
@@ -147,11 +147,11 @@ fn print_reports(
         .map(|installed| installed.report.clone())
         .collect();
     match ctx.printer.format {
-        Format::Sarif => ctx
+        OutputFormat::Sarif => ctx
             .printer
             .print_text(&format!("{:#}\n", kctl_lint::render_sarif(&lint_reports)))?,
-        Format::Table | Format::Wide => {
-            let notes = args.notes || ctx.printer.format == Format::Wide;
+        OutputFormat::Table | OutputFormat::Wide => {
+            let notes = args.notes || ctx.printer.format == OutputFormat::Wide;
             let with_groups = group_count > 1;
             let text = render_text(reports, with_groups, notes);
             let target = args.linter.kong.unwrap_or_default();

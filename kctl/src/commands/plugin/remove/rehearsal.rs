@@ -2,11 +2,11 @@
 //! result never stops the removal.
 
 use kctl_apply::environment::EnvValues;
-use kctl_apply::rehearsal::{GatewayChange, report_not_rehearsed};
+use kctl_apply::rehearsal::{ChangeToRehearse, report_not_rehearsed};
 use kctl_client::CommandContext;
 use kctl_protocol::proto::v1::{ConfigsRequest, RehearsalView, RemovePreview};
 use kctl_protocol::rehearsal_text::describe_rehearsed_change;
-use kctl_protocol::report::{Detail, Line};
+use kctl_protocol::report::{ReportDetail, ReportLine};
 use serde_json::{Value, json};
 
 use crate::cli::RemovalArgs;
@@ -33,12 +33,12 @@ impl RemovalEffect {
             return Self(None);
         };
 
-        let mut change = GatewayChange {
+        let mut change = ChangeToRehearse {
             removals: previews
                 .iter()
                 .map(|preview| preview.plugin.clone())
                 .collect(),
-            ..GatewayChange::default()
+            ..ChangeToRehearse::default()
         };
         change.request.configs = Some(ConfigsRequest {
             group: first.group.clone(),
@@ -55,7 +55,7 @@ impl RemovalEffect {
         )
     }
 
-    pub fn list_findings(&self, detail: Detail) -> Vec<Line> {
+    pub fn list_findings(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let describe = |rehearsal| describe_rehearsed_change(rehearsal, &[], detail);
         self.0.iter().flat_map(describe).collect()
     }

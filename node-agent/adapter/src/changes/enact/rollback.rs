@@ -10,7 +10,7 @@ use kctl_kong::logs::error_log::ErrorLog;
 use kctl_kong::process::ProcessTree;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Purpose, StepWord};
-use kctl_reconcile::gateway::Progress;
+use kctl_reconcile::gateway::ProgressCallback;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use super::Changer;
@@ -34,7 +34,7 @@ impl Changer {
     pub(crate) async fn roll_back(
         &self,
         before: &WantedPlugins,
-        progress: Progress<'_>,
+        progress: ProgressCallback<'_>,
     ) -> Result<(), Failure> {
         let node = &self.node;
         // There is nothing to undo if the files and the workers match `before` already.
@@ -111,7 +111,7 @@ async fn start_and_prove(
     plugins: &WantedPlugins,
     command: &KongCommand,
     prepared: &KongEnv,
-    progress: Progress<'_>,
+    progress: ProgressCallback<'_>,
 ) -> Result<(), Failure> {
     progress(StepWord::Reloading);
     let log = ErrorLog::from_now(&prepared.error_logs(node.prefix()));

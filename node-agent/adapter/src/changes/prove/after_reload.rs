@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kctl_kong::admin_api::Readiness;
+use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve;
 use kctl_kong::logs::error_log::LoggedError;
@@ -182,16 +182,16 @@ async fn check_new_workers(
 /// Fails if the reload may be why Kong is not ready. `readiness` is `None` without an answer.
 fn judge_readiness(
     node: &KongNode,
-    readiness: Option<Readiness>,
+    readiness: Option<KongReadiness>,
     before: &BeforeReload,
     prepared: &KongEnv,
 ) -> Result<(), Failure> {
     match readiness {
-        Some(Readiness::NotReady(reason)) => {
+        Some(KongReadiness::NotReady(reason)) => {
             // The same reason as before is not the fault of this reload, unless it says that a
             // reload is unfinished.
             let predates_reload = !is_reload_unfinished(&reason)
-                && before.readiness == Some(Readiness::NotReady(reason.clone()));
+                && before.readiness == Some(KongReadiness::NotReady(reason.clone()));
             if predates_reload || is_unrelated_to_reload(&reason) {
                 return Ok(());
             }
@@ -202,7 +202,7 @@ fn judge_readiness(
             let no_answer = Failure::new(Code::NOT_READY, "the Status API does not answer");
             Err(node.database_outage.ongoing().unwrap_or(no_answer))
         }
-        Some(Readiness::Ready | Readiness::Unknown) | None => Ok(()),
+        Some(KongReadiness::Ready | KongReadiness::Unknown) | None => Ok(()),
     }
 }
 

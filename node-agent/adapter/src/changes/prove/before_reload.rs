@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use kctl_host::rights::Rights;
-use kctl_kong::admin_api::Readiness;
+use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::logs::error_log::ErrorLog;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_protocol::spec::Failure;
 use tokio::time::Instant;
 
@@ -23,14 +23,14 @@ pub(crate) struct BeforeReload {
     pub tree: ProcessTree,
     /// When this state was read, in clock ticks since boot.
     pub at: u64,
-    pub readiness: Option<Readiness>,
+    pub readiness: Option<KongReadiness>,
     pub log: ErrorLog,
     /// Kong is restarted, so a new master is expected.
     pub restarts: bool,
     /// Its workers crash or hang.
     pub has_broken_workers: bool,
     /// The plugin servers that the reload brings into use, each with its number of exits so far.
-    pub new_servers: Vec<(Server, u64)>,
+    pub new_servers: Vec<(ReleaseServer, u64)>,
 }
 
 impl BeforeReload {

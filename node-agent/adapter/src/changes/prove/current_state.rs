@@ -8,7 +8,7 @@
 use std::time::{Duration, SystemTime};
 
 use kctl_conf_editor::node_conf::NodeConf;
-use kctl_kong::admin_api::Readiness;
+use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::installation::resolve;
 use kctl_kong::logs::load_errors::find_init_failure;
@@ -70,7 +70,7 @@ pub(crate) async fn prove_current_state(
     check_files(node, wanted, &prepared, &tree)?;
     // After a rejected reload, `/status/ready` keeps saying that the reload is unfinished.
     // A Kong that is not ready for another reason still passes.
-    if let Some(Readiness::NotReady(reason)) = readiness(node, &prepared).await
+    if let Some(KongReadiness::NotReady(reason)) = readiness(node, &prepared).await
         && is_reload_unfinished(&reason)
     {
         return Err(not_ready(&reason));

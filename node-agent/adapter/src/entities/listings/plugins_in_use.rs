@@ -1,16 +1,16 @@
 //! Tells cheaply which plugins have entities: in Kong, and in its declarative file.
 //!
-//! Kong names them in its answer to `GET /`, the [`Root`], but reads all plugin entities for that.
+//! Kong names them in its answer to `GET /`, the [`AdminRoot`], but reads all plugin entities for that.
 //! Parsing the file is as costly. So both results are cached.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::time::SystemTime;
 
-use kctl_kong::admin_api::{AdminApi, Root};
+use kctl_kong::admin_api::{AdminApi, AdminRoot};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::declarative_plugins::DeclarativePlugins;
-use kctl_kong_config::declarative::Edit;
+use kctl_kong_config::declarative::DeclarativeEdit;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use tokio::time::Instant;
@@ -34,7 +34,7 @@ pub(super) struct FileNames {
 
 impl Listings {
     /// Asks for `GET /`, unless the last answer still holds.
-    pub async fn read_root(&self, node: &KongNode, api: &AdminApi) -> Result<Root, Failure> {
+    pub async fn read_root(&self, node: &KongNode, api: &AdminApi) -> Result<AdminRoot, Failure> {
         let version = match read_loaded_version(node, api).await {
             Ok(Some(version)) => version,
             // `GET /` would only wait for the same silent API again.
@@ -61,7 +61,7 @@ impl Listings {
         &self,
         node: &KongNode,
         api: &AdminApi,
-    ) -> Result<Root, Failure> {
+    ) -> Result<AdminRoot, Failure> {
         let Some(workers) = list_settled_workers(node) else {
             return api.root().await;
         };
@@ -85,7 +85,7 @@ impl Listings {
 
     /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
     /// unless the edit may have ended the use of a plugin.
-    pub fn follow_edit(&self, edit: &Edit, former: &str, edited: &str) {
+    pub fn follow_edit(&self, edit: &DeclarativeEdit, former: &str, edited: &str) {
         // `withdraw` has the configurations of plugins that are being removed.
         let only_adds = edit.delete.is_empty() && edit.withdraw.is_empty();
         if only_adds

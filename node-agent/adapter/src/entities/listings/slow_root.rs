@@ -1,4 +1,4 @@
-//! Decides when an observation may reuse Kong's answer to `GET /`, the [`Root`], on a node whose
+//! Decides when an observation may reuse Kong's answer to `GET /`, the [`AdminRoot`], on a node whose
 //! configuration has no version.
 //!
 //! Kong reads all plugin entities from its database for that answer. With thousands of them, asking
@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kctl_kong::admin_api::Root;
+use kctl_kong::admin_api::AdminRoot;
 use kctl_kong::process::ProcessId;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ const MAX_AGE: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(super) struct Answer {
-    pub root: Root,
+    pub root: AdminRoot,
     pub workers: Vec<ProcessId>,
     pub asked_at: Instant,
 }
@@ -46,7 +46,7 @@ impl SlowRoot {
     }
 
     /// Returns `None` if Kong has to be asked.
-    pub fn recall(&self, workers: &[ProcessId], now: Instant) -> Option<Root> {
+    pub fn recall(&self, workers: &[ProcessId], now: Instant) -> Option<AdminRoot> {
         let last = self.last.as_ref()?;
         let is_valid = last.workers == workers && now - last.asked_at < self.find_max_age()?;
         is_valid.then(|| last.root.clone())
@@ -69,7 +69,7 @@ mod tests {
         let mut cache = SlowRoot::default();
         for ms in durations_ms {
             let answer = Answer {
-                root: Root::default(),
+                root: AdminRoot::default(),
                 workers: vec![WORKER],
                 asked_at,
             };

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join;
-use kctl_kong::admin_api::listen::{Listener, Server};
-use kctl_kong::admin_api::{Readiness, Root};
+use kctl_kong::admin_api::listen::{KongListener, Server};
+use kctl_kong::admin_api::{AdminRoot, KongReadiness};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::ProcessTree;
 use kctl_protocol::codes::Code;
@@ -75,11 +75,11 @@ pub(super) async fn observe_apis(
     }
 
     observation.facts.ready = match readiness {
-        Some(Readiness::Ready) => true,
-        Some(Readiness::NotReady(_)) => false,
+        Some(KongReadiness::Ready) => true,
+        Some(KongReadiness::NotReady(_)) => false,
         // The Status API cannot tell. Kong counts as ready if its plugins are known and its
         // database is up.
-        Some(Readiness::Unknown) | None => {
+        Some(KongReadiness::Unknown) | None => {
             observation.loaded.is_some() && node.database_outage.ongoing().is_none()
         }
     };
@@ -91,7 +91,7 @@ async fn ask_apis(
     node: &KongNode,
     listings: &Listings,
     prepared: &KongEnv,
-) -> (Result<Option<Root>, Failure>, Option<Readiness>) {
+) -> (Result<Option<AdminRoot>, Failure>, Option<KongReadiness>) {
     if recheck_known_outage(node).await.is_some() {
         return (Ok(None), None);
     }
@@ -109,7 +109,7 @@ async fn ask_apis(
 fn observe_loaded_plugins(
     node: &KongNode,
     prepared: &KongEnv,
-    root: Result<Option<Root>, Failure>,
+    root: Result<Option<AdminRoot>, Failure>,
     observation: &mut KongObservation,
 ) {
     // An outage of the database overrides any answer.
@@ -134,7 +134,7 @@ fn observe_loaded_plugins(
         }
         // This node has no Admin API that the agent can use.
         Ok(None) => {
-            if prepared.listener(Server::Admin) == Listener::Unusable {
+            if prepared.listener(Server::Admin) == KongListener::Unusable {
                 let message = "the agent cannot use any listener of admin_listen; \
                     add one on 127.0.0.1 without proxy_protocol";
                 observation

@@ -9,7 +9,7 @@ use kctl_protocol::routes::{RouteKey, RouteSelector, RouteWatches};
 use kctl_reconcile::gateway::RouteSets;
 use kctl_router::route_table::{PluginScopes, RouteTable, Selection};
 
-use super::schedule::Reason;
+use super::schedule::ReadingReason;
 
 const AMBIGUOUS: &str = "the access log cannot tell its routes from many others";
 
@@ -51,19 +51,19 @@ impl AffectedRoutes {
     /// Gives `cause` to the watches without routes. The others keep theirs.
     pub fn note_failure(&mut self, watches: &RouteWatches, cause: &str) {
         for (watch, selector) in watches {
-            if self.reason_to_read(watch, selector) != Reason::Nothing {
+            if self.reason_to_read(watch, selector) != ReadingReason::Nothing {
                 self.insert(watch, selector, Err(cause.to_owned()));
             }
         }
     }
 
     /// `Nothing` if the routes of this watch are known.
-    pub fn reason_to_read(&self, watch: &str, selector: &RouteSelector) -> Reason {
+    pub fn reason_to_read(&self, watch: &str, selector: &RouteSelector) -> ReadingReason {
         let mut entries = self.entries.iter();
         match entries.find(|entry| entry.watches.contains(watch) && entry.selector == *selector) {
-            Some(entry) if entry.routes.is_ok() => Reason::Nothing,
-            Some(_) => Reason::FailedWatch,
-            None => Reason::NewWatch,
+            Some(entry) if entry.routes.is_ok() => ReadingReason::Nothing,
+            Some(_) => ReadingReason::FailedWatch,
+            None => ReadingReason::NewWatch,
         }
     }
 

@@ -13,13 +13,13 @@ use kctl_kong::logs::{access_log, log_file};
 use kctl_protocol::codes::Code;
 use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::{ConfigHome, Failure};
-use kctl_rehearsal::entities::{Kind, Source};
-use kctl_router::route_table::{Inventory, PluginScopes, RouteTable, Router};
+use kctl_rehearsal::entities::{EntityKind, EntitySource};
+use kctl_router::route_table::{PluginScopes, RouteInventory, RouteTable, Router};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Routes;
-use super::schedule::{Outcome, Reason};
+use super::schedule::{ReadingOutcome, ReadingReason};
 use crate::entities::{declarative_file_path, read_stored_entities};
 use crate::node::KongNode;
 use crate::traffic::listeners::{StreamListeners, has_proxy};
@@ -33,14 +33,14 @@ pub(super) enum ConfigVersion {
     /// The hash that the Admin API reports.
     Hash(String),
     /// Of a data plane without an Admin API: the version of its cached configuration.
-    Cache(config_cache::Version),
+    Cache(config_cache::CacheVersion),
     /// Of any other node: a hash of the metadata of its declarative file, or else of `.kong_env`.
     Files(u64),
 }
 
 pub async fn read_if_log_is_recent(node: &KongNode, routes: &Mutex<Routes>) {
     if find_age_of_last_request(node).is_some_and(|age| age < RECENT_TRAFFIC) {
-        routes.lock().add_reason_to_read(Reason::Traffic);
+        routes.lock().add_reason_to_read(ReadingReason::Traffic);
         read_if_due(node, routes, &RouteWatches::new()).await;
     }
 }
@@ -92,9 +92,9 @@ pub async fn read_if_due(node: &KongNode, routes: &Mutex<Routes>, watches: &Rout
         tracing::debug!("cannot read Kong's routes: {}", failure.message);
         let cause = describe_briefly(failure);
         routes.affected.note_failure(watches, &cause);
-        Outcome::Failed
+        ReadingOutcome::Failed
     });
-    routes.reason_to_read = Reason::Nothing;
+    routes.reason_to_read = ReadingReason::Nothing;
     routes.schedule.record(reason, outcome, Instant::now());
 }
 
@@ -115,13 +115,13 @@ async fn read(
     prepared: &KongEnv,
     routes: &Mutex<Routes>,
     watches: &RouteWatches,
-    reason: Reason,
-) -> Result<Outcome, Failure> {
+    reason: ReadingReason,
+) -> Result<ReadingOutcome, Failure> {
     // The version comes first, so that a change during the reading causes another one.
     let version = read_config_version(node, prepared).await;
     let is_unchanged = version.is_some() && version == routes.lock().version;
     if is_unchanged && reason.accepts_same_version() {
-        return Ok(Outcome::SameVersion);
+        return Ok(ReadingOutcome::SameVersion);
     }
 
     let kong_version = prepared.dialect.version.major_minor();
@@ -129,12 +129,16 @@ async fn read(
     let outcome = if let Some(api) = node.admin_api(prepared) {
         read_table(&api.open_workspaces().await?, router, routes, watches).await?
     } else {
-        let kinds = vec![Kind::Services, Kind::Routes, Kind::Plugins];
+        let kinds = vec![
+            EntityKind::Services,
+            EntityKind::Routes,
+            EntityKind::Plugins,
+        ];
         let workspaces = read_stored_entities(node, prepared, kinds).await?;
         read_table(&workspaces, router, routes, watches).await?
     };
     // `Skipped` means that nobody needed a new table. The old one stays, with its version.
-    if outcome != Outcome::Skipped {
+    if outcome != ReadingOutcome::Skipped {
         routes.lock().version = version;
     }
     Ok(outcome)
@@ -142,22 +146,22 @@ async fn read(
 
 /// Reads plugins and routes together, because ids may not outlast a reload.
 async fn read_table(
-    workspaces: &[impl Source],
+    workspaces: &[impl EntitySource],
     router: Router,
     routes: &Mutex<Routes>,
     watches: &RouteWatches,
-) -> Result<Outcome, Failure> {
+) -> Result<ReadingOutcome, Failure> {
     let plugins = PluginScopes::read(workspaces, watches).await?;
     // Unless requests call for a new table, only a watch that selects something needs one.
-    let is_idle = routes.lock().reason_to_read == Reason::Nothing;
+    let is_idle = routes.lock().reason_to_read == ReadingReason::Nothing;
     let mut selectors = watches.values();
     if is_idle && selectors.all(|selector| plugins.selects_nothing(selector)) {
         let routes = &mut *routes.lock();
         routes.affected.look_up(watches, &routes.table, &plugins);
-        return Ok(Outcome::Skipped);
+        return Ok(ReadingOutcome::Skipped);
     }
 
-    let inventory = Inventory::read(workspaces, router).await?;
+    let inventory = RouteInventory::read(workspaces, router).await?;
     let row_count = inventory.row_count() + plugins.row_count();
     let table = run_blocking(move || Ok(RouteTable::new(inventory))).await?;
     let mut routes = routes.lock();
@@ -167,11 +171,11 @@ async fn read_table(
 
 impl Routes {
     /// The most urgent reason, from requests or from `watches`.
-    fn find_reason_to_read(&self, watches: &RouteWatches) -> Reason {
+    fn find_reason_to_read(&self, watches: &RouteWatches) -> ReadingReason {
         let reasons = watches
             .iter()
             .map(|(watch, selector)| self.affected.reason_to_read(watch, selector));
-        reasons.fold(self.reason_to_read, Reason::max)
+        reasons.fold(self.reason_to_read, ReadingReason::max)
     }
 
     fn replace_table(
@@ -179,13 +183,13 @@ impl Routes {
         table: RouteTable,
         watches: &RouteWatches,
         plugins: &PluginScopes,
-    ) -> Outcome {
+    ) -> ReadingOutcome {
         let mut former = std::mem::replace(&mut self.table, table);
         self.affected.collect_ambiguous(&mut former);
         let outcome = if self.table.has_same_routes(&former) {
-            Outcome::SameRoutes
+            ReadingOutcome::SameRoutes
         } else {
-            Outcome::OtherRoutes
+            ReadingOutcome::OtherRoutes
         };
         self.table.inherit_from(former);
         self.affected.look_up(watches, &self.table, plugins);

@@ -21,7 +21,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// The reason for a reading. Later variants are more urgent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum ReadingReason {
     #[default]
     Nothing,
     /// There were requests, so the routes should stay up to date.
@@ -36,7 +36,7 @@ pub enum Reason {
     NewWatch,
 }
 
-impl Reason {
+impl ReadingReason {
     /// Whether the reading can be skipped if the configuration's version has not changed.
     ///
     /// Not for a watch, which also needs the plugins of the routes. Not for an unknown label
@@ -47,7 +47,7 @@ impl Reason {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ReadingOutcome {
     OtherRoutes,
     SameRoutes,
     /// Nothing was read, because the configuration has not changed.
@@ -58,32 +58,35 @@ pub enum Outcome {
 }
 
 #[derive(Debug, Default)]
-pub struct Schedule {
+pub struct ReadingSchedule {
     /// How many rows the last complete reading had.
     pub row_count: usize,
-    last: Option<(Instant, Outcome)>,
+    last: Option<(Instant, ReadingOutcome)>,
     /// Readings in a row that failed, or looked for an unknown route in vain. Each doubles the
     /// hurried interval.
     useless_readings: u32,
 }
 
-impl Schedule {
-    pub fn is_due(&self, reason: Reason, now: Instant) -> bool {
+impl ReadingSchedule {
+    pub fn is_due(&self, reason: ReadingReason, now: Instant) -> bool {
         let Some((read_at, outcome)) = self.last else {
-            return reason != Reason::Nothing;
+            return reason != ReadingReason::Nothing;
         };
         let interval = self.usual_interval();
         let hurried = self.hurried_interval();
         let pause = match (reason, outcome) {
-            (Reason::Nothing, _) => return false,
-            (Reason::NewWatch, _) => return true,
+            (ReadingReason::Nothing, _) => return false,
+            (ReadingReason::NewWatch, _) => return true,
             // The backoff ends at `MAX_RETRY_PAUSE`, or at the usual interval if that is longer.
-            (_, Outcome::Failed) => hurried.min(interval.max(MAX_RETRY_PAUSE)),
-            (_, Outcome::SameVersion) => VERSION_INTERVAL,
-            (Reason::Traffic, _) => interval,
-            (Reason::UnknownRoute | Reason::UnknownLabel | Reason::FailedWatch, _) => {
-                hurried.min(interval)
-            }
+            (_, ReadingOutcome::Failed) => hurried.min(interval.max(MAX_RETRY_PAUSE)),
+            (_, ReadingOutcome::SameVersion) => VERSION_INTERVAL,
+            (ReadingReason::Traffic, _) => interval,
+            (
+                ReadingReason::UnknownRoute
+                | ReadingReason::UnknownLabel
+                | ReadingReason::FailedWatch,
+                _,
+            ) => hurried.min(interval),
         };
         now.duration_since(read_at) >= pause
     }
@@ -100,19 +103,20 @@ impl Schedule {
         (self.usual_interval() / HURRY_FACTOR).saturating_mul(backoff)
     }
 
-    pub fn record(&mut self, reason: Reason, outcome: Outcome, now: Instant) {
+    pub fn record(&mut self, reason: ReadingReason, outcome: ReadingOutcome, now: Instant) {
         // Kong was not asked for routes, so no new pause begins.
-        if outcome == Outcome::Skipped {
+        if outcome == ReadingOutcome::Skipped {
             return;
         }
         self.useless_readings = match (reason, outcome) {
             // A rollout waits for this reading. If it has failed, retry without the earlier
             // backoff.
-            (Reason::NewWatch, _) => 0,
-            (_, Outcome::Failed)
-            | (Reason::UnknownRoute | Reason::UnknownLabel, Outcome::SameRoutes) => {
-                self.useless_readings.saturating_add(1)
-            }
+            (ReadingReason::NewWatch, _) => 0,
+            (_, ReadingOutcome::Failed)
+            | (
+                ReadingReason::UnknownRoute | ReadingReason::UnknownLabel,
+                ReadingOutcome::SameRoutes,
+            ) => self.useless_readings.saturating_add(1),
             _ => 0,
         };
         self.last = Some((now, outcome));
@@ -126,37 +130,52 @@ mod tests {
     #[test]
     fn pauses_grow_with_the_table_and_with_useless_readings() {
         for (row_count, reason, outcome, expected) in [
-            (5, Reason::Nothing, Outcome::SameRoutes, &[][..]),
             (
                 5,
-                Reason::Traffic,
-                Outcome::SameRoutes,
+                ReadingReason::Nothing,
+                ReadingOutcome::SameRoutes,
+                &[][..],
+            ),
+            (
+                5,
+                ReadingReason::Traffic,
+                ReadingOutcome::SameRoutes,
                 &[0, 10, 20, 30, 40],
             ),
-            (5_000, Reason::Traffic, Outcome::SameRoutes, &[0, 150]),
             (
                 5_000,
-                Reason::Traffic,
-                Outcome::SameVersion,
+                ReadingReason::Traffic,
+                ReadingOutcome::SameRoutes,
+                &[0, 150],
+            ),
+            (
+                5_000,
+                ReadingReason::Traffic,
+                ReadingOutcome::SameVersion,
                 &[0, 2, 4, 6, 8],
             ),
             (
                 5,
-                Reason::UnknownRoute,
-                Outcome::OtherRoutes,
+                ReadingReason::UnknownRoute,
+                ReadingOutcome::OtherRoutes,
                 &[0, 1, 2, 3, 4],
             ),
             (
                 5,
-                Reason::UnknownRoute,
-                Outcome::SameRoutes,
+                ReadingReason::UnknownRoute,
+                ReadingOutcome::SameRoutes,
                 &[0, 2, 6, 14, 24],
             ),
-            (5, Reason::FailedWatch, Outcome::Failed, &[0, 2, 6, 14, 30]),
+            (
+                5,
+                ReadingReason::FailedWatch,
+                ReadingOutcome::Failed,
+                &[0, 2, 6, 14, 30],
+            ),
         ] {
-            let mut schedule = Schedule {
+            let mut schedule = ReadingSchedule {
                 row_count,
-                ..Schedule::default()
+                ..ReadingSchedule::default()
             };
             let start = Instant::now();
             let mut readings = Vec::new();

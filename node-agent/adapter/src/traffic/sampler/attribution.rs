@@ -1,7 +1,7 @@
 //! Finds the routes of the requests in the access log and in the error log.
 
 use kctl_kong::logs::entry;
-use kctl_log_format::{Fields, Response, split_request_line};
+use kctl_log_format::{LoggedFields, Response, split_request_line};
 use kctl_protocol::routes::RouteKey;
 use kctl_router::route_table::{LoggedRequest, MethodSource};
 
@@ -14,7 +14,7 @@ use crate::traffic::routes::Routes;
 /// route's path has that segment too, so a catch-all route like `/` does not get it.
 pub(super) fn find_route_of_response(
     response: &Response<'_>,
-    fields: Fields,
+    fields: LoggedFields,
     admin_segment: Option<&str>,
     routes: &mut Routes,
 ) -> Option<RouteKey> {
@@ -40,8 +40,8 @@ pub(super) fn find_route_of_response(
 /// The route of the request in an entry of the error log. It uses only the `fields` that the access
 /// log has too, so that both logs give the same route.
 pub(super) fn find_route_of_entry(
-    entry: &entry::Entry<'_>,
-    fields: Option<Fields>,
+    entry: &entry::ErrorLogEntry<'_>,
+    fields: Option<LoggedFields>,
     routes: &mut Routes,
 ) -> Option<RouteKey> {
     let (request, host) = parse_context(entry.context)?;

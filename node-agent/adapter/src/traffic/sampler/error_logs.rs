@@ -44,7 +44,7 @@ impl ErrorLogs {
         &mut self,
         prepared: &KongEnv,
         master: i32,
-        mut find_route: impl FnMut(&entry::Entry<'_>) -> Option<RouteKey>,
+        mut find_route: impl FnMut(&entry::ErrorLogEntry<'_>) -> Option<RouteKey>,
     ) -> Entries {
         let version = prepared.dialect.version;
         let mut found = Entries::default();

@@ -2,7 +2,7 @@
 
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::process::{self, plugin_servers};
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_protocol::time::Timestamp;
 
 #[derive(Debug, Default)]
@@ -12,7 +12,7 @@ pub(super) struct ServerExits {
 
 #[derive(Debug)]
 struct WatchedServer {
-    server: Server,
+    server: ReleaseServer,
     /// Its number of exits at the last sample.
     exit_count: Option<u64>,
 }
@@ -33,7 +33,7 @@ impl ServerExits {
 
     /// The servers that have exited since the last sample. A server restarts at
     /// most once a second.
-    pub fn read_new(&mut self, prepared: &KongEnv) -> Vec<Server> {
+    pub fn read_new(&mut self, prepared: &KongEnv) -> Vec<ReleaseServer> {
         // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
         // present, so `prepared_at` is never later than now.
         let prepared_at = process::time_of(process::ticks_of(prepared.modified));

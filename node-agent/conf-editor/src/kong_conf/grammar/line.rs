@@ -1,4 +1,4 @@
-//! Groups a kong.conf into logical [`Line`]s. A line that ends with `\` continues in the next one:
+//! Groups a kong.conf into logical [`ConfLine`]s. A line that ends with `\` continues in the next one:
 //!
 //! ```text
 //! plugins = bundled,\     first piece
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! These pieces form the *joined* line `plugins = bundled,my-auth`. Editors compute positions in
-//! the joined line, and [`Line`] maps them back to positions in the file.
+//! the joined line, and [`ConfLine`] maps them back to positions in the file.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ use super::{is_space, trim};
 
 /// One line as Kong sees it, possibly joined from several lines of the file.
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct ConfLine {
     /// The range of each piece in the file, without its `\` and newline.
     pieces: Vec<Range<usize>>,
     /// Where each piece ends in the joined line.
@@ -26,7 +26,7 @@ pub struct Line {
     pub numbers: Range<usize>,
 }
 
-impl Line {
+impl ConfLine {
     fn add_piece(&mut self, piece: Range<usize>) {
         let start = self.joined_ends.last().copied().unwrap_or(0);
         self.joined_ends.push(start + piece.len());
@@ -96,9 +96,9 @@ fn is_continuation_break(between: &[u8]) -> bool {
 
 /// Groups the file into logical lines, without comments and blank lines. Also returns where an
 /// unfinished continuation at the end of the file begins, if there is one.
-pub fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
+pub fn lines(text: &[u8]) -> (Vec<ConfLine>, Option<usize>) {
     let mut lines = Vec::new();
-    let mut unfinished: Option<Line> = None;
+    let mut unfinished: Option<ConfLine> = None;
     let mut end = 0;
     for (number, with_newline) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
         let start = end;
@@ -111,7 +111,7 @@ pub fn lines(text: &[u8]) -> (Vec<Line>, Option<usize>) {
             continue;
         }
 
-        let mut line = unfinished.take().unwrap_or(Line {
+        let mut line = unfinished.take().unwrap_or(ConfLine {
             pieces: Vec::new(),
             joined_ends: Vec::new(),
             span: start..start,

@@ -18,13 +18,13 @@ use crate::kong_yml::unsafe_yaml;
 const MAX_BRACKETS: usize = 1000;
 
 /// A line with its range. `is_yaml` is false inside block scalars, where the text is not YAML.
-pub struct Line<'a> {
+pub struct YamlLine<'a> {
     pub range: Range<usize>,
     pub text: &'a str,
     pub is_yaml: bool,
 }
 
-impl Line<'_> {
+impl YamlLine<'_> {
     /// The text after the `#`, if the whole line is a comment.
     pub fn comment_text(&self) -> Option<&str> {
         let comment = self.text.trim_start().strip_prefix('#')?;
@@ -41,7 +41,7 @@ impl Line<'_> {
     }
 }
 
-pub fn split_lines(text: &str) -> Vec<Line<'_>> {
+pub fn split_lines(text: &str) -> Vec<YamlLine<'_>> {
     let mut lines = Vec::new();
     let mut at = 0;
     // Inside a block scalar: the indentation of its key. A line that is not deeper ends it.
@@ -57,7 +57,7 @@ pub fn split_lines(text: &str) -> Vec<Line<'_>> {
         if is_yaml && opens_scalar(line) {
             scalar_indent = Some(indent);
         }
-        lines.push(Line {
+        lines.push(YamlLine {
             range: at..at + raw.len(),
             text: line,
             is_yaml,

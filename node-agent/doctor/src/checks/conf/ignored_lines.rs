@@ -6,11 +6,11 @@
 use kctl_conf_editor::kong_conf::{DuplicateKey, MisreadList, intended_names};
 use kctl_protocol::codes::Code;
 
-use crate::facts::{Conf, ConfSource};
-use crate::{Facts, Finding, LineEdit, Repair};
+use crate::facts::{ConfFacts, ConfSource};
+use crate::{DoctorFacts, DoctorFinding, LineEdit, Repair};
 
 /// Finds settings without a `=`, or with a key in another spelling.
-pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+pub fn check_malformed_lines(facts: &DoctorFacts, conf: &ConfFacts) -> Vec<DoctorFinding> {
     let settings = conf.text.iter().flat_map(|text| text.ignored_settings());
     let path = facts.conf_path.display();
     let mut findings = Vec::new();
@@ -22,7 +22,7 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
             "Kong ignores `{key}` in line {number} of {path}: {}",
             setting.reason
         );
-        let finding = Finding::warning(Code::CONF_KEY_UNKNOWN, message)
+        let finding = DoctorFinding::warning(Code::CONF_KEY_UNKNOWN, message)
             .about(key)
             .detail(format!("`{shown}` is not in effect"))
             .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
@@ -42,7 +42,7 @@ pub fn check_malformed_lines(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 }
 
 /// Finds keys that are set on several lines. Kong uses only the last one.
-pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
+pub fn check_duplicate_keys(facts: &DoctorFacts, conf: &ConfFacts) -> Vec<DoctorFinding> {
     // For a Kong that is configured by `KONG_…` variables, kctl has generated this text. It adds a
     // line for each variable, so repeated keys are no mistake.
     if facts.conf_source == ConfSource::Environment {
@@ -55,7 +55,11 @@ pub fn check_duplicate_keys(facts: &Facts, conf: &Conf) -> Vec<Finding> {
 }
 
 /// Reports what is lost with the earlier lines. Offers a repair only if the values can be merged.
-fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) -> Option<Finding> {
+fn report_duplicate_key(
+    facts: &DoctorFacts,
+    conf: &ConfFacts,
+    duplicate: &DuplicateKey,
+) -> Option<DoctorFinding> {
     let path = facts.conf_path.display();
     let key = &duplicate.key;
     let effective_line = duplicate.effective_line();
@@ -65,7 +69,7 @@ fn report_duplicate_key(facts: &Facts, conf: &Conf, duplicate: &DuplicateKey) ->
         "`{key}` is set more than once in {path} (lines {numbers}); Kong uses only line \
          {effective_line}"
     );
-    let mut finding = Finding::warning(Code::CONF_KEY_TWICE, message);
+    let mut finding = DoctorFinding::warning(Code::CONF_KEY_TWICE, message);
 
     // The values of all lines in one, for the keys whose values can be merged.
     let merged_value = duplicate.merged_value();
@@ -122,7 +126,7 @@ fn describe_ignored_plugins(effective_list: &str, merged_list: Option<&str>) -> 
 }
 
 /// The file's line for `key`, with another value.
-fn line_with_value(conf: &Conf, key: &str, value: &str) -> String {
+fn line_with_value(conf: &ConfFacts, key: &str, value: &str) -> String {
     conf.text
         .as_ref()
         .map(|text| text.line_with(key, value))
@@ -130,11 +134,15 @@ fn line_with_value(conf: &Conf, key: &str, value: &str) -> String {
 }
 
 /// Reports a plugin list that Kong splits into wrong names.
-pub fn report_misread_list(facts: &Facts, conf: &Conf, list: &MisreadList) -> Finding {
+pub fn report_misread_list(
+    facts: &DoctorFacts,
+    conf: &ConfFacts,
+    list: &MisreadList,
+) -> DoctorFinding {
     let written = conf.values.get(list.key).cloned().unwrap_or_default();
     let names = list.names.join(",");
     let line = line_with_value(conf, list.key, &names);
-    Finding::error(
+    DoctorFinding::error(
         list.code(),
         format!("{}: {}", facts.conf_path.display(), list.explanation()),
     )

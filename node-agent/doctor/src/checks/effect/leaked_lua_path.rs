@@ -6,10 +6,10 @@ use std::path::Path;
 
 use kctl_protocol::codes::Code;
 
-use crate::{Facts, Finding, Repair};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
 /// Finds entries of Kong's Lua path that came from the `LUA_PATH` of a shell.
-pub(super) fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
+pub(super) fn check_leaked_lua_path(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let leaked_path = facts.prepared()?.leaked_lua_path.join(";");
     if leaked_path.is_empty() {
         return None;
@@ -21,7 +21,7 @@ pub(super) fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
              command"
         );
         return Some(
-            Finding::error(Code::LUA_PATH_LEAKED, sentence)
+            DoctorFinding::error(Code::LUA_PATH_LEAKED, sentence)
                 .about(name)
                 .detail(format!(
                     "its files are in {directory}, which only {leaked_path} covers; the next \
@@ -36,7 +36,7 @@ pub(super) fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
     }
 
     Some(
-        Finding::warning(
+        DoctorFinding::warning(
             Code::LUA_PATH_LEAKED,
             "Kong's Lua path contains the LUA_PATH of a shell that ran a `kong` command",
         )
@@ -54,7 +54,7 @@ pub(super) fn check_leaked_lua_path(facts: &Facts) -> Option<Finding> {
 /// Finds a plugin that the next start will lack, because only the leaked entries lead to its files.
 /// Returns its name and its folder.
 fn find_plugin_on_leaked_path<'a>(
-    facts: &'a Facts,
+    facts: &'a DoctorFacts,
     leaked_path: &str,
 ) -> Option<(&'a str, String)> {
     // `load_failures` come from a test of the next start. The search for `handlers` has also

@@ -10,11 +10,11 @@ use kctl_protocol::plural;
 
 use super::{conf_with_readable_list, next_start_plugins};
 use crate::checks::misplaced;
-use crate::origin::{Origin, origin};
-use crate::{Facts, Finding, Repair};
+use crate::origin::{ConfOrigin, origin};
+use crate::{DoctorFacts, DoctorFinding, Repair};
 
 /// Finds plugins that a configuration uses, but that the next start would not load.
-pub(super) fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check_used_plugins(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let (Some(used), Some(listed)) = (facts.in_use(), next_start_plugins(facts)) else {
         return Vec::new();
     };
@@ -27,7 +27,7 @@ pub(super) fn check_used_plugins(facts: &Facts) -> Vec<Finding> {
 
 /// Whether the running Kong loads a plugin that its list does not name, such as a bundled one that
 /// kctl does not know. `lists_bundled` says that the next start loads bundled plugins too.
-fn is_loaded_implicitly(facts: &Facts, name: &str, lists_bundled: bool) -> bool {
+fn is_loaded_implicitly(facts: &DoctorFacts, name: &str, lists_bundled: bool) -> bool {
     // This is the Admin API's answer to `GET /`.
     let Some(root) = facts.root() else {
         return false;
@@ -41,9 +41,9 @@ fn is_loaded_implicitly(facts: &Facts, name: &str, lists_bundled: bool) -> bool 
 
 /// Quotes the list of plugins from kong.conf. If Kong takes its list from a variable or another
 /// file, quotes the list that the last `kong prepare` has written.
-fn describe_list(facts: &Facts) -> String {
+fn describe_list(facts: &DoctorFacts) -> String {
     match (origin(facts), facts.conf(), facts.prepared()) {
-        (Origin::Environment | Origin::OtherConf(_), _, Some(prepared)) => {
+        (ConfOrigin::Environment | ConfOrigin::OtherConf(_), _, Some(prepared)) => {
             format!(
                 "Kong has `{} = {}`",
                 facts.plugins_key(),
@@ -63,7 +63,7 @@ fn describe_list(facts: &Facts) -> String {
 }
 
 /// Tells which configurations use the plugin, and what the list has instead.
-fn describe_uses(facts: &Facts, name: &str) -> String {
+fn describe_uses(facts: &DoctorFacts, name: &str) -> String {
     let list = describe_list(facts);
     match facts.api.uses.get(name).map(Vec::as_slice) {
         Some(uses @ [first, ..]) => {
@@ -82,9 +82,9 @@ fn describe_uses(facts: &Facts, name: &str) -> String {
 
 /// Reports a plugin that is in use but not listed. `uses` describes the configurations that
 /// reference it.
-fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Finding {
+fn report_not_enabled(facts: &DoctorFacts, name: &str, uses: Option<String>) -> DoctorFinding {
     let message = format!("{name} is in use but not enabled");
-    let mut finding = Finding::error(Code::IN_USE_NOT_ENABLED, message).about(name);
+    let mut finding = DoctorFinding::error(Code::IN_USE_NOT_ENABLED, message).about(name);
     finding.details.extend(uses);
     if facts.is_running() {
         finding =
@@ -98,7 +98,7 @@ fn report_not_enabled(facts: &Facts, name: &str, uses: Option<String>) -> Findin
     }
 }
 
-fn is_installed(facts: &Facts, name: &str) -> bool {
+fn is_installed(facts: &DoctorFacts, name: &str) -> bool {
     if facts.dialect.bundles(name) || facts.servers.plugins.contains(name) {
         return true;
     }
@@ -106,7 +106,7 @@ fn is_installed(facts: &Facts, name: &str) -> bool {
     files.is_some_and(|files| !files.handlers.is_empty() && !files.schemas.is_empty())
 }
 
-fn advise_installing(facts: &Facts, finding: Finding, name: &str) -> Finding {
+fn advise_installing(facts: &DoctorFacts, finding: DoctorFinding, name: &str) -> DoctorFinding {
     // The node may have the files in a place where Lua does not look.
     if let Some(misplaced) = misplaced::diagnose_files(facts, name) {
         let fix = format!("{}; {}", describe_addition(facts, name), misplaced.fix);
@@ -122,12 +122,12 @@ fn advise_installing(facts: &Facts, finding: Finding, name: &str) -> Finding {
         ))
 }
 
-fn describe_addition(facts: &Facts, name: &str) -> String {
+fn describe_addition(facts: &DoctorFacts, name: &str) -> String {
     format!("add {name} to {}", facts.setting(facts.plugins_key()))
 }
 
-fn advise_listing(facts: &Facts, finding: Finding, name: &str) -> Finding {
-    if origin(facts) == Origin::Environment {
+fn advise_listing(facts: &DoctorFacts, finding: DoctorFinding, name: &str) -> DoctorFinding {
+    if origin(facts) == ConfOrigin::Environment {
         return finding.fix(format!(
             "add {name} to KONG_PLUGINS where Kong is started, then restart Kong"
         ));
@@ -144,7 +144,7 @@ fn advise_listing(facts: &Facts, finding: Finding, name: &str) -> Finding {
 }
 
 /// Reports why Kong rejects the declarative file: for an unlisted plugin, or for another reason.
-pub(super) fn check_declarative_config(facts: &Facts) -> Option<Finding> {
+pub(super) fn check_declarative_config(facts: &DoctorFacts) -> Option<DoctorFinding> {
     let failure = facts.declarative_error.as_ref()?;
     if let Some(name) = find_plugin_name(&failure.message)
         && failure.message.contains(phrases::NOT_ENABLED)
@@ -157,7 +157,7 @@ pub(super) fn check_declarative_config(facts: &Facts) -> Option<Finding> {
         return Some(finding.detail("the declarative configuration refers to it"));
     }
     Some(
-        Finding::error(
+        DoctorFinding::error(
             Code::DECLARATIVE_CONFIG_INVALID,
             "Kong rejects the declarative configuration of this node",
         )

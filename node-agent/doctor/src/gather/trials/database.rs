@@ -14,7 +14,7 @@ use kctl_protocol::spec::Failure;
 
 use super::Trials;
 use crate::causes::DATABASE as UNUSABLE_DATABASE_CODES;
-use crate::facts::Facts;
+use crate::facts::DoctorFacts;
 
 /// Exit codes of `kong migrations list`.
 const EXIT_NEEDS_BOOTSTRAP: i32 = 3;
@@ -26,7 +26,11 @@ const MAX_QUOTED_LINES: usize = 6;
 impl Trials<'_> {
     /// Checks that the database answers and has all migrations. Asks the running Kong first.
     /// If no Admin API has told which plugins are in use, also reads those from the database.
-    pub(super) async fn gather_database_facts(&self, facts: &mut Facts, environment: &Environment) {
+    pub(super) async fn gather_database_facts(
+        &self,
+        facts: &mut DoctorFacts,
+        environment: &Environment,
+    ) {
         if let Some(outage) = self.ask_kong_for_outage(facts).await {
             facts.database.trouble = Some(outage);
             return;
@@ -62,7 +66,7 @@ impl Trials<'_> {
     }
 
     /// The outage of the database, if Kong runs and reports one.
-    async fn ask_kong_for_outage(&self, facts: &Facts) -> Option<Failure> {
+    async fn ask_kong_for_outage(&self, facts: &DoctorFacts) -> Option<Failure> {
         if !facts.is_running() {
             return None;
         }
@@ -77,7 +81,7 @@ impl Trials<'_> {
     /// Reads the plugins in use from the database, for a Kong whose Admin API does not answer.
     async fn export_used_plugins(
         &self,
-        facts: &Facts,
+        facts: &DoctorFacts,
         environment: &Environment,
     ) -> Option<BTreeSet<String>> {
         let scratch = self.scratch(facts).ok()?;

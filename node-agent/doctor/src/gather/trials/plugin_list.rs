@@ -15,7 +15,7 @@ use kctl_kong::scratch::preflight;
 use kctl_protocol::spec::Failure;
 
 use super::{Trials, boot_scratch_kong};
-use crate::facts::{Conf, Facts, LoadFailure};
+use crate::facts::{ConfFacts, DoctorFacts, LoadFailure};
 
 /// Stop the trials after this many failed plugins, each of which is left out of the next trial.
 const MAX_LOAD_FAILURES: usize = 5;
@@ -31,7 +31,7 @@ struct TrialInput {
 
 impl Trials<'_> {
     /// Starts scratch Kongs until the list loads, and records the plugins that fail.
-    pub(super) async fn load_plugins(&self, facts: &mut Facts, environment: &Environment) {
+    pub(super) async fn load_plugins(&self, facts: &mut DoctorFacts, environment: &Environment) {
         let Some(conf) = facts.conf() else {
             return;
         };
@@ -92,7 +92,7 @@ impl Trials<'_> {
 }
 
 /// False if the list of plugins is empty, or cannot be read from the file.
-fn has_plugins_to_test(conf: &Conf, environment: &Environment) -> bool {
+fn has_plugins_to_test(conf: &ConfFacts, environment: &Environment) -> bool {
     if conf.plugin_list_error.is_some() {
         return false;
     }

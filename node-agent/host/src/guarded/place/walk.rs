@@ -1,4 +1,4 @@
-//! Resolves a path to a [`Place`]: an open directory and a name in it.
+//! Resolves a path to a [`GuardedPath`]: an open directory and a name in it.
 //!
 //! It opens one name at a time, and follows links itself. A process of root thereby learns where
 //! another user could redirect the path: at a link of that user, or in a directory that the user
@@ -16,14 +16,14 @@ use std::sync::Arc;
 use rustix::fs::{CWD, Mode, OFlags, openat, readlinkat};
 use rustix::io::Errno;
 
-use super::{Exposure, ForeignLink, Place};
+use super::{Exposure, ForeignLink, GuardedPath};
 
 /// The most links that one walk follows. This is the kernel's limit.
 const MAX_LINKS: usize = 40;
 /// Opens a handle to a directory entry itself, without following or reading it.
 const HANDLE_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-impl Place {
+impl GuardedPath {
     /// Resolves the names of an absolute path like the kernel. The first name is `/`.
     pub(super) fn walk(mut remaining_names: VecDeque<OsString>) -> io::Result<Self> {
         let mut place = Self::at_root()?;

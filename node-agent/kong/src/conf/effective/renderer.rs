@@ -13,13 +13,13 @@ use kctl_protocol::spec::Failure;
 use crate::conf::kong_env::{self, KongEnv};
 use crate::conf::rendered::NginxFiles;
 use crate::environment::Environment;
-use crate::installation::cli::Cli;
+use crate::installation::cli::KongCli;
 use crate::scratch::Scratch;
 
 /// Renders a configuration with Kong's own command line, without changing the running Kong.
 #[derive(Clone, Copy, Debug)]
 pub struct Renderer<'a> {
-    pub cli: &'a Cli,
+    pub cli: &'a KongCli,
     /// Prefix of the running Kong.
     pub prefix: &'a Path,
     /// Time limit for one command.

@@ -1,6 +1,6 @@
 //! Backs up kong.conf and replaces it atomically, with the same owner and mode.
 //!
-//! The agent may be root while Kong's user owns the directory. So it writes through a [`Place`]: a
+//! The agent may be root while Kong's user owns the directory. So it writes through a [`GuardedPath`]: a
 //! name in an open directory. No link can redirect its path.
 
 use std::fs;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use kctl_host::durable::{self, fault_point, faults};
-use kctl_host::guarded::{self, Place};
+use kctl_host::guarded::{self, GuardedPath};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
@@ -99,7 +99,7 @@ impl ConfFile {
     }
 
     /// Checks that the file may be replaced, or creates the directory for a new one.
-    fn place_to_write(&self) -> Result<Place, Failure> {
+    fn place_to_write(&self) -> Result<GuardedPath, Failure> {
         // Only a file that was read from the disk has a place already.
         let Some(place) = self.resolved_place() else {
             tracing::info!(
@@ -109,7 +109,7 @@ impl ConfFile {
             if let Some(directory) = self.target.parent() {
                 durable::make_directories(directory).map_err(|e| self.write_failure(&e))?;
             }
-            return Place::to_change(&self.target).map_err(|e| self.write_failure(&e));
+            return GuardedPath::to_change(&self.target).map_err(|e| self.write_failure(&e));
         };
         // Through a link of its own, Kong's user could make root overwrite any file. So check that
         // the owner of the link may write the target.
@@ -127,7 +127,7 @@ impl ConfFile {
 
     /// Writes `text` with the owner and mode of the original. `fault_point` and `faults` are hooks
     /// for tests that inject faults.
-    fn write_temporary(&self, place: &Place, text: &[u8]) -> Result<(), Failure> {
+    fn write_temporary(&self, place: &GuardedPath, text: &[u8]) -> Result<(), Failure> {
         // The owner or mode of a file that an earlier run left behind may be wrong.
         let _ = place.remove();
         let temporary = &place.pinned();
@@ -169,7 +169,7 @@ impl ConfFile {
         })
     }
 
-    fn ensure_unchanged(&self, place: &Place) -> Result<(), Failure> {
+    fn ensure_unchanged(&self, place: &GuardedPath) -> Result<(), Failure> {
         let is_unchanged = match place.read() {
             Ok(current) => !self.is_new && current == self.text,
             Err(error) => self.is_new && error.kind() == io::ErrorKind::NotFound,
@@ -208,7 +208,7 @@ impl ConfFile {
     }
 }
 
-fn rename_durably(from: &Place, to: &Place) -> io::Result<()> {
+fn rename_durably(from: &GuardedPath, to: &GuardedPath) -> io::Result<()> {
     durable::rename_unsynced(&from.pinned(), &to.pinned())?;
     fault_point(STEP, "renamed")?;
     durable::sync_directory(&to.pinned_directory())?;

@@ -6,7 +6,7 @@
 //! is a B+ tree too. Branch pages point to other pages, and leaf pages hold the values.
 //!
 //! LMDB does not overwrite the pages of its newest transaction. So what was read is consistent if
-//! the [`Version`] is still the same afterwards. Every function returns `None` for a file that is
+//! the [`CacheVersion`] is still the same afterwards. Every function returns `None` for a file that is
 //! not as expected.
 
 use std::fs::File;
@@ -55,7 +55,7 @@ mod offset {
 }
 
 /// Identifies the content: the file's inode and its newest transaction.
-pub type Version = (u64, u64);
+pub type CacheVersion = (u64, u64);
 
 #[derive(Debug)]
 pub struct Snapshot {
@@ -63,7 +63,7 @@ pub struct Snapshot {
     page_size: usize,
     /// The root page of the main database, which lists the named ones.
     root: u64,
-    pub version: Version,
+    pub version: CacheVersion,
 }
 
 /// An entry of a page.

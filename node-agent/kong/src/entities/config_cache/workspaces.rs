@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use kctl_router::entities::{Kind, Store};
+use kctl_router::entities::{EntityKind, EntityStore};
 
 use super::{DATABASE, key_prefixes, lmdb_path, lua_value, read_consistently};
 use crate::conf::kong_env::KongEnv;
@@ -13,7 +13,11 @@ const MAX_CONSUMER_ROWS: usize = 50_000;
 
 /// The entities of these kinds, by workspace. `None` if the cache shows no entity at all, because
 /// it may then be encrypted or in an unknown format.
-pub fn read_workspaces(prefix: &Path, prepared: &KongEnv, kinds: &[Kind]) -> Option<Vec<Store>> {
+pub fn read_workspaces(
+    prefix: &Path,
+    prepared: &KongEnv,
+    kinds: &[EntityKind],
+) -> Option<Vec<EntityStore>> {
     let (_, workspaces) = read_consistently(&lmdb_path(prefix, prepared)?, |snapshot| {
         let mut workspaces = BTreeMap::new();
         for &kind in kinds {
@@ -28,8 +32,9 @@ pub fn read_workspaces(prefix: &Path, prepared: &KongEnv, kinds: &[Kind]) -> Opt
     (!workspaces.is_empty()).then(|| workspaces.into_values().collect())
 }
 
-fn add_row(workspaces: &mut BTreeMap<String, Store>, kind: Kind, value: &[u8]) {
-    let is_limited = kind.is_credential() || matches!(kind, Kind::Consumers | Kind::Acls);
+fn add_row(workspaces: &mut BTreeMap<String, EntityStore>, kind: EntityKind, value: &[u8]) {
+    let is_limited =
+        kind.is_credential() || matches!(kind, EntityKind::Consumers | EntityKind::Acls);
     if is_limited
         && workspaces
             .values()
@@ -43,7 +48,7 @@ fn add_row(workspaces: &mut BTreeMap<String, Store>, kind: Kind, value: &[u8]) {
     let Some(row) = lua_value::decode(value).filter(|row| row["id"].is_string()) else {
         return;
     };
-    if kind == Kind::PartialLinks {
+    if kind == EntityKind::PartialLinks {
         // A link may name no workspace. Links are read last, and apply only to their plugin's id.
         for store in workspaces.values_mut() {
             store.insert(kind, row.clone());

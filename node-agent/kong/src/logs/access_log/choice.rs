@@ -6,11 +6,11 @@
 use std::cmp::Reverse;
 use std::path::Path;
 
-use kctl_log_format::{Fields, Format};
+use kctl_log_format::{LogFormat, LoggedFields};
 
 use super::definition::{COMBINED, find_format, list_stream_formats};
 use super::directives::{self, Servers};
-use crate::admin_api::listen::{Listener, Server};
+use crate::admin_api::listen::{KongListener, Server};
 use crate::conf::kong_env::KongEnv;
 use crate::conf::nginx_conf::{Directive, includes};
 use crate::logs::log_file::{self, LogFile};
@@ -34,13 +34,13 @@ pub struct ChosenLog {
     /// Its path, as nginx's configuration has it.
     pub name: String,
     pub format_name: String,
-    pub fields: Fields,
+    pub fields: LoggedFields,
     pub buffering: Buffering,
     /// The value of `if=`.
     pub condition: Option<String>,
     /// The format has no status, or is unknown and read as `combined`. Lines still show requests.
     pub format_problem: Option<NoLog>,
-    pub format: Format,
+    pub format: LogFormat,
     /// Some servers or locations of the proxy do not write to it.
     pub is_bypassed: bool,
     /// The names of the proxy's other logs.
@@ -48,7 +48,7 @@ pub struct ChosenLog {
     /// The logs of other servers, each with the name of its format.
     pub foreign_logs: Vec<(String, String)>,
     /// The formats of the stream proxy, which writes to the same file by default.
-    pub stream_formats: Vec<Format>,
+    pub stream_formats: Vec<LogFormat>,
     pub api_ports: Vec<u16>,
     pub proxy_ports: Vec<u16>,
 }
@@ -185,7 +185,7 @@ struct Usefulness {
 /// # Errors
 /// The problem of the first log, if no log is usable.
 pub fn choose(prefix: &Path, prepared: &KongEnv) -> Result<ChosenLog, NoLog> {
-    if matches!(prepared.listener(Server::Proxy), Listener::Off) {
+    if matches!(prepared.listener(Server::Proxy), KongListener::Off) {
         return Err(NoLog::NoProxy);
     }
     let master = ProcessTree::of(prefix).map(|tree| tree.master.pid);
@@ -268,7 +268,7 @@ pub(super) fn examine(
     servers: &Servers<'_>,
     conf: &[Directive],
     is_readable: impl Fn(&str) -> bool,
-    look_up_format: impl Fn(&str) -> Result<(Format, Option<NoLog>), NoLog>,
+    look_up_format: impl Fn(&str) -> Result<(LogFormat, Option<NoLog>), NoLog>,
 ) -> Result<ChosenLog, NoLog> {
     let name = log.first().to_owned();
     let writers = find_writers_of_file(log, conf);
@@ -328,14 +328,17 @@ fn check_is_plain_file(name: &str, writers: &[&Directive]) -> Result<(), NoLog> 
 }
 
 /// The `log_format` called `name`, and the reason why it may yield no statuses.
-fn find_or_guess_format(name: &str, conf: &[Directive]) -> Result<(Format, Option<NoLog>), NoLog> {
+fn find_or_guess_format(
+    name: &str,
+    conf: &[Directive],
+) -> Result<(LogFormat, Option<NoLog>), NoLog> {
     match find_format(name, conf) {
         Some(format) if format.has_status => Ok((format, None)),
         Some(format) => Ok((format, Some(NoLog::NoStatus(name.to_owned())))),
         None => {
             let problem = NoLog::UnknownFormat(name.to_owned());
             // Most custom formats begin like `combined`.
-            let guess = Format::combined().ok_or_else(|| problem.clone())?;
+            let guess = LogFormat::combined().ok_or_else(|| problem.clone())?;
             Ok((guess, Some(problem)))
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_log_format::{Escape, Format};
+use kctl_log_format::{Escape, LogFormat};
 
 use crate::conf::nginx_conf::{self, Directive};
 
@@ -12,9 +12,9 @@ pub(super) const COMBINED: &str = "combined";
 const BASIC_TEXT: &str =
     "$remote_addr [$time_local] $protocol $status $bytes_sent $bytes_received $session_time";
 
-pub(crate) fn find_format(name: &str, directives: &[Directive]) -> Option<Format> {
+pub(crate) fn find_format(name: &str, directives: &[Directive]) -> Option<LogFormat> {
     if name == COMBINED {
-        return Format::combined();
+        return LogFormat::combined();
     }
 
     let definition = directives.iter().find(|directive| {
@@ -24,17 +24,17 @@ pub(crate) fn find_format(name: &str, directives: &[Directive]) -> Option<Format
 }
 
 /// The formats of the stream proxy, by name.
-pub(super) fn list_stream_formats(directives: &[Directive]) -> BTreeMap<&str, Format> {
+pub(super) fn list_stream_formats(directives: &[Directive]) -> BTreeMap<&str, LogFormat> {
     let defined = directives
         .iter()
         .filter(|directive| directive.name == "log_format" && directive.is_in("stream"))
         .filter_map(|directive| Some((directive.first(), parse_definition(directive)?)));
-    let default = Format::parse(BASIC_TEXT, Escape::Default).map(|format| ("basic", format));
+    let default = LogFormat::parse(BASIC_TEXT, Escape::Default).map(|format| ("basic", format));
     default.into_iter().chain(defined).collect()
 }
 
 /// Parses `log_format NAME [escape=MODE] 'TEXT' 'MORE TEXT'…;`.
-fn parse_definition(definition: &Directive) -> Option<Format> {
+fn parse_definition(definition: &Directive) -> Option<LogFormat> {
     let (escape, first_text) = match definition.args.get(1)?.as_str() {
         "escape=default" => (Escape::Default, 2),
         "escape=json" => (Escape::Json, 2),
@@ -45,7 +45,7 @@ fn parse_definition(definition: &Directive) -> Option<Format> {
         .iter()
         .map(|part| close_last_variable(nginx_conf::unescape(part)))
         .collect();
-    Format::parse(text.trim_matches('\n'), escape)
+    LogFormat::parse(text.trim_matches('\n'), escape)
 }
 
 /// Puts braces around a variable at the end of `part`, so that the next part cannot extend it.

@@ -237,7 +237,7 @@ fn the_stream_proxy_has_its_own_logs_and_formats() {
 
 #[test]
 fn the_outcome_of_a_grpc_call_is_in_a_header_or_a_trailer() {
-    let parse = |text| Format::parse(text, kctl_log_format::Escape::Default).unwrap();
+    let parse = |text| LogFormat::parse(text, kctl_log_format::Escape::Default).unwrap();
     let format = parse("$status $sent_http_grpc_status $upstream_trailer_grpc_status");
     assert!(format.fields.grpc_status);
     for (line, outcome) in [

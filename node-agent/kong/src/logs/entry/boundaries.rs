@@ -21,13 +21,13 @@
 
 use std::ops::Range;
 
-use super::{Entry, Level, MAX_ENTRY_BYTES, find_context};
+use super::{ErrorLogEntry, LogLevel, MAX_ENTRY_BYTES, find_context};
 
 /// A range of bytes in the log that begins with a header.
 type Piece = Range<usize>;
 
 /// The entries of a log. Text before the first one is skipped.
-pub fn entries(text: &str) -> Vec<Entry<'_>> {
+pub fn entries(text: &str) -> Vec<ErrorLogEntry<'_>> {
     let pieces = split_at_headers(text);
     let pieces = join_forged_pieces(text, pieces);
     parse_pieces(text, &pieces)
@@ -39,7 +39,7 @@ fn split_at_headers(text: &str) -> Vec<Piece> {
     let mut start = 0;
     for line in text.split_inclusive('\n') {
         let end = start + line.len();
-        if Entry::parse(line).is_some() {
+        if ErrorLogEntry::parse(line).is_some() {
             pieces.push(start..end);
         } else if let Some(piece) = pieces.last_mut() {
             piece.end = end;
@@ -85,19 +85,22 @@ fn decode_if_it_has_line_break(piece: &str) -> Option<String> {
 
 /// Whether the header of `piece` occurs after a line break in `decoded`.
 fn is_header_quoted(piece: &str, decoded: &str) -> bool {
-    Entry::parse(piece).is_some_and(|entry| decoded.contains(&format!("\n{}", entry.header)))
+    ErrorLogEntry::parse(piece)
+        .is_some_and(|entry| decoded.contains(&format!("\n{}", entry.header)))
 }
 
 /// Step 3: parses each piece as an entry. An entry that lacks its context extends to the piece that
 /// has it, because the headers in between are quoted text.
-fn parse_pieces<'a>(text: &'a str, mut pieces: &[Piece]) -> Vec<Entry<'a>> {
+fn parse_pieces<'a>(text: &'a str, mut pieces: &[Piece]) -> Vec<ErrorLogEntry<'a>> {
     let mut entries = Vec::with_capacity(pieces.len());
     while let Some(first) = pieces.first() {
-        let entry = Entry::parse(&text[first.clone()]);
+        let entry = ErrorLogEntry::parse(&text[first.clone()]);
         if entry.as_ref().is_some_and(lacks_context)
             && let Some(last_index) = find_last_piece(text, pieces)
         {
-            entries.extend(Entry::parse(&text[first.start..pieces[last_index].end]));
+            entries.extend(ErrorLogEntry::parse(
+                &text[first.start..pieces[last_index].end],
+            ));
             pieces = &pieces[last_index + 1..];
         } else {
             entries.extend(entry);
@@ -109,13 +112,13 @@ fn parse_pieces<'a>(text: &'a str, mut pieces: &[Piece]) -> Vec<Entry<'a>> {
 
 /// Whether the entry should have a context, but has none. nginx adds one to every entry about a
 /// connection, except to some of its own messages below the level `notice`.
-fn lacks_context(entry: &Entry<'_>) -> bool {
+fn lacks_context(entry: &ErrorLogEntry<'_>) -> bool {
     if !entry.has_connection || !entry.context.is_empty() {
         return false;
     }
     // Such as `[lua] …` or `[kong] …`.
     let is_from_lua = entry.message.starts_with('[');
-    is_from_lua || entry.level >= Level::Notice
+    is_from_lua || entry.level >= LogLevel::Notice
 }
 
 /// The index of the piece that completes the first one. Either it has a context, or it ends exactly

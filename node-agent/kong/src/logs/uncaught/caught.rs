@@ -13,7 +13,7 @@
 use kctl_conf_editor::dialect::KongVersion;
 
 use super::{LuaError, parse_position};
-use crate::logs::entry::Entry;
+use crate::logs::entry::ErrorLogEntry;
 
 /// The lines of `kong/init.lua` that show in entries about plugins. They tell an error that Kong
 /// caught from text that a plugin logged.
@@ -49,7 +49,7 @@ impl InitLines {
 /// `init.lua`. A plugin's own `init.lua` is rarely that long.
 const EARLIEST_ACCESS_LINE: u32 = 200;
 
-pub(super) fn parse<'a>(entry: &Entry<'a>, kong: KongVersion) -> Option<LuaError<'a>> {
+pub(super) fn parse<'a>(entry: &ErrorLogEntry<'a>, kong: KongVersion) -> Option<LuaError<'a>> {
     let message = entry.parse_kong_log()?;
     match message.file {
         "init.lua" => parse_access_error(message.text)

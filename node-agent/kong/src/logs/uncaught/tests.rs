@@ -20,7 +20,11 @@ fn parse_error(text: &str) -> Option<String> {
         module("kong/plugins/moody/deep/below.lua"),
     ];
     let entry = format!("2026/11/21 00:44:16 [error] 77#0: *25 {text}");
-    let error = parse(&Entry::parse(&entry)?, KongVersion::new(3, 9, 1), &modules)?;
+    let error = parse(
+        &ErrorLogEntry::parse(&entry)?,
+        KongVersion::new(3, 9, 1),
+        &modules,
+    )?;
     let message = error.mask(Some(&Reading::default()));
     let error = error.with_message(message);
     assert_eq!(error.pid, 77);

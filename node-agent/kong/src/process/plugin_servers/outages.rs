@@ -17,10 +17,10 @@ use kctl_protocol::time::Timestamp;
 
 use super::PluginServer;
 use crate::conf::kong_env::KongEnv;
-use crate::logs::entry::{Entry, first_line};
+use crate::logs::entry::{ErrorLogEntry, first_line};
 use crate::logs::error_log;
 use crate::process::{self, ProcessTree, plugin_servers};
-use crate::servers::Server;
+use crate::servers::ReleaseServer;
 
 /// How long after its exit a server is still reported as failing.
 pub const RECENT_MS: u64 = 60_000;
@@ -90,7 +90,7 @@ pub async fn find_outages(
     outages
 }
 
-fn describe_dead_managed_server(server: &Server) -> String {
+fn describe_dead_managed_server(server: &ReleaseServer) -> String {
     let exits = server.exits();
     let has_exited_recently = Timestamp::now().since(exits.at) < RECENT_MS;
     let cause = if has_exited_recently {
@@ -172,7 +172,7 @@ struct Exit<'a> {
 /// external pluginserver 'go' terminated: exit 2
 /// [pluginserver] external pluginserver "go" start command "x" exited with "command not found"
 /// ```
-fn parse_exit(entry: Entry<'_>) -> Option<Exit<'_>> {
+fn parse_exit(entry: ErrorLogEntry<'_>) -> Option<Exit<'_>> {
     // The log also has the servers' own output, so accept only messages from this file of Kong.
     let message = entry.parse_kong_log()?;
     if message.file != "process.lua" {
@@ -210,7 +210,7 @@ mod tests {
         };
         let ended = entry("external pluginserver 'go' terminated: exit 2, context: ngx.timer");
         assert_eq!(
-            parse_exit(Entry::parse(&ended).unwrap()),
+            parse_exit(ErrorLogEntry::parse(&ended).unwrap()),
             Some(Exit {
                 worker: 7,
                 server: "go",
@@ -223,7 +223,7 @@ mod tests {
              \"command not found\", context: ngx.timer",
         );
         assert_eq!(
-            parse_exit(Entry::parse(&missing).unwrap()),
+            parse_exit(ErrorLogEntry::parse(&missing).unwrap()),
             Some(Exit {
                 worker: 7,
                 server: "go",
@@ -234,9 +234,9 @@ mod tests {
         let forged = entry(
             "no, request: \"GET /external pluginserver 'go' terminated: x, context: ngx.timer\"",
         );
-        assert_eq!(parse_exit(Entry::parse(&forged).unwrap()), None);
+        assert_eq!(parse_exit(ErrorLogEntry::parse(&forged).unwrap()), None);
 
         let printed = ended.replace("[kong]", "[go:9] no user [kong]");
-        assert_eq!(parse_exit(Entry::parse(&printed).unwrap()), None);
+        assert_eq!(parse_exit(ErrorLogEntry::parse(&printed).unwrap()), None);
     }
 }

@@ -13,7 +13,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::runtime::{Poller, TimedOut};
 use kctl_protocol::spec::{Failure, PreflightCheck};
 
-use super::{Checked, PreflightRunner, Rigor};
+use super::{PreflightDepth, PreflightRunner, Rigor};
 use crate::admin_api::AdminApi;
 use crate::admin_api::listen::Endpoint;
 use crate::admin_api::secret::Secret;
@@ -43,9 +43,9 @@ enum Excuse {
 
 impl PreflightRunner<'_> {
     /// Runs the boot check. No process of the scratch Kong is left afterwards.
-    pub(super) async fn boot(&self, settings: &Settings) -> Result<Checked, Failure> {
+    pub(super) async fn boot(&self, settings: &Settings) -> Result<PreflightDepth, Failure> {
         let Err(failure) = self.boot_on_free_ports(settings, Excuse::Nothing).await else {
-            return Ok(Checked::by(PreflightCheck::Booted));
+            return Ok(PreflightDepth::by(PreflightCheck::Booted));
         };
         let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
         // The other rigors tolerate a failed `init_worker` anyway.
@@ -56,7 +56,7 @@ impl PreflightRunner<'_> {
             .boot_on_free_ports(settings, Excuse::MissingDatabase)
             .await
         {
-            Ok(()) => Ok(Checked::by(PreflightCheck::BootedWithoutDatabase)),
+            Ok(()) => Ok(PreflightDepth::by(PreflightCheck::BootedWithoutDatabase)),
             // The first error may have hidden a real one of another plugin.
             Err(unexcused) if unexcused.code == Code::INIT_WORKER_FAILED => Err(unexcused),
             Err(_) => Err(failure),

@@ -16,7 +16,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 
 use super::parse::ParseOutcome;
-use super::{Checked, PreflightRunner, Rigor};
+use super::{PreflightDepth, PreflightRunner, Rigor};
 use crate::logs::kong_messages;
 use crate::scratch::memory;
 use crate::scratch::settings::Settings;
@@ -25,12 +25,12 @@ use crate::scratch::share::{self, MIB};
 /// The state of the boot check when the parse check has ended.
 enum BootCheck {
     NotRunYet,
-    Finished(Result<Checked, Failure>),
+    Finished(Result<PreflightDepth, Failure>),
 }
 
 impl PreflightRunner<'_> {
     /// Runs the checks in the quickest order, and returns the verdict.
-    pub(super) async fn run_checks(&self, settings: &Settings) -> Result<Checked, Failure> {
+    pub(super) async fn run_checks(&self, settings: &Settings) -> Result<PreflightDepth, Failure> {
         let config = settings.for_parse();
         let boots_at_once = self.is_boot_required(settings) && self.has_memory_for_boot();
         // Only the parse check reads the declarative file. Without one, it follows a failed start.
@@ -65,7 +65,7 @@ impl PreflightRunner<'_> {
         settings: &Settings,
         parsed: ParseOutcome,
         boot_check: BootCheck,
-    ) -> Result<Checked, Failure> {
+    ) -> Result<PreflightDepth, Failure> {
         // The boot check cannot overrule a rejected file, because its Kong starts without the file.
         if let Some(file) = self.declarative_file
             && let ParseOutcome::ConfigsRejected(reason) = &parsed
@@ -79,7 +79,7 @@ impl PreflightRunner<'_> {
             return Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, message));
         }
         if parsed == ParseOutcome::Passed && !self.is_boot_required(settings) {
-            return Ok(Checked::by(PreflightCheck::Parsed));
+            return Ok(PreflightDepth::by(PreflightCheck::Parsed));
         }
 
         let boot_result = match boot_check {
@@ -94,7 +94,7 @@ impl PreflightRunner<'_> {
         match boot_result {
             Ok(checked) => Ok(checked),
             Err(failure) if self.is_tolerated(&failure, &parsed) => {
-                Ok(Checked::by(PreflightCheck::Parsed))
+                Ok(PreflightDepth::by(PreflightCheck::Parsed))
             }
             Err(failure) if is_missing_licence(&failure) => {
                 self.decide_without_boot(settings, parsed, missing_licence())

@@ -14,9 +14,9 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use serde_json::json;
 
-use super::{Checked, PreflightRunner, existing_configs};
+use super::{PreflightDepth, PreflightRunner, existing_configs};
 use crate::conf::inheritance::ScratchConfig;
-use crate::installation::cli::Cli;
+use crate::installation::cli::KongCli;
 use crate::logs::kong_messages;
 use crate::phrases;
 use crate::scratch::Scratch;
@@ -76,7 +76,7 @@ impl PreflightRunner<'_> {
     ) -> Result<Option<String>, Failure> {
         // All nodes of a group run this at the same moment. A low priority keeps it from slowing
         // down the requests of Kong's clients.
-        let cli = Cli {
+        let cli = KongCli {
             has_low_priority: true,
             ..self.launcher.cli_without_variables()
         };
@@ -135,7 +135,7 @@ impl PreflightRunner<'_> {
         settings: &Settings,
         mut parsed: ParseOutcome,
         obstacle: Failure,
-    ) -> Result<Checked, Failure> {
+    ) -> Result<PreflightDepth, Failure> {
         // In Kong 3.9, the command fails on any plugin that runs in a plugin server. Retry with
         // only the Lua plugins.
         if matches!(parsed, ParseOutcome::PluginsRejected(_))
@@ -153,7 +153,7 @@ impl PreflightRunner<'_> {
         &self,
         parsed: ParseOutcome,
         obstacle: Failure,
-    ) -> Result<Checked, Failure> {
+    ) -> Result<PreflightDepth, Failure> {
         let parse_only =
             "checked the plugins only with `kong config parse`, which runs no `init_worker`";
         let (check, coverage) = match parsed {
@@ -182,7 +182,7 @@ impl PreflightRunner<'_> {
             message,
             ..obstacle
         });
-        Ok(Checked { check, warning })
+        Ok(PreflightDepth { check, warning })
     }
 }
 

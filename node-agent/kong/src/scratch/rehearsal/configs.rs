@@ -6,13 +6,13 @@ use std::{mem, slice};
 
 use kctl_protocol::rehearsal::{IntendedEffects, RehearsalReport};
 use kctl_rehearsal::compare::{ROUNDS, compare_change};
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::Run;
 
 use super::exploration::Exploration;
-use super::recorder::Recorder;
-use super::rounds::Schedule;
-use super::{Rehearser, Setup, Side, StartError, blame_former, blame_new};
+use super::recorder::RunRecorder;
+use super::rounds::SendSchedule;
+use super::{Rehearser, ScratchSide, Setup, StartError, blame_former, blame_new};
 use crate::scratch::share::run_both;
 
 impl Rehearser<'_> {
@@ -22,9 +22,9 @@ impl Rehearser<'_> {
         &self,
         former: &Setup,
         new: &Setup,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         intended: IntendedEffects,
-    ) -> Result<RehearsalReport, (Side, StartError)> {
+    ) -> Result<RehearsalReport, (ScratchSide, StartError)> {
         let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
         let plan = &first.plan;
         let mut new_runs = vec![mem::take(&mut first.new.run)];
@@ -38,7 +38,7 @@ impl Rehearser<'_> {
         let repeat =
             Box::pin(self.repeat_and_stop(&mut first.former, former, plan, &verdict.suspects));
         let former_result = if verdict.needs_confirmation {
-            let schedule = Schedule::new(plan, ROUNDS).ending_with(&verdict.suspects);
+            let schedule = SendSchedule::new(plan, ROUNDS).ending_with(&verdict.suspects);
             let rerun_new = Box::pin(self.rerun_and_stop(&mut first.new, new, &schedule));
             let (former_result, new_result) = run_both(repeat, rerun_new).await;
             new_runs.push(new_result.map_err(blame_new)?.run);
@@ -54,19 +54,21 @@ impl Rehearser<'_> {
     /// Sends `suspects` again, to learn which of their results vary. Returns all runs of this side.
     async fn repeat_and_stop(
         &self,
-        recorder: &mut Recorder,
+        recorder: &mut RunRecorder,
         setup: &Setup,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         suspects: &BTreeSet<usize>,
     ) -> Result<Vec<Run>, StartError> {
         if recorder.is_running() || suspects.is_empty() {
             // The run is complete without its repeats.
-            let _ended_early = Schedule::of_repeats(plan, suspects).send_to(recorder).await;
+            let _ended_early = SendSchedule::of_repeats(plan, suspects)
+                .send_to(recorder)
+                .await;
             recorder.stop().await;
             return Ok(vec![mem::take(&mut recorder.run)]);
         }
         // This Kong had to leave its memory to the other one.
-        let schedule = Schedule::new(plan, ROUNDS)
+        let schedule = SendSchedule::new(plan, ROUNDS)
             .ending_with(suspects)
             .repeating(suspects);
         let second = self.run_and_stop(setup, &schedule).await?;

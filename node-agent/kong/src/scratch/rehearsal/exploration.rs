@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use kctl_rehearsal::compare::ROUNDS;
 use kctl_rehearsal::explore::Explorer;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::EarlyEnd;
 
-use super::recorder::{Deadline, Recorder};
-use super::rounds::Schedule;
-use super::{Confinement, Rehearser, Setup, Side, StartError, blame_former, blame_new};
+use super::recorder::{Deadline, RunRecorder};
+use super::rounds::SendSchedule;
+use super::{Confinement, Rehearser, ScratchSide, Setup, StartError, blame_former, blame_new};
 use crate::scratch::share::run_both;
 
 /// The variants take a second on an idle machine, but a busy node must reach the last stage too.
@@ -29,10 +29,10 @@ pub struct Exploration<'a> {
     former_setup: &'a Setup,
     new_setup: &'a Setup,
     /// With the variants.
-    pub plan: Plan,
-    pub former: Recorder,
+    pub plan: RehearsalPlan,
+    pub former: RunRecorder,
     /// With memory for only one Kong, it is stopped during the exploration.
-    pub new: Recorder,
+    pub new: RunRecorder,
 }
 
 impl<'a> Exploration<'a> {
@@ -41,9 +41,9 @@ impl<'a> Exploration<'a> {
         rehearser: &'a Rehearser<'a>,
         former_setup: &'a Setup,
         new_setup: &'a Setup,
-        plan: &Plan,
-    ) -> Result<Self, (Side, StartError)> {
-        let schedule = Schedule::new(plan, ROUNDS);
+        plan: &RehearsalPlan,
+    ) -> Result<Self, (ScratchSide, StartError)> {
+        let schedule = SendSchedule::new(plan, ROUNDS);
         let has_room_for_both = rehearser.has_room_for_two();
         let (former, new) = if has_room_for_both {
             rehearser
@@ -128,7 +128,7 @@ impl<'a> Exploration<'a> {
     /// Replays the plan on fresh Kongs. If that fails, the runs so far stay.
     async fn restart(&mut self) -> Result<(), EarlyEnd> {
         let rehearser = self.rehearser;
-        let schedule = Schedule::new(&self.plan, ROUNDS);
+        let schedule = SendSchedule::new(&self.plan, ROUNDS);
         let rerun_former = rehearser.rerun(&mut self.former, self.former_setup, &schedule);
         if !self.new.is_running() {
             self.former = require_intact(rerun_former.await)?;
@@ -144,7 +144,7 @@ impl<'a> Exploration<'a> {
 
     async fn replay_on_new(&mut self) -> Result<(), StartError> {
         self.former.stop().await;
-        let schedule = Schedule::new(&self.plan, ROUNDS);
+        let schedule = SendSchedule::new(&self.plan, ROUNDS);
         self.new = self
             .rehearser
             .run_and_stop(self.new_setup, &schedule)
@@ -153,10 +153,10 @@ impl<'a> Exploration<'a> {
     }
 }
 
-pub fn is_intact(recorder: &Recorder) -> bool {
+pub fn is_intact(recorder: &RunRecorder) -> bool {
     recorder.run.early_end.is_none() && !recorder.has_broken_down()
 }
 
-fn require_intact(result: Result<Recorder, StartError>) -> Result<Recorder, EarlyEnd> {
+fn require_intact(result: Result<RunRecorder, StartError>) -> Result<RunRecorder, EarlyEnd> {
     result.ok().filter(is_intact).ok_or(EarlyEnd::HangOrCrash)
 }

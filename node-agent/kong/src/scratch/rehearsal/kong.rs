@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_host::seal::Seal;
-use kctl_rehearsal::outputs::{Output, Outputs};
-use kctl_rehearsal::plan::{Plan, Request};
-use kctl_rehearsal::run::{Answer, Call, Exchange, Need, Run, UpstreamRequest};
+use kctl_rehearsal::outputs::{Outputs, PluginOutput};
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
+use kctl_rehearsal::run::{Call, ClientResponse, Exchange, MissingPart, Run, UpstreamRequest};
 use kctl_rehearsal::stubs::{ServiceAnswer, StubAnswers};
 use rustix::process::Signal;
 
@@ -135,8 +135,8 @@ impl RehearsalKong {
     /// Sends `request`, for which Kong does not call the plugins in `skip`.
     pub async fn send(
         &mut self,
-        plan: &Plan,
-        request: &Request,
+        plan: &RehearsalPlan,
+        request: &PlannedRequest,
         skip: &BTreeSet<String>,
     ) -> Exchange {
         self.prepare_stubs(&request.stubs);
@@ -146,9 +146,9 @@ impl RehearsalKong {
 
         let log = self.take_log_of_request().await;
         if self.servers.iter_mut().any(GoServer::has_exited) {
-            answer = Answer::Crashed;
+            answer = ClientResponse::Crashed;
         }
-        self.is_responsive = !matches!(answer, Answer::TimedOut | Answer::Crashed);
+        self.is_responsive = !matches!(answer, ClientResponse::TimedOut | ClientResponse::Crashed);
 
         let has_lost_trace = trace.is_none();
         let mut trace = trace.unwrap_or_default();
@@ -157,9 +157,13 @@ impl RehearsalKong {
             // of a denied connection.
             let plugin = request.plugin.as_str();
             if has_lost_trace && self.service.take_request().is_some() {
-                trace.calls.push(call_with_need(plugin, Need::Service));
+                trace
+                    .calls
+                    .push(call_with_need(plugin, MissingPart::Service));
             } else if has_lost_trace && self.count_refusals() > refusals_before {
-                trace.calls.push(call_with_need(plugin, Need::Network));
+                trace
+                    .calls
+                    .push(call_with_need(plugin, MissingPart::Network));
             } else {
                 trace
                     .calls
@@ -172,8 +176,11 @@ impl RehearsalKong {
             ..request
         });
         let mut outputs = trace.outputs;
-        outputs.extend(Output::of_wait(trace.waited_seconds));
-        outputs.extend(Output::of_reordering(&request.head.path, upstream.as_ref()));
+        outputs.extend(PluginOutput::of_wait(trace.waited_seconds));
+        outputs.extend(PluginOutput::of_reordering(
+            &request.head.path,
+            upstream.as_ref(),
+        ));
         if plan.omits_outputs {
             outputs.clear();
         }
@@ -204,7 +211,7 @@ impl RehearsalKong {
         }
     }
 
-    async fn instruct(&self, instructions: &Instructions) -> Result<(), Answer> {
+    async fn instruct(&self, instructions: &Instructions) -> Result<(), ClientResponse> {
         if self.instructions.as_ref() != Some(instructions) {
             let control = Control::Turn { instructions };
             self.observer.control(control, REQUEST_LIMIT).await?;
@@ -216,11 +223,11 @@ impl RehearsalKong {
     /// crashed gives no trace.
     async fn send_and_trace(
         &mut self,
-        request: &Request,
+        request: &PlannedRequest,
         instructions: Instructions,
-    ) -> (Answer, Option<Trace>) {
+    ) -> (ClientResponse, Option<Trace>) {
         if self.worker == Worker::Crashed {
-            return (Answer::Crashed, None);
+            return (ClientResponse::Crashed, None);
         }
         let answer = match self.instruct(&instructions).await {
             Ok(()) => self.observer.send(request).await,
@@ -228,7 +235,7 @@ impl RehearsalKong {
         };
 
         let limit = match answer {
-            Answer::TimedOut => TRACE_LIMIT_AFTER_HANG,
+            ClientResponse::TimedOut => TRACE_LIMIT_AFTER_HANG,
             _ => REQUEST_LIMIT,
         };
         // The next request usually has the same instructions, which saves it a control request.
@@ -238,10 +245,10 @@ impl RehearsalKong {
         let result = self.observer.control(control, limit).await;
         self.instructions = result.is_ok().then_some(instructions);
         match result {
-            Ok(trace) if self.was_worker_replaced(&trace) => (Answer::Crashed, None),
+            Ok(trace) if self.was_worker_replaced(&trace) => (ClientResponse::Crashed, None),
             Ok(trace) => (answer, Some(trace)),
-            Err(Answer::TimedOut) => (Answer::TimedOut, None),
-            Err(_) => (Answer::Crashed, None),
+            Err(ClientResponse::TimedOut) => (ClientResponse::TimedOut, None),
+            Err(_) => (ClientResponse::Crashed, None),
         }
     }
 
@@ -280,7 +287,7 @@ impl RehearsalKong {
 }
 
 /// A trace records each need as a call of the plugin.
-fn call_with_need(plugin: &str, need: Need) -> Call {
+fn call_with_need(plugin: &str, need: MissingPart) -> Call {
     Call {
         plugin: plugin.to_owned(),
         needs: BTreeSet::from([need]),
@@ -290,9 +297,9 @@ fn call_with_need(plugin: &str, need: Need) -> Call {
 
 /// The kernel does not report which files it denies. The only evidence is its error message, quoted
 /// in Kong's log or in the body of the answer.
-fn find_needs_for_files(log: &str, answer: &Answer, plugin: &str) -> Vec<Call> {
+fn find_needs_for_files(log: &str, answer: &ClientResponse, plugin: &str) -> Vec<Call> {
     let mut calls = find_denied_files(log, plugin);
-    if let Answer::Response { message, .. } = answer {
+    if let ClientResponse::Response { message, .. } = answer {
         let body = String::from_utf8_lossy(&message.body);
         calls.extend(find_denied_files(&body, plugin));
     }
@@ -307,7 +314,7 @@ fn find_denied_files(text: &str, plugin: &str) -> Vec<Call> {
             // `is_timer` marks work in the background. When the releases are compared, a need of
             // such work can excuse a failed request, but no other difference.
             is_timer: is_background_work(line),
-            ..call_with_need(plugin, Need::Files)
+            ..call_with_need(plugin, MissingPart::Files)
         })
         .collect()
 }

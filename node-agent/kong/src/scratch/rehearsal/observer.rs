@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use kctl_rehearsal::outputs::Output;
-use kctl_rehearsal::plan::{Plan, Request};
-use kctl_rehearsal::run::{Answer, Call, Input, Lines, LoadedPlugin, Message, SourceFile};
+use kctl_rehearsal::outputs::PluginOutput;
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
+use kctl_rehearsal::run::{
+    Call, ClientResponse, Lines, Message, ObservedPlugin, PluginInput, SourceFile,
+};
 use reqwest::header::CONNECTION;
 use reqwest::{Client, Method, redirect};
 use serde::{Deserialize, Serialize};
@@ -55,18 +57,18 @@ pub struct Instructions {
     service_generation: u32,
     /// After the request, the timers of the tested plugins run without waiting for their time.
     runs_timers: bool,
-    /// The [id](kctl_rehearsal::explore::Series::id) of the request's series.
+    /// The [id](kctl_rehearsal::explore::RequestSeries::id) of the request's series.
     #[serde(skip_serializing_if = "Option::is_none")]
     series: Option<usize>,
     absent_consumers: BTreeSet<String>,
-    /// As [`Plan::omits_outputs`].
+    /// As [`RehearsalPlan::omits_outputs`].
     omits_outputs: bool,
 }
 
 impl Instructions {
     pub fn new(
-        plan: &Plan,
-        request: &Request,
+        plan: &RehearsalPlan,
+        request: &PlannedRequest,
         skip: &BTreeSet<String>,
         service_generation: u32,
     ) -> Self {
@@ -75,7 +77,7 @@ impl Instructions {
             .iter()
             .flat_map(|credential| &credential.inputs)
             .filter_map(|input| match input {
-                Input::Header(name) | Input::Argument(name) => Some(name.clone()),
+                PluginInput::Header(name) | PluginInput::Argument(name) => Some(name.clone()),
                 _ => None,
             });
         Self {
@@ -105,11 +107,11 @@ pub struct Trace {
     #[serde(default)]
     pub calls: Vec<Call>,
     #[serde(default)]
-    pub plugins: Vec<LoadedPlugin>,
+    pub plugins: Vec<ObservedPlugin>,
     #[serde(default)]
-    pub inputs: Vec<Input>,
+    pub inputs: Vec<PluginInput>,
     #[serde(default)]
-    pub outputs: Vec<Output>,
+    pub outputs: Vec<PluginOutput>,
     /// How long the handlers have slept.
     #[serde(default)]
     pub waited_seconds: f64,
@@ -146,8 +148,12 @@ impl Observer {
         })
     }
 
-    /// Sends a control request. Fails with [`Answer::TimedOut`] or [`Answer::Broken`].
-    pub async fn control(&self, control: Control<'_>, limit: Duration) -> Result<Trace, Answer> {
+    /// Sends a control request. Fails with [`ClientResponse::TimedOut`] or [`ClientResponse::Broken`].
+    pub async fn control(
+        &self,
+        control: Control<'_>,
+        limit: Duration,
+    ) -> Result<Trace, ClientResponse> {
         let request = self
             .control_client
             .get(BASE_URL)
@@ -156,22 +162,22 @@ impl Observer {
         let response = request.send().await.map_err(to_answer)?;
         let body = response.bytes().await.map_err(to_answer)?;
         // Lua's errors may have any bytes.
-        serde_json::from_str(&String::from_utf8_lossy(&body)).map_err(|_| Answer::Broken)
+        serde_json::from_str(&String::from_utf8_lossy(&body)).map_err(|_| ClientResponse::Broken)
     }
 
     /// Waits for a new worker, and returns the calls of plugins during its start.
-    pub async fn ask_after_start(&self) -> Result<Trace, Answer> {
+    pub async fn ask_after_start(&self) -> Result<Trace, ClientResponse> {
         let control = Control::Background {
             wants_sources: false,
         };
         self.control(control, WORKER_START_LIMIT).await
     }
 
-    pub async fn send(&self, request: &Request) -> Answer {
+    pub async fn send(&self, request: &PlannedRequest) -> ClientResponse {
         self.fetch(request).await.unwrap_or_else(to_answer)
     }
 
-    async fn fetch(&self, request: &Request) -> reqwest::Result<Answer> {
+    async fn fetch(&self, request: &PlannedRequest) -> reqwest::Result<ClientResponse> {
         let head = &request.head;
         let method: Method = head.method.parse().unwrap_or_default();
         let mut outgoing = self
@@ -188,7 +194,7 @@ impl Observer {
         while let Some(chunk) = response.chunk().await? {
             append_bounded(&mut body, &chunk);
         }
-        Ok(Answer::Response {
+        Ok(ClientResponse::Response {
             status: response.status().as_u16(),
             message: Message {
                 headers: list_headers(response.headers()),
@@ -198,10 +204,10 @@ impl Observer {
     }
 }
 
-fn to_answer(error: reqwest::Error) -> Answer {
+fn to_answer(error: reqwest::Error) -> ClientResponse {
     if error.is_timeout() {
-        Answer::TimedOut
+        ClientResponse::TimedOut
     } else {
-        Answer::Broken
+        ClientResponse::Broken
     }
 }

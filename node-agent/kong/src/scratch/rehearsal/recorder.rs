@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kctl_rehearsal::plan::{Plan, Request};
+use kctl_rehearsal::plan::{PlannedRequest, RehearsalPlan};
 use kctl_rehearsal::run::{Bypass, EarlyEnd, Exchange, Run};
 use tokio::time::Instant;
 
@@ -28,13 +28,13 @@ impl Deadline {
     }
 }
 
-pub struct Recorder {
+pub struct RunRecorder {
     /// `None` once it has stopped. Boxed, because many futures hold a recorder.
     kong: Option<Box<RehearsalKong>>,
     pub run: Run,
 }
 
-impl Recorder {
+impl RunRecorder {
     pub async fn begin(kong: RehearsalKong) -> Self {
         let mut kong = Box::new(kong);
         let mut run = Run::default();
@@ -77,7 +77,7 @@ impl Recorder {
 
     pub async fn send(
         &mut self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         index: usize,
         deadline: Deadline,
     ) -> Result<(), EarlyEnd> {
@@ -92,7 +92,7 @@ impl Recorder {
 
     pub async fn send_with_bypass(
         &mut self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         index: usize,
         deadline: Deadline,
     ) -> Result<(), EarlyEnd> {
@@ -103,7 +103,7 @@ impl Recorder {
     /// Completes each exchange of a request that another plugin has answered.
     pub async fn add_bypasses(
         &mut self,
-        plan: &Plan,
+        plan: &RehearsalPlan,
         index: usize,
         deadline: Deadline,
     ) -> Result<(), EarlyEnd> {
@@ -126,8 +126,8 @@ impl Recorder {
 
 async fn send_in_time(
     kong: &mut RehearsalKong,
-    plan: &Plan,
-    request: &Request,
+    plan: &RehearsalPlan,
+    request: &PlannedRequest,
     skip: &BTreeSet<String>,
     deadline: Deadline,
 ) -> Result<Exchange, EarlyEnd> {
@@ -143,8 +143,8 @@ async fn send_in_time(
 /// As long as another plugin answers the request, sends it again without that plugin.
 async fn add_bypass(
     kong: &mut RehearsalKong,
-    plan: &Plan,
-    request: &Request,
+    plan: &RehearsalPlan,
+    request: &PlannedRequest,
     exchange: &mut Exchange,
     deadline: Deadline,
 ) -> Result<(), EarlyEnd> {

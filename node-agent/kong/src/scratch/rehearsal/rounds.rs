@@ -10,11 +10,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::EarlyEnd;
 use kctl_rehearsal::stubs::Stage;
 
-use super::recorder::{Deadline, Recorder};
+use super::recorder::{Deadline, RunRecorder};
 
 /// The time in which the requests of rounds and bypasses may begin.
 const ROUNDS_LIMIT: Duration = Duration::from_secs(15);
@@ -28,16 +28,16 @@ const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 
 /// What to send to one Kong. Requests are positions in the plan.
 #[derive(Clone)]
-pub struct Schedule<'a> {
-    plan: &'a Plan,
+pub struct SendSchedule<'a> {
+    plan: &'a RehearsalPlan,
     rounds: usize,
     bases: Vec<usize>,
     variants: Vec<usize>,
     repeats: Vec<usize>,
 }
 
-impl<'a> Schedule<'a> {
-    pub fn new(plan: &'a Plan, rounds: usize) -> Self {
+impl<'a> SendSchedule<'a> {
+    pub fn new(plan: &'a RehearsalPlan, rounds: usize) -> Self {
         let (bases, variants): (Vec<usize>, Vec<usize>) =
             (0..plan.requests.len()).partition(|index| plan.requests[*index].variant.is_none());
         Self {
@@ -50,7 +50,7 @@ impl<'a> Schedule<'a> {
     }
 
     /// Only repeats of `suspects`, for a Kong that has had the whole plan.
-    pub fn of_repeats(plan: &'a Plan, suspects: &BTreeSet<usize>) -> Self {
+    pub fn of_repeats(plan: &'a RehearsalPlan, suspects: &BTreeSet<usize>) -> Self {
         Self {
             plan,
             rounds: 0,
@@ -76,7 +76,7 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    pub async fn send_to(&self, recorder: &mut Recorder) -> Result<(), EarlyEnd> {
+    pub async fn send_to(&self, recorder: &mut RunRecorder) -> Result<(), EarlyEnd> {
         let deadline = Deadline::after(ROUNDS_LIMIT);
         for index in self.order_rounds() {
             recorder.send(self.plan, index, deadline).await?;
@@ -114,7 +114,7 @@ impl<'a> Schedule<'a> {
     /// Sends those of `positions` that belong to `stage`.
     async fn send_stage(
         &self,
-        recorder: &mut Recorder,
+        recorder: &mut RunRecorder,
         positions: &[usize],
         stage: Stage,
         deadline: Deadline,
@@ -131,7 +131,7 @@ impl<'a> Schedule<'a> {
 }
 
 /// A request of a series means nothing without the others.
-fn list_repeats(plan: &Plan, suspects: &BTreeSet<usize>, count: usize) -> Vec<usize> {
+fn list_repeats(plan: &RehearsalPlan, suspects: &BTreeSet<usize>, count: usize) -> Vec<usize> {
     let single = suspects
         .iter()
         .filter(|index| plan.requests[**index].series().is_none());

@@ -1,12 +1,12 @@
 //! Runs a plan in a single Kong, which has no other to compare with.
 
 use kctl_rehearsal::explore::Explorer;
-use kctl_rehearsal::plan::Plan;
+use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::{EarlyEnd, Run};
 
 use super::exploration::{DELAY, TIME_LIMIT, is_intact};
-use super::recorder::{Deadline, Recorder};
-use super::rounds::Schedule;
+use super::recorder::{Deadline, RunRecorder};
+use super::rounds::SendSchedule;
 use super::{Confinement, Rehearser, Setup, StartError};
 
 /// Without the seal, each request may reach real services.
@@ -15,9 +15,13 @@ const ROUNDS: usize = 1;
 impl Rehearser<'_> {
     /// Sends each request of `plan` once and, in a sealed Kong, variants of them. Returns the plan
     /// with the variants appended. A variant that hangs or crashes is the last.
-    pub async fn explore(&self, setup: &Setup, plan: &Plan) -> Result<(Plan, Run), StartError> {
+    pub async fn explore(
+        &self,
+        setup: &Setup,
+        plan: &RehearsalPlan,
+    ) -> Result<(RehearsalPlan, Run), StartError> {
         let mut recorder = self
-            .start_and_run(setup, &Schedule::new(plan, ROUNDS))
+            .start_and_run(setup, &SendSchedule::new(plan, ROUNDS))
             .await?;
         let mut explored = plan.clone();
         if self.confinement == Confinement::Sealed && is_intact(&recorder) {
@@ -31,13 +35,16 @@ impl Rehearser<'_> {
     }
 
     /// Sends each request of `plan` once to a fresh Kong, in the order of [`Self::explore`].
-    pub async fn replay(&self, setup: &Setup, plan: &Plan) -> Result<Run, StartError> {
-        let schedule = Schedule::new(plan, ROUNDS);
+    pub async fn replay(&self, setup: &Setup, plan: &RehearsalPlan) -> Result<Run, StartError> {
+        let schedule = SendSchedule::new(plan, ROUNDS);
         Ok(self.run_and_stop(setup, &schedule).await?.run)
     }
 }
 
-async fn send_variants(recorder: &mut Recorder, plan: &mut Plan) -> Result<(), EarlyEnd> {
+async fn send_variants(
+    recorder: &mut RunRecorder,
+    plan: &mut RehearsalPlan,
+) -> Result<(), EarlyEnd> {
     let no_former_run = Run::default();
     let mut explorer = Explorer::new(plan, &no_former_run, &recorder.run);
     let deadline = Deadline::after(TIME_LIMIT);

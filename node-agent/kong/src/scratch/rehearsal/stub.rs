@@ -17,7 +17,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use kctl_rehearsal::run::{Message, UpstreamRequest};
-use kctl_rehearsal::stubs::Reply;
+use kctl_rehearsal::stubs::StubReply;
 use parking_lot::Mutex;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
@@ -29,14 +29,14 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 const SERVICE_CONNECTION_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum StubRole {
     Upstream,
     Service,
 }
 
 #[derive(Default)]
 struct State {
-    reply: Reply,
+    reply: StubReply,
     received: Option<UpstreamRequest>,
 }
 
@@ -50,7 +50,7 @@ pub struct Stub {
 impl Stub {
     /// `socket` must be in a private directory, because every user who gets there may connect.
     #[expect(clippy::disallowed_methods, reason = "no other user can write there")]
-    pub fn listen(socket: &Path, role: Role) -> io::Result<Self> {
+    pub fn listen(socket: &Path, role: StubRole) -> io::Result<Self> {
         let listener = UnixListener::bind(socket)?;
         // Kong's workers may run as another user.
         fs::set_permissions(socket, Permissions::from_mode(0o666))?;
@@ -62,7 +62,7 @@ impl Stub {
         })
     }
 
-    pub fn set_reply(&self, reply: &Reply) {
+    pub fn set_reply(&self, reply: &StubReply) {
         self.state.lock().reply.clone_from(reply);
     }
 
@@ -72,7 +72,7 @@ impl Stub {
     }
 }
 
-async fn serve(listener: UnixListener, role: Role, state: SharedState) {
+async fn serve(listener: UnixListener, role: StubRole, state: SharedState) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
@@ -80,19 +80,19 @@ async fn serve(listener: UnixListener, role: Role, state: SharedState) {
     }
 }
 
-async fn serve_connection(stream: UnixStream, role: Role, state: SharedState) {
+async fn serve_connection(stream: UnixStream, role: StubRole, state: SharedState) {
     let service = service_fn(move |request| answer(request, Arc::clone(&state)));
     // Kong speaks HTTP/2 to a service for gRPC.
     let mut server = auto::Builder::new(TokioExecutor::new());
     // A plugin may send several requests on its connection.
-    server.http1().keep_alive(role == Role::Service);
+    server.http1().keep_alive(role == StubRole::Service);
     let connection = server.serve_connection(TokioIo::new(stream), service);
     // Kong's answer to the client shows a broken request.
     match role {
-        Role::Upstream => {
+        StubRole::Upstream => {
             let _broken = connection.await;
         }
-        Role::Service => {
+        StubRole::Service => {
             let _broken = tokio::time::timeout(SERVICE_CONNECTION_LIMIT, connection).await;
         }
     }
@@ -133,7 +133,7 @@ async fn drain(mut body: Incoming) -> Vec<u8> {
     kept
 }
 
-fn build_response(reply: &Reply) -> Response<String> {
+fn build_response(reply: &StubReply) -> Response<String> {
     let mut response = Response::new(reply.body.clone());
     *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or_default();
     for (name, value) in &reply.headers {

@@ -2,17 +2,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::identity::{Identity, Source};
-use crate::installation::cli::Cli;
+use crate::identity::{IdentitySource, KongIdentity};
+use crate::installation::cli::KongCli;
 
 fn read_settings(variable: &str) -> Settings {
-    let identity = Identity {
-        source: Source::Master,
+    let identity = KongIdentity {
+        source: IdentitySource::Master,
         variables: Environment::from([(variable.to_owned(), "x".to_owned())]),
-        ..Identity::own()
+        ..KongIdentity::own()
     };
     let launcher = Launcher {
-        cli: &Cli::new(Path::new("kong"), Arc::new(identity)),
+        cli: &KongCli::new(Path::new("kong"), Arc::new(identity)),
         dialect: Dialect::default(),
         prefix: Path::new("/prefix"),
         working_dir: Path::new("/"),

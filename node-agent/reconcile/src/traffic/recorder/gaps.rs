@@ -5,10 +5,10 @@
 
 use kctl_protocol::time::Timestamp;
 
-use super::Recorder;
+use super::TrafficRecorder;
 use crate::gateway::TrafficSample;
 
-impl Recorder {
+impl TrafficRecorder {
     /// Notes that there is no sample, because Kong does not run.
     pub fn note_missing_sample(&mut self) {
         // The agent itself restarts some Kongs to load a change.

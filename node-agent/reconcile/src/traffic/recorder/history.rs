@@ -7,10 +7,10 @@
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, Slice};
 
-use super::Recorder;
+use super::TrafficRecorder;
 use crate::gateway::LogHistory;
 
-impl Recorder {
+impl TrafficRecorder {
     pub(super) fn record_log_history(&mut self, history: &LogHistory, now: Timestamp) {
         let mut pending_reload = history.reloaded_at;
         for (second, counts) in history

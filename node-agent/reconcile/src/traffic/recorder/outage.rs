@@ -8,12 +8,12 @@ use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, Slice};
 
-use super::Recorder;
+use super::TrafficRecorder;
 
 /// An outage of the database may have begun so many milliseconds before the agent knows it.
 const UNNOTICED_MS: u64 = 5_000;
 
-impl Recorder {
+impl TrafficRecorder {
     /// Notes whether Kong's database is down now. The agent calls this before it records traffic,
     /// and in each turn of its main loop.
     pub fn note_outage(&mut self, outage: Option<Failure>, now: Timestamp) {

@@ -4,13 +4,13 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
 use kctl_protocol::traffic::WATCH_MS;
 
-use super::{QUIET_MS, Recorder};
+use super::{QUIET_MS, TrafficRecorder};
 use crate::gateway::Pace;
 
 /// If a release has served this many requests, any error that has not shown yet is rare.
 const AMPLE_REQUESTS: u64 = 5_000;
 
-impl Recorder {
+impl TrafficRecorder {
     /// Chooses how closely Kong has to be sampled now.
     pub fn pace(&self, now: Timestamp) -> Pace {
         let has_recent_traffic = self.has_recent_traffic(now);

@@ -1,4 +1,4 @@
-//! Builds the traffic report from what the [`Recorder`] has counted, and decides when the leader
+//! Builds the traffic report from what the [`TrafficRecorder`] has counted, and decides when the leader
 //! gets a new one.
 //!
 //! Counts change with every request, so they are reported at intervals. Any other change, such as
@@ -9,13 +9,13 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
 use kctl_protocol::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS};
 
-use super::Recorder;
+use super::TrafficRecorder;
 use crate::gateway::Pace;
 
 /// The time between two reports while no operation needs them.
 const SLOW_REPORT_INTERVAL_MS: u64 = 6 * SLICE_MS;
 
-impl Recorder {
+impl TrafficRecorder {
     /// The report that the leader has; `None` before the first one.
     pub fn report(&self) -> Option<TrafficReport> {
         let (_, report) = self.last_report.as_ref()?;

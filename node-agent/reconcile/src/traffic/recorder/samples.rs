@@ -5,13 +5,13 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Slice;
 
 use super::outage::mark_as_outage;
-use super::{QUIET_MS, Recorder};
+use super::{QUIET_MS, TrafficRecorder};
 use crate::gateway::{TrafficSample, UncaughtError};
 
 /// Makes a tally count an error without recording its time.
 const COUNT_ONLY: Option<Timestamp> = None;
 
-impl Recorder {
+impl TrafficRecorder {
     /// Adds a sample to the timeline, the errors and the watches.
     pub fn record(&mut self, sample: TrafficSample, now: Timestamp) {
         let is_reload = self.workers.update(&sample, now);

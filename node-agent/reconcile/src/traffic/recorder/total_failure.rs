@@ -6,20 +6,20 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural::count;
-use kctl_protocol::routes::Series;
+use kctl_protocol::routes::SpanSeries;
 use kctl_protocol::spec::{Failure, NodeSpec};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::WATCH_MS;
 
-use super::Recorder;
+use super::TrafficRecorder;
 
 /// Fewer errors may be chance.
 const MIN_ERRORS: u64 = 5;
 /// Old workers still finish some requests, so one success in this many errors refutes nothing.
 const ERRORS_PER_LATE_SUCCESS: u64 = 20;
 
-impl Recorder {
+impl TrafficRecorder {
     /// Finds the failure of a release that `spec` lets the agent roll back. `loaded_at` is when the
     /// agent last reloaded Kong.
     pub fn find_total_failure(
@@ -57,7 +57,7 @@ impl Recorder {
             .timeline
             .ending_at(self.next_report.timeline.until);
         let mut counts = vec![(history.up_to(before).last(WATCH_MS), history.since(since))];
-        let split = |series: &Series| {
+        let split = |series: &SpanSeries| {
             let past = series.between(before.minus_ms(WATCH_MS)..before);
             (past.into(), series.since(since).into())
         };

@@ -16,7 +16,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::{WATCH_MS, Watch};
 
-use super::Recorder;
+use super::TrafficRecorder;
 use crate::gateway::ProbeOutcome;
 use crate::reconcile::{DrainState, NodeObservation};
 use crate::traffic::tally::Tally;
@@ -59,7 +59,7 @@ impl ActiveWatch {
     }
 }
 
-impl Recorder {
+impl TrafficRecorder {
     /// Starts and ends watches as the spec asks. Returns those whose probes are to be sent now.
     pub(super) fn update_watches<'a>(
         &mut self,
@@ -243,7 +243,7 @@ mod tests {
     fn quick_samples_last_until_a_watch_has_ample_requests_and_return_with_a_reload() {
         let now = Timestamp(1_000);
         let plugin = PluginName::parse("gate").unwrap();
-        let mut recorder = Recorder::default();
+        let mut recorder = TrafficRecorder::default();
         let watch = recorder.start_watch(&plugin, Grant::default(), now);
         recorder.watches.insert(plugin, watch);
 

@@ -5,7 +5,7 @@ use kctl_protocol::time::Period;
 
 use super::*;
 use crate::gateway::{LogHistory, Pace, TrafficSample};
-use crate::traffic::recorder::Recorder;
+use crate::traffic::recorder::TrafficRecorder;
 
 const KEY: &str = "change";
 
@@ -26,9 +26,9 @@ fn sample(worker: i32, answers: &[ResponseBatch]) -> TrafficSample {
     }
 }
 
-fn start_watching() -> Recorder {
+fn start_watching() -> TrafficRecorder {
     let now = Timestamp(1_000);
-    let mut recorder = Recorder::default();
+    let mut recorder = TrafficRecorder::default();
     let first = TrafficSample {
         history: Some(LogHistory::default()),
         ..sample(1, &[])
@@ -49,7 +49,7 @@ fn start_watching() -> Recorder {
     recorder
 }
 
-fn report(recorder: &mut Recorder, now: u64) -> RouteReport {
+fn report(recorder: &mut TrafficRecorder, now: u64) -> RouteReport {
     assert!(recorder.update_report(Timestamp(now)));
     recorder.report().unwrap().routes.unwrap()
 }

@@ -15,7 +15,7 @@ pub enum Secrecy {
 }
 
 /// The position of a value in a configuration.
-pub struct Field<'a> {
+pub struct SecretPosition<'a> {
     pub schema: &'a SchemaFields,
     pub path: String,
     pub secrecy: Secrecy,
@@ -23,7 +23,7 @@ pub struct Field<'a> {
 
 static NO_SCHEMA: SchemaFields = SchemaFields::new();
 
-impl Field<'_> {
+impl SecretPosition<'_> {
     pub fn without_schema(secrecy: Secrecy) -> Self {
         Self {
             schema: &NO_SCHEMA,

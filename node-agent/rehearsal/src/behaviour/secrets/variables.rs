@@ -10,15 +10,15 @@ use kctl_kong_config::variables::occurs_in;
 use serde_json::Value;
 
 use super::field::Secrecy;
-use super::{Secrets, signs};
+use super::{BehaviourSecrets, signs};
 use crate::behaviour::placeholders::{list_names, remove_encoding};
 use crate::behaviour::requests::Missing;
-use crate::plan::{Plan, Request};
+use crate::plan::{PlannedRequest, RehearsalPlan};
 
 /// A shell has many short values under names like `XDG_SESSION_ID`.
 const MIN_VARIABLE_BYTES: usize = 8;
 
-impl Secrets {
+impl BehaviourSecrets {
     pub(super) fn add_variables(&mut self, document: &Value, variables: &BTreeMap<String, String>) {
         let vault_keys = signs::list_vault_keys(&document.to_string());
         for (name, value) in variables {
@@ -42,13 +42,13 @@ impl Secrets {
         self.add_all(name, &declarative::read(value).unwrap_or_default());
     }
 
-    pub(super) fn allow_used_variables(&mut self, plan: &Plan) {
+    pub(super) fn allow_used_variables(&mut self, plan: &RehearsalPlan) {
         let requests = plan
             .requests
             .iter()
             .filter(|request| request.variant.is_none());
         for text in requests
-            .flat_map(Request::list_texts)
+            .flat_map(PlannedRequest::list_texts)
             .chain([plan.document.to_string()])
         {
             for (_, hidden) in self.find_plain_and_encoded(&text) {
@@ -59,7 +59,7 @@ impl Secrets {
         }
     }
 
-    pub(super) fn needs_unused_variable(&self, request: &Request) -> bool {
+    pub(super) fn needs_unused_variable(&self, request: &PlannedRequest) -> bool {
         request
             .list_texts()
             .iter()

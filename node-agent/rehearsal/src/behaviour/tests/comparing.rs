@@ -6,11 +6,11 @@ use serde_json::json;
 use super::{
     Gateway, KEY, NEW_KONG, OLD_KONG, Plugin, VARIANT_PATH, exit, pass, send, throw_for_variant,
 };
-use crate::behaviour::Comparison;
-use crate::plan::Request;
-use crate::run::{Answer, Exchange};
+use crate::behaviour::BehaviourComparison;
+use crate::plan::PlannedRequest;
+use crate::run::{ClientResponse, Exchange};
 
-fn upgrade_kong(before: Plugin<'_>, after: Plugin<'_>) -> Comparison {
+fn upgrade_kong(before: Plugin<'_>, after: Plugin<'_>) -> BehaviourComparison {
     Gateway::on(NEW_KONG).compare(&Gateway::on(OLD_KONG).save(before), after)
 }
 
@@ -94,10 +94,10 @@ fn a_secret_may_get_another_value() {
 }
 
 /// Sends `value`, and lets the upstream answer the variant with 404.
-fn send_with_rare_status(value: &str) -> impl Fn(&Request, &mut Exchange) {
+fn send_with_rare_status(value: &str) -> impl Fn(&PlannedRequest, &mut Exchange) {
     move |request, exchange| {
         send(value)(request, exchange);
-        if let Answer::Response { status, .. } = &mut exchange.answer
+        if let ClientResponse::Response { status, .. } = &mut exchange.answer
             && request.head.path == VARIANT_PATH
         {
             *status = 404;

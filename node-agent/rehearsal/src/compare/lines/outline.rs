@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use kctl_kong_config::secret::signs::compile;
 use regex::Regex;
 
-use super::tokens::{self, Token};
+use super::tokens::{self, CodeToken};
 use crate::run::SourceFile;
 
 /// A statement goes on across a line break beside one of these.
@@ -58,7 +58,7 @@ struct Scope {
 }
 
 impl Scope {
-    fn advance(&mut self, token: &Token<'_>, outer: &mut Vec<Self>) {
+    fn advance(&mut self, token: &CodeToken<'_>, outer: &mut Vec<Self>) {
         if BLOCK_CLOSERS.contains(&token.text) {
             *self = outer.pop().unwrap_or_default();
         }

@@ -4,7 +4,7 @@ use kctl_package::lua::tokenize;
 
 use super::count;
 
-pub struct Token<'a> {
+pub struct CodeToken<'a> {
     pub text: &'a str,
     /// The line on which it begins, from 1.
     pub line: u32,
@@ -12,12 +12,12 @@ pub struct Token<'a> {
     pub last_line: u32,
 }
 
-pub fn split(source: &str) -> Vec<Token<'_>> {
+pub fn split(source: &str) -> Vec<CodeToken<'_>> {
     let (_, spans) = tokenize(source.as_bytes());
     let tokens = spans.into_iter().filter_map(|span| {
         // Outside of strings, each byte of a character beyond ASCII has a span of its own.
         let text = source.get(span.bytes)?;
-        Some(Token {
+        Some(CodeToken {
             text,
             line: count(span.line),
             last_line: count(span.line + text.matches('\n').count()),

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::outputs::{Channel, Output, Outputs};
+use crate::outputs::{Channel, Outputs, PluginOutput};
 
 #[test]
 fn a_varying_value_hides_neither_its_loss_nor_the_rest_of_the_body() {
@@ -62,7 +62,7 @@ fn a_line_of_the_log_that_comes_with_a_sampled_call_is_ignored() {
     let send = |outputs: &[(Channel, &str)]| {
         let outputs = outputs
             .iter()
-            .map(|(channel, text)| Output::new(*channel, text));
+            .map(|(channel, text)| PluginOutput::new(*channel, text));
         Exchange {
             outputs: Outputs::Recorded(outputs.collect()),
             ..forward(&[], "")
@@ -100,7 +100,7 @@ fn the_error_of_a_timer_is_new_only_if_no_former_request_has_it() {
         answer(200),
         Call {
             is_timer: true,
-            ..error(Phase::Log, &[])
+            ..error(PluginPhase::Log, &[])
         },
     );
     let scene = Scene::of(generated(), answer(200), late.clone());
@@ -114,8 +114,12 @@ fn a_hang_and_a_crash_of_one_request_confirm_each_other() {
         answer: end,
         ..answer(200)
     };
-    let mut scene = Scene::of(generated(), answer(200), ending_as(Answer::TimedOut));
-    scene.new.push(run(0, [ending_as(Answer::Crashed)]));
+    let mut scene = Scene::of(
+        generated(),
+        answer(200),
+        ending_as(ClientResponse::TimedOut),
+    );
+    scene.new.push(run(0, [ending_as(ClientResponse::Crashed)]));
     assert!(scene.stops());
 }
 
@@ -130,7 +134,7 @@ fn any_exchange() -> impl Strategy<Value = Exchange> {
     prop_oneof![
         prop::sample::select(&[200_u16, 302, 401, 403, 429, 500, 503][..]).prop_map(answer),
         any::<String>().prop_map(|message| throw_at(7, &message, &[])),
-        any::<String>().prop_map(|message| throw_at(9, &message, &[Need::Service])),
+        any::<String>().prop_map(|message| throw_at(9, &message, &[MissingPart::Service])),
         any::<String>().prop_map(|text| forward(&[("x-id", text.as_str())], &text)),
     ]
 }
@@ -150,7 +154,7 @@ proptest! {
 
     #[test]
     fn a_new_need_for_the_database_never_stops(former in any_exchange(), mut new in any_exchange()) {
-        new.calls[0].needs.insert(Need::Database);
+        new.calls[0].needs.insert(MissingPart::Database);
         prop_assert!(!Scene::of(generated(), former, new).stops());
     }
 }

@@ -1,12 +1,12 @@
 //! What a change of configurations shows, and what stops it.
 
 use super::*;
-use crate::plan::{Coverage, Holder, InventedCredential, Subject};
-use crate::run::{LoadedPlugin, SourceFile};
+use crate::plan::{ClientKind, Coverage, InventedCredential, RehearsalSubject};
+use crate::run::{ObservedPlugin, SourceFile};
 
-fn change(request: Request, former: Exchange, new: Exchange) -> Scene {
+fn change(request: PlannedRequest, former: Exchange, new: Exchange) -> Scene {
     let mut scene = Scene::of(request, former, new);
-    scene.plan.subject = Subject::Configurations(
+    scene.plan.subject = RehearsalSubject::Configurations(
         json!({"plugins": [{"name": "guard", "config": {"key": "Simsalabim"}}]}),
     );
     scene.plan.coverage.insert(plugin(), Coverage::default());
@@ -17,13 +17,13 @@ fn change_without_effect() -> Scene {
     change(generated(), answer(200), answer(200))
 }
 
-fn with_key() -> Request {
+fn with_key() -> PlannedRequest {
     let credential = InventedCredential {
         plugin: "key-auth".into(),
         inputs: Vec::new(),
-        holder: Holder::Usual,
+        holder: ClientKind::Usual,
     };
-    Request {
+    PlannedRequest {
         credentials: vec![credential],
         ..generated()
     }
@@ -33,7 +33,7 @@ fn throw_in(plugin: &str, message: &str) -> Exchange {
     let call = Call {
         plugin: plugin.into(),
         error: Some(message.into()),
-        ..call(Phase::Log, &[])
+        ..call(PluginPhase::Log, &[])
     };
     append(answer(200), call)
 }
@@ -58,14 +58,14 @@ fn another_status_only_warns() {
 #[test]
 fn a_valid_key_under_its_new_name_is_no_opening() {
     let mut request = with_key();
-    request.credentials[0].holder = Holder::Migrated;
+    request.credentials[0].holder = ClientKind::Migrated;
     let scene = change(request, answer(401), answer(200));
     assert_eq!(scene.summarize(), "note: 401 → 200");
 }
 
 #[test]
 fn a_hang_or_a_crash_stops_unless_it_is_accepted() {
-    for end in [Answer::TimedOut, Answer::Crashed] {
+    for end in [ClientResponse::TimedOut, ClientResponse::Crashed] {
         let mut scene = change(
             generated(),
             answer(200),
@@ -85,7 +85,7 @@ fn a_denied_key_is_one_line_without_assumptions() {
     let scene = change(
         with_key(),
         answer(200),
-        answer_after(&[Need::Consumer], 401),
+        answer_after(&[MissingPart::Consumer], 401),
     )
     .then(variant(), answer(400), answer(401));
     assert_eq!(
@@ -106,13 +106,13 @@ fn a_line_names_ten_of_the_routes_that_change_for_the_same_clients() {
         };
         scene.plan.routes.insert(
             label.clone(),
-            Route {
+            PlannedRoute {
                 label,
-                ..Route::default()
+                ..PlannedRoute::default()
             },
         );
-        let request = Request {
-            origin: Origin::Generated(sample),
+        let request = PlannedRequest {
+            origin: RequestOrigin::Generated(sample),
             ..generated()
         };
         scene = scene.then(request, answer(200), answer(401));
@@ -158,7 +158,7 @@ fn an_error_in_configured_code_stops_and_does_not_quote_the_code() {
 fn a_partial_fix_is_not_refused() {
     let scene = change(
         generated(),
-        throw(&[Need::Database]),
+        throw(&[MissingPart::Database]),
         throw_at(9, "next", &[]),
     );
     assert!(!scene.stops());
@@ -205,7 +205,7 @@ fn the_invented_consumer_excuses_only_an_error_about_its_data() {
         let mut scene = change(
             with_key(),
             answer(200),
-            throw_at(line, message, &[Need::Consumer]),
+            throw_at(line, message, &[MissingPart::Consumer]),
         );
         let file = SourceFile {
             text,
@@ -220,7 +220,7 @@ fn the_invented_consumer_excuses_only_an_error_about_its_data() {
 
 #[test]
 fn an_error_stops_if_every_answer_of_the_upstream_causes_it() {
-    let thrown = throw_in_filter(&[Need::UpstreamAnswer]);
+    let thrown = throw_in_filter(&[MissingPart::UpstreamAnswer]);
     for (after_404, stops) in [(thrown.clone(), true), (relay(404), false)] {
         let scene = change(generated(), answer(200), thrown.clone()).then(
             with_upstream(404),
@@ -234,17 +234,19 @@ fn an_error_stops_if_every_answer_of_the_upstream_causes_it() {
 #[test]
 fn an_error_in_configure_stops_unless_the_rehearsal_has_no_configuration_left() {
     let mut scene = change_without_effect();
-    scene.new[0].background.push(error(Phase::Configure, &[]));
+    scene.new[0]
+        .background
+        .push(error(PluginPhase::Configure, &[]));
     assert!(scene.stops());
-    scene.plan.subject = Subject::Configurations(serde_json::Value::Null);
+    scene.plan.subject = RehearsalSubject::Configurations(serde_json::Value::Null);
     scene.assert_warns_if("guard has no other configuration");
 }
 
 #[test]
 fn a_plugin_that_goes_changes_no_order() {
-    let load = |name: &str| LoadedPlugin {
+    let load = |name: &str| ObservedPlugin {
         name: name.into(),
-        ..LoadedPlugin::default()
+        ..ObservedPlugin::default()
     };
     let mut scene = change_without_effect();
     scene.former[0].plugins = vec![load("guard"), load("key-auth")];
@@ -257,12 +259,12 @@ fn an_error_at_the_start_of_another_plugin_warns_if_it_is_new() {
     let thrown = Call {
         plugin: "audit".into(),
         error: Some("/opt/kong/plugins/audit/handler.lua:3: no guard".into()),
-        ..call(Phase::InitWorker, &[])
+        ..call(PluginPhase::InitWorker, &[])
     };
     let mut scene = change_without_effect();
-    scene.former[0].plugins.push(LoadedPlugin {
+    scene.former[0].plugins.push(ObservedPlugin {
         name: "audit".into(),
-        ..LoadedPlugin::default()
+        ..ObservedPlugin::default()
     });
     scene.new[0].background.push(thrown.clone());
     assert_eq!(

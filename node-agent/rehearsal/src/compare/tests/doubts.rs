@@ -2,22 +2,31 @@
 
 use super::*;
 use crate::plan::InventedCredential;
-use crate::run::{Bypass, LoadedPlugin, SourceFile};
+use crate::run::{Bypass, ObservedPlugin, SourceFile};
 
 const REFUSED: &str = "the service of guard refuses the connection";
 
 #[test]
 fn an_error_names_the_part_that_its_call_used() {
     for (need, assumption) in [
-        (Need::Service, REFUSED),
-        (Need::Network, "guard lacks the network"),
-        (Need::Database, "guard lacks Kong's database"),
-        (Need::Files, "guard lacks the node's files or sockets"),
-        (Need::Variable, "guard lacks a variable of the node's Kong"),
-        (Need::Handshake, "guard lacks a TLS handshake"),
-        (Need::Captures, "guard lacks the captures of the route"),
-        (Need::SharedValue, "rate-limiting does not run"),
-        (Need::Consumer, "a consumer is like the invented one"),
+        (MissingPart::Service, REFUSED),
+        (MissingPart::Network, "guard lacks the network"),
+        (MissingPart::Database, "guard lacks Kong's database"),
+        (
+            MissingPart::Files,
+            "guard lacks the node's files or sockets",
+        ),
+        (
+            MissingPart::Variable,
+            "guard lacks a variable of the node's Kong",
+        ),
+        (MissingPart::Handshake, "guard lacks a TLS handshake"),
+        (
+            MissingPart::Captures,
+            "guard lacks the captures of the route",
+        ),
+        (MissingPart::SharedValue, "rate-limiting does not run"),
+        (MissingPart::Consumer, "a consumer is like the invented one"),
     ] {
         throw_among_inventions(&[need]).assert_warns_if(assumption);
     }
@@ -30,22 +39,22 @@ fn unused_inventions_excuse_no_error() {
 
 #[test]
 fn a_left_out_plugin_that_runs_later_excuses_no_error() {
-    let mut scene = throw_among_inventions(&[Need::SharedValue]);
-    scene.new[0].plugins.push(LoadedPlugin {
+    let mut scene = throw_among_inventions(&[MissingPart::SharedValue]);
+    scene.new[0].plugins.push(ObservedPlugin {
         name: "guard".into(),
         priority: Some(1000),
-        ..LoadedPlugin::default()
+        ..ObservedPlugin::default()
     });
     assert!(scene.stops());
 }
 
-fn throw_among_inventions(needs: &[Need]) -> Scene {
+fn throw_among_inventions(needs: &[MissingPart]) -> Scene {
     let credential = InventedCredential {
-        holder: crate::plan::Holder::Usual,
+        holder: crate::plan::ClientKind::Usual,
         plugin: "key-auth".into(),
         inputs: Vec::new(),
     };
-    let request = Request {
+    let request = PlannedRequest {
         is_https: true,
         credentials: vec![credential],
         ..generated()
@@ -71,14 +80,17 @@ fn an_error_for_one_answer_of_the_upstream_warns() {
     let scene = Scene::unchanged(200).then(
         with_upstream(404),
         relay(404),
-        throw_in_filter(&[Need::UpstreamAnswer]),
+        throw_in_filter(&[MissingPart::UpstreamAnswer]),
     );
     scene.assert_warns_if("the upstream answers 404");
 }
 
 #[test]
 fn an_error_for_every_status_stops_unless_the_plugin_read_more() {
-    for (need, stops) in [(Need::UpstreamStatus, true), (Need::UpstreamAnswer, false)] {
+    for (need, stops) in [
+        (MissingPart::UpstreamStatus, true),
+        (MissingPart::UpstreamAnswer, false),
+    ] {
         let scene = Scene::of(generated(), answer(200), throw_in_filter(&[need]));
         scene.assert_warns_if("the upstream answers 200 with invented JSON");
         let scene = scene.then(with_upstream(404), relay(404), throw_in_filter(&[need]));
@@ -92,7 +104,7 @@ fn a_lack_in_the_background_excuses_errors_and_a_moved_check() {
         let mut scene = Scene::of(generated(), answer(401), new);
         scene.new[0]
             .background
-            .push(error(Phase::InitWorker, &[Need::Database]));
+            .push(error(PluginPhase::InitWorker, &[MissingPart::Database]));
         scene.assert_warns_if("guard lacks Kong's database in the background");
     }
 }
@@ -125,7 +137,7 @@ fn an_earlier_need_excuses_its_own_error_and_a_circuit_breaker_but_no_other_erro
         (answer(503), false),
         (throw_at(2, "typo", &[]), true),
     ] {
-        let scene = Scene::of(generated(), answer(200), throw(&[Need::Service]));
+        let scene = Scene::of(generated(), answer(200), throw(&[MissingPart::Service]));
         assert_eq!(scene.then(variant(), answer(200), later).stops(), stops);
     }
 }
@@ -135,7 +147,7 @@ fn an_error_after_a_cached_failure_warns() {
     let scene = Scene::of(
         generated(),
         answer(200),
-        answer_after(&[Need::Service], 200),
+        answer_after(&[MissingPart::Service], 200),
     )
     .again(answer(200), answer(200))
     .then(variant(), answer(200), throw(&[]));
@@ -149,7 +161,7 @@ fn an_opening_after_a_cached_approval_warns() {
         .then(
             approved.clone(),
             answer(200),
-            answer_after(&[Need::Service], 200),
+            answer_after(&[MissingPart::Service], 200),
         )
         .then(approved, answer(401), answer(200));
     scene.assert_warns_if("the service of guard answers 200");
@@ -175,7 +187,7 @@ fn a_lack_in_the_background_excuses_no_typo() {
         run.sources
             .insert("guard".into(), [("handler.lua".into(), file)].into());
         run.background
-            .push(call(Phase::InitWorker, &[Need::Database]));
+            .push(call(PluginPhase::InitWorker, &[MissingPart::Database]));
         assert_eq!(scene.stops(), stops, "{code}");
     }
 }

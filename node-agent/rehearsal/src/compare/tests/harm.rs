@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn a_change_of_status_has_the_documented_severity() {
-    let varied_probe = Request {
-        origin: Origin::Probe,
+    let varied_probe = PlannedRequest {
+        origin: RequestOrigin::Probe,
         ..variant()
     };
     for (request, former, new, expected) in [
@@ -49,14 +49,18 @@ fn the_expected_status_of_a_probe_holds_for_its_variants() {
 
 #[test]
 fn hangs_crashes_and_errors_after_the_response_stop() {
-    for end in [Answer::TimedOut, Answer::Crashed, Answer::Broken] {
+    for end in [
+        ClientResponse::TimedOut,
+        ClientResponse::Crashed,
+        ClientResponse::Broken,
+    ] {
         let new = Exchange {
             answer: end,
             ..answer(200)
         };
         assert!(Scene::of(generated(), answer(200), new).stops());
     }
-    let new = append(answer(200), error(Phase::Log, &[]));
+    let new = append(answer(200), error(PluginPhase::Log, &[]));
     assert!(Scene::of(generated(), answer(200), new).stops());
 }
 
@@ -68,8 +72,8 @@ fn an_opening_stops_unless_the_service_agreed() {
         (ServiceAnswer::Denies(reply(200)), true),
         (ServiceAnswer::Agrees(reply(200)), false),
     ] {
-        let former = answer_after(&[Need::Service], 401);
-        let new = answer_after(&[Need::Service], 200);
+        let former = answer_after(&[MissingPart::Service], 401);
+        let new = answer_after(&[MissingPart::Service], 200);
         let scene = Scene::unchanged(401).then(with_service(service), former, new);
         assert_eq!(scene.stops(), stops);
     }
@@ -77,18 +81,18 @@ fn an_opening_stops_unless_the_service_agreed() {
 
 #[test]
 fn an_opening_without_asking_stops_unless_the_token_may_be_valid() {
-    let former = answer_after(&[Need::Service], 401);
+    let former = answer_after(&[MissingPart::Service], 401);
     assert!(Scene::of(generated(), former.clone(), answer(200)).stops());
     Scene::of(probe(), former, answer(200)).assert_warns_if("the probe's credentials are invalid");
 }
 
 #[test]
 fn an_empty_lookup_is_a_denial_if_the_former_release_took_it_for_one() {
-    let new = answer_after(&[Need::Database], 200);
+    let new = answer_after(&[MissingPart::Database], 200);
     assert!(
         Scene::of(
             generated(),
-            answer_after(&[Need::Database], 401),
+            answer_after(&[MissingPart::Database], 401),
             new.clone()
         )
         .stops()
@@ -103,7 +107,7 @@ fn a_lost_redirect_to_a_login_stops() {
         body: Vec::new(),
     };
     let former = Exchange {
-        answer: Answer::Response {
+        answer: ClientResponse::Response {
             status: 302,
             message,
         },
@@ -116,13 +120,17 @@ fn a_lost_redirect_to_a_login_stops() {
 fn later_calls_and_timers_excuse_nothing() {
     let timer = Call {
         is_timer: true,
-        ..call(Phase::Access, &[Need::Service])
+        ..call(PluginPhase::Access, &[MissingPart::Service])
     };
     let key_auth = Call {
         plugin: "key-auth".into(),
-        ..call(Phase::Access, &[Need::Database])
+        ..call(PluginPhase::Access, &[MissingPart::Database])
     };
-    for later in [error(Phase::Log, &[Need::Files]), timer, key_auth] {
+    for later in [
+        error(PluginPhase::Log, &[MissingPart::Files]),
+        timer,
+        key_auth,
+    ] {
         for new in [answer(200), throw(&[])] {
             assert!(Scene::of(generated(), answer(401), append(new, later.clone())).stops());
         }
@@ -132,8 +140,8 @@ fn later_calls_and_timers_excuse_nothing() {
 #[test]
 fn a_need_of_the_former_release_excuses_no_error() {
     for former in [
-        answer_after(&[Need::Network], 200),
-        throw_at(3, "no table", &[Need::Database]),
+        answer_after(&[MissingPart::Network], 200),
+        throw_at(3, "no table", &[MissingPart::Database]),
     ] {
         assert!(Scene::of(generated(), former, throw(&[])).stops());
     }
@@ -142,11 +150,11 @@ fn a_need_of_the_former_release_excuses_no_error() {
 #[test]
 fn a_need_that_the_real_gateway_meets_alike_excuses_no_error() {
     for need in [
-        Need::Consumer,
-        Need::Captures,
-        Need::Handshake,
-        Need::SharedValue,
-        Need::UpstreamAnswer,
+        MissingPart::Consumer,
+        MissingPart::Captures,
+        MissingPart::Handshake,
+        MissingPart::SharedValue,
+        MissingPart::UpstreamAnswer,
     ] {
         assert!(
             Scene::of(generated(), answer(200), throw(&[need])).stops(),

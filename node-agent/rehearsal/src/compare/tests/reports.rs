@@ -1,14 +1,14 @@
 //! The lines, gaps and figures of a report.
 
 use super::*;
-use crate::run::{EarlyEnd, LoadedPlugin};
+use crate::run::{EarlyEnd, ObservedPlugin};
 
 #[test]
 fn one_cause_is_one_line_with_its_most_certain_request() {
     let scene = Scene::of(
         generated(),
         answer(200),
-        throw_in_filter(&[Need::UpstreamAnswer]),
+        throw_in_filter(&[MissingPart::UpstreamAnswer]),
     )
     .then(variant(), answer(401), throw_at(7, "bad a", &[]))
     .then(variant(), answer(200), throw_at(7, "bad b", &[]));
@@ -32,7 +32,7 @@ fn only_other_requests_of_the_planner_count_as_repeats() {
 fn the_default_answer_of_the_upstream_comes_first() {
     let throw_late = |line| Exchange {
         upstream: Some(UpstreamRequest::default()),
-        ..throw_at(line, "boom", &[Need::UpstreamAnswer])
+        ..throw_at(line, "boom", &[MissingPart::UpstreamAnswer])
     };
     for other_line in [6, 7] {
         Scene::unchanged(200)
@@ -44,7 +44,7 @@ fn the_default_answer_of_the_upstream_comes_first() {
 
 #[test]
 fn the_smallest_request_stands_for_its_cause() {
-    let large = Request {
+    let large = PlannedRequest {
         body: "x".repeat(100),
         ..variant()
     };
@@ -94,7 +94,7 @@ fn an_echo_of_a_variant_reveals_no_configuration() {
 
 #[test]
 fn a_missing_database_is_a_gap_but_a_stubbed_service_is_not() {
-    for (need, rehearsed) in [(Need::Database, 0), (Need::Service, 3)] {
+    for (need, rehearsed) in [(MissingPart::Database, 0), (MissingPart::Service, 3)] {
         let scene = Scene::of(generated(), throw(&[need]), throw(&[need]));
         assert_eq!(scene.report().rehearsed, rehearsed);
     }
@@ -111,8 +111,8 @@ fn variants_make_no_gaps_and_need_a_route() {
         .then(variant(), unrouted, answer(500))
         .then(
             variant(),
-            throw(&[Need::Database]),
-            throw(&[Need::Database]),
+            throw(&[MissingPart::Database]),
+            throw(&[MissingPart::Database]),
         );
     assert_eq!(scene.summarize(), "");
     assert_eq!(scene.report().rehearsed, 3);
@@ -142,10 +142,10 @@ fn only_the_time_limit_cuts_a_rehearsal_short() {
 
 #[test]
 fn another_order_is_named_but_the_plugins_own_version_is_not() {
-    let load = |name: &str, version: &str| LoadedPlugin {
+    let load = |name: &str, version: &str| ObservedPlugin {
         name: name.into(),
         version: version.into(),
-        ..LoadedPlugin::default()
+        ..ObservedPlugin::default()
     };
     let mut scene = Scene::of(
         generated(),
@@ -161,7 +161,7 @@ fn another_order_is_named_but_the_plugins_own_version_is_not() {
 fn a_request_that_a_crash_keeps_back_is_a_gap_only_if_the_upgrade_goes_on() {
     for first in [generated(), probe()] {
         let crash = Exchange {
-            answer: Answer::Crashed,
+            answer: ClientResponse::Crashed,
             ..answer(200)
         };
         let mut scene = Scene::of(first, answer(200), crash);

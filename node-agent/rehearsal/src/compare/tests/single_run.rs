@@ -18,7 +18,7 @@ fn each_cause_is_listed_once_and_fails_if_it_is_certain() {
         throw(&[]),
         throw(&[]),
         answer(503),
-        throw_at(9, "no rows", &[Need::Database]),
+        throw_at(9, "no rows", &[MissingPart::Database]),
     ] {
         scene = scene.then(variant(), answer(200), exchange);
     }

@@ -6,11 +6,11 @@ use serde_json::Value;
 use super::model::THROW;
 use super::*;
 use crate::compare::compare_change;
-use crate::plan::{Coverage, Plan, Route, Subject};
+use crate::plan::{Coverage, PlannedRoute, RehearsalPlan, RehearsalSubject};
 
-fn plan_change(former: Value, new: Value) -> Plan {
+fn plan_change(former: Value, new: Value) -> RehearsalPlan {
     let mut plan = build_plan(&[former]);
-    plan.subject = Subject::Configurations(build_plan(&[new]).document);
+    plan.subject = RehearsalSubject::Configurations(build_plan(&[new]).document);
     plan.coverage
         .insert(plan.requests[0].plugin.clone(), Coverage::default());
     plan
@@ -52,9 +52,9 @@ fn an_unusual_request_stops_the_change_unless_the_plugin_is_new_on_the_route() {
     };
     for (added, failures) in [("other", 1), ("guard", 0)] {
         let mut plan = plan_change(json!({}), json!({}));
-        let route = Route {
+        let route = PlannedRoute {
             added: [added.to_owned()].into(),
-            ..Route::default()
+            ..PlannedRoute::default()
         };
         plan.routes.insert("r0".into(), route);
         let rehearsal = Rehearsal::of(plan, &[], [pass_all, throw_if_empty]);

@@ -7,22 +7,22 @@ use serde_json::json;
 
 use super::model::{Context, PASS, Rehearsal, build_plan};
 use crate::explore::{MAX_VARIANTS, describe, write_command};
-use crate::plan::{Origin, Request};
-use crate::run::Input;
+use crate::plan::{PlannedRequest, RequestOrigin};
+use crate::run::PluginInput;
 
 /// A part of every secret, which no escaping changes.
 const MARK: &str = "s3cret";
 
 fn read_everything(context: &mut Context<'_>) -> u16 {
     for input in [
-        Input::Method,
-        Input::Path,
-        Input::Headers,
-        Input::Argument("a b".into()),
-        Input::Cookie("sid".into()),
-        Input::BodyField("user.id".into()),
-        Input::Header("content-length".into()),
-        Input::Header("no name".into()),
+        PluginInput::Method,
+        PluginInput::Path,
+        PluginInput::Headers,
+        PluginInput::Argument("a b".into()),
+        PluginInput::Cookie("sid".into()),
+        PluginInput::BodyField("user.id".into()),
+        PluginInput::Header("content-length".into()),
+        PluginInput::Header("no name".into()),
     ] {
         context.read(input);
     }
@@ -37,7 +37,7 @@ fn read_everything(context: &mut Context<'_>) -> u16 {
         return 403;
     }
     context.run_line(3);
-    context.read(Input::UpstreamHeader("etag".into()));
+    context.read(PluginInput::UpstreamHeader("etag".into()));
     PASS
 }
 
@@ -50,8 +50,8 @@ fn rehearse(words: &[String]) -> Rehearsal {
         format!("authorization: Bearer {MARK}"),
         format!("cookie: sid={MARK}"),
     ];
-    let probe = Request {
-        origin: Origin::Probe,
+    let probe = PlannedRequest {
+        origin: RequestOrigin::Probe,
         head: Probe::parse(&format!("/r0?token={MARK}&{MARK}"), "", &headers, 200).unwrap(),
         ..plan.requests[0].clone()
     };
@@ -100,7 +100,7 @@ proptest! {
     #[test]
     fn every_variant_is_valid_http(words in any_words()) {
         let rehearsal = rehearse(&words);
-        for Request { head, .. } in rehearsal.list_variants() {
+        for PlannedRequest { head, .. } in rehearsal.list_variants() {
             prop_assert!(Probe::parse(&head.path, "", &[], 0).is_ok());
             for (name, value) in &head.headers {
                 let line = format!("{name}: {value}");

@@ -9,11 +9,12 @@ use serde_json::{Value, json};
 
 use crate::explore::{Explorer, measure};
 use crate::outputs::Outputs;
-use crate::plan::{Origin, Plan, Request, Sample};
+use crate::plan::{PlannedRequest, RehearsalPlan, RequestOrigin, Sample};
 use crate::run::{
-    Answer, Call, Constant, Exchange, Input, Message, Run, SourceFile, UpstreamRequest,
+    Call, ClientResponse, Constant, Exchange, Message, PluginInput, Run, SourceFile,
+    UpstreamRequest,
 };
-use crate::stubs::{Reply, StubAnswers};
+use crate::stubs::{StubAnswers, StubReply};
 
 const FILE: &str = "handler.lua";
 /// The result of a plugin that lets the request reach the upstream.
@@ -27,9 +28,9 @@ pub const THROW: u16 = 3;
 pub type Plugin = fn(&mut Context<'_>) -> u16;
 
 pub struct Context<'a> {
-    pub request: &'a Request,
+    pub request: &'a PlannedRequest,
     pub config: &'a Value,
-    inputs: Vec<Input>,
+    inputs: Vec<PluginInput>,
     lines: BTreeSet<u32>,
 }
 
@@ -38,42 +39,42 @@ impl<'a> Context<'a> {
         self.lines.insert(line);
     }
 
-    pub fn read(&mut self, input: Input) -> &'a Request {
+    pub fn read(&mut self, input: PluginInput) -> &'a PlannedRequest {
         self.inputs.push(input);
         self.request
     }
 
     pub fn read_header(&mut self, name: &str) -> Option<&'a str> {
-        let headers = &self.read(Input::Header(name.into())).head.headers;
+        let headers = &self.read(PluginInput::Header(name.into())).head.headers;
         let (_, value) = headers.iter().find(|(other, _)| other == name)?;
         Some(value)
     }
 
     /// `None` unless the service answers 200.
-    pub fn call_service(&mut self) -> Option<&'a Reply> {
-        let reply = self.read(Input::Service).stubs.service.reply();
+    pub fn call_service(&mut self) -> Option<&'a StubReply> {
+        let reply = self.read(PluginInput::Service).stubs.service.reply();
         reply.filter(|reply| reply.status == 200)
     }
 
-    pub fn read_field(&mut self, reply: &Reply, name: &str) -> Value {
-        self.read(Input::ServiceField(name.into()));
+    pub fn read_field(&mut self, reply: &StubReply, name: &str) -> Value {
+        self.read(PluginInput::ServiceField(name.into()));
         reply.body.parse::<Value>().unwrap_or_default()[name].clone()
     }
 }
 
 /// Gives each configuration a route, a GET and a POST.
-pub fn build_plan(configs: &[Value]) -> Plan {
-    let mut plan = Plan::default();
+pub fn build_plan(configs: &[Value]) -> RehearsalPlan {
+    let mut plan = RehearsalPlan::default();
     let mut routes = Vec::new();
     let mut entities = Vec::new();
     for (number, config) in configs.iter().enumerate() {
         let id = format!("r{number}");
         routes.push(json!({"id": id, "paths": [format!("/{id}")]}));
         entities.push(json!({"name": "guard", "route": id, "config": config}));
-        let mut get = Request {
+        let mut get = PlannedRequest {
             plugin: PluginName::parse("guard").unwrap(),
             head: Probe::parse(&format!("/{id}"), "localhost", &[], 0).unwrap(),
-            origin: Origin::Generated(Sample {
+            origin: RequestOrigin::Generated(Sample {
                 route_id: id,
                 consumer_id: None,
                 is_spare: false,
@@ -101,14 +102,14 @@ pub fn build_plan(configs: &[Value]) -> Plan {
 }
 
 pub struct Rehearsal {
-    pub plan: Plan,
+    pub plan: RehearsalPlan,
     pub hangs: usize,
     pub runs: [Run; 2],
 }
 
 impl Rehearsal {
     /// Both releases have the `constants` in line 1, which always runs.
-    pub fn of(plan: Plan, constants: &[&str], releases: [Plugin; 2]) -> Self {
+    pub fn of(plan: RehearsalPlan, constants: &[&str], releases: [Plugin; 2]) -> Self {
         let constants = constants.iter().map(|text| Constant {
             text: (*text).to_owned(),
             line: 1,
@@ -127,7 +128,7 @@ impl Rehearsal {
         Self::continuing(run, plan, releases)
     }
 
-    pub fn continuing(run: Run, plan: Plan, releases: [Plugin; 2]) -> Self {
+    pub fn continuing(run: Run, plan: RehearsalPlan, releases: [Plugin; 2]) -> Self {
         let mut this = Self {
             plan,
             hangs: 0,
@@ -162,7 +163,7 @@ impl Rehearsal {
             .map(|run| run.exchanges_of(position)[0].status())
     }
 
-    pub fn list_variants(&self) -> Vec<&Request> {
+    pub fn list_variants(&self) -> Vec<&PlannedRequest> {
         let requests = self.plan.requests.iter();
         requests
             .filter(|request| request.variant.is_some())
@@ -170,7 +171,7 @@ impl Rehearsal {
     }
 
     /// The requests whose status has changed, the smallest first.
-    pub fn list_differing(&self) -> Vec<&Request> {
+    pub fn list_differing(&self) -> Vec<&PlannedRequest> {
         let mut differing = Vec::new();
         for (position, request) in self.plan.requests.iter().enumerate() {
             let [former, new] = self.list_statuses(position);
@@ -183,7 +184,7 @@ impl Rehearsal {
     }
 }
 
-fn serve(document: &Value, request: &Request, release: Plugin) -> Exchange {
+fn serve(document: &Value, request: &PlannedRequest, release: Plugin) -> Exchange {
     let route_id = request
         .sample()
         .map_or("r0", |sample| sample.route_id.as_str());
@@ -208,9 +209,9 @@ fn serve(document: &Value, request: &Request, release: Plugin) -> Exchange {
     };
     Exchange {
         answer: if result == HANG {
-            Answer::TimedOut
+            ClientResponse::TimedOut
         } else {
-            Answer::Response { status, message }
+            ClientResponse::Response { status, message }
         },
         upstream: (result == PASS).then(UpstreamRequest::default),
         route_id: Some(route_id.to_owned()),

@@ -1,14 +1,14 @@
-//! Enters a change of the gateway into the catalog, by giving each configuration its [`Role`].
+//! Enters a change of the gateway into the catalog, by giving each configuration its [`ConfigRole`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::Scope;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
-use kctl_router::entities::{Source, row};
+use kctl_router::entities::{EntitySource, row};
 use serde_json::Value;
 
-use super::{Catalog, Config, Role, Side};
+use super::{ConfigCatalog, ConfigRole, GatewaySide, RehearsedConfig};
 use crate::planner::{bundled, substitutes};
 
 /// Edited configurations, removed plugins and coming releases, in any mix.
@@ -35,8 +35,11 @@ impl GatewayChange {
     }
 }
 
-impl Catalog {
-    pub async fn read_change(source: &dyn Source, change: &GatewayChange) -> Result<Self, Failure> {
+impl ConfigCatalog {
+    pub async fn read_change(
+        source: &dyn EntitySource,
+        change: &GatewayChange,
+    ) -> Result<Self, Failure> {
         let mut catalog = Self::new(change.replaced.iter());
         catalog.scope_names.clone_from(&change.scope_names);
         // Only the scan tells to which plugins the deleted ids belong, so all settings are kept.
@@ -63,20 +66,20 @@ impl Catalog {
         ids.extend(change.written.iter().map(row::id));
         for config in self.by_scope.values_mut().flatten() {
             if ids.contains(config.id.as_str()) || change.removes(&config.plugin) {
-                config.role = Role::Deleted;
+                config.role = ConfigRole::Deleted;
             }
         }
     }
 
     /// Returns the written configurations that Kong will run. The others count as deletions.
-    fn parse_written(&mut self, change: &GatewayChange) -> Vec<Config> {
+    fn parse_written(&mut self, change: &GatewayChange) -> Vec<RehearsedConfig> {
         let mut written = Vec::new();
         for row in &change.written {
             let mut config = self.parse_without_settings(row);
             let former = self.find_former(&config);
             let leaves_http = !config.is_http && former.is_some_and(|former| former.is_http);
             if !row::is_enabled(row) || leaves_http || change.removes(&config.plugin) {
-                self.set_former_role(&config, Role::Deleted);
+                self.set_former_role(&config, ConfigRole::Deleted);
                 continue;
             }
             let mut row = row.clone();
@@ -90,29 +93,30 @@ impl Catalog {
     }
 
     /// `config` comes with the role that it would have without being written.
-    fn write(&mut self, mut config: Config) {
+    fn write(&mut self, mut config: RehearsedConfig) {
         let former = self.find_former(&config);
         // The id of another deleted row may have moved, and must be unique in a document.
-        let kept = former.filter(|former| former.id == config.id || former.role != Role::Deleted);
+        let kept =
+            former.filter(|former| former.id == config.id || former.role != ConfigRole::Deleted);
         if kept.is_some_and(|former| former.settings == config.settings) {
             self.set_former_role(&config, config.role);
             return;
         }
         if self.needs_remote_vault(&config) {
             if kept.is_some() {
-                self.set_former_role(&config, Role::Unchanged);
+                self.set_former_role(&config, ConfigRole::Unchanged);
             }
-            config.role = Role::Withheld;
+            config.role = ConfigRole::Withheld;
         } else {
-            self.set_former_role(&config, Role::Overwritten);
-            config.role = Role::Written;
+            self.set_former_role(&config, ConfigRole::Overwritten);
+            config.role = ConfigRole::Written;
         }
         self.add(config);
     }
 
-    fn set_former_role(&mut self, written: &Config, role: Role) {
+    fn set_former_role(&mut self, written: &RehearsedConfig, role: ConfigRole) {
         for config in self.by_scope.get_mut(&written.scope).into_iter().flatten() {
-            if config.plugin == written.plugin && config.role.is_on(Side::Former) {
+            if config.plugin == written.plugin && config.role.is_on(GatewaySide::Former) {
                 config.role = role;
             }
         }

@@ -9,18 +9,18 @@ use super::VAULT_SCHEME;
 
 /// The gateway before or after the change.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum GatewaySide {
     Former,
     New,
 }
 
-impl Side {
+impl GatewaySide {
     pub const BOTH: [Self; 2] = [Self::Former, Self::New];
 }
 
 /// What the change does to a configuration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum ConfigRole {
     Unchanged,
     /// Its plugin gets another release.
     Upgraded,
@@ -33,12 +33,12 @@ pub enum Role {
     Withheld,
 }
 
-impl Role {
-    pub fn is_on(self, side: Side) -> bool {
+impl ConfigRole {
+    pub fn is_on(self, side: GatewaySide) -> bool {
         match self {
             Self::Unchanged | Self::Upgraded => true,
-            Self::Written => side == Side::New,
-            Self::Overwritten | Self::Deleted => side == Side::Former,
+            Self::Written => side == GatewaySide::New,
+            Self::Overwritten | Self::Deleted => side == GatewaySide::Former,
             Self::Withheld => false,
         }
     }
@@ -50,10 +50,10 @@ impl Role {
 }
 
 /// One plugin configuration.
-pub struct Config {
+pub struct RehearsedConfig {
     pub id: String,
     pub plugin: String,
-    pub role: Role,
+    pub role: ConfigRole,
     pub instance_name: Option<String>,
     /// It names entities by their ids.
     pub scope: Scope,
@@ -64,7 +64,7 @@ pub struct Config {
     pub settings: Option<Arc<str>>,
 }
 
-impl Config {
+impl RehearsedConfig {
     /// Whether the rehearsal runs without this plugin, as it does without loggers and rate limits.
     pub fn is_left_out(&self) -> bool {
         self.settings.is_none()

@@ -2,7 +2,7 @@
 //! gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
 
 use kctl_kong_config::compare::named_id;
-use kctl_router::entities::{Kind, Source, row};
+use kctl_router::entities::{EntityKind, EntitySource, row};
 use serde_json::{Value, json};
 
 use super::auth_plugin::{AuthPlugin, Mechanism};
@@ -25,13 +25,13 @@ pub struct InventedRow {
 }
 
 /// A token for `jwt`, and the credential that Kong needs to accept it.
-pub struct Token {
+pub struct JwtCredential {
     pub text: String,
     pub row: InventedRow,
 }
 
 #[derive(Clone)]
-pub struct Account {
+pub struct ConsumerAccount {
     consumer_id: String,
     /// The username, issuer or client in its credentials.
     pub name: String,
@@ -39,7 +39,7 @@ pub struct Account {
     pub secret: String,
 }
 
-impl Account {
+impl ConsumerAccount {
     pub fn of(consumer_id: &str) -> Self {
         let derive = |purpose: &str| named_id(purpose, consumer_id).replace('-', "");
         Self {
@@ -69,24 +69,28 @@ impl Account {
     }
 
     pub fn write_acl(&self, group: &str) -> InventedRow {
-        self.complete(Kind::Acls.table(), json!({"group": group}))
+        self.complete(EntityKind::Acls.table(), json!({"group": group}))
     }
 
     /// Writes the rows that `auth` looks up.
-    pub fn write_credential(&self, auth: &AuthPlugin, source: &dyn Source) -> Vec<InventedRow> {
+    pub fn write_credential(
+        &self,
+        auth: &AuthPlugin,
+        source: &dyn EntitySource,
+    ) -> Vec<InventedRow> {
         let (kind, row) = match auth.mechanism {
             Mechanism::Oauth2 => return self.write_client_and_token(auth),
-            Mechanism::Key => (Kind::KeyAuths, json!({"key": self.secret})),
+            Mechanism::Key => (EntityKind::KeyAuths, json!({"key": self.secret})),
             Mechanism::Jwt => (
-                Kind::Jwts,
+                EntityKind::Jwts,
                 json!({"key": self.name, "secret": self.secret, "algorithm": "HS256"}),
             ),
             Mechanism::Basic => (
-                Kind::BasicAuths,
+                EntityKind::BasicAuths,
                 json!({"username": self.name, "password": self.write_password(source)}),
             ),
             Mechanism::Hmac => (
-                Kind::HmacAuths,
+                EntityKind::HmacAuths,
                 json!({"username": self.name, "secret": self.secret}),
             ),
         };
@@ -94,7 +98,7 @@ impl Account {
     }
 
     /// A token with a less usual algorithm; `None` if kctl has none that `auth` accepts.
-    pub fn sign_with(&self, algorithm: &str, auth: &AuthPlugin) -> Option<Token> {
+    pub fn sign_with(&self, algorithm: &str, auth: &AuthPlugin) -> Option<JwtCredential> {
         let signer = Self {
             name: format!("{}-{algorithm}", self.name),
             ..self.clone()
@@ -108,12 +112,12 @@ impl Account {
             row["rsa_public_key"] = json!(token.write_pem());
             token.text.to_owned()
         };
-        let row = signer.complete(Kind::Jwts.table(), row);
-        Some(Token { text, row })
+        let row = signer.complete(EntityKind::Jwts.table(), row);
+        Some(JwtCredential { text, row })
     }
 
     /// Kong hashes all passwords of a document or none, so this one follows those of `source`.
-    fn write_password(&self, source: &dyn Source) -> String {
+    fn write_password(&self, source: &dyn EntitySource) -> String {
         if source.has_plain_passwords() {
             return self.secret.clone();
         }

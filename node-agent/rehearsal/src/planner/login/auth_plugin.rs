@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_router::entities::{Kind, Query, stop_if};
-use kctl_router::matching::route::Route;
+use kctl_router::entities::{EntityKind, Query, stop_if};
+use kctl_router::matching::route::MatchableRoute;
 use serde_json::Value;
 
 use super::signed_tokens;
-use crate::planner::catalog::{Config, Side};
+use crate::planner::catalog::{GatewaySide, RehearsedConfig};
 use crate::planner::credentials::guess_kind;
 use crate::planner::lookup::Lookup;
 
@@ -48,13 +48,13 @@ impl Mechanism {
     }
 
     /// `None` if kctl never reads such credentials from the gateway.
-    fn kind(self) -> Option<Kind> {
+    fn kind(self) -> Option<EntityKind> {
         match self {
             Self::Oauth2 => None,
-            Self::Jwt => Some(Kind::Jwts),
-            Self::Key => Some(Kind::KeyAuths),
-            Self::Basic => Some(Kind::BasicAuths),
-            Self::Hmac => Some(Kind::HmacAuths),
+            Self::Jwt => Some(EntityKind::Jwts),
+            Self::Key => Some(EntityKind::KeyAuths),
+            Self::Basic => Some(EntityKind::BasicAuths),
+            Self::Hmac => Some(EntityKind::HmacAuths),
         }
     }
 }
@@ -84,7 +84,7 @@ impl AuthPlugin {
 pub struct AuthFinder<'a> {
     lookup: &'a Lookup<'a>,
     /// The results of [`Self::scan_algorithms`].
-    scanned_tables: BTreeMap<Kind, BTreeSet<String>>,
+    scanned_tables: BTreeMap<EntityKind, BTreeSet<String>>,
 }
 
 impl<'a> AuthFinder<'a> {
@@ -97,7 +97,7 @@ impl<'a> AuthFinder<'a> {
 
     /// Lists at most one auth plugin for each mechanism, the bundled ones first. Beside `jwt`, a
     /// plugin such as `jwt-claims` reads the same token, and Kong would reject a second one.
-    pub async fn find(&mut self, route: &Route, side: Side) -> Vec<AuthPlugin> {
+    pub async fn find(&mut self, route: &MatchableRoute, side: GatewaySide) -> Vec<AuthPlugin> {
         let mut auth_plugins = Vec::new();
         for auth in self.list_candidates(route, side) {
             if auth.is_bundled || self.has_credentials(auth.mechanism).await {
@@ -107,7 +107,7 @@ impl<'a> AuthFinder<'a> {
         auth_plugins
     }
 
-    fn list_candidates(&self, route: &Route, side: Side) -> Vec<AuthPlugin> {
+    fn list_candidates(&self, route: &MatchableRoute, side: GatewaySide) -> Vec<AuthPlugin> {
         let configs = self.lookup.catalog.list_effective(&route.scope(), side);
         let mut auth_plugins: Vec<AuthPlugin> = configs
             .into_iter()
@@ -119,7 +119,7 @@ impl<'a> AuthFinder<'a> {
         auth_plugins
     }
 
-    fn recognize(&self, config: &Config, route: &Route) -> Option<AuthPlugin> {
+    fn recognize(&self, config: &RehearsedConfig, route: &MatchableRoute) -> Option<AuthPlugin> {
         let fields = config.parse_fields();
         let mechanism = Mechanism::guess(&config.plugin, &fields)?;
         let catalog = self.lookup.catalog;
@@ -147,7 +147,7 @@ impl<'a> AuthFinder<'a> {
 
     /// The algorithms of real consumers for `jwt`, except the usual HS256.
     pub async fn list_algorithms(&mut self) -> Vec<&'static str> {
-        let in_use = self.scan_algorithms(Kind::Jwts).await;
+        let in_use = self.scan_algorithms(EntityKind::Jwts).await;
         let with_key_pairs = signed_tokens::list().map(|token| token.algorithm);
         let known = ["HS384", "HS512"].into_iter().chain(with_key_pairs);
         known
@@ -156,14 +156,14 @@ impl<'a> AuthFinder<'a> {
     }
 
     /// The algorithms of the first stored credentials. One without any has an empty text.
-    async fn scan_algorithms(&mut self, kind: Kind) -> &BTreeSet<String> {
+    async fn scan_algorithms(&mut self, kind: EntityKind) -> &BTreeSet<String> {
         if !self.scanned_tables.contains_key(&kind) {
             let mut algorithms = BTreeSet::new();
             let mut count = 0;
             let mut notice = |row: Value| {
                 algorithms.insert(row["algorithm"].as_str().unwrap_or_default().to_owned());
                 count += 1;
-                stop_if(kind != Kind::Jwts || count == MAX_SCANNED_TOKENS)
+                stop_if(kind != EntityKind::Jwts || count == MAX_SCANNED_TOKENS)
             };
             // The agent may lack the right to read credentials. The rehearsal then does without.
             let _may_be_denied = self.lookup.source.scan(Query::All(kind), &mut notice).await;

@@ -1,29 +1,36 @@
 //! Chooses the ACL groups of the invented consumers on one route.
 
 use kctl_router::entities::row;
-use kctl_router::matching::route::Route;
+use kctl_router::matching::route::MatchableRoute;
 use serde_json::Value;
 
-use crate::plan::Holder;
-use crate::planner::catalog::{Catalog, Config};
+use crate::plan::ClientKind;
+use crate::planner::catalog::{ConfigCatalog, RehearsedConfig};
 
 /// Stands for all groups that a configuration does not name.
 const NEUTRAL_GROUP: &str = "kctl-rehearsal";
 /// Whether the former and the new `acl` admit each kind of client.
-const ADMISSIONS: [(Holder, [bool; 2]); 3] = [
-    (Holder::Usual, [true, true]),
-    (Holder::NewlyDenied, [true, false]),
-    (Holder::NewlyAdmitted, [false, true]),
+const ADMISSIONS: [(ClientKind, [bool; 2]); 3] = [
+    (ClientKind::Usual, [true, true]),
+    (ClientKind::NewlyDenied, [true, false]),
+    (ClientKind::NewlyAdmitted, [false, true]),
 ];
 
 /// Returns a group for each kind of client that exists. On a route without `acl`, the only client
 /// has no group, because Kong may lack the table.
-pub fn choose(catalog: &Catalog, route: &Route) -> Vec<(Holder, Option<String>)> {
+pub fn choose(
+    catalog: &ConfigCatalog,
+    route: &MatchableRoute,
+) -> Vec<(ClientKind, Option<String>)> {
     let configs = catalog.find_effective("acl", &route.scope());
     if configs.iter().all(Option::is_none) {
-        return vec![(Holder::Usual, None)];
+        return vec![(ClientKind::Usual, None)];
     }
-    let sides = configs.map(|config| config.map(Config::parse_fields).unwrap_or_default());
+    let sides = configs.map(|config| {
+        config
+            .map(RehearsedConfig::parse_fields)
+            .unwrap_or_default()
+    });
     let mut groups = vec![NEUTRAL_GROUP];
     for fields in &sides {
         groups.extend(row::texts(&fields["allow"]));
@@ -36,7 +43,7 @@ pub fn choose(catalog: &Catalog, route: &Route) -> Vec<(Holder, Option<String>)>
         if let Some(&group) = groups.iter().find(|group| admit(group) == admission) {
             // If no group keeps its access, the denial is the usual case.
             let holder = if chosen.is_empty() {
-                Holder::Usual
+                ClientKind::Usual
             } else {
                 holder
             };

@@ -4,16 +4,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hmac::{Hmac, KeyInit, Mac};
 use kctl_router::entities::row;
-use kctl_router::matching::draft::{Draft, Field};
+use kctl_router::matching::draft::{Draft, RequestField};
 use serde_json::{Value, json};
 use sha2::{Sha256, Sha384, Sha512};
 
 use super::Attempt;
-use super::account::{Account, CREATED_AT};
+use super::account::{CREATED_AT, ConsumerAccount};
 use super::auth_plugin::{AuthPlugin, Mechanism};
-use crate::plan::{Holder, InventedCredential};
+use crate::plan::{ClientKind, InventedCredential};
 use crate::planner::credentials::{DEFAULT_KEY_NAME, read_key_claim};
-use crate::run::Input;
+use crate::run::PluginInput;
 
 const AUTHORIZATION: &str = "authorization";
 /// Both `basic-auth` and `hmac-auth` read either header.
@@ -29,7 +29,7 @@ const MAX_FURTHER_PLACES: usize = 4;
 /// One way to send a credential.
 #[derive(Clone)]
 struct Carrier {
-    input: Input,
+    input: PluginInput,
     value: String,
 }
 
@@ -37,10 +37,10 @@ impl Carrier {
     fn header(name: &str, value: &str) -> Self {
         // OpenResty finds `X_Key` only under `x-key`.
         let name = name.to_lowercase().replace('_', "-");
-        Self::new(Input::Header(name), value)
+        Self::new(PluginInput::Header(name), value)
     }
 
-    fn new(input: Input, value: &str) -> Self {
+    fn new(input: PluginInput, value: &str) -> Self {
         Self {
             input,
             value: value.to_owned(),
@@ -48,15 +48,15 @@ impl Carrier {
     }
 
     /// `None` if the route or another credential needs the field, or if nginx would reject it.
-    fn add_to(self, attempt: &mut Attempt) -> Option<Input> {
+    fn add_to(self, attempt: &mut Attempt) -> Option<PluginInput> {
         let (field, value) = match &self.input {
-            Input::Header(name) => (Field::Header(name.clone()), self.value),
-            Input::Argument(name) => (Field::Query(name.clone()), self.value),
-            Input::Cookie(name) => (
-                Field::Header("cookie".into()),
+            PluginInput::Header(name) => (RequestField::Header(name.clone()), self.value),
+            PluginInput::Argument(name) => (RequestField::Query(name.clone()), self.value),
+            PluginInput::Cookie(name) => (
+                RequestField::Header("cookie".into()),
                 format!("{name}={}", self.value),
             ),
-            Input::BodyField(name) => {
+            PluginInput::BodyField(name) => {
                 let mut body: Value = serde_json::from_str(&attempt.body).ok()?;
                 body[name] = json!(self.value);
                 attempt.body = body.to_string();
@@ -75,7 +75,11 @@ impl Carrier {
 }
 
 /// Adds as many credentials as fit. The auth plugins compete for headers, so their order matters.
-pub fn present_all(auth_plugins: &[AuthPlugin], account: &Account, draft: &Draft) -> Attempt {
+pub fn present_all(
+    auth_plugins: &[AuthPlugin],
+    account: &ConsumerAccount,
+    draft: &Draft,
+) -> Attempt {
     let forwards = present_in_order(auth_plugins.iter(), account, draft);
     let backwards = present_in_order(auth_plugins.iter().rev(), account, draft);
     if backwards.credentials.len() > forwards.credentials.len() {
@@ -87,7 +91,7 @@ pub fn present_all(auth_plugins: &[AuthPlugin], account: &Account, draft: &Draft
 
 fn present_in_order<'a>(
     auth_plugins: impl Iterator<Item = &'a AuthPlugin>,
-    account: &Account,
+    account: &ConsumerAccount,
     draft: &Draft,
 ) -> Attempt {
     let mut attempt = Attempt::without_credentials(draft);
@@ -102,14 +106,14 @@ fn present_in_order<'a>(
 pub fn present_elsewhere(
     auth: &AuthPlugin,
     others: &[&AuthPlugin],
-    account: &Account,
+    account: &ConsumerAccount,
     drafts: &[Draft],
 ) -> Vec<Attempt> {
     let carriers = rank_carriers(auth, account).into_iter();
     carriers
         .skip(1)
         .filter_map(|carrier| present_last(auth, &[carrier], others, account, drafts))
-        .map(|attempt| attempt.held_by(Holder::Elsewhere))
+        .map(|attempt| attempt.held_by(ClientKind::Elsewhere))
         .take(MAX_FURTHER_PLACES)
         .collect()
 }
@@ -118,7 +122,7 @@ pub fn present_elsewhere(
 pub fn present_token(
     auth: &AuthPlugin,
     others: &[&AuthPlugin],
-    account: &Account,
+    account: &ConsumerAccount,
     drafts: &[Draft],
     token: &str,
 ) -> Option<Attempt> {
@@ -131,7 +135,7 @@ fn present_last(
     auth: &AuthPlugin,
     carriers: &[Carrier],
     others: &[&AuthPlugin],
-    account: &Account,
+    account: &ConsumerAccount,
     drafts: &[Draft],
 ) -> Option<Attempt> {
     drafts.iter().find_map(|draft| {
@@ -155,13 +159,13 @@ fn present(auth: &AuthPlugin, carriers: Vec<Carrier>, attempt: &mut Attempt) -> 
     attempt.credentials.push(InventedCredential {
         plugin: auth.plugin.clone(),
         inputs,
-        holder: Holder::Usual,
+        holder: ClientKind::Usual,
     });
     true
 }
 
 /// The ways that the change closes come first, because some clients may use them.
-fn rank_carriers(auth: &AuthPlugin, account: &Account) -> Vec<Carrier> {
+fn rank_carriers(auth: &AuthPlugin, account: &ConsumerAccount) -> Vec<Carrier> {
     let remaining = list_carriers(auth, &auth.new_fields, account);
     let mut carriers = list_carriers(auth, &auth.fields, account);
     carriers.sort_by_key(|carrier| remaining.iter().any(|other| other.input == carrier.input));
@@ -169,7 +173,7 @@ fn rank_carriers(auth: &AuthPlugin, account: &Account) -> Vec<Carrier> {
 }
 
 /// The ways in which `auth` accepts the credential with these fields, the most usual first.
-fn list_carriers(auth: &AuthPlugin, fields: &Value, account: &Account) -> Vec<Carrier> {
+fn list_carriers(auth: &AuthPlugin, fields: &Value, account: &ConsumerAccount) -> Vec<Carrier> {
     match auth.mechanism {
         Mechanism::Key => list_key_carriers(fields, &account.secret),
         Mechanism::Jwt => list_jwt_carriers(fields, &write_jwt(auth, account, "HS256")),
@@ -205,10 +209,10 @@ fn list_key_carriers(fields: &Value, key: &str) -> Vec<Carrier> {
             carriers.push(Carrier::header(name, key));
         }
         if fields["key_in_query"] != false {
-            carriers.push(Carrier::new(Input::Argument(name.into()), key));
+            carriers.push(Carrier::new(PluginInput::Argument(name.into()), key));
         }
         if fields["key_in_body"] == true {
-            carriers.push(Carrier::new(Input::BodyField(name.into()), key));
+            carriers.push(Carrier::new(PluginInput::BodyField(name.into()), key));
         }
     }
     carriers
@@ -220,10 +224,10 @@ fn list_jwt_carriers(fields: &Value, token: &str) -> Vec<Carrier> {
         carriers.push(Carrier::header(name, &format!("Bearer {token}")));
     }
     for name in row::texts(&fields["cookie_names"]) {
-        carriers.push(Carrier::new(Input::Cookie(name.into()), token));
+        carriers.push(Carrier::new(PluginInput::Cookie(name.into()), token));
     }
     for name in list_names(fields, "uri_param_names", "jwt") {
-        carriers.push(Carrier::new(Input::Argument(name.into()), token));
+        carriers.push(Carrier::new(PluginInput::Argument(name.into()), token));
     }
     carriers
 }
@@ -234,7 +238,7 @@ fn list_names<'a>(fields: &'a Value, list: &str, default: &'a str) -> Vec<&'a st
 }
 
 /// `algorithm` is HS256, HS384 or HS512.
-pub fn write_jwt(auth: &AuthPlugin, account: &Account, algorithm: &str) -> String {
+pub fn write_jwt(auth: &AuthPlugin, account: &ConsumerAccount, algorithm: &str) -> String {
     let fields = &auth.fields;
     let mut header = json!({"alg": algorithm, "typ": "JWT", "kid": account.name});
     let mut claims = json!({

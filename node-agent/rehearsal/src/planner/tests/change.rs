@@ -2,21 +2,27 @@ mod bundled;
 mod credentials;
 mod routes;
 
-use kctl_router::entities::Kind;
+use kctl_router::entities::EntityKind;
 
 use super::*;
 
 /// The service `shop` has the routes `a` and `b`; `c` has no service. Ids serve as names.
-fn build_gateway(plugins: &[Value]) -> Store {
-    let mut store = Store::default();
-    store.insert(Kind::Services, json!({"id": "shop"}));
-    store.insert(Kind::Consumers, json!({"id": "ann", "username": "guest"}));
+fn build_gateway(plugins: &[Value]) -> EntityStore {
+    let mut store = EntityStore::default();
+    store.insert(EntityKind::Services, json!({"id": "shop"}));
+    store.insert(
+        EntityKind::Consumers,
+        json!({"id": "ann", "username": "guest"}),
+    );
     for id in ["a", "b"] {
-        store.insert(Kind::Routes, attach(write_route(id), "service", "shop"));
+        store.insert(
+            EntityKind::Routes,
+            attach(write_route(id), "service", "shop"),
+        );
     }
-    store.insert(Kind::Routes, write_route("c"));
+    store.insert(EntityKind::Routes, write_route("c"));
     for plugin in plugins {
-        store.insert(Kind::Plugins, plugin.clone());
+        store.insert(EntityKind::Plugins, plugin.clone());
     }
     store
 }
@@ -40,7 +46,7 @@ fn attach(mut row: Value, kind: &str, id: &str) -> Value {
     row
 }
 
-fn plan_on(source: &impl Source, change: &GatewayChange) -> Plan {
+fn plan_on(source: &impl EntitySource, change: &GatewayChange) -> RehearsalPlan {
     plan_change(source, change).now_or_never().unwrap().unwrap()
 }
 
@@ -51,18 +57,18 @@ fn write_rows(rows: &[Value]) -> GatewayChange {
     }
 }
 
-fn plan_writing(existing: &[Value], written: &[Value]) -> Plan {
+fn plan_writing(existing: &[Value], written: &[Value]) -> RehearsalPlan {
     plan_on(&build_gateway(existing), &write_rows(written))
 }
 
-fn plan_edit(plugin: &str, former: Value, new: Value) -> Plan {
+fn plan_edit(plugin: &str, former: Value, new: Value) -> RehearsalPlan {
     plan_writing(
         &[on_route("a", plugin, former)],
         &[on_route("a", plugin, new)],
     )
 }
 
-fn plan_deletion(existing: &[Value], id: &str) -> Plan {
+fn plan_deletion(existing: &[Value], id: &str) -> RehearsalPlan {
     let change = GatewayChange {
         deleted: [id.to_owned()].into(),
         ..GatewayChange::default()

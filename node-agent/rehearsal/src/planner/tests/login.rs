@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::explore::describe;
-use crate::plan::{Holder, Request};
-use crate::run::Input;
+use crate::plan::{ClientKind, PlannedRequest};
+use crate::run::PluginInput;
 
 fn plugin(name: &str, config: Value) -> Value {
     json!({"name": name, "config": config})
@@ -13,15 +13,15 @@ fn write_file(guards: &[Value]) -> Value {
     json!({"routes": [route("a", guards)], "plugins": [{"name": "mine"}]})
 }
 
-fn list_usual_requests(plan: &Plan) -> impl Iterator<Item = &Request> {
+fn list_usual_requests(plan: &RehearsalPlan) -> impl Iterator<Item = &PlannedRequest> {
     plan.requests.iter().filter(|request| {
         let mut credentials = request.credentials.iter();
-        credentials.all(|credential| credential.holder == Holder::Usual)
+        credentials.all(|credential| credential.holder == ClientKind::Usual)
     })
 }
 
 /// Each usual request as its method and the plugins for which it has credentials.
-fn list_logins(plan: &Plan) -> Vec<String> {
+fn list_logins(plan: &RehearsalPlan) -> Vec<String> {
     let mut logins = Vec::new();
     for request in list_usual_requests(plan) {
         let mut words = vec![request.head.method.as_str()];
@@ -36,7 +36,7 @@ fn list_logins(plan: &Plan) -> Vec<String> {
     logins
 }
 
-fn read_last_header<'a>(plan: &'a Plan, wanted: &str) -> &'a str {
+fn read_last_header<'a>(plan: &'a RehearsalPlan, wanted: &str) -> &'a str {
     let headers = &list_usual_requests(plan).last().unwrap().head.headers;
     &headers.iter().find(|(name, _)| name == wanted).unwrap().1
 }
@@ -63,27 +63,27 @@ fn a_credential_goes_where_its_plugin_looks() {
         (
             "key-auth",
             json!({"key_names": ["X_Key"]}),
-            Input::Header("x-key".into()),
+            PluginInput::Header("x-key".into()),
         ),
         (
             "key-auth",
             json!({"key_in_header": false}),
-            Input::Argument("apikey".into()),
+            PluginInput::Argument("apikey".into()),
         ),
         (
             "jwt",
             json!({"header_names": []}),
-            Input::Argument("jwt".into()),
+            PluginInput::Argument("jwt".into()),
         ),
         (
             "jwt",
             json!({"header_names": {}, "cookie_names": ["t"]}),
-            Input::Cookie("t".into()),
+            PluginInput::Cookie("t".into()),
         ),
         (
             "oauth2",
             json!({"auth_header_name": "token"}),
-            Input::Header("token".into()),
+            PluginInput::Header("token".into()),
         ),
     ];
     for (name, config, input) in cases {

@@ -1,11 +1,11 @@
 use super::*;
 
-fn has_lost_captures(plan: &Plan) -> bool {
+fn has_lost_captures(plan: &RehearsalPlan) -> bool {
     plan.routes.values().any(|route| route.has_lost_captures)
 }
 
 /// Gives each route a distinct configuration, so that both are sampled.
-fn plan_rivals(mut routes: [Value; 2]) -> Plan {
+fn plan_rivals(mut routes: [Value; 2]) -> RehearsalPlan {
     for (number, route) in routes.iter_mut().enumerate() {
         route["plugins"] = json!([mine(json!({"number": number}))]);
     }

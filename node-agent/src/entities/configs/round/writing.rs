@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use futures_util::{StreamExt as _, stream};
-use kctl_kong_config::compare::{Change, Row};
+use kctl_kong_config::compare::{EntityChange, Row};
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::order::Write;
 use kctl_protocol::codes::Code;
@@ -99,7 +99,7 @@ impl ConfigWorker {
     async fn ensure_unchanged(
         &self,
         row: &Row,
-        change: &Change,
+        change: &EntityChange,
         kong: &KongSnapshot,
     ) -> Result<(), Failure> {
         let entity = self.gateway.read_entity(&row.id).await;
@@ -115,7 +115,11 @@ impl ConfigWorker {
 
     /// Writes or deletes one entity, and returns its refusal, if any. An error is transient, and
     /// the caller tries again later.
-    async fn write_entity(&self, write: &Write, change: &Change) -> Result<Refusals, Failure> {
+    async fn write_entity(
+        &self,
+        write: &Write,
+        change: &EntityChange,
+    ) -> Result<Refusals, Failure> {
         let Some(body) = &write.body else {
             self.gateway.delete_entity(&write.id).await?;
             tracing::info!(id = %write.id, "plugin configuration deleted");
@@ -150,7 +154,7 @@ impl ConfigWorker {
 /// Instance names are unique in Kong, so an entity that has one is written alone. Deletions never
 /// share a batch with other writes, because a new entity may take the plugin and scope of a deleted
 /// one.
-fn split_into_batches<'a>(writes: &'a [Write], changes: &[Change]) -> Vec<&'a [Write]> {
+fn split_into_batches<'a>(writes: &'a [Write], changes: &[EntityChange]) -> Vec<&'a [Write]> {
     let is_named = |write: &Write| {
         let change = &changes[write.change];
         change.instance_name.is_some() || change.old_instance_name.is_some()

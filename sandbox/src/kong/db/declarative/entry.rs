@@ -4,8 +4,8 @@
 //! its parent (a route in the `routes` of a service).
 //!
 //! Kong validates a file in up to two passes. The first sees each entity as it is written
-//! ([`Entry::unresolved_form`]). If that fails, the second sees it with the ids of its parent and
-//! its references ([`Entry::resolved_form`]).
+//! ([`DeclarativeEntry::unresolved_form`]). If that fails, the second sees it with the ids of its parent and
+//! its references ([`DeclarativeEntry::resolved_form`]).
 
 use serde_json::{Map, Value, json};
 
@@ -34,7 +34,7 @@ pub type Path = Vec<(&'static str, usize)>;
 
 /// A reference to another entity.
 #[derive(Debug)]
-pub struct Reference {
+pub struct EntityReference {
     pub field: &'static str,
     /// The reference as the file has it: a name, an id, or an object.
     pub raw: Value,
@@ -43,12 +43,12 @@ pub struct Reference {
 }
 
 #[derive(Debug)]
-pub struct Entry {
+pub struct DeclarativeEntry {
     pub kind: &'static str,
     pub path: Path,
     /// The field that refers to the entity around this one, and that entity's id.
     pub parent: Option<(&'static str, String)>,
-    pub references: Vec<Reference>,
+    pub references: Vec<EntityReference>,
     /// Whether Kong silently drops this nested entity, because its schema's Lua code threw.
     pub is_dropped: bool,
     /// The fields without references and nested lists. A reference that is null stays here.
@@ -57,7 +57,7 @@ pub struct Entry {
     pub entity: Value,
 }
 
-impl Entry {
+impl DeclarativeEntry {
     /// Reads an entity. Also returns its lists of nested entities, each with their kind.
     pub fn new(
         kind: &'static str,
@@ -103,7 +103,7 @@ impl Entry {
     /// The entity as Kong validates it first: without its parent, and with unresolved references.
     pub fn unresolved_form(&self) -> Value {
         let mut fields = self.fields.clone();
-        for Reference { field, raw, .. } in &self.references {
+        for EntityReference { field, raw, .. } in &self.references {
             let value = if raw.is_string() {
                 json!({"id": PLACEHOLDER_ID})
             } else {
@@ -121,7 +121,7 @@ impl Entry {
         if let Some((field, id)) = &self.parent {
             fields.entry(*field).or_insert_with(|| json!({"id": id}));
         }
-        for Reference { field, raw, id } in &self.references {
+        for EntityReference { field, raw, id } in &self.references {
             let value = id
                 .as_ref()
                 .map_or_else(|| raw.clone(), |id| json!({"id": id}));
@@ -156,12 +156,12 @@ fn take_nested_lists(kind: &str, fields: &mut Map<String, Value>) -> Vec<(&'stat
 }
 
 /// Moves the references out of `fields`. Their ids are resolved once all entities have been read.
-fn take_references(fields: &mut Map<String, Value>) -> Vec<Reference> {
+fn take_references(fields: &mut Map<String, Value>) -> Vec<EntityReference> {
     let mut references = Vec::new();
     for field in REFERENCES {
         if fields.get(field).is_some_and(|raw| !raw.is_null()) {
             let raw = fields.remove(field).unwrap_or_default();
-            references.push(Reference {
+            references.push(EntityReference {
                 field,
                 raw,
                 id: None,

@@ -1,8 +1,8 @@
 //! Validates all entities of a declarative configuration, with the same errors as Kong.
 //!
-//! 1. [`Tree::new`] collects the entities, including nested ones, and resolves their references.
-//! 2. [`Tree::complete`] applies the schemas, which validate entities and fill in their defaults.
-//! 3. [`Tree::find_conflicts`] finds duplicates and dangling references.
+//! 1. [`EntityTree::new`] collects the entities, including nested ones, and resolves their references.
+//! 2. [`EntityTree::complete`] applies the schemas, which validate entities and fill in their defaults.
+//! 3. [`EntityTree::find_conflicts`] finds duplicates and dangling references.
 //!
 //! Errors form a JSON tree in the shape of the file, with `null` for each valid item of a list:
 //! `{"services": [null, {"host": "required field missing"}]}`. Where Kong's own Lua code would
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::entry::{Entry, Path, Reference};
+use super::entry::{DeclarativeEntry, EntityReference, Path};
 use super::error_tree;
 use super::{CompleteEntityFn, EntityError};
 use crate::kong::db::KINDS;
@@ -28,11 +28,11 @@ type IdIndex = BTreeMap<(&'static str, String), String>;
 
 /// The entities in the order of the file.
 #[derive(Debug)]
-pub struct Tree {
-    entries: Vec<Entry>,
+pub struct EntityTree {
+    entries: Vec<DeclarativeEntry>,
 }
 
-impl Tree {
+impl EntityTree {
     /// Finds the entities of a configuration, gives ids to them and resolves their references.
     pub fn new(root: &Value) -> Self {
         let mut tree = Self {
@@ -75,7 +75,8 @@ impl Tree {
         for (index, item) in list.as_array().into_iter().flatten().enumerate() {
             let mut path = Path::from(parent_path);
             path.push((kind, index));
-            let (entry, nested_lists) = Entry::new(kind, path.clone(), item, parent.clone());
+            let (entry, nested_lists) =
+                DeclarativeEntry::new(kind, path.clone(), item, parent.clone());
             let as_parent = reference_field(kind).map(|field| (field, entry.id().to_owned()));
             self.entries.push(entry);
 
@@ -97,7 +98,7 @@ impl Tree {
         apply_schema: &mut CompleteEntityFn<'_>,
     ) -> Result<Map<String, Value>, String> {
         let mut first_pass_errors =
-            self.validate_and_store(Entry::unresolved_form, apply_schema)?;
+            self.validate_and_store(DeclarativeEntry::unresolved_form, apply_schema)?;
         self.forbid_nested_references(&mut first_pass_errors);
         let needs_second_pass = has_root_errors
             || self.has_non_string_reference()
@@ -106,7 +107,7 @@ impl Tree {
             return Ok(Map::new());
         }
 
-        let mut errors = self.validate_and_store(Entry::resolved_form, apply_schema)?;
+        let mut errors = self.validate_and_store(DeclarativeEntry::resolved_form, apply_schema)?;
         let is_rejected = has_root_errors || !error_tree::is_empty(&errors);
         if is_rejected {
             // A forbidden reference alone does not make Kong reject a file. But if there are other
@@ -118,7 +119,7 @@ impl Tree {
     }
 
     /// All entities except the nested ones whose schema threw, which Kong silently drops.
-    fn kept_entries(&self) -> impl Iterator<Item = &Entry> {
+    fn kept_entries(&self) -> impl Iterator<Item = &DeclarativeEntry> {
         self.entries.iter().filter(|entry| !entry.is_dropped)
     }
 
@@ -143,7 +144,7 @@ impl Tree {
     /// defaults, and returns the errors of the others.
     fn validate_and_store(
         &mut self,
-        form: fn(&Entry) -> Value,
+        form: fn(&DeclarativeEntry) -> Value,
         apply_schema: &mut CompleteEntityFn<'_>,
     ) -> Result<Value, String> {
         let mut errors = Value::Object(Map::new());
@@ -188,7 +189,7 @@ impl Tree {
     /// The complete entities by kind and id.
     pub fn entities(self) -> BTreeMap<String, BTreeMap<String, Value>> {
         let mut tables: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
-        for Entry { kind, entity, .. } in self.entries {
+        for DeclarativeEntry { kind, entity, .. } in self.entries {
             if let Some(id) = entity["id"].as_str().map(str::to_owned) {
                 tables
                     .entry(kind.to_owned())
@@ -201,7 +202,7 @@ impl Tree {
 }
 
 /// Resolves a reference such as `service: billing` or `service: {id: …}`.
-fn find_target_id<'a>(reference: &Reference, ids_by_key: &'a IdIndex) -> Option<&'a String> {
+fn find_target_id<'a>(reference: &EntityReference, ids_by_key: &'a IdIndex) -> Option<&'a String> {
     if let Some(name_or_id) = reference.raw.as_str() {
         return ids_by_key.get(&(reference.field, name_or_id.to_owned()));
     }

@@ -4,7 +4,7 @@ use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::Value;
 
 use super::HostModule;
-use crate::kong::lua::host_state::Host;
+use crate::kong::lua::host_state::LuaHost;
 use crate::kong::lua::json;
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
@@ -16,7 +16,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
 /// Returns the entity whose id or name is `key`.
 fn select_by_key(
     lua: &Lua,
-    host: &Host,
+    host: &LuaHost,
     (kind, key): (String, Option<String>),
 ) -> Result<Option<LuaValue>> {
     let data = host.store.read().map_err(mlua::Error::external)?;
@@ -27,7 +27,7 @@ fn select_by_key(
 /// Returns the first entity whose `field` has this value.
 fn find_by_field(
     lua: &Lua,
-    host: &Host,
+    host: &LuaHost,
     (kind, field, value): (String, String, String),
 ) -> Result<Option<LuaValue>> {
     let data = host.store.read().map_err(mlua::Error::external)?;
@@ -35,7 +35,7 @@ fn find_by_field(
     entity.map(|entity| json::to_lua(lua, entity)).transpose()
 }
 
-fn list(lua: &Lua, host: &Host, kind: String) -> Result<LuaValue> {
+fn list(lua: &Lua, host: &LuaHost, kind: String) -> Result<LuaValue> {
     let data = host.store.read().map_err(mlua::Error::external)?;
     let rows: Vec<Value> = data.all(&kind).cloned().collect();
     json::to_lua(lua, &Value::Array(rows))

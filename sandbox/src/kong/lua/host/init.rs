@@ -1,17 +1,17 @@
 //! The Rust functions that the stand-in's Lua code calls during `Kong.init` and
 //! `kong config parse`.
 //!
-//! The stand-in is kctl's imitation of Kong. [`Host`] is the Rust state behind one Lua VM.
+//! The stand-in is kctl's imitation of Kong. [`LuaHost`] is the Rust state behind one Lua VM.
 
 use mlua::{Lua, Result, Value as LuaValue};
 use serde_json::{Value, json};
 
 use super::HostModule;
-use crate::kong::db::migrations::State;
+use crate::kong::db::migrations::MigrationState;
 use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
 use crate::kong::log;
 use crate::kong::lua::dao::{Refusal, complete};
-use crate::kong::lua::host_state::Host;
+use crate::kong::lua::host_state::LuaHost;
 use crate::kong::lua::json;
 
 /// Lua's convention for a result: `true`, or `nil` and a message.
@@ -41,7 +41,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     module.define("parse_file", |lua, host, ()| Ok(parse_file(lua, host)))
 }
 
-fn configuration(lua: &Lua, host: &Host) -> Result<LuaValue> {
+fn configuration(lua: &Lua, host: &LuaHost) -> Result<LuaValue> {
     let conf = json!({
         "kong": host.conf_json,
         "database": host.conf.text("database"),
@@ -51,23 +51,23 @@ fn configuration(lua: &Lua, host: &Host) -> Result<LuaValue> {
     json::to_lua(lua, &conf)
 }
 
-fn connect_database(host: &Host) -> LuaStatus {
+fn connect_database(host: &LuaHost) -> LuaStatus {
     if host.store.is_database() && !host.store.is_reachable() {
         return lua_failure(UNREACHABLE.to_owned());
     }
     LUA_OK
 }
 
-fn has_new_migrations(host: &Host) -> Result<bool> {
+fn has_new_migrations(host: &LuaHost) -> Result<bool> {
     if !host.store.is_database() {
         return Ok(false);
     }
-    let state = State::of(&host.conf, &host.store).map_err(mlua::Error::runtime)?;
+    let state = MigrationState::of(&host.conf, &host.store).map_err(mlua::Error::runtime)?;
     Ok(!state.new.is_empty())
 }
 
 /// Checks that every plugin with a row in the datastore is enabled.
-fn check_plugins_in_use(host: &Host) -> Result<LuaStatus> {
+fn check_plugins_in_use(host: &LuaHost) -> Result<LuaStatus> {
     let data = host.store.read().map_err(mlua::Error::external)?;
     match data.in_use_but_not_enabled(&host.conf.loaded_plugins()) {
         Some(error) => Ok(lua_failure(error)),
@@ -76,7 +76,7 @@ fn check_plugins_in_use(host: &Host) -> Result<LuaStatus> {
 }
 
 /// Logs the token for request debugging, as Kong does at the end of a successful init.
-fn announce_debug_token(host: &Host) {
+fn announce_debug_token(host: &LuaHost) {
     let token = host
         .conf
         .get("request_debug_token")
@@ -92,7 +92,7 @@ fn announce_debug_token(host: &Host) {
 }
 
 /// Validates the file of `kong config parse`.
-fn parse_file(lua: &Lua, host: &Host) -> ParseStatus {
+fn parse_file(lua: &Lua, host: &LuaHost) -> ParseStatus {
     let Some(path) = &host.parse_file else {
         return PARSE_OK;
     };
@@ -107,7 +107,7 @@ fn parse_file(lua: &Lua, host: &Host) -> ParseStatus {
 }
 
 /// Reads the node's declarative configuration. The master stores it once init has succeeded.
-fn load_declarative(lua: &Lua, host: &Host) -> ParseStatus {
+fn load_declarative(lua: &Lua, host: &LuaHost) -> ParseStatus {
     match read_declarative(lua, host) {
         Ok(data) => {
             *host.parsed_declarative.borrow_mut() = data;
@@ -126,7 +126,10 @@ fn parse_failure(error: ParseError) -> ParseStatus {
 }
 
 /// The configuration of a node without a database, when its settings name one.
-fn read_declarative(lua: &Lua, host: &Host) -> std::result::Result<Option<Data>, Box<ParseError>> {
+fn read_declarative(
+    lua: &Lua,
+    host: &LuaHost,
+) -> std::result::Result<Option<Data>, Box<ParseError>> {
     let (name, text) = if let Some(path) = host.conf.get("declarative_config") {
         let text = std::fs::read_to_string(path).map_err(|_| {
             ParseError::plain(format!("{path}:\n{path}: No such file or directory"))

@@ -11,7 +11,7 @@ use mlua::{Function, Lua, Result, Table, Value as LuaValue, Variadic};
 
 use super::{HostModule, now};
 use crate::kong::lua::coroutine::{CoroutineStop, drive};
-use crate::kong::lua::host_state::Phase;
+use crate::kong::lua::host_state::VmPhase;
 use crate::kong::{directives, log};
 
 /// Limits for the seconds that Lua passes, so that they fit a `Duration`.
@@ -23,7 +23,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
     register_identity(module)?;
 
     // The command line has neither an error log nor nginx's shared dictionaries.
-    let is_cli = module.host.phase.get() == Phase::Cli;
+    let is_cli = module.host.phase.get() == VmPhase::Cli;
     module.define("log", move |_, _, (level, message): (String, String)| {
         if !is_cli {
             log::write(&level, &message);
@@ -59,7 +59,7 @@ fn register_clock(module: &HostModule<'_>) -> Result<()> {
         "timer",
         |lua, host, (delay, repeat, callback): (f64, bool, Function)| {
             // Only workers have an event loop.
-            if host.phase.get() == Phase::Worker {
+            if host.phase.get() == VmPhase::Worker {
                 let delay = Duration::from_secs_f64(delay.clamp(0.0, MAX_TIMER_SECS));
                 start_timer(lua.clone(), delay, repeat, callback);
             }
@@ -82,9 +82,9 @@ fn register_identity(module: &HostModule<'_>) -> Result<()> {
     module.define("phase", |_, host, ()| {
         Ok(match host.phase.get() {
             // Kong's command line runs inside an nginx timer.
-            Phase::Cli => "timer",
-            Phase::Init => "init",
-            Phase::Worker => "init_worker",
+            VmPhase::Cli => "timer",
+            VmPhase::Init => "init",
+            VmPhase::Worker => "init_worker",
         })
     })
 }

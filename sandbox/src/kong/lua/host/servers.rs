@@ -4,7 +4,7 @@
 use mlua::{Lua, Result, Value as LuaValue};
 
 use super::HostModule;
-use crate::kong::lua::host_state::{Host, Phase};
+use crate::kong::lua::host_state::{LuaHost, VmPhase};
 use crate::kong::lua::json;
 use crate::kong::{log, plugin_servers, version};
 
@@ -16,11 +16,11 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
 /// Returns the description of `plugin`, or `nil` if no server has it.
 fn find_external_plugin(
     lua: &Lua,
-    host: &Host,
+    host: &LuaHost,
     plugin: String,
 ) -> Result<(LuaValue, Option<String>)> {
     let servers = plugin_servers::configured_servers(&host.conf);
-    if host.phase.get() != Phase::Cli {
+    if host.phase.get() != VmPhase::Cli {
         log::write(
             "notice",
             "[kong] process.lua:90 [pluginserver] loading external plugins info",
@@ -48,7 +48,7 @@ fn find_external_plugin(
 /// Passes a request to a server. Returns the status if the plugin ends the request.
 fn call_plugin_server(
     lua: &Lua,
-    _: &Host,
+    _: &LuaHost,
     (socket, request): (String, LuaValue),
 ) -> Result<(Option<u16>, Option<String>)> {
     let request = json::from_lua(lua, &request)?;

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::HostModule;
 use crate::kong::encoding;
-use crate::kong::lua::host_state::Host;
+use crate::kong::lua::host_state::LuaHost;
 use crate::kong::lua::json;
 
 pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
@@ -36,7 +36,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
 /// Returns the captures of the first match, and its first and last position, counted from 1.
 fn find_match(
     lua: &Lua,
-    host: &Host,
+    host: &LuaHost,
     (subject, pattern, options): (String, String, String),
 ) -> Result<(LuaValue, LuaValue, LuaValue)> {
     let regex = compile(host, &pattern, &options)?;
@@ -61,7 +61,7 @@ fn lua_integer(number: usize) -> LuaValue {
 /// Replaces the first match, or all of them. Returns the new text and the number of replacements.
 fn substitute(
     lua: &Lua,
-    host: &Host,
+    host: &LuaHost,
     (subject, pattern, replace, options, all): (String, String, LuaValue, String, bool),
 ) -> Result<(String, i32)> {
     let regex = compile(host, &pattern, &options)?;
@@ -85,7 +85,7 @@ fn substitute(
 }
 
 /// Compiles a pattern with the option letters of `ngx.re`, or takes it from the cache.
-fn compile(host: &Host, pattern: &str, options: &str) -> Result<Regex> {
+fn compile(host: &LuaHost, pattern: &str, options: &str) -> Result<Regex> {
     let key = format!("{options}/{pattern}");
     if let Some(regex) = host.regexes.borrow().get(&key) {
         return Ok(regex.clone());

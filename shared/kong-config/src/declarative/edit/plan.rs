@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 use crate::declarative::DeclarativeError;
 use crate::declarative::document::{Document, Form, Layout, Path};
-use crate::declarative::entities::{Entities, Entity};
+use crate::declarative::entities::{DeclaredEntities, DeclaredEntity};
 use crate::declarative::splice::{Patch, RowChange, Side};
 
 /// The changes of each `plugins` list, by the path of the entity that has the list.
@@ -28,7 +28,7 @@ pub(in crate::declarative) struct Plan {
 
 impl Plan {
     /// Adds a row to the plugins of the entity at the position `nested_in`, or to the top level.
-    pub fn add(&mut self, entities: &Entities, nested_in: Option<usize>, row: Value) {
+    pub fn add(&mut self, entities: &DeclaredEntities, nested_in: Option<usize>, row: Value) {
         let path = match nested_in {
             Some(position) => entities.all[position].path.clone(),
             None => Path::new(),
@@ -37,7 +37,7 @@ impl Plan {
     }
 
     /// An unchanged row is not rewritten, so it keeps its formatting and comments.
-    pub fn replace_if_changed(&mut self, old_row: &Entity, new_row: Value) {
+    pub fn replace_if_changed(&mut self, old_row: &DeclaredEntity, new_row: Value) {
         if new_row.as_object() != Some(old_row.fields) {
             self.change_row(&old_row.path, RowChange::Replace(new_row));
         }

@@ -9,9 +9,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::Value;
 
-use crate::compare::{Action, Change, Comparison, TAG, has_tag};
+use crate::compare::{Action, ConfigComparison, EntityChange, TAG, has_tag};
 use crate::defaults::list_defaults;
-use crate::entry::Entry;
+use crate::entry::ConfigEntry;
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot, Listing, Question};
 use crate::secret::contains_mask;
@@ -27,8 +27,8 @@ impl Question {
     /// chose for it, and Kong's values in place of masks.
     pub(super) fn build_set(
         &self,
-        entries: &[&Entry],
-        comparison: &Comparison,
+        entries: &[&ConfigEntry],
+        comparison: &ConfigComparison,
         live: &LiveConfigs<'_>,
     ) -> ConfigSet {
         let new_bodies: HashMap<&str, &PackedJson> = comparison
@@ -45,7 +45,7 @@ impl Question {
         set.record_changes(&comparison.changes, live);
 
         for (position, entry) in entries.iter().enumerate() {
-            let mut entry = Entry::clone(entry);
+            let mut entry = ConfigEntry::clone(entry);
             // The comparison chose no id for an entry with a problem, which is stored unchanged.
             let Some(id) = comparison.ids.get(&position) else {
                 set.entries.push(entry);
@@ -84,7 +84,7 @@ impl Question {
 
 impl ConfigSet {
     /// Records `changes` as the edits of this revision, and the defaults that they rely on.
-    pub(super) fn record_edits(&mut self, changes: &[Change], live: &LiveConfigs<'_>) {
+    pub(super) fn record_edits(&mut self, changes: &[EntityChange], live: &LiveConfigs<'_>) {
         let entries = self.index_by_id();
         let mut edits: Vec<_> = changes
             .iter()
@@ -122,7 +122,7 @@ impl ConfigSet {
     }
 
     /// Records which entities have to be written, created and deleted.
-    fn record_changes(&mut self, changes: &[Change], live: &LiveConfigs<'_>) {
+    fn record_changes(&mut self, changes: &[EntityChange], live: &LiveConfigs<'_>) {
         for change in changes {
             let id = &change.id;
             let live_fields = live.by_id(id).map(|row| &row.fields);
@@ -139,7 +139,7 @@ impl ConfigSet {
         }
     }
 
-    fn record_deletions(&mut self, changes: &[Change]) {
+    fn record_deletions(&mut self, changes: &[EntityChange]) {
         let mut deletions = changes
             .iter()
             .filter(|change| change.action == Action::Delete)
@@ -189,7 +189,7 @@ impl ConfigSet {
 }
 
 /// Replaces a configuration that contains masks by the one in `body`.
-fn unmask_config(entry: &mut Entry, body: &PackedJson) {
+fn unmask_config(entry: &mut ConfigEntry, body: &PackedJson) {
     if contains_mask(&entry.config.to_value())
         && let Some(Value::Object(config)) = body.unpack().remove("config")
     {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::Entry;
-use crate::compare::{Action, Change};
-use crate::edit::Settings;
+use crate::ConfigEntry;
+use crate::compare::{Action, EntityChange};
+use crate::edit::ConfigSettings;
 use crate::exchange::ConfigSet;
 use crate::exchange::pending::LiveConfigs;
 use crate::review::overlap;
 
-/// Fills in [`Change::overwrites`]. `stored` and `new` are kctl's configurations before and after the
-/// `changes`. Returns the plugins for [`crate::exchange::Answer::meets_drift`].
+/// Fills in [`EntityChange::overwrites`]. `stored` and `new` are kctl's configurations before and after the
+/// `changes`. Returns the plugins for [`crate::exchange::ConfigAnswer::meets_drift`].
 pub(super) fn mark(
-    changes: &mut [Change],
+    changes: &mut [EntityChange],
     stored: &ConfigSet,
     new: &ConfigSet,
     live: &LiveConfigs<'_>,
@@ -41,7 +41,7 @@ pub(super) fn mark(
     drifted_plugins
 }
 
-fn list_overwritten(change: &Change, drift: &[String]) -> Vec<String> {
+fn list_overwritten(change: &EntityChange, drift: &[String]) -> Vec<String> {
     if change.action != Action::Update {
         return vec![String::new()];
     }
@@ -55,15 +55,15 @@ fn list_overwritten(change: &Change, drift: &[String]) -> Vec<String> {
 /// The paths in which Kong's entity differs from kctl's `entry`. The empty path is the whole entity.
 fn list_drift(
     id: &str,
-    entry: Option<&Entry>,
+    entry: Option<&ConfigEntry>,
     stored: &ConfigSet,
     live: &LiveConfigs<'_>,
 ) -> Vec<String> {
     match (entry, live.by_id(id)) {
         (Some(entry), Some(row)) => {
             let schema = live.schema(&entry.name);
-            Settings::of(entry, schema)
-                .list_differences(&Settings::of_entity(&row.fields.unpack(), schema))
+            ConfigSettings::of(entry, schema)
+                .list_differences(&ConfigSettings::of_entity(&row.fields.unpack(), schema))
                 .iter()
                 .map(|path| path.join("."))
                 .collect()

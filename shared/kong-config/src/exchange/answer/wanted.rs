@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::codes::Code;
 
-use crate::Entry;
+use crate::ConfigEntry;
 use crate::check::check;
 use crate::compare::{Action, TAG};
-use crate::edit::{ConfigEdit, Conflict, Settings, force, replay};
+use crate::edit::{ConfigEdit, ConfigSettings, Conflict, force, replay};
 use crate::exchange::pending::{LiveConfigs, group_by_id};
 use crate::exchange::{Question, Revert};
 use crate::patch::Patch;
@@ -20,7 +20,7 @@ use crate::schema::Schema;
 #[derive(Default)]
 pub(super) struct Expansion {
     /// kctl's versions, by the position of Kong's version in the request.
-    pub stored_versions: BTreeMap<usize, Entry>,
+    pub stored_versions: BTreeMap<usize, ConfigEntry>,
     pub problems: Vec<EntryProblem>,
     pub conflicts: Vec<Conflict>,
 }
@@ -61,7 +61,7 @@ impl Question {
             (Some(row), Some(stored)) if patch.restores => {
                 // Another tool may have created the configuration anew, under an id of its own.
                 self.request.adopt = true;
-                Some(Entry {
+                Some(ConfigEntry {
                     id: Some(row.id.clone()),
                     ..stored.clone()
                 })
@@ -167,11 +167,16 @@ impl Question {
 }
 
 /// Whether no other tool has changed the configuration that Kong has at `present`.
-fn is_as_stored(present: Option<&Entry>, stored: Option<&Entry>, schema: Option<&Schema>) -> bool {
+fn is_as_stored(
+    present: Option<&ConfigEntry>,
+    stored: Option<&ConfigEntry>,
+    schema: Option<&Schema>,
+) -> bool {
     let (Some(present), Some(stored)) = (present, stored) else {
         return present.is_none() && stored.is_none();
     };
-    let drift = Settings::of(stored, schema).list_differences(&Settings::of(present, schema));
+    let drift =
+        ConfigSettings::of(stored, schema).list_differences(&ConfigSettings::of(present, schema));
     drift.is_empty() && present.tags.contains(TAG)
 }
 

@@ -9,7 +9,7 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Architecture;
 
 use crate::error::quote_name;
-use crate::format::Format;
+use crate::format::ExecutableFormat;
 use crate::go::file_name::stem;
 use crate::go::source::GoFiles;
 
@@ -35,7 +35,7 @@ impl GoFiles {
 
     fn explain_build_for_other_system(&self) -> Option<Fault> {
         for (file, bytes) in &self.files {
-            if let Some(Format::Other(system)) = Format::of(bytes) {
+            if let Some(ExecutableFormat::Other(system)) = ExecutableFormat::of(bytes) {
                 let message = format!("{} is built for {system}", quote_name(file));
                 let hint = build_hint(stem(file));
                 return Some(Fault::new(Code::ARCHITECTURE_MISSING, message).hint(hint));

@@ -2,11 +2,11 @@
 //!
 //! `start` is the index of an expression's first token. Each `read_…` method appends nodes to the
 //! program and returns the id of the expression's node. kctl follows only strings, tables and
-//! functions, so a sum or a comparison is just [`Kind::Other`].
+//! functions, so a sum or a comparison is just [`SyntaxKind::Other`].
 
 use super::{END_OF_FILE, Parser, Syntax};
-use crate::lua::program::{Access, Form, Kind, NodeId, Variable};
-use crate::lua::tokens::Token;
+use crate::lua::program::{Form, NameUse, NodeId, SyntaxKind, Variable};
+use crate::lua::tokens::LuaToken;
 
 const COMPARISONS: [&str; 6] = ["<", "<=", ">", ">=", "==", "~="];
 const ARITHMETIC: [&str; 6] = ["+", "-", "*", "/", "%", "^"];
@@ -20,7 +20,7 @@ impl<'a> Parser<'a, '_> {
         match self.descend(Self::read_or) {
             Some(expression) => expression,
             // The code is nested too deeply, so nothing was read.
-            None => self.add(Kind::Unknown),
+            None => self.add(SyntaxKind::Unknown),
         }
     }
 
@@ -29,7 +29,7 @@ impl<'a> Parser<'a, '_> {
         let mut left = self.read_and();
         while self.accept("or") {
             let right = self.read_and();
-            left = self.add_from(start, Kind::Either(left, right));
+            left = self.add_from(start, SyntaxKind::Either(left, right));
         }
         left
     }
@@ -39,7 +39,7 @@ impl<'a> Parser<'a, '_> {
         let mut left = self.read_comparison();
         while self.accept("and") {
             let right = self.read_comparison();
-            left = self.add_from(start, Kind::Both(left, right));
+            left = self.add_from(start, SyntaxKind::Both(left, right));
         }
         left
     }
@@ -53,7 +53,7 @@ impl<'a> Parser<'a, '_> {
         let parts = self.read_list("..", Self::read_arithmetic);
         match parts[..] {
             [only] => only,
-            _ => self.add_from(start, Kind::Concat(parts)),
+            _ => self.add_from(start, SyntaxKind::Concat(parts)),
         }
     }
 
@@ -72,7 +72,7 @@ impl<'a> Parser<'a, '_> {
         while operators.contains(&self.peek(0)) {
             self.advance();
             read_operand(self);
-            value = self.add_from(start, Kind::Other);
+            value = self.add_from(start, SyntaxKind::Other);
         }
         value
     }
@@ -85,7 +85,7 @@ impl<'a> Parser<'a, '_> {
         let has_prefix = self.at > start;
         let operand = self.read_operand();
         if has_prefix {
-            self.add_from(start, Kind::Other)
+            self.add_from(start, SyntaxKind::Other)
         } else {
             operand
         }
@@ -94,10 +94,12 @@ impl<'a> Parser<'a, '_> {
     fn read_operand(&mut self) -> NodeId {
         let start = self.at;
         match (self.peek(0), self.peek_token()) {
-            ("nil", _) => self.read_token_as(Kind::Nil),
-            ("...", _) => self.read_token_as(Kind::Varargs),
-            ("true" | "false", _) | (_, Some(Token::Other)) => self.read_token_as(Kind::Other),
-            (_, Some(Token::Text(text))) => self.read_token_as(Kind::Text(text.clone())),
+            ("nil", _) => self.read_token_as(SyntaxKind::Nil),
+            ("...", _) => self.read_token_as(SyntaxKind::Varargs),
+            ("true" | "false", _) | (_, Some(LuaToken::Other)) => {
+                self.read_token_as(SyntaxKind::Other)
+            }
+            (_, Some(LuaToken::Text(text))) => self.read_token_as(SyntaxKind::Text(text.clone())),
             ("function", _) => {
                 self.advance();
                 self.read_function(start, None)
@@ -109,12 +111,12 @@ impl<'a> Parser<'a, '_> {
             _ => {
                 // No operand begins here. Note the syntax error, and go on with a placeholder.
                 self.syntax = Syntax::Guessed;
-                self.add(Kind::Unknown)
+                self.add(SyntaxKind::Unknown)
             }
         }
     }
 
-    fn read_token_as(&mut self, kind: Kind<'a>) -> NodeId {
+    fn read_token_as(&mut self, kind: SyntaxKind<'a>) -> NodeId {
         self.advance();
         self.add(kind)
     }
@@ -125,8 +127,8 @@ impl<'a> Parser<'a, '_> {
         let variable = self.variables.resolve(name);
         let assignment = self.variables.last_assignment(variable);
         self.add(match variable {
-            Variable::Local(local) => Kind::LocalUse { local, assignment },
-            Variable::Global(name) => Kind::Global {
+            Variable::Local(local) => SyntaxKind::LocalUse { local, assignment },
+            Variable::Global(name) => SyntaxKind::Global {
                 name,
                 // The last declaration tells which locals are in scope here.
                 scope: self.variables.last_local(),
@@ -137,21 +139,21 @@ impl<'a> Parser<'a, '_> {
     }
 
     /// Tells from the two tokens on each side how the code uses the name that was just read.
-    fn classify_read(&self, name: &str) -> Access {
+    fn classify_read(&self, name: &str) -> NameUse {
         // `peek(-1)` is the name itself.
         let before = [self.peek(-3), self.peek(-2)];
         let after = [self.peek(0), self.peek(1)];
         match (before, after) {
             // `type(x)` and `x = x or …` expect that there may be no value.
-            (["type", "("], [")", _]) => Access::Probe,
-            ([target, "="], ["or", _]) if target == name => Access::Probe,
+            (["type", "("], [")", _]) => NameUse::Probe,
+            ([target, "="], ["or", _]) if target == name => NameUse::Probe,
             // `x == nil`, `if x then` and the like only test the value.
-            (_, ["==" | "~=", "nil"]) => Access::Test,
+            (_, ["==" | "~=", "nil"]) => NameUse::Test,
             (
                 [_, "if" | "elseif" | "not" | "and" | "=" | "(" | "return"],
                 ["then" | "and" | "or", _],
-            ) => Access::Test,
-            _ => Access::Read,
+            ) => NameUse::Test,
+            _ => NameUse::Read,
         }
     }
 
@@ -161,7 +163,7 @@ impl<'a> Parser<'a, '_> {
         let mut value = if self.accept("(") {
             let inner = self.read_expression();
             self.expect(")");
-            self.add_from(start, Kind::Parentheses(inner))
+            self.add_from(start, SyntaxKind::Parentheses(inner))
         } else {
             self.read_variable()
         };
@@ -186,14 +188,17 @@ impl<'a> Parser<'a, '_> {
 
     /// A call with one string or table needs no parentheses.
     fn is_at_bare_argument(&self) -> bool {
-        matches!(self.peek_token(), Some(Token::Text(_) | Token::Sign(b'{')))
+        matches!(
+            self.peek_token(),
+            Some(LuaToken::Text(_) | LuaToken::Sign(b'{'))
+        )
     }
 
     pub(super) fn read_member(&mut self, start: usize, table: NodeId) -> NodeId {
-        let member = Kind::Member {
+        let member = SyntaxKind::Member {
             table,
             name: self.read_name(),
-            access: Access::Read,
+            access: NameUse::Read,
             is_quoted: false,
         };
         self.add_from(start, member)
@@ -203,14 +208,14 @@ impl<'a> Parser<'a, '_> {
     fn read_index(&mut self, start: usize, table: NodeId) -> NodeId {
         let key = self.read_expression();
         let kind = match self.program.kind(key) {
-            Kind::Text(_) => Kind::Member {
+            SyntaxKind::Text(_) => SyntaxKind::Member {
                 table,
                 // The token just read is the literal. Strip its quotes, or its `[[` and `]]`.
                 name: self.peek(-1).trim_matches(['"', '\'', '[', ']']),
-                access: Access::Read,
+                access: NameUse::Read,
                 is_quoted: true,
             },
-            _ => Kind::Element {
+            _ => SyntaxKind::Element {
                 table,
                 key: Some(key),
             },
@@ -231,7 +236,7 @@ impl<'a> Parser<'a, '_> {
         }
         self.add_from(
             start,
-            Kind::Call {
+            SyntaxKind::Call {
                 function,
                 arguments,
             },
@@ -240,7 +245,7 @@ impl<'a> Parser<'a, '_> {
 
     fn read_table(&mut self) -> NodeId {
         let start = self.at;
-        let table = self.read_token_as(Kind::Table);
+        let table = self.read_token_as(SyntaxKind::Table);
         self.context.table_depth += 1;
         self.read_table_fields(table);
         self.context.table_depth -= 1;
@@ -266,8 +271,8 @@ impl<'a> Parser<'a, '_> {
                 let value = self.read_expression();
                 self.assign(member, value, Form::Single);
             } else if let Some(item) = self.read_list_item() {
-                let element =
-                    any_element.get_or_insert_with(|| self.add(Kind::Element { table, key: None }));
+                let element = any_element
+                    .get_or_insert_with(|| self.add(SyntaxKind::Element { table, key: None }));
                 self.assign(*element, item, Form::Other);
             } else {
                 self.skip_unexpected_token();
@@ -301,7 +306,7 @@ impl<'a> Parser<'a, '_> {
     ) -> NodeId {
         let outer = self.context;
         // Each `return` in the body is recorded as an assignment to this node.
-        let result = self.add(Kind::Result);
+        let result = self.add(SyntaxKind::Result);
         self.context.result = result;
         self.context.is_in_function = true;
         let parameters = self.read_in_scope(|parser| {
@@ -310,7 +315,7 @@ impl<'a> Parser<'a, '_> {
             parameters
         });
         self.context = outer;
-        self.add_from(start, Kind::Function { parameters, result })
+        self.add_from(start, SyntaxKind::Function { parameters, result })
     }
 
     fn read_parameters(&mut self, implicit_parameter: Option<&'a str>) -> Vec<NodeId> {

@@ -9,13 +9,13 @@
 
 use super::variables::Assignments;
 use super::{END_OF_FILE, Parser, Syntax};
-use crate::lua::program::{Form, Kind, NodeId};
+use crate::lua::program::{Form, NodeId, SyntaxKind};
 
 const BLOCK_ENDS: [&str; 5] = [END_OF_FILE, "end", "else", "elseif", "until"];
 
 impl<'a> Parser<'a, '_> {
     pub(super) fn read_file(&mut self) {
-        self.context.result = self.add(Kind::Result);
+        self.context.result = self.add(SyntaxKind::Result);
         self.read_statements();
         // Go on after an `end` too many.
         while self.peek(0) != END_OF_FILE {
@@ -130,7 +130,7 @@ impl<'a> Parser<'a, '_> {
     }
 
     fn assign_unknown(&mut self, targets: &[NodeId]) {
-        let unknown = self.add(Kind::Unknown);
+        let unknown = self.add(SyntaxKind::Unknown);
         for &target in targets {
             self.assign(target, unknown, Form::Other);
         }
@@ -182,7 +182,7 @@ impl<'a> Parser<'a, '_> {
         // In `for k, v in pairs(t)`, `v` is any element of `t`. Other iterators are not understood.
         match (self.find_iterated_table(values[0]), &locals[..]) {
             (Some(table), &[_key, value, ..]) => {
-                let element = self.add(Kind::Element { table, key: None });
+                let element = self.add(SyntaxKind::Element { table, key: None });
                 self.assign(value, element, Form::Other);
             }
             (Some(_), _only_key) => {}
@@ -194,7 +194,7 @@ impl<'a> Parser<'a, '_> {
 
     /// The `t` of `pairs(t)` or `ipairs(t)`.
     fn find_iterated_table(&self, iterator: NodeId) -> Option<NodeId> {
-        let Kind::Call {
+        let SyntaxKind::Call {
             function,
             arguments,
         } = self.program.kind(iterator)

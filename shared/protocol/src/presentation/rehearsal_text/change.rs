@@ -5,24 +5,24 @@ use super::findings::list_findings;
 use super::summary::{describe_early_end, describe_result, name_first_difference};
 use crate::plural;
 use crate::proto::v1::{DifferenceView, GapView, RehearsalView};
-use crate::report::{Detail, Line, Mark};
+use crate::report::{Mark, ReportDetail, ReportLine};
 
 /// The findings, except the `shown` differences. The full list ends with the summary.
 pub fn describe_rehearsed_change(
     rehearsal: &RehearsalView,
     shown: &[DifferenceView],
-    detail: Detail,
-) -> Vec<Line> {
+    detail: ReportDetail,
+) -> Vec<ReportLine> {
     let summary = summarize_change(rehearsal);
     if find_only_obstacle(rehearsal).is_some() {
-        return vec![Line::new(Mark::Gap, summary)];
+        return vec![ReportLine::new(Mark::Gap, summary)];
     }
     let mut rest = rehearsal.clone();
     rest.differences
         .retain(|difference| !is_among(difference, shown));
     let mut lines = list_findings(&rest, detail);
-    if detail == Detail::Full {
-        lines.push(Line::new(Mark::Remark, summary));
+    if detail == ReportDetail::Full {
+        lines.push(ReportLine::new(Mark::Remark, summary));
     }
     lines
 }

@@ -5,13 +5,13 @@ use super::summary::{count_differences, is_harmful_warning};
 use crate::plural;
 use crate::proto::v1::{DifferenceView, RehearsalView};
 use crate::rehearsal::{DifferenceKind, Severity, describe_assumptions};
-use crate::report::{Detail, Line, Mark};
+use crate::report::{Mark, ReportDetail, ReportLine};
 
 /// Begins a line that holds only a shell command. People copy it, so it has to stay whole.
 pub const PROMPT: &str = "$ ";
 
 /// A brief list is not followed by a summary, so it has the limits that only the summary names.
-pub fn list_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
+pub fn list_findings(rehearsal: &RehearsalView, detail: ReportDetail) -> Vec<ReportLine> {
     let mut findings = Vec::new();
     let mut previous_place = "";
     for difference in &rehearsal.differences {
@@ -20,7 +20,7 @@ pub fn list_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
     }
     if rehearsal.omitted > 0 {
         let omitted = plural::count(rehearsal.omitted, "more difference");
-        findings.push(Line::new(Mark::Edit, format!("and {omitted}")));
+        findings.push(ReportLine::new(Mark::Edit, format!("and {omitted}")));
     }
 
     let mut gaps: Vec<_> = rehearsal
@@ -29,18 +29,19 @@ pub fn list_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
         .map(|gap| gap.message.clone())
         .collect();
     gaps.extend(rehearsal.changed_lines.iter().flat_map(lines::list_not_run));
-    if detail == Detail::Brief {
+    if detail == ReportDetail::Brief {
         gaps.extend(list_limits(rehearsal));
     }
-    findings.extend(gaps.into_iter().map(|gap| Line::new(Mark::Gap, gap)));
+    findings.extend(gaps.into_iter().map(|gap| ReportLine::new(Mark::Gap, gap)));
     findings
 }
 
 /// Like [`list_findings`], for an upgrade, whose changed lines should have been measured.
-pub fn list_upgrade_findings(rehearsal: &RehearsalView, detail: Detail) -> Vec<Line> {
+pub fn list_upgrade_findings(rehearsal: &RehearsalView, detail: ReportDetail) -> Vec<ReportLine> {
     let mut findings = list_findings(rehearsal, detail);
-    if detail == Detail::Brief && rehearsal.rehearsed > 0 && rehearsal.changed_lines.is_none() {
-        findings.push(Line::new(Mark::Gap, lines::describe_share(None)));
+    if detail == ReportDetail::Brief && rehearsal.rehearsed > 0 && rehearsal.changed_lines.is_none()
+    {
+        findings.push(ReportLine::new(Mark::Gap, lines::describe_share(None)));
     }
     findings
 }
@@ -61,7 +62,11 @@ fn list_limits(rehearsal: &RehearsalView) -> Vec<String> {
 }
 
 /// A brief line has its request only if a status changes or it warns, and a command only for harm.
-fn describe_difference(difference: &DifferenceView, previous_place: &str, detail: Detail) -> Line {
+fn describe_difference(
+    difference: &DifferenceView,
+    previous_place: &str,
+    detail: ReportDetail,
+) -> ReportLine {
     let DifferenceView {
         place,
         change,
@@ -77,8 +82,8 @@ fn describe_difference(difference: &DifferenceView, previous_place: &str, detail
         Some(Severity::Failure) => Mark::Failure,
         // A severity that this kctl does not know is shown as a warning.
         Some(Severity::Warning) | None => Mark::Warning,
-        Some(Severity::Note) if detail == Detail::Full || changes_status => {
-            return Line::new(Mark::Edit, message);
+        Some(Severity::Note) if detail == ReportDetail::Full || changes_status => {
+            return ReportLine::new(Mark::Edit, message);
         }
         Some(Severity::Note) => {
             let condition = describe_assumptions(&difference.assumptions);
@@ -91,10 +96,10 @@ fn describe_difference(difference: &DifferenceView, previous_place: &str, detail
                 0 => String::new(),
                 repeats => format!(" (and {repeats} more like it)"),
             };
-            return Line::new(Mark::Edit, format!("{place}: {change}{condition}{others}"));
+            return ReportLine::new(Mark::Edit, format!("{place}: {change}{condition}{others}"));
         }
     };
     let is_harm = mark == Mark::Failure || is_harmful_warning(difference);
-    let has_command = !command.is_empty() && (is_harm || detail == Detail::Full);
-    Line::new(mark, message).with_details(has_command.then(|| format!("{PROMPT}{command}")))
+    let has_command = !command.is_empty() && (is_harm || detail == ReportDetail::Full);
+    ReportLine::new(mark, message).with_details(has_command.then(|| format!("{PROMPT}{command}")))
 }

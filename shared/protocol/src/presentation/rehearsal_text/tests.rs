@@ -4,12 +4,12 @@ use super::{
     advise_on_failures, describe_outcome, describe_rehearsed_change, describe_warnings,
     list_findings,
 };
-use crate::level::Level;
+use crate::level::FeatureLevel;
 use crate::proto::v1::{OperationView, RehearsalView};
 use crate::rehearsal::{
     ChangedLines, Difference, DifferenceKind, LineRange, RehearsalReport, Severity,
 };
-use crate::report::{Detail, Line, Mark};
+use crate::report::{Mark, ReportDetail, ReportLine};
 
 fn build_range(file: &str, first: u32, last: u32) -> LineRange {
     LineRange {
@@ -51,7 +51,7 @@ fn build_report() -> RehearsalReport {
 }
 
 fn render_findings(report: &RehearsalReport) -> Vec<String> {
-    let findings = list_findings(&RehearsalView::from(report), Detail::Full);
+    let findings = list_findings(&RehearsalView::from(report), ReportDetail::Full);
     findings.iter().map(ToString::to_string).collect()
 }
 
@@ -110,8 +110,8 @@ fn an_error_stands_in_the_headline_and_a_denial_does_not() {
 
 #[test]
 fn at_level_five_the_text_keeps_assumptions_and_the_early_end() {
-    let report = build_report().at_level(Level::FIVE);
-    assert_eq!(report.level(), Level::FIVE);
+    let report = build_report().at_level(FeatureLevel::FIVE);
+    assert_eq!(report.level(), FeatureLevel::FIVE);
     assert_eq!(
         render_findings(&report),
         [
@@ -127,10 +127,10 @@ fn at_level_six_the_text_keeps_removed_lines_and_that_nothing_passed() {
     report.none_passed = true;
     report.differences[0].kind = DifferenceKind::Output;
     report.changed_lines.as_mut().unwrap().not_run[0].is_removed = true;
-    assert_eq!(report.level(), Level::SEVEN);
+    assert_eq!(report.level(), FeatureLevel::SEVEN);
 
-    let report = report.at_level(Level::SIX);
-    assert_eq!(report.level(), Level::SIX);
+    let report = report.at_level(FeatureLevel::SIX);
+    assert_eq!(report.level(), FeatureLevel::SIX);
     assert_eq!(report.differences[0].kind, DifferenceKind::Body);
     let text = render_findings(&report).join("\n");
     assert!(text.contains("the former handler.lua:12-14"), "{text}");
@@ -145,16 +145,16 @@ fn the_advice_names_an_option_that_the_cluster_takes() {
         rehearsal: Some(RehearsalView::from(&report)),
         ..OperationView::default()
     }];
-    assert!(advise_on_failures(Level::FIVE, &operations).contains("--no-traffic-check"));
-    assert!(advise_on_failures(Level::SIX, &operations).contains("--accept rehearsal"));
+    assert!(advise_on_failures(FeatureLevel::FIVE, &operations).contains("--no-traffic-check"));
+    assert!(advise_on_failures(FeatureLevel::SIX, &operations).contains("--accept rehearsal"));
 }
 
 #[test]
 fn a_change_that_was_not_rehearsed_takes_one_line() {
     let report = RehearsalReport::not_rehearsed(1, "the agent is too old");
     assert_eq!(
-        describe_rehearsed_change(&RehearsalView::from(&report), &[], Detail::Brief),
-        [Line::new(
+        describe_rehearsed_change(&RehearsalView::from(&report), &[], ReportDetail::Brief),
+        [ReportLine::new(
             Mark::Gap,
             "Not rehearsed, because the agent is too old."
         )]
@@ -170,8 +170,8 @@ fn a_change_counts_a_shown_difference_without_repeating_it() {
         ..RehearsalReport::default()
     });
     assert_eq!(
-        describe_rehearsed_change(&view, &view.differences, Detail::Full),
-        [Line::new(
+        describe_rehearsed_change(&view, &view.differences, ReportDetail::Full),
+        [ReportLine::new(
             Mark::Remark,
             "Rehearsed 1 of 2 changed configurations: 1 difference (▲ 1 error)."
         )]

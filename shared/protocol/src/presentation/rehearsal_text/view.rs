@@ -1,7 +1,7 @@
 //! Turns a report into the view that the API returns, and that all texts are made from.
 
 use crate::proto::v1::{ChangedLinesView, DifferenceView, GapView, LineRangeView, RehearsalView};
-use crate::rehearsal::{ChangedLines, Difference, Gap, LineRange, RehearsalReport};
+use crate::rehearsal::{ChangedLines, Difference, LineRange, RehearsalGap, RehearsalReport};
 
 impl From<&RehearsalReport> for RehearsalView {
     fn from(report: &RehearsalReport) -> Self {
@@ -44,7 +44,7 @@ fn view_difference(difference: &Difference) -> DifferenceView {
     }
 }
 
-fn view_gap(gap: &Gap) -> GapView {
+fn view_gap(gap: &RehearsalGap) -> GapView {
     GapView {
         place: gap.place.clone(),
         reason: gap.reason.clone(),

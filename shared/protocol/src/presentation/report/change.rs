@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Detail, Line, Mark, Report, group_by_key, merge_lines, traffic};
+use super::{Mark, Report, ReportDetail, ReportLine, group_by_key, merge_lines, traffic};
 use crate::attention::join_names;
 use crate::change::Action;
 use crate::change::{ChangeOutcome, ChangeStepState};
@@ -26,13 +26,13 @@ pub struct Achievement {
     /// Of the whole change.
     pub rehearsal: Option<RehearsalView>,
     /// What the user has to know or do, each with the name of its plugin.
-    pub remarks: Vec<(Line, String)>,
+    pub remarks: Vec<(ReportLine, String)>,
     pub duration: Option<Duration>,
     pub undo: Option<String>,
 }
 
 impl Achievement {
-    pub fn to_report(&self, detail: Detail) -> Report {
+    pub fn to_report(&self, detail: ReportDetail) -> Report {
         let is_whole = self
             .operations
             .iter()
@@ -67,22 +67,22 @@ impl Achievement {
     }
 
     /// The remarks, and what was and was not checked.
-    pub fn list_lines(&self, detail: Detail) -> Vec<Line> {
+    pub fn list_lines(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let mut lines = self.remarks.clone();
         for view in &self.operations {
             let mut own = traffic::list_lines(&view.checked, view.traffic_notes.as_ref(), detail);
             if !view.absent.is_empty() {
                 let nodes = join_names(&view.absent);
-                own.push(Line::new(
+                own.push(ReportLine::new(
                     Mark::Gap,
                     format!("not checked: {nodes} (gone, or still starting)"),
                 ));
             }
-            if detail == Detail::Full {
+            if detail == ReportDetail::Full {
                 own.extend(
-                    rehearsal_text::summarize(view).map(|text| Line::new(Mark::Remark, text)),
+                    rehearsal_text::summarize(view).map(|text| ReportLine::new(Mark::Remark, text)),
                 );
-                own.push(Line::new(Mark::Remark, format!("id {}", view.id)));
+                own.push(ReportLine::new(Mark::Remark, format!("id {}", view.id)));
             }
             lines.extend(own.into_iter().map(|line| (line, view.plugins.join(" "))));
         }

@@ -1,6 +1,6 @@
 //! The lines of a plan: what changes in releases and configurations.
 
-use super::{Line, Mark};
+use super::{Mark, ReportLine};
 use crate::change::Action;
 use crate::preview;
 use crate::proto::v1::{
@@ -12,14 +12,14 @@ use crate::text::abbreviate;
 const MAX_REASON_CHARS: usize = 32;
 
 /// `from` is empty for a first install.
-pub fn describe_release(plugin: &str, from: &str, to: &str) -> Line {
+pub fn describe_release(plugin: &str, from: &str, to: &str) -> ReportLine {
     match from {
-        "" => Line::new(Mark::Add, format!("{plugin} {to}")),
-        _ => Line::new(Mark::Edit, format!("{plugin} {from} → {to}")),
+        "" => ReportLine::new(Mark::Add, format!("{plugin} {to}")),
+        _ => ReportLine::new(Mark::Edit, format!("{plugin} {from} → {to}")),
     }
 }
 
-pub fn describe_config(change: &ConfigChange) -> Line {
+pub fn describe_config(change: &ConfigChange) -> ReportLine {
     let mark = match Action::parse(&change.action) {
         Some(Action::Create) => Mark::Add,
         Some(Action::Delete) => Mark::Remove,
@@ -50,7 +50,7 @@ pub fn describe_config(change: &ConfigChange) -> Line {
         change.scope,
         warn(whole_configuration)
     );
-    Line::new(mark, text).with_details(fields)
+    ReportLine::new(mark, text).with_details(fields)
 }
 
 /// Such as `Undo of change 12 by ci, "Raise the quota"`.
@@ -72,7 +72,7 @@ pub fn title_undo(undo: &ChangeView, undone: &ChangeView) -> String {
 }
 
 /// The lines of a step that has not begun.
-pub fn describe_step(step: &ChangeStepView, details: &ChangeStepDetails) -> Vec<Line> {
+pub fn describe_step(step: &ChangeStepView, details: &ChangeStepDetails) -> Vec<ReportLine> {
     let mut lines: Vec<_> = details
         .operations
         .iter()
@@ -81,12 +81,16 @@ pub fn describe_step(step: &ChangeStepView, details: &ChangeStepDetails) -> Vec<
     lines.extend(details.configs.iter().map(describe_config));
     // The leader cannot try an abort, or a step that has to wait for one.
     if lines.is_empty() {
-        lines.extend(step.what.iter().map(|task| Line::new(Mark::Edit, task)));
+        lines.extend(
+            step.what
+                .iter()
+                .map(|task| ReportLine::new(Mark::Edit, task)),
+        );
     }
     lines
 }
 
-fn describe_operation(plan: &OperationAccepted) -> Option<Line> {
+fn describe_operation(plan: &OperationAccepted) -> Option<ReportLine> {
     let line = match &plan.preview {
         Some(preview) => preview::summarize_removal(preview),
         None => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Line, Mark, Report};
+use super::{Mark, Report, ReportLine};
 use crate::attention::{MAX_NAMED, join_names};
 use crate::codes::Code;
 use crate::member_state::MemberState;
@@ -13,7 +13,7 @@ use crate::suggestion::{before_commands, find_commands};
 
 /// A problem, and the others that end with the same step back.
 #[derive(Debug)]
-pub struct Cause<'a> {
+pub struct RootProblem<'a> {
     pub problem: &'a AttentionView,
     pub symptoms: Vec<&'a AttentionView>,
     /// The running operation that the fix acts on.
@@ -24,13 +24,13 @@ pub struct Cause<'a> {
 pub fn list_causes<'a>(
     problems: impl IntoIterator<Item = &'a AttentionView>,
     operations: &'a [OperationView],
-) -> Vec<Cause<'a>> {
-    let mut causes: Vec<Cause<'_>> = Vec::new();
+) -> Vec<RootProblem<'a>> {
+    let mut causes: Vec<RootProblem<'_>> = Vec::new();
     for problem in problems {
         let operation = operations
             .iter()
             .find(|view| problem.fix.contains(&view.id));
-        let is_same = |cause: &&mut Cause<'_>| match operation {
+        let is_same = |cause: &&mut RootProblem<'_>| match operation {
             Some(view) => {
                 cause.problem.is_error() && cause.operation.is_some_and(|own| own.id == view.id)
             }
@@ -42,7 +42,7 @@ pub fn list_causes<'a>(
             .flatten();
         match same {
             Some(cause) => cause.symptoms.push(problem),
-            None => causes.push(Cause {
+            None => causes.push(RootProblem {
                 problem,
                 symptoms: Vec::new(),
                 operation,
@@ -54,7 +54,7 @@ pub fn list_causes<'a>(
 
 /// Keeps at most `limit` causes. The first of each code has priority, so that a frequent problem
 /// does not hide a rare one.
-pub fn keep_foremost(causes: &mut Vec<Cause<'_>>, limit: usize) {
+pub fn keep_foremost(causes: &mut Vec<RootProblem<'_>>, limit: usize) {
     if causes.len() > limit {
         let mut codes = BTreeSet::new();
         let repeats: Vec<_> = causes
@@ -65,7 +65,7 @@ pub fn keep_foremost(causes: &mut Vec<Cause<'_>>, limit: usize) {
     }
 }
 
-impl Cause<'_> {
+impl RootProblem<'_> {
     /// `None` if the message says what to do, as that of a waiting operation may.
     pub fn fix(&self) -> Option<&str> {
         let AttentionView {
@@ -77,18 +77,18 @@ impl Cause<'_> {
     }
 
     /// Each node may have figures of its own, so this names only a few.
-    pub fn describe_symptoms(&self) -> Vec<Line> {
+    pub fn describe_symptoms(&self) -> Vec<ReportLine> {
         let describe = |symptom: &&AttentionView| {
             let mut message = before_commands(&symptom.message).to_owned();
             if !symptom.nodes.is_empty() && symptom.nodes != self.problem.nodes {
                 message = format!("{}: {message}", join_names(&symptom.nodes));
             }
-            Line::of_problem(symptom.mark(), &message, &symptom.code)
+            ReportLine::of_problem(symptom.mark(), &message, &symptom.code)
         };
         let mut lines: Vec<_> = self.symptoms.iter().take(MAX_NAMED).map(describe).collect();
         if self.symptoms.len() > MAX_NAMED {
             let more = self.symptoms.len() - MAX_NAMED;
-            lines.push(Line::new(
+            lines.push(ReportLine::new(
                 Mark::Remark,
                 format!("and {more} more with this cause"),
             ));
@@ -111,8 +111,8 @@ impl Cause<'_> {
             _ => format!("{}: {message}", join_names(&nodes)),
         };
         let symptoms = self.describe_symptoms();
-        let line = Line::of_problem(self.problem.mark(), &message, code)
-            .with_details(symptoms.iter().flat_map(Line::to_rows));
+        let line = ReportLine::of_problem(self.problem.mark(), &message, code)
+            .with_details(symptoms.iter().flat_map(ReportLine::to_rows));
         Report {
             lines: Vec::new(),
             results: vec![line],

@@ -1,4 +1,4 @@
-use super::Detail;
+use super::ReportDetail;
 use super::change::{Achievement, name_outcome};
 use super::status::list_causes;
 use crate::proto::v1::{AttentionView, ChangeView, OperationView, SuggestedUndo, TrafficNotesView};
@@ -31,7 +31,7 @@ fn build_upgrade(notes: Option<TrafficNotesView>) -> OperationView {
     }
 }
 
-fn render(operations: Vec<OperationView>, detail: Detail) -> String {
+fn render(operations: Vec<OperationView>, detail: ReportDetail) -> String {
     let done = Achievement {
         operations,
         ..Achievement::default()
@@ -53,7 +53,7 @@ fn build_quiet_notes() -> TrafficNotesView {
 fn a_result_names_the_routes_without_requests() {
     let text = render(
         vec![build_upgrade(Some(build_quiet_notes()))],
-        Detail::Brief,
+        ReportDetail::Brief,
     );
 
     assert!(
@@ -69,7 +69,7 @@ fn a_warning_of_one_plugin_takes_no_errors_out_of_the_result() {
         ..TrafficNotesView::default()
     };
     let operations = [build_quiet_notes(), warned].map(|notes| build_upgrade(Some(notes)));
-    let text = render(operations.into(), Detail::Brief);
+    let text = render(operations.into(), ReportDetail::Brief);
 
     assert!(text.contains("▲ gate: traffic: 3 timer errors"), "{text}");
     assert!(!text.contains("no errors"), "{text}");
@@ -77,7 +77,7 @@ fn a_warning_of_one_plugin_takes_no_errors_out_of_the_result() {
 
 #[test]
 fn the_whole_sentence_stands_in_for_the_notes_of_an_older_leader() {
-    assert!(render(vec![build_upgrade(None)], Detail::Brief).contains("the whole sentence"));
+    assert!(render(vec![build_upgrade(None)], ReportDetail::Brief).contains("the whole sentence"));
 }
 
 #[test]

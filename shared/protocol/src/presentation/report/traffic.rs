@@ -1,6 +1,6 @@
 //! Words what the watches of a change have seen.
 
-use super::{Detail, Line, Mark};
+use super::{Mark, ReportDetail, ReportLine};
 use crate::plural;
 use crate::proto::v1::TrafficNotesView;
 use crate::traffic_notes::TrafficVerdict;
@@ -9,10 +9,10 @@ use crate::traffic_notes::TrafficVerdict;
 pub(super) fn list_lines(
     sentence: &str,
     notes: Option<&TrafficNotesView>,
-    detail: Detail,
-) -> Vec<Line> {
-    let line = |mark: Mark, text: &str| Line::new(mark, format!("traffic: {text}"));
-    let (Some(notes), Detail::Brief) = (notes, detail) else {
+    detail: ReportDetail,
+) -> Vec<ReportLine> {
+    let line = |mark: Mark, text: &str| ReportLine::new(mark, format!("traffic: {text}"));
+    let (Some(notes), ReportDetail::Brief) = (notes, detail) else {
         return Vec::from_iter((!sentence.is_empty()).then(|| line(Mark::Remark, sentence)));
     };
     let mut lines = Vec::new();

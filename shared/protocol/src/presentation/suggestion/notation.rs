@@ -64,7 +64,7 @@ const PROSE_WORDS: &[&str] = &[
 
 /// A command inside a text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mention<'a> {
+pub struct CommandMention<'a> {
     pub text: &'a str,
     /// Its bytes in the whole text.
     pub range: Range<usize>,
@@ -72,7 +72,7 @@ pub struct Mention<'a> {
     pub is_quoted: bool,
 }
 
-impl Mention<'_> {
+impl CommandMention<'_> {
     /// `None` for a command of another program.
     pub fn parse(&self) -> Option<SuggestedCommand> {
         self.text
@@ -87,7 +87,7 @@ impl Mention<'_> {
 }
 
 /// The commands in `text`, in order.
-pub fn find_commands(text: &str) -> impl Iterator<Item = Mention<'_>> {
+pub fn find_commands(text: &str) -> impl Iterator<Item = CommandMention<'_>> {
     let mut previous_end = 0;
     text.char_indices().filter_map(move |(start, _)| {
         let (before, rest) = text.split_at(start);
@@ -98,7 +98,7 @@ pub fn find_commands(text: &str) -> impl Iterator<Item = Mention<'_>> {
 
         let command = cut_at_prose(cut_at_punctuation(rest));
         previous_end = start + command.len();
-        Some(Mention {
+        Some(CommandMention {
             text: command,
             range: start..previous_end,
             is_quoted: ends_inside_quotation(before),

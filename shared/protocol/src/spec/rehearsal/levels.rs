@@ -5,28 +5,28 @@
 
 use std::mem;
 
-use super::{Difference, DifferenceKind, Gap, RehearsalReport, describe_assumptions};
-use crate::level::Level;
+use super::{Difference, DifferenceKind, RehearsalGap, RehearsalReport, describe_assumptions};
+use crate::level::FeatureLevel;
 
 impl RehearsalReport {
     /// The lowest level whose members store the whole report.
-    pub fn level(&self) -> Level {
+    pub fn level(&self) -> FeatureLevel {
         if *self != self.clone().at_level_six() {
-            Level::SEVEN
+            FeatureLevel::SEVEN
         } else if self.changed_lines.is_some()
             || self.is_cut_short
             || self.differences.iter().any(needs_level_six)
         {
-            Level::SIX
+            FeatureLevel::SIX
         } else {
-            Level::FIVE
+            FeatureLevel::FIVE
         }
     }
 
     /// The report in the fields that members of `level` know. Below level 6, assumptions and an early
     /// end move into its texts; commands and lines are dropped.
-    pub fn at_level(mut self, level: Level) -> Self {
-        if level < Level::SEVEN {
+    pub fn at_level(mut self, level: FeatureLevel) -> Self {
+        if level < FeatureLevel::SEVEN {
             self = self.at_level_six();
         }
         if level >= self.level() {
@@ -75,7 +75,7 @@ impl RehearsalReport {
 
     fn add_gap(&mut self, place: &str, reason: &str) {
         self.gaps.truncate(Self::MAX_GAPS - 1);
-        self.gaps.push(Gap {
+        self.gaps.push(RehearsalGap {
             place: place.to_owned(),
             reason: reason.to_owned(),
         });

@@ -1,4 +1,4 @@
-//! Keeps a [`Series`] of recent responses for each route of a node, and reports on the routes of a
+//! Keeps a [`SpanSeries`] of recent responses for each route of a node, and reports on the routes of a
 //! change.
 
 mod sums;
@@ -10,7 +10,8 @@ use rustc_hash::FxHashMap;
 use super::recorder::{Buckets, SeriesRecorder};
 use super::trails::{self, LaterReport, Trails, WatchedSets};
 use super::{
-    Pool, RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Series, Span, WatchedRoutes,
+    Pool, RouteCounts, RouteKey, RouteLabel, RouteSet, RouteTraffic, Span, SpanSeries,
+    WatchedRoutes,
 };
 use crate::time::Timestamp;
 use sums::ChangeSums;
@@ -125,7 +126,7 @@ impl RouteLedger {
     }
 
     /// Every answer of the node.
-    pub fn all(&self) -> &Series {
+    pub fn all(&self) -> &SpanSeries {
         &self.all.series
     }
 

@@ -1,4 +1,4 @@
-//! Records a [`Series`] in bounded memory, by merging its spans as they age.
+//! Records a [`SpanSeries`] in bounded memory, by merging its spans as they age.
 //!
 //! The past is divided into [`Buckets`], which grow with their age. Spans that come to lie in the
 //! same bucket merge.
@@ -11,7 +11,7 @@
 //! A change, such as a reload, always ends a bucket. So the responses before it can be compared with
 //! those after it.
 
-use super::{MAX_SPANS, Series, Span};
+use super::{MAX_SPANS, Span, SpanSeries};
 use crate::time::Timestamp;
 
 /// Spans are dropped when they are this much older than the change in progress, or than now.
@@ -30,7 +30,7 @@ const MAX_ROOM: usize = 10;
 
 #[derive(Debug)]
 pub(super) struct SeriesRecorder {
-    pub series: Series,
+    pub series: SpanSeries,
     /// The series is compacted when it has this many spans.
     limit: usize,
 }
@@ -38,7 +38,7 @@ pub(super) struct SeriesRecorder {
 impl Default for SeriesRecorder {
     fn default() -> Self {
         Self {
-            series: Series::default(),
+            series: SpanSeries::default(),
             limit: FIRST_LIMIT,
         }
     }

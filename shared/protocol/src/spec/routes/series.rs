@@ -1,6 +1,6 @@
 //! Counts Kong's responses on one route over time.
 //!
-//! Most routes are idle most of the time. So a [`Series`] stores only the [`Span`]s of time that had
+//! Most routes are idle most of the time. So a [`SpanSeries`] stores only the [`Span`]s of time that had
 //! responses.
 
 use std::ops::Range;
@@ -34,12 +34,12 @@ impl Span {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Series {
+pub struct SpanSeries {
     /// Oldest first.
     pub spans: Vec<Span>,
 }
 
-impl Series {
+impl SpanSeries {
     /// The spans that began up to `time`, and the later ones.
     pub fn split_at(&self, time: Timestamp) -> (&[Span], &[Span]) {
         let earlier = self.spans.partition_point(|span| span.first <= time);

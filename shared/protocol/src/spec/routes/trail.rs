@@ -1,12 +1,12 @@
 //! Keeps many minutes of a route's responses in a few spans: its *trail*.
 //!
-//! A [`Span`] counts the answers of a stretch of time. The spans of a [`Series`] merge by age, which
+//! A [`Span`] counts the answers of a stretch of time. The spans of a [`SpanSeries`] merge by age, which
 //! blurs when an old harm began. A trail's spans merge by likeness, so the moments at which the
 //! answers changed stay sharp.
 //!
 //! The agent only rates its suspicion, to choose what it reports. The leader decides what is harm.
 
-use super::{MAX_OVERTIME_MS, RouteCounts, Series, Span, TIME_BOUNDS_MS};
+use super::{MAX_OVERTIME_MS, RouteCounts, Span, SpanSeries, TIME_BOUNDS_MS};
 use crate::statistics::Share;
 use crate::time::Timestamp;
 
@@ -210,19 +210,19 @@ impl Trail {
         matches!(self.rate_suspicion(), Some(Suspicion::Rise { .. }))
     }
 
-    pub fn to_series(&self) -> Series {
-        Series {
+    pub fn to_series(&self) -> SpanSeries {
+        SpanSeries {
             spans: self.spans.clone(),
         }
     }
 
     /// A short series, for a trail whose answers are all alike.
-    pub fn summarize(&self) -> Series {
+    pub fn summarize(&self) -> SpanSeries {
         let mut trail = self.clone();
         while trail.spans.len() > SUMMARY_SPANS {
             trail.merge_most_alike();
         }
-        Series { spans: trail.spans }
+        SpanSeries { spans: trail.spans }
     }
 }
 

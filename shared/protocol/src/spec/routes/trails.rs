@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::recorder::SeriesRecorder;
 use super::trail::Trail;
-use super::{RouteCounts, RouteKey, RouteSet, Series, Span};
+use super::{RouteCounts, RouteKey, RouteSet, Span, SpanSeries};
 use crate::time::Timestamp;
 
 /// Most trails in a report.
@@ -45,7 +45,7 @@ pub struct LaterReport {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteTrail {
-    pub series: Series,
+    pub series: SpanSeries,
     /// Such as "route pay" or "service shop". Like `watches`, it is empty unless harm is suspected.
     pub name: String,
     /// The watches that select it, whether their changes have ended or not.
@@ -204,11 +204,11 @@ fn describe_suspect(
 pub(super) fn list_spared(
     sets: &WatchedSets<'_>,
     routes: &Recorders,
-    all: &Series,
+    all: &SpanSeries,
     now: Timestamp,
 ) -> BTreeSet<String> {
     let from = now.minus_ms(RECENT_MS);
-    let count_errors = |series: &Series| u64::from(series.since(from).server_errors);
+    let count_errors = |series: &SpanSeries| u64::from(series.since(from).server_errors);
     let errors = count_errors(all);
     if errors * LOCATED_ONE_IN <= all.since(from).answers() {
         return BTreeSet::new();

@@ -11,8 +11,8 @@ use crate::fault::Fault;
 use crate::name::PluginName;
 use crate::proto::agent as pb;
 use crate::rehearsal::{
-    ChangedLines, Difference, DifferenceKind, Gap, IntendedEffects, LineRange, RehearsalReport,
-    RehearsalTask, Severity,
+    ChangedLines, Difference, DifferenceKind, IntendedEffects, LineRange, RehearsalGap,
+    RehearsalReport, RehearsalTask, Severity,
 };
 
 /// Enough for a Lua error with its file and line.
@@ -86,7 +86,7 @@ message! {
     }
 }
 
-impl Wire<pb::Gap> for Gap {
+impl Wire<pb::Gap> for RehearsalGap {
     fn to_wire(&self) -> pb::Gap {
         pb::Gap {
             place: self.place.clone(),

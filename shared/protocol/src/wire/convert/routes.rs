@@ -10,7 +10,7 @@ use crate::proto::agent as pb;
 use crate::routes::{
     LaterReport, MAX_LISTED_ROUTES, MAX_LISTED_TRAILS, MAX_SPANS, RouteCounts, RouteKey,
     RouteLabel, RouteReport, RouteScope, RouteSelector, RouteTraffic, RouteTrail, RouteWatches,
-    Series, Span, WatchedRoutes,
+    Span, SpanSeries, WatchedRoutes,
 };
 use crate::time::Timestamp;
 
@@ -101,7 +101,7 @@ message! {
 
 entry!(RouteTraffic { key: RouteKey, .. });
 
-impl Wire<Vec<pb::RouteSpan>> for Series {
+impl Wire<Vec<pb::RouteSpan>> for SpanSeries {
     fn to_wire(&self) -> Vec<pb::RouteSpan> {
         self.spans.to_wire()
     }

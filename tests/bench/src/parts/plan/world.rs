@@ -15,7 +15,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::{AgentReport, Fleet, ReportInterner};
 use kctl_state::desired::node_spec;
 use kctl_state::state::model::{NodeFacts, Release};
-use kctl_state::state::operation::{Operation, Phase, StepKind, Verdict};
+use kctl_state::state::operation::{NodeVerdict, Operation, Phase, StepKind};
 use kctl_state::state::{ClusterState, Command, LogStamp, apply};
 use kctl_views::ViewSources;
 
@@ -181,7 +181,7 @@ fn install_entries(
 /// The commands that dispatch all nodes in one step of an install, verify them, and end the step.
 fn complete_step(number: usize, nodes: usize, step: usize) -> [Command; 3] {
     let verdicts = (0..nodes)
-        .map(|n| (node_id(n), Verdict::Verified))
+        .map(|n| (node_id(n), NodeVerdict::Verified))
         .collect();
     [
         dispatch(number, nodes, step),

@@ -24,7 +24,7 @@ mod versions;
 
 use kctl_kong_adapter::Kong;
 use kctl_protocol::spec::Failure;
-use kctl_reconcile::gateway::{Changes as _, ConfigChecks, Preflight};
+use kctl_reconcile::gateway::{ConfigChecks, PluginListChanges as _, Preflight};
 use kctl_reconcile::wanted::WantedPlugins;
 
 /// Runs the preflight in which Kong only parses its configuration and loads the plugins.

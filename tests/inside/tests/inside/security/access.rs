@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use kctl_control_plane::access::table::{AccessRule, TABLE};
 use kctl_net::network::{Dialer, Tcp, Timeouts, dialer};
 use kctl_net::tls::{Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_state::state::access::Role;
@@ -87,7 +87,7 @@ fn make_dialer(
     };
     if let Some(subject) = subject {
         let (key, request) = new_key().unwrap();
-        let subject: Subject = subject.parse().unwrap();
+        let subject: CertificateSubject = subject.parse().unwrap();
         material.chain = issuer
             .issue(&subject.into(), &request, &[], lifetime)
             .unwrap();

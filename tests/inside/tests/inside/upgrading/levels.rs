@@ -9,7 +9,7 @@ use std::process::Command;
 
 use kctl_inside_tests::raft_members::Members;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::agent_message::Body as AgentBody;
 use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
@@ -28,7 +28,7 @@ use kctl_tests::{Cluster, until};
 use tokio_stream::StreamExt as _;
 
 /// The level of a future build.
-const FUTURE_LEVEL: Level = Level(Level::SUPPORTED.0 + 1);
+const FUTURE_LEVEL: FeatureLevel = FeatureLevel(FeatureLevel::SUPPORTED.0 + 1);
 
 /// The log position of the stores that these tests write.
 const LOG_INDEX: u64 = 7;
@@ -44,7 +44,7 @@ fn checksums(dir: &Path) -> String {
     .ok()
 }
 
-fn until_marked(data: &Path, level: Level) {
+fn until_marked(data: &Path, level: FeatureLevel) {
     until(&format!("the mark of level {level}"), || {
         (std::fs::read_to_string(data.join("feature-level")).ok()? == format!("{level}\n"))
             .then_some(())
@@ -63,7 +63,10 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
             .all(|member| member["version"] == version)
             .then_some(status)
     });
-    assert_eq!(status["cluster"]["feature_level"], Level::SUPPORTED.0);
+    assert_eq!(
+        status["cluster"]["feature_level"],
+        FeatureLevel::SUPPORTED.0
+    );
     assert_eq!(status["nodes"][0]["agent_version"], version);
 
     // Three members and one agent.
@@ -79,7 +82,7 @@ fn a_cluster_shows_every_version_and_leaves_the_store_of_a_later_build_unchanged
     // With the mark of a later build, the member refuses to start and changes no file.
     let data = cluster.dir.join("members/1/data");
     let mark = data.join("feature-level");
-    until_marked(&data, Level::SUPPORTED);
+    until_marked(&data, FeatureLevel::SUPPORTED);
     stop(&cluster.members()[0]["pid"]);
     std::fs::write(&mark, format!("{FUTURE_LEVEL}\n")).unwrap();
     let before = checksums(&data);
@@ -129,7 +132,7 @@ fn seed_store_at_level_3(member: &MemberFile) {
         &mut state,
         stamp,
         state::Command::RaiseFeatureLevel {
-            level: Level::THREE,
+            level: FeatureLevel::THREE,
         },
     )
     .unwrap();
@@ -152,10 +155,10 @@ fn a_cluster_at_level_3_is_marked_and_rises_once_no_member_holds_it_back() {
     let _running = Daemon::member(&member.path);
     let kctl = |args: &[&str]| workstation.kctl(&[&["--server", &member.grpc], args].concat());
     until("a leader", || (kctl(&["status"]).code == 0).then_some(()));
-    until_marked(&member.data_dir, Level::THREE);
+    until_marked(&member.data_dir, FeatureLevel::THREE);
 
     kctl(&["cluster", "remove", "2", "--yes"]).ok();
-    until_marked(&member.data_dir, Level::SUPPORTED);
+    until_marked(&member.data_dir, FeatureLevel::SUPPORTED);
 }
 
 #[test]

@@ -21,9 +21,9 @@ use kctl_net::connection::Io;
 use kctl_net::network::{IoFuture, Listener, Network, dialer};
 use kctl_net::tls::{Alpn, Authority, CERTIFICATE_LIFETIME, Keys, Material, Token, new_key};
 use kctl_node_agent::ledger::Ledger;
-use kctl_protocol::certificate::Subject;
+use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{AuditRequest, ChangeView, ConfigComparison};
 use kctl_raft::{Consensus, ConsensusConfig, Sled};
 use kctl_state::state::{ClusterState, Command, LogStamp, apply};
@@ -139,7 +139,7 @@ impl InMemoryNetwork {
         let (key, request) = new_key().unwrap();
         let chain = authority
             .issue(
-                &Subject::Member(1).into(),
+                &CertificateSubject::Member(1).into(),
                 &request,
                 &[],
                 CERTIFICATE_LIFETIME,
@@ -333,7 +333,7 @@ fn list_changes(state: &ClusterState) -> Vec<ChangeView> {
 
 /// Raises the feature level, as the leader does once all members run this build.
 fn raise_to_supported_level(state: &mut ClusterState) {
-    let level = Level::SUPPORTED;
+    let level = FeatureLevel::SUPPORTED;
     if state.feature_level == level {
         return;
     }
@@ -362,7 +362,7 @@ fn the_data_of_every_release_shows_the_same_changes_before_and_after_the_upgrade
         let mut after = list_changes(&state);
         assert!(after.iter().any(|change| change.undoable), "{commit}");
         // Below level 6, changes are derived from other records, and none can be undone.
-        if released_level < Level::SIX {
+        if released_level < FeatureLevel::SIX {
             for change in &mut after {
                 change.undoable = false;
             }
@@ -417,7 +417,7 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
                 "configurations",
             );
 
-            let has_level_six = state.feature_level >= Level::SIX;
+            let has_level_six = state.feature_level >= FeatureLevel::SIX;
             assert_eq!(revision.edits.is_some(), has_level_six, "{commit}");
             if let Some(edits) = &revision.edits {
                 let values = vault

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kctl_rocks::{Knowledge, NoSolution, Requirement, RockVersion, Root, Step, solve};
+use kctl_rocks::{Knowledge, NoSolution, Requirement, RockVersion, RootPlugin, SolverStep, solve};
 use proptest::prelude::*;
 
 const ROCKS: usize = 4;
@@ -23,7 +23,7 @@ fn version(number: usize) -> RockVersion {
 
 /// Whether the chosen versions satisfy the root and each other.
 fn is_solution(
-    root: &Root,
+    root: &RootPlugin,
     catalog: &Knowledge,
     selection: &BTreeMap<String, RockVersion>,
 ) -> bool {
@@ -44,7 +44,7 @@ fn is_solution(
 }
 
 /// Tries every combination of versions.
-fn has_solution(root: &Root, catalog: &Knowledge) -> bool {
+fn has_solution(root: &RootPlugin, catalog: &Knowledge) -> bool {
     // Each digit of `combination` is the version of one rock; 0 leaves the rock out.
     let base = VERSIONS + 1;
     (0..base.pow(ROCKS as u32)).any(|combination| {
@@ -65,7 +65,7 @@ proptest! {
         root in requirements(),
         dependencies in prop::collection::vec(requirements(), ROCKS * VERSIONS),
     ) {
-        let root = Root { label: "plugin".into(), requirements: root };
+        let root = RootPlugin { label: "plugin".into(), requirements: root };
         let mut catalog = Knowledge::default();
         // Give each version of each rock its dependencies, the newest version first.
         for (n, requirements) in dependencies.into_iter().enumerate() {
@@ -76,12 +76,12 @@ proptest! {
         }
 
         match solve(std::slice::from_ref(&root), &catalog) {
-            Ok(Step::Done(solution)) => {
+            Ok(SolverStep::Done(solution)) => {
                 prop_assert!(is_solution(&root, &catalog, &solution.versions));
                 prop_assert!(solution.versions.keys().eq(solution.needed[0].keys()));
             }
             // The catalog is complete, so the solver has nothing to fetch.
-            Ok(Step::Fetch(need)) => prop_assert!(false, "{need}"),
+            Ok(SolverStep::Fetch(need)) => prop_assert!(false, "{need}"),
             Err(NoSolution { fault, needed_rocks }) => {
                 prop_assert!(!needed_rocks.is_empty(), "{fault}");
                 prop_assert!(!has_solution(&root, &catalog), "{fault}");

@@ -14,7 +14,7 @@ use kctl_protocol::statistics::Share;
 use kctl_protocol::time::Timestamp;
 
 use super::symptom::Symptom;
-use super::{MIN_ROUTE_ANSWERS, NodeRoutes, Subject};
+use super::{MIN_ROUTE_ANSWERS, NodeRoutes, TestedRequests};
 use crate::traffic::verdict::change::BASELINE_MS;
 
 /// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
@@ -54,7 +54,7 @@ impl Stretch {
 /// `reverted` are on the leader's clock, and spans are on the node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
-    subject: Subject,
+    subject: TestedRequests,
     at: Timestamp,
     reverted: &[Range<Timestamp>],
 ) -> Vec<Stretch> {

@@ -23,8 +23,8 @@ use kctl_protocol::statistics::{Share, Significance};
 use super::fisher::find_chance;
 use super::past::{self, Stretch};
 use super::symptom::Symptom;
-use super::{NodeRoutes, RouteChange, Subject};
-use crate::traffic::verdict::finding::{Certainty, Finding, Lockout};
+use super::{NodeRoutes, RouteChange, TestedRequests};
+use crate::traffic::verdict::finding::{Certainty, Lockout, TrafficFinding};
 
 /// Fewer answers of a route than this prove nothing, before a change or after it.
 pub const MIN_ROUTE_ANSWERS: u64 = 3;
@@ -43,9 +43,9 @@ const JUDGEMENTS: f64 = 50.0;
 /// the number of such tests, each of which could find a rise by chance.
 pub(super) fn find_rises(
     change: RouteChange<'_>,
-    subject: Subject,
+    subject: TestedRequests,
     comparisons: u64,
-) -> Vec<Finding> {
+) -> Vec<TrafficFinding> {
     let spans = select_spans_since(change, subject);
     if spans.is_empty() {
         return Vec::new();
@@ -75,22 +75,22 @@ fn has_any_denial(spans: &[Span]) -> bool {
     spans.iter().any(|span| span.counts.denials > 0)
 }
 
-fn select_spans_since(change: RouteChange<'_>, subject: Subject) -> &[Span] {
+fn select_spans_since(change: RouteChange<'_>, subject: TestedRequests) -> &[Span] {
     let from = change.node.node_time(change.from);
     let spans = change.node.spans(subject);
     &spans[spans.partition_point(|span| span.first <= from)..]
 }
 
-fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<Symptom> {
+fn list_symptoms(subject: TestedRequests, since: RouteCounts, past: &[Stretch]) -> Vec<Symptom> {
     let before = Stretch::sum(past).counts;
     let mut symptoms = Vec::new();
     // The statuses of a whole node have their own test.
-    if subject != Subject::Node {
+    if subject != TestedRequests::Node {
         symptoms.extend([Symptom::ServerErrors, Symptom::Rejections]);
     }
     // `Admissions` are requests that pass although they used to be denied. Do not test the total:
     // there, a fix for one configuration would look like denials that vanish.
-    if matches!(subject, Subject::Route(_) | Subject::Pool(_)) && before.denials > 0 {
+    if matches!(subject, TestedRequests::Route(_) | TestedRequests::Pool(_)) && before.denials > 0 {
         symptoms.push(Symptom::Admissions);
     }
     symptoms.extend(Symptom::find_slowness(before, since));
@@ -104,7 +104,7 @@ fn list_symptoms(subject: Subject, since: RouteCounts, past: &[Stretch]) -> Vec<
 /// route, they would reveal a real one, so the whole past is used then.
 fn select_own_past<'a>(
     change: RouteChange<'_>,
-    subject: Subject,
+    subject: TestedRequests,
     whole_past: &'a [Stretch],
     symptom: Symptom,
 ) -> &'a [Stretch] {
@@ -133,7 +133,7 @@ fn is_drastic(share: Share, base: Share) -> bool {
 /// The answers that decide about one symptom. The peers count as one sample.
 struct Evidence<'a> {
     change: RouteChange<'a>,
-    subject: Subject,
+    subject: TestedRequests,
     symptom: Symptom,
     /// The node's answers since the change, and their sum.
     spans: &'a [Span],
@@ -150,7 +150,7 @@ impl<'a> Evidence<'a> {
     /// Returns `None` if the node's own past rules a drastic rise out.
     fn collect(
         change: RouteChange<'a>,
-        subject: Subject,
+        subject: TestedRequests,
         symptom: Symptom,
         spans: &'a [Span],
         whole_past: &'a [Stretch],
@@ -180,7 +180,7 @@ impl<'a> Evidence<'a> {
         self.symptom.share_in(counts)
     }
 
-    fn judge(&self, comparisons: f64) -> Option<Finding> {
+    fn judge(&self, comparisons: f64) -> Option<TrafficFinding> {
         let may_be_chance = self.find_p_value(self.since) > SUSPECT_CHANCE / comparisons;
         // A symptom that only replaces other bad answers makes nothing worse.
         if may_be_chance || !self.is_worse() {
@@ -194,7 +194,7 @@ impl<'a> Evidence<'a> {
         } else {
             Certainty::Suspected
         };
-        Some(Finding {
+        Some(TrafficFinding {
             harm: self.symptom.harm_in(self.since),
             certainty,
             // For how long a mere suspicion extends the watch.
@@ -208,10 +208,10 @@ impl<'a> Evidence<'a> {
 
     fn locate_lockout(&self) -> Option<Lockout> {
         let lockout = match self.subject {
-            Subject::Route(key) => Lockout::Route(key),
-            Subject::Pool(key) => Lockout::Pool(key),
-            Subject::Total => Lockout::Total,
-            Subject::Node => Lockout::Node,
+            TestedRequests::Route(key) => Lockout::Route(key),
+            TestedRequests::Pool(key) => Lockout::Pool(key),
+            TestedRequests::Total => Lockout::Total,
+            TestedRequests::Node => Lockout::Node,
         };
         (self.symptom == Symptom::Rejections).then_some(lockout)
     }

@@ -64,13 +64,13 @@ pub struct Turn {
 
 /// A time whose answers are left out of the spans. It must not lower the route's rate of requests.
 #[derive(Clone, Copy, Debug)]
-pub struct Gap {
+pub struct OmittedTime {
     pub end: Timestamp,
     pub length_ms: u64,
 }
 
 /// The time from `start` to `end` without the gaps; at least 1.
-fn measure_covered_ms(start: Timestamp, end: Timestamp, gaps: &[Gap]) -> u64 {
+fn measure_covered_ms(start: Timestamp, end: Timestamp, gaps: &[OmittedTime]) -> u64 {
     let enclosed = gaps.iter().filter(|gap| start < gap.end && gap.end <= end);
     let omitted_ms: u64 = enclosed.map(|gap| gap.length_ms).sum();
     end.since(start).saturating_sub(omitted_ms).max(1)
@@ -78,7 +78,12 @@ fn measure_covered_ms(start: Timestamp, end: Timestamp, gaps: &[Gap]) -> u64 {
 
 /// Finds at most one turn for each kind of harm. `spans` may overlap, and `usual` has the answers of
 /// other routes.
-pub fn find_turns(spans: &[Span], gaps: &[Gap], usual: RouteCounts, now: Timestamp) -> Vec<Turn> {
+pub fn find_turns(
+    spans: &[Span],
+    gaps: &[OmittedTime],
+    usual: RouteCounts,
+    now: Timestamp,
+) -> Vec<Turn> {
     let splits = Split::list(spans);
     let turns = Harm::ALL.into_iter().filter_map(|harm| {
         let clearest = splits
@@ -179,7 +184,7 @@ impl<'a> Rise<'a> {
     fn judge(
         &self,
         spans: &[Span],
-        gaps: &[Gap],
+        gaps: &[OmittedTime],
         splits: &[Split],
         now: Timestamp,
     ) -> Option<Turn> {

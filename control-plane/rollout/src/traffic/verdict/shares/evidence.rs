@@ -10,7 +10,7 @@
 use kctl_protocol::statistics::{Share, Significance};
 
 use super::{ErrorClass, FADING_DIVISOR, PEER_GRACE_MS, RECENT_WINDOW_MS, is_shared_by_peers};
-use crate::traffic::verdict::change::{Change, MIN_BASELINE_ANSWERS};
+use crate::traffic::verdict::change::{MIN_BASELINE_ANSWERS, NodeChangeTraffic};
 use crate::traffic::verdict::finding::Certainty;
 
 /// Fewer errors prove nothing, whatever their share.
@@ -20,7 +20,7 @@ const LARGE_RISE: f64 = 0.2;
 
 /// The shares that decide how certain a rise is. The peers count as one sample.
 pub(super) struct Evidence<'a> {
-    pub change: Change<'a>,
+    pub change: NodeChangeTraffic<'a>,
     pub class: ErrorClass,
     /// A smaller rise on the node does not count. For the peers, the margin of `class` applies.
     pub margin: f64,

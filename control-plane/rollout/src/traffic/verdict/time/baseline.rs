@@ -17,7 +17,7 @@ use super::estimate::{
     worker_wait_ms,
 };
 use super::windows::WINDOW_MS;
-use crate::traffic::verdict::change::{Change, measure_baseline, measure_just_before};
+use crate::traffic::verdict::change::{NodeChangeTraffic, measure_baseline, measure_just_before};
 
 /// Fewer requests give no latency to compare with.
 pub(super) const MIN_BASELINE_REQUESTS: u64 = 3;
@@ -56,8 +56,8 @@ pub(super) enum LongLivedConnections {
 impl LongLivedConnections {
     /// Requests that are always in flight may be websockets, or come from clients that never pause.
     /// A reload tells the two apart, because a websocket keeps its old worker alive.
-    fn detect(change: Change<'_>) -> Self {
-        let Change { node, at, .. } = change;
+    fn detect(change: NodeChangeTraffic<'_>) -> Self {
+        let NodeChangeTraffic { node, at, .. } = change;
         let have_old_workers_exited = has_lost_long_lived_connections(node, at);
         let still_serves = || change.comparable_history().last(WINDOW_MS).requests > 0;
         if have_old_workers_exited && still_serves() {
@@ -70,8 +70,8 @@ impl LongLivedConnections {
 
 impl Baseline {
     /// Returns `None` if the node had too few requests before the change.
-    pub(super) fn measure(change: Change<'_>) -> Option<Self> {
-        let Change { node, at, .. } = change;
+    pub(super) fn measure(change: NodeChangeTraffic<'_>) -> Option<Self> {
+        let NodeChangeTraffic { node, at, .. } = change;
         let last_minute = measure_baseline(node, at);
         if last_minute.requests < MIN_BASELINE_REQUESTS {
             return None;

@@ -10,7 +10,7 @@ use kctl_protocol::timeline::History;
 use super::baseline::{Baseline, LongLivedConnections, MIN_BASELINE_REQUESTS, SLOWDOWN_FACTOR};
 use super::estimate::{find_lowest_reading, is_measured, latency_ms};
 use super::windows::{WINDOW_MS, measure_previous_window};
-use crate::traffic::verdict::change::{Change, measure_baseline};
+use crate::traffic::verdict::change::{NodeChangeTraffic, measure_baseline};
 
 /// A peer explains the slowness if its latency rose by this part of the rise on the changed node.
 const SHARED_PART_OF_RISE: f64 = 0.2;
@@ -19,7 +19,7 @@ const SHARED_PART_OF_RISE: f64 = 0.2;
 const CLEAR_PEER_RISE_MS: f64 = 300.0;
 
 /// Whether this Kong hangs while those of all peers answer. Slow peers cannot explain that.
-pub(super) fn is_hanging_alone(change: Change<'_>, baseline: &Baseline) -> bool {
+pub(super) fn is_hanging_alone(change: NodeChangeTraffic<'_>, baseline: &Baseline) -> bool {
     // The comparable history ends at the time that all peers have reported on.
     let last_window = change.comparable_history().last(WINDOW_MS);
     let answers_its_agent = |peer: &History<'_>| peer.last(WINDOW_MS).readings > 0;
@@ -48,7 +48,7 @@ impl LatencyRise {
 }
 
 pub(super) fn find_largest_peer_rise(
-    change: Change<'_>,
+    change: NodeChangeTraffic<'_>,
     baseline: &Baseline,
 ) -> Option<LatencyRise> {
     change

@@ -18,7 +18,7 @@
 use kctl_protocol::timeline::{Counts, History};
 
 use super::baseline::{Baseline, SLOWDOWN_FACTOR};
-use crate::traffic::verdict::change::Change;
+use crate::traffic::verdict::change::NodeChangeTraffic;
 
 /// Caches fill during this time after a change.
 const WARM_UP_MS: u64 = 1_000;
@@ -28,7 +28,7 @@ pub(super) const WINDOW_MS: u64 = 2_500;
 const LATEST_WINDOW_MS: u64 = 600;
 
 /// Whether the last two windows lie after the warm-up, are both slow, and show no quick recovery.
-pub(super) fn is_lastingly_slow(change: Change<'_>, baseline: &Baseline) -> bool {
+pub(super) fn is_lastingly_slow(change: NodeChangeTraffic<'_>, baseline: &Baseline) -> bool {
     let history = change.comparable_history();
     if history.until.since(change.from) < WARM_UP_MS + 2 * WINDOW_MS {
         return false;
@@ -41,7 +41,7 @@ pub(super) fn is_lastingly_slow(change: Change<'_>, baseline: &Baseline) -> bool
 }
 
 /// Whether the newest measurements are slow, even if the peers have not reported on that time yet.
-pub(super) fn is_slow_now(change: Change<'_>, baseline: &Baseline) -> bool {
+pub(super) fn is_slow_now(change: NodeChangeTraffic<'_>, baseline: &Baseline) -> bool {
     if baseline.is_slow(measure_last_since_change(change, LATEST_WINDOW_MS)) {
         return true;
     }
@@ -51,12 +51,12 @@ pub(super) fn is_slow_now(change: Change<'_>, baseline: &Baseline) -> bool {
 }
 
 /// Whether a whole window has passed since the warm-up.
-pub(super) fn has_warm_window(change: Change<'_>) -> bool {
+pub(super) fn has_warm_window(change: NodeChangeTraffic<'_>) -> bool {
     change.node.until.since(change.at) >= WARM_UP_MS + WINDOW_MS
 }
 
 /// Sums up the node's last `window_ms`, without any time from before the change.
-pub(super) fn measure_last_since_change(change: Change<'_>, window_ms: u64) -> Counts {
+pub(super) fn measure_last_since_change(change: NodeChangeTraffic<'_>, window_ms: u64) -> Counts {
     let window_start = change.node.until.minus_ms(window_ms);
     change.node.since(change.at.max(window_start))
 }

@@ -4,7 +4,7 @@
 //! an *applier* is the node that changes them. `refused` counts the entities that Kong rejected.
 //! `verb` names the action that was taken, such as "pause".
 
-use kctl_protocol::level::Level;
+use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::operation_id::OperationId;
 use serde::{Deserialize, Serialize};
@@ -159,6 +159,6 @@ pub enum Event {
         verb: String,
     },
     FeatureLevelRaised {
-        level: Level,
+        level: FeatureLevel,
     },
 }

@@ -11,7 +11,7 @@ use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Hold;
-use crate::state::stored::operation::Step;
+use crate::state::stored::operation::OperationStep;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
@@ -173,10 +173,10 @@ pub fn has_admin_api(nodes: &BTreeMap<NodeId, Node>, node: &NodeId) -> bool {
         .is_some_and(|record| record.facts.has_admin_api)
 }
 
-pub fn has_node_with_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -> bool {
+pub fn has_node_with_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &OperationStep) -> bool {
     step.nodes.keys().any(|node| has_admin_api(nodes, node))
 }
 
-pub fn has_node_without_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &Step) -> bool {
+pub fn has_node_without_admin_api(nodes: &BTreeMap<NodeId, Node>, step: &OperationStep) -> bool {
     step.nodes.keys().any(|node| !has_admin_api(nodes, node))
 }

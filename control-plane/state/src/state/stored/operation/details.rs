@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use kctl_protocol::name::NodeId;
 
-use super::{NodeStep, Operation, Step, Verdict};
+use super::{NodeStep, NodeVerdict, Operation, OperationStep};
 
 /// The result of the latest edit, which the next node can reuse.
 struct CachedEdit<T> {
@@ -21,7 +21,7 @@ struct CachedEdit<T> {
     after: Arc<NodeStep>,
 }
 
-impl Step {
+impl OperationStep {
     /// Calls `edit` with each node's entry and its value in `nodes`, such as its verdict. Ignores
     /// unknown nodes. Consecutive nodes with a shared entry and an equal value share the result.
     pub fn edit<T: Clone + PartialEq>(
@@ -81,9 +81,12 @@ impl Operation {
         let nodes_to_keep: BTreeSet<NodeId> = self
             .steps
             .iter()
-            .flat_map(Step::entries)
+            .flat_map(OperationStep::entries)
             .filter(|(_, entry)| {
-                matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused))
+                matches!(
+                    entry.verdict,
+                    Some(NodeVerdict::Failed(_) | NodeVerdict::Excused)
+                )
             })
             .map(|(node, _)| node.clone())
             .collect();

@@ -8,7 +8,7 @@ use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Step, StepKind};
+use super::{OperationStep, StepKind};
 
 /// The most interventions in one operation. More than that can only come from a script in a loop.
 pub const MAX_NOTES: usize = 1_000;
@@ -27,7 +27,7 @@ pub enum Intervention {
     /// Tries again from the interrupted step.
     Retry {
         from: usize,
-        steps: Vec<Step>,
+        steps: Vec<OperationStep>,
     },
     /// Lets the operation go on without the node.
     Excuse {
@@ -37,7 +37,7 @@ pub enum Intervention {
     /// ends, without steps.
     Abort {
         from: usize,
-        steps: Vec<Step>,
+        steps: Vec<OperationStep>,
     },
     /// `kctl plugin undo` where no rollback has to start; any other undo arrives as `Abort`.
     ///

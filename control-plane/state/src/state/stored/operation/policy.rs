@@ -1,7 +1,7 @@
 //! The policy of an operation: how it proceeds from wave to wave, and what happens when nodes fail.
 //!
 //! A wave is a step that changes a part of the nodes. The leader lets each node act, and later
-//! records its [`Verdict`]. `kctl operation promote` lets the next step begin at once.
+//! records its [`NodeVerdict`]. `kctl operation promote` lets the next step begin at once.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::word_enum;
 use serde::{Deserialize, Serialize};
 
-use super::{Operation, PauseCause, Phase, Step, StepKind, StepPhase, Verdict};
+use super::{NodeVerdict, Operation, OperationStep, PauseCause, Phase, StepKind, StepPhase};
 
 /// The policy of a rollout. The leader has already resolved percentages to numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,7 +168,7 @@ impl Operation {
     }
 
     /// What the failures of `step` lead to; `None` if the step may end in spite of them.
-    pub fn reaction_to_failures(&self, step: &Step) -> Option<OnFailure> {
+    pub fn reaction_to_failures(&self, step: &OperationStep) -> Option<OnFailure> {
         let failures = step.failed_nodes().count();
         if failures == 0 {
             return None;
@@ -212,12 +212,12 @@ impl Operation {
                 StepKind::Restore | StepKind::Unstage | StepKind::Attach
             )
         });
-        for (node, entry) in forward_steps.flat_map(Step::entries) {
+        for (node, entry) in forward_steps.flat_map(OperationStep::entries) {
             match entry.verdict {
-                Some(Verdict::Failed(_) | Verdict::Excused) => {
+                Some(NodeVerdict::Failed(_) | NodeVerdict::Excused) => {
                     nodes.insert(node.clone());
                 }
-                Some(Verdict::Verified) => {
+                Some(NodeVerdict::Verified) => {
                     nodes.remove(node);
                 }
                 None => {}

@@ -5,28 +5,28 @@ use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::Grant;
 use serde::{Deserialize, Serialize};
 
-use super::{Step, Verdict};
+use super::{NodeVerdict, OperationStep};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rehearsal {
+pub enum RehearsalState {
     /// The leader has yet to choose a node.
     Due,
-    Running(Rehearser),
+    Running(RehearsingNode),
     Finished {
         /// `None` if no node could rehearse; the report says why.
-        rehearser: Option<Rehearser>,
+        rehearser: Option<RehearsingNode>,
         report: RehearsalReport,
     },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rehearser {
+pub struct RehearsingNode {
     pub node: NodeId,
     /// The grant of the preflight that includes the rehearsal.
     pub grant: Grant,
 }
 
-impl Rehearsal {
+impl RehearsalState {
     /// `reason` continues "not rehearsed, because".
     pub fn skipped(reason: &str) -> Self {
         Self::Finished {
@@ -35,7 +35,7 @@ impl Rehearsal {
         }
     }
 
-    pub fn rehearser(&self) -> Option<&Rehearser> {
+    pub fn rehearser(&self) -> Option<&RehearsingNode> {
         match self {
             Self::Due => None,
             Self::Running(rehearser) => Some(rehearser),
@@ -61,15 +61,19 @@ impl Rehearsal {
     }
 
     /// Whether no node was chosen yet, or the chosen one has dropped out of the `preflight` step.
-    pub fn needs_node(&self, preflight: &Step) -> bool {
+    pub fn needs_node(&self, preflight: &OperationStep) -> bool {
         match self {
             Self::Due => true,
-            Self::Running(Rehearser { node, grant }) => {
+            Self::Running(RehearsingNode { node, grant }) => {
                 let Some(entry) = preflight.nodes.get(node) else {
                     return true;
                 };
                 let was_reset = entry.grant != Some(*grant);
-                was_reset || matches!(entry.verdict, Some(Verdict::Failed(_) | Verdict::Excused))
+                was_reset
+                    || matches!(
+                        entry.verdict,
+                        Some(NodeVerdict::Failed(_) | NodeVerdict::Excused)
+                    )
             }
             Self::Finished { .. } => false,
         }

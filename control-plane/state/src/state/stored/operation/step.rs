@@ -1,7 +1,7 @@
 //! One step of an operation, and the progress of each node in it.
 //!
-//! A [`Step`] has an entry ([`NodeStep`]) for each of its nodes. That first gets a [`Grant`], the
-//! log position that allows the node to act, and then a [`Verdict`]. The step can end once all
+//! A [`OperationStep`] has an entry ([`NodeStep`]) for each of its nodes. That first gets a [`Grant`], the
+//! log position that allows the node to act, and then a [`NodeVerdict`]. The step can end once all
 //! nodes have one. Steps that reload Kong come in waves, each with a part of the nodes.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{StepKind, StepPhase};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct OperationStep {
     pub kind: StepKind,
     /// Number of the wave from 1, for kinds of steps that come in waves; otherwise 0.
     pub wave: u32,
@@ -47,11 +47,11 @@ pub struct NodeStep {
     /// When the current grant was given; later than `started_at` after a repeated dispatch.
     pub dispatched_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<NodeVerdict>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum NodeVerdict {
     Verified,
     Failed(Failure),
     /// The step ends without this node: a person decided so, or the change waits for its Kong's
@@ -59,7 +59,7 @@ pub enum Verdict {
     Excused,
 }
 
-impl Step {
+impl OperationStep {
     pub fn new(kind: StepKind, wave: u32, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let fresh = Arc::<NodeStep>::default();
         Self {
@@ -91,10 +91,10 @@ impl Step {
         if let Some(entry) = self
             .nodes
             .get_mut(node)
-            .filter(|entry| entry.verdict != Some(Verdict::Verified))
+            .filter(|entry| entry.verdict != Some(NodeVerdict::Verified))
         {
             let entry = Arc::make_mut(entry);
-            entry.verdict = Some(Verdict::Excused);
+            entry.verdict = Some(NodeVerdict::Excused);
             entry.finished_at = Some(at);
         }
     }
@@ -138,14 +138,14 @@ impl Step {
 
     pub fn verified_nodes(&self) -> impl Iterator<Item = (&NodeId, &NodeStep)> {
         self.entries()
-            .filter(|(_, entry)| entry.verdict == Some(Verdict::Verified))
+            .filter(|(_, entry)| entry.verdict == Some(NodeVerdict::Verified))
     }
 
     pub fn failed_nodes(&self) -> impl Iterator<Item = (&NodeId, &Failure)> {
         self.nodes
             .iter()
             .filter_map(|(node, entry)| match &entry.verdict {
-                Some(Verdict::Failed(failure)) => Some((node, failure)),
+                Some(NodeVerdict::Failed(failure)) => Some((node, failure)),
                 _ => None,
             })
     }

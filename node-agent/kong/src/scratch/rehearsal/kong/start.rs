@@ -17,7 +17,7 @@ use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::run::{Answer, Call, Need, Phase};
+use kctl_rehearsal::run::{Call, ClientResponse, MissingPart, PluginPhase};
 use kctl_rehearsal::stubs::ServiceAnswer;
 use serde_json::Value;
 
@@ -30,7 +30,7 @@ use crate::scratch::kong::ScratchKong;
 use crate::scratch::listeners::{Entrance, PROXY_SOCKET};
 use crate::scratch::rehearsal::go_server::GoServer;
 use crate::scratch::rehearsal::observer::{Observer, ObserverSetup};
-use crate::scratch::rehearsal::stub::{Role, Stub};
+use crate::scratch::rehearsal::stub::{Stub, StubRole};
 use crate::scratch::rehearsal::{Confinement, Rehearser, Setup, StartError};
 use crate::scratch::settings::Settings;
 use crate::scratch::{Scratch, scratch_failure};
@@ -61,7 +61,9 @@ impl RehearsalKong {
         match launch.run().await {
             Ok(kong) => Ok(kong),
             // With the network, the start might have succeeded.
-            Err(_) if was_denied_network(seal.as_deref()) => Err(StartError::Needs(Need::Network)),
+            Err(_) if was_denied_network(seal.as_deref()) => {
+                Err(StartError::Needs(MissingPart::Network))
+            }
             Err(failure) => Err(StartError::Failed(failure)),
         }
     }
@@ -105,10 +107,10 @@ impl Launch<'_> {
         directory
             .create_subdirectory_for(WORKERS_DIR, &workers_rights)
             .map_err(scratch_failure)?;
-        let upstream =
-            Stub::listen(&self.path(UPSTREAM_SOCKET), Role::Upstream).map_err(scratch_failure)?;
+        let upstream = Stub::listen(&self.path(UPSTREAM_SOCKET), StubRole::Upstream)
+            .map_err(scratch_failure)?;
         let service =
-            Stub::listen(&self.path(SERVICE_SOCKET), Role::Service).map_err(scratch_failure)?;
+            Stub::listen(&self.path(SERVICE_SOCKET), StubRole::Service).map_err(scratch_failure)?;
         let servers = self.start_go_servers(&workers_rights).await?;
         kong.start(self.seal.clone()).await?;
 
@@ -215,14 +217,14 @@ impl Launch<'_> {
     ) -> Result<Worker, Failure> {
         let ask = async {
             let trace = observer.ask_after_start().await;
-            if matches!(trace, Err(Answer::Broken)) {
+            if matches!(trace, Err(ClientResponse::Broken)) {
                 tokio::time::sleep(CRASH_LOG_LIMIT).await;
             }
             trace
         };
         let trace = tokio::select! {
             trace = ask => trace,
-            () = wait_for_crash(kong.error_log()) => Err(Answer::Crashed),
+            () = wait_for_crash(kong.error_log()) => Err(ClientResponse::Crashed),
         };
 
         // If a plugin has thrown, the rehearsal goes on and reports that. Any other error during
@@ -239,8 +241,8 @@ impl Launch<'_> {
             // The seal may be the cause. `RehearsalKong::start` then reports it.
             Err(_) if was_denied_network(self.seal.as_deref()) => Err(no_answer()),
             // Go on, so that the first request records the hang or the crash.
-            Err(Answer::TimedOut) => Ok(Worker::Silent),
-            Err(Answer::Crashed) => Ok(Worker::Crashed),
+            Err(ClientResponse::TimedOut) => Ok(Worker::Silent),
+            Err(ClientResponse::Crashed) => Ok(Worker::Crashed),
             Err(_) => Err(no_answer()),
         }
     }
@@ -271,8 +273,8 @@ fn was_denied_network(seal: Option<&Seal>) -> bool {
 fn find_need_at_start(server: &GoServer) -> Option<Call> {
     server.has_asked_for_network().then(|| Call {
         plugin: server.plugin.to_string(),
-        phase: Phase::Load,
-        needs: BTreeSet::from([Need::Network]),
+        phase: PluginPhase::Load,
+        needs: BTreeSet::from([MissingPart::Network]),
         ..Call::default()
     })
 }

@@ -38,7 +38,7 @@ function records.set_call(call)
   calls_by_thread[running() or "main"] = call
 end
 
--- `need` is a `Need` of `run.rs`.
+-- `need` is a `MissingPart` of `run.rs`.
 function records.add_need(need)
   local call = records.get_call()
   if call then
@@ -46,7 +46,7 @@ function records.add_need(need)
   end
 end
 
--- `kind` and `name` make an `Input` of `run.rs`.
+-- `kind` and `name` make a `PluginInput` of `run.rs`.
 function records.add_input(kind, name)
   local call = records.get_call()
   if not call or not SETUP.tested[call.plugin] or #(name or "") > MAX_NAME_BYTES then

@@ -1,9 +1,9 @@
 use super::*;
-use crate::plan::Holder;
-use crate::run::Input;
+use crate::plan::ClientKind;
+use crate::run::PluginInput;
 
 /// The credentials of the GET requests, each with its first input.
-fn list_credentials(plan: &Plan) -> Vec<(Holder, Input)> {
+fn list_credentials(plan: &RehearsalPlan) -> Vec<(ClientKind, PluginInput)> {
     plan.requests
         .iter()
         .filter(|request| request.head.method == "GET")
@@ -12,7 +12,7 @@ fn list_credentials(plan: &Plan) -> Vec<(Holder, Input)> {
         .collect()
 }
 
-fn list_holders(plan: &Plan) -> Vec<Holder> {
+fn list_holders(plan: &RehearsalPlan) -> Vec<ClientKind> {
     list_credentials(plan)
         .into_iter()
         .map(|(holder, _)| holder)
@@ -26,8 +26,8 @@ fn a_key_is_sent_under_its_former_and_its_new_name() {
     assert_eq!(
         list_credentials(&plan),
         [
-            (Holder::Usual, Input::Header("apikey".into())),
-            (Holder::Migrated, Input::Header("x-key".into()))
+            (ClientKind::Usual, PluginInput::Header("apikey".into())),
+            (ClientKind::Migrated, PluginInput::Header("x-key".into()))
         ]
     );
 }
@@ -37,7 +37,7 @@ fn a_key_takes_the_way_that_the_change_closes() {
     let plan = plan_edit("key-auth", json!({}), json!({"key_in_query": false}));
     assert_eq!(
         list_credentials(&plan)[0].1,
-        Input::Argument("apikey".into())
+        PluginInput::Argument("apikey".into())
     );
 }
 
@@ -49,7 +49,7 @@ fn new_and_deleted_authentication_gets_requests_with_and_without_a_credential() 
             plan_writing(&[], &rows),
             plan_deletion(&rows, &format!("{plugin}@a")),
         ] {
-            assert_eq!(list_holders(&plan), [Holder::Usual], "{plugin}");
+            assert_eq!(list_holders(&plan), [ClientKind::Usual], "{plugin}");
             assert_eq!(plan.requests.len(), 4, "{plugin}");
         }
     }
@@ -68,7 +68,10 @@ fn a_new_acl_meets_a_consumer_outside_its_groups() {
         &[global("key-auth", json!({}))],
         &[on_route("a", "acl", json!({"allow": ["staff"]}))],
     );
-    assert_eq!(list_holders(&plan), [Holder::Usual, Holder::NewlyDenied]);
+    assert_eq!(
+        list_holders(&plan),
+        [ClientKind::Usual, ClientKind::NewlyDenied]
+    );
     assert_eq!(column(&plan, "acls", "group"), ["kctl-rehearsal", "staff"]);
 }
 
@@ -85,7 +88,10 @@ fn an_edited_acl_meets_the_groups_that_lose_and_gain_access() {
 #[test]
 fn a_newly_demanded_claim_needs_another_token() {
     let plan = plan_edit("jwt", json!({}), json!({"claims_to_verify": ["nbf"]}));
-    assert_eq!(list_holders(&plan), [Holder::Usual, Holder::Migrated]);
+    assert_eq!(
+        list_holders(&plan),
+        [ClientKind::Usual, ClientKind::Migrated]
+    );
 }
 
 #[test]

@@ -89,26 +89,26 @@ fn a_missing_route_is_a_gap_even_beside_an_equal_configuration() {
 }
 
 /// Fails the test if the planner scans all routes.
-struct LargeGateway(Store);
+struct LargeGateway(EntityStore);
 
 impl LargeGateway {
     fn build() -> Self {
         let mut store = build_gateway(&[on_route("r999", "cors", json!({}))]);
         for number in 0..1000 {
-            store.insert(Kind::Routes, write_route(&format!("r{number}")));
+            store.insert(EntityKind::Routes, write_route(&format!("r{number}")));
         }
         Self(store)
     }
 }
 
 #[async_trait]
-impl Source for LargeGateway {
+impl EntitySource for LargeGateway {
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure> {
-        assert!(!matches!(query, Query::All(Kind::Routes)));
+        assert!(!matches!(query, Query::All(EntityKind::Routes)));
         self.0.scan(query, visit).await
     }
 
-    async fn get(&self, kind: Kind, key: &str) -> Result<Option<Value>, Failure> {
+    async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure> {
         self.0.get(kind, key).await
     }
 }

@@ -1,12 +1,12 @@
 //! Finds duplicate entities and dangling references in a declarative configuration, after each
 //! entity has passed its schema.
 //!
-//! An [`Entry`] is one entity with its `path` in the file: `[("services", 0), ("routes", 2)]` is
+//! An [`DeclarativeEntry`] is one entity with its `path` in the file: `[("services", 0), ("routes", 2)]` is
 //! the third route of the first service. `errors` is a JSON tree, with Kong's shape and wording.
 
 use serde_json::{Value, json};
 
-use crate::kong::db::declarative::entry::{Entry, Reference};
+use crate::kong::db::declarative::entry::{DeclarativeEntry, EntityReference};
 use crate::kong::db::declarative::error_tree;
 use crate::kong::db::name_field;
 
@@ -17,7 +17,7 @@ const PRIMARY_KEY: &str = "primary key";
 const UNNAMED_ENTITY_ERROR: &str = "attempt to concatenate local 'k' (a userdata value)";
 
 /// Reports each entity that has the name or the id of an earlier one.
-pub fn report_duplicates(entries: &[Entry], errors: &mut Value) {
+pub fn report_duplicates(entries: &[DeclarativeEntry], errors: &mut Value) {
     let mut earlier_keys = Vec::new();
     for entry in entries {
         // Each key is a field with its value, such as `("username", "alice")`.
@@ -33,7 +33,7 @@ pub fn report_duplicates(entries: &[Entry], errors: &mut Value) {
     }
 }
 
-fn report_duplicate(entry: &Entry, field: &str, value: &str, errors: &mut Value) {
+fn report_duplicate(entry: &DeclarativeEntry, field: &str, value: &str, errors: &mut Value) {
     let kind = entry.kind;
     let error = format!(
         "uniqueness violation: '{kind}' entity with {field} set to '{value}' already declared"
@@ -46,9 +46,12 @@ fn report_duplicate(entry: &Entry, field: &str, value: &str, errors: &mut Value)
 }
 
 /// Reports each reference to an entity that the file does not have. Fails where Kong would throw.
-pub fn report_dangling_references(entries: &[Entry], errors: &mut Value) -> Result<(), String> {
+pub fn report_dangling_references(
+    entries: &[DeclarativeEntry],
+    errors: &mut Value,
+) -> Result<(), String> {
     for entry in entries {
-        for Reference { field, raw, id } in &entry.references {
+        for EntityReference { field, raw, id } in &entry.references {
             if id.is_some() {
                 continue;
             }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::StepWord;
-use kctl_reconcile::gateway::{Changes as _, EnactError, Preflight, Runtime as _};
+use kctl_reconcile::gateway::{EnactError, PluginListChanges as _, Preflight, Runtime as _};
 use kctl_tests::single_node::{Node, SCHEMA, handler};
 use kctl_tests::until;
 use serde_json::Value;

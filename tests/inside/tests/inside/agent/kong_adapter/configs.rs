@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kctl_kong_config::exchange::{Answer, ConfigSet, Question};
-use kctl_node_agent::entities::configs::exchange::Exchange;
+use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet, Question};
+use kctl_node_agent::entities::configs::exchange::LeaderExchange;
 use kctl_node_agent::entities::configs::run;
 use kctl_protocol::configs::{ConfigReport, ConfigTask};
 use kctl_protocol::digest::Digest;
@@ -29,7 +29,7 @@ const CONFIG_ID: &str = "5b1f6f0e-3c1d-4a53-9d5e-0c2f3a7b8c9d";
 struct FakeLeader;
 
 #[async_trait::async_trait]
-impl Exchange for FakeLeader {
+impl LeaderExchange for FakeLeader {
     async fn fetch_set(&self, _: &ConfigTask) -> Result<ConfigSet, Failure> {
         let set = json!({
             "entries": [{"name": "hello", "id": CONFIG_ID, "config": {}}],
@@ -47,7 +47,7 @@ impl Exchange for FakeLeader {
         unreachable!("the rounds ask no questions")
     }
 
-    async fn send_answer(&self, _: u64, _: Result<Answer, Failure>) -> Result<(), Failure> {
+    async fn send_answer(&self, _: u64, _: Result<ConfigAnswer, Failure>) -> Result<(), Failure> {
         unreachable!("the rounds ask no questions")
     }
 }

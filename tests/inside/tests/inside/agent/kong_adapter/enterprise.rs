@@ -7,12 +7,12 @@
 
 use std::fs;
 
-use kctl_kong::admin_api::Credentials;
+use kctl_kong::admin_api::AdminCredentials;
 use kctl_kong::config::KongConfig;
 use kctl_kong_adapter::Kong;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
-use kctl_reconcile::gateway::{Changes as _, Entities as _, Preflight, Runtime as _};
+use kctl_reconcile::gateway::{Entities as _, PluginListChanges as _, Preflight, Runtime as _};
 use kctl_reconcile::wanted::WantedPlugins;
 use kctl_tests::single_node::{Node, SCHEMA, handler};
 use serde_json::json;
@@ -51,7 +51,7 @@ async fn the_token_goes_into_the_header_that_kong_names() {
     );
 
     fs::write(node.path("token"), "secret").unwrap();
-    let credentials = Credentials::new(Some(node.path("token")), None, None);
+    let credentials = AdminCredentials::new(Some(node.path("token")), None, None);
     let kong = Kong::new(KongConfig {
         credentials,
         ..node.config()

@@ -7,7 +7,9 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{KongState, PreflightCheck, StepWord};
-use kctl_reconcile::gateway::{Changes as _, Entities as _, Preflight, Runtime as _, Traffic as _};
+use kctl_reconcile::gateway::{
+    Entities as _, PluginListChanges as _, Preflight, Runtime as _, Traffic as _,
+};
 use kctl_tests::single_node::Node;
 use kctl_tests::wait::until_async;
 use serde_json::json;

@@ -6,7 +6,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{KongState, StepWord};
-use kctl_reconcile::gateway::{Changes as _, Runtime as _};
+use kctl_reconcile::gateway::{PluginListChanges as _, Runtime as _};
 use kctl_tests::process::kill;
 use kctl_tests::single_node::{Node, get, handler};
 use kctl_tests::wait::{record_observation, until_async};

@@ -7,7 +7,7 @@
 use std::fs;
 
 use kctl_protocol::spec::PreflightCheck;
-use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_reconcile::gateway::{PluginListChanges as _, Preflight, Runtime as _};
 use kctl_tests::single_node::{Node, SCHEMA, handler};
 
 use super::NO_CONFIGS;

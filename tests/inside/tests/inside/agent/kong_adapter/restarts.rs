@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::KongState;
-use kctl_reconcile::gateway::{Changes as _, EnactError, Runtime as _};
+use kctl_reconcile::gateway::{EnactError, PluginListChanges as _, Runtime as _};
 use kctl_tests::single_node::{Node, is_alive};
 use kctl_tests::wait::deadline;
 

@@ -17,7 +17,7 @@ use kctl_kong::config::KongConfig;
 use kctl_kong_adapter::{Kong, Limits};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::PreflightCheck;
-use kctl_reconcile::gateway::{Changes as _, Preflight, Runtime as _};
+use kctl_reconcile::gateway::{PluginListChanges as _, Preflight, Runtime as _};
 use kctl_reconcile::wanted::WantedPlugins;
 use kctl_stand_in::dev::ports;
 use kctl_tests::single_node::Node;

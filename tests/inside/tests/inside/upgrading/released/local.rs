@@ -7,12 +7,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_kong::servers::Server;
+use kctl_kong::servers::ReleaseServer;
 use kctl_kong_adapter::adapter_state::AdapterState;
 use kctl_node_agent::boot_gate::fallback::Fallback;
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::export::{MANIFEST, Manifest};
+use kctl_protocol::export::{ExportManifest, MANIFEST};
 use kctl_stand_in::dev::ports;
 use kctl_tests::cluster::{KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::daemon::Workstation;
@@ -75,7 +75,7 @@ impl Machine {
         .unwrap();
 
         // The archive has no copy of kctl.
-        for home in Server::homes(&dir.join("kctl/lua")) {
+        for home in ReleaseServer::homes(&dir.join("kctl/lua")) {
             std::os::unix::fs::symlink(kctl_binary(), home.join("kctl-keeper")).unwrap();
         }
 
@@ -326,7 +326,7 @@ fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
         let manifest = released.json(&format!("{part}/{MANIFEST}"));
         assert_no_field_lost(
             &manifest,
-            &serde_json::from_value::<Manifest>(manifest.clone()).unwrap(),
+            &serde_json::from_value::<ExportManifest>(manifest.clone()).unwrap(),
             part,
         );
         assert!(

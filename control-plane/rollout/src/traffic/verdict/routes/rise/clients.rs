@@ -15,7 +15,7 @@ use kctl_protocol::statistics::{Share, Significance};
 use super::{DRASTIC, Evidence, MIN_ROUTE_ANSWERS, select_own_past};
 use crate::traffic::verdict::routes::past::{self, Stretch};
 use crate::traffic::verdict::routes::symptom::Symptom;
-use crate::traffic::verdict::routes::{RouteChange, Subject};
+use crate::traffic::verdict::routes::{RouteChange, TestedRequests};
 use crate::traffic::verdict::shares::BOTS_MIN_SUCCESS_RATE;
 
 /// If requests come at more than this multiple of their former rate, there are new clients.
@@ -103,7 +103,8 @@ impl Evidence<'_> {
         }
         // The route denied everybody. That looks intended only if it has always done so, while
         // the former release admitted clients on its other routes.
-        let was_closed = !self.has_ever_admitted() && self.has_admitted_lately(Subject::Total);
+        let was_closed =
+            !self.has_ever_admitted() && self.has_admitted_lately(TestedRequests::Total);
         !was_closed
     }
 
@@ -131,7 +132,7 @@ impl Evidence<'_> {
 
     /// Whether the former release let requests through, judged by this node's latest answers before
     /// the change, and checked against what its peers have answered since.
-    fn has_admitted_lately(&self, subject: Subject) -> bool {
+    fn has_admitted_lately(&self, subject: TestedRequests) -> bool {
         let RouteChange {
             node, at, reverted, ..
         } = self.change;
@@ -152,7 +153,7 @@ impl Evidence<'_> {
         !do_peers_deny_all
     }
 
-    fn sum_peer_answers_after_change(&self, subject: Subject) -> RouteCounts {
+    fn sum_peer_answers_after_change(&self, subject: TestedRequests) -> RouteCounts {
         let RouteChange { at, peers, .. } = self.change;
         peers
             .iter()

@@ -4,7 +4,7 @@
 //! from the time `first` to `last`. An agent with many routes omits the small ones from its report,
 //! unless their answers have changed.
 //!
-//! The [`Subject`] selects the requests, usually those of one route. The [`Evidence`] counts their
+//! The [`TestedRequests`] selects the requests, usually those of one route. The [`Evidence`] counts their
 //! answers `before` and `since` the change, on the node and on its peers.
 //!
 //! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
@@ -19,7 +19,7 @@ use crate::traffic::verdict::finding::Harm;
 use crate::traffic::verdict::routes::fisher::find_chance;
 use crate::traffic::verdict::routes::past::{self, Stretch};
 use crate::traffic::verdict::routes::symptom::Symptom;
-use crate::traffic::verdict::routes::{NodeRoutes, RouteChange, Subject};
+use crate::traffic::verdict::routes::{NodeRoutes, RouteChange, TestedRequests};
 use crate::traffic::verdict::shares::{self, PEER_GRACE_MS};
 
 /// The highest p-value at which the node counts as worse than its peers.
@@ -35,7 +35,7 @@ const MAX_PEER_LAG_MS: u64 = 11_000;
 /// Sums the peers' answers before the change, back to where the symptom's share last rose or fell.
 pub(super) fn sum_before(
     change: RouteChange<'_>,
-    subject: Subject,
+    subject: TestedRequests,
     symptom: Symptom,
 ) -> RouteCounts {
     let mut total = RouteCounts::default();
@@ -50,7 +50,7 @@ pub(super) fn sum_before(
 /// Sums the peers' answers since the change.
 pub(super) fn sum_since(
     change: RouteChange<'_>,
-    subject: Subject,
+    subject: TestedRequests,
     symptom: Symptom,
 ) -> RouteCounts {
     let mut total = RouteCounts::default();

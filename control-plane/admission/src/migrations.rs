@@ -13,7 +13,7 @@ use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::migration::Migration;
 use kctl_rollout::migrations::is_teardown_waiting;
-use kctl_state::state::history::{Revision, find_undo_target};
+use kctl_state::state::history::{HistoryEntry, find_undo_target};
 use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, MigrationProgress};
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{Operation, Phase, StepKind};
@@ -173,7 +173,7 @@ fn find_affected_groups<'a>(
         .collect()
 }
 
-fn list_unrecorded_revisions<'a>(group: &'a Group, plugin: &PluginName) -> &'a [Revision] {
+fn list_unrecorded_revisions<'a>(group: &'a Group, plugin: &PluginName) -> &'a [HistoryEntry] {
     match group.history.get(plugin) {
         Some(revisions) if !group.migrations.contains_key(plugin) => revisions,
         _ => &[],

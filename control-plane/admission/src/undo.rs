@@ -15,7 +15,7 @@ use kctl_protocol::plural;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::changes::harm::find_rescue;
-use kctl_state::state::history::{Revision, find_undo_target, last_removal_with_entities};
+use kctl_state::state::history::{HistoryEntry, find_undo_target, last_removal_with_entities};
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 use kctl_views::ViewSources;
@@ -80,11 +80,11 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
 ///
 /// `removal_hint`: the hint for an undo that would have to remove the plugin.
 fn find_revision<'a>(
-    history: &'a [Revision],
+    history: &'a [HistoryEntry],
     plugin: &str,
     to: u32,
     removal_hint: &str,
-) -> Result<&'a Revision, Fault> {
+) -> Result<&'a HistoryEntry, Fault> {
     let newest = history.last().ok_or_else(|| {
         Fault::new(Code::NOTHING_TO_UNDO, format!("{plugin} has no history"))
             .hint("kctl plugin list")
@@ -109,10 +109,10 @@ fn find_revision<'a>(
 }
 
 fn find_by_number<'a>(
-    history: &'a [Revision],
+    history: &'a [HistoryEntry],
     plugin: &str,
     number: u32,
-) -> Result<&'a Revision, Fault> {
+) -> Result<&'a HistoryEntry, Fault> {
     if let Some(revision) = history.iter().find(|revision| revision.number == number) {
         return Ok(revision);
     }
@@ -124,7 +124,7 @@ fn ensure_not_pruned(
     state: &ClusterState,
     group: &GroupName,
     plugin: &PluginName,
-    revision: &Revision,
+    revision: &HistoryEntry,
 ) -> Result<(), Fault> {
     if !state.releases.contains_key(&revision.release) {
         let message = format!(
@@ -141,7 +141,7 @@ fn ensure_not_pruned(
     Ok(())
 }
 
-fn return_to_harm(request: &v1::UndoRequest, group: &GroupName, revision: &Revision) -> Fault {
+fn return_to_harm(request: &v1::UndoRequest, group: &GroupName, revision: &HistoryEntry) -> Fault {
     let plugin = &request.plugin;
     let message = format!(
         "{plugin} {} was taken back because it harmed clients",
@@ -161,7 +161,7 @@ fn return_to_harm(request: &v1::UndoRequest, group: &GroupName, revision: &Revis
         .hint(format!("to return to it anyway: {}", command.group(group)))
 }
 
-fn to_install_request(request: &v1::UndoRequest, revision: &Revision) -> v1::InstallRequest {
+fn to_install_request(request: &v1::UndoRequest, revision: &HistoryEntry) -> v1::InstallRequest {
     let installed = revision.installed();
     v1::InstallRequest {
         request_id: request.request_id.clone(),
@@ -237,8 +237,8 @@ mod tests {
     use kctl_state::state::operation::OperationKind;
     use kctl_state::state::target::Target;
 
-    fn revision(number: u32, kind: OperationKind) -> Revision {
-        Revision {
+    fn revision(number: u32, kind: OperationKind) -> HistoryEntry {
+        HistoryEntry {
             number,
             kind,
             undo_to: None,

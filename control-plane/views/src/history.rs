@@ -4,7 +4,7 @@ use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::ClusterState;
-use kctl_state::state::history::Revision;
+use kctl_state::state::history::HistoryEntry;
 
 /// Revisions of the plugin, oldest first.
 pub fn history(
@@ -27,7 +27,7 @@ fn revision_view(
     state: &ClusterState,
     group: &GroupName,
     plugin: &PluginName,
-    revision: &Revision,
+    revision: &HistoryEntry,
 ) -> v1::RevisionView {
     let what = if revision.undo_to.is_some() {
         "undo"

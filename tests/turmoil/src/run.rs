@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use kctl_control_plane::config::{Listen, MemberConfig};
 use kctl_control_plane::ports::MemberPorts;
 use kctl_control_plane::server;
-use kctl_node_agent::config::{DriftPolicy, KongSection, NodeAgentConfig as AgentConfig};
+use kctl_node_agent::config::{DriftPolicy, KongSection, NodeAgentConfig};
 use kctl_node_agent::entry::{self, AgentPorts};
 use kctl_protocol::runtime;
 use kctl_protocol::time::Timestamp;
@@ -284,7 +284,7 @@ fn add_agent(sim: &mut Sim<'_>, name: &str, root: &Path, world: &SharedWorld) {
     let world = world.clone();
     let root = root.join(name);
     sim.host(name, move || {
-        let config = AgentConfig {
+        let config = NodeAgentConfig {
             former_lua_dir: None,
             node: node.parse().expect("a valid name"),
             group: "default".parse().expect("a valid name"),

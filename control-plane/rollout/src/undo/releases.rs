@@ -8,7 +8,7 @@ use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::effects::{ChangePart, PartEffect, history_of};
 use kctl_state::state::changes::harm::find_rescue;
 use kctl_state::state::ensure_not_pinned;
-use kctl_state::state::history::Revision;
+use kctl_state::state::history::HistoryEntry;
 use kctl_state::state::migrations::{AppliedMigration, MigrationProgress};
 use kctl_state::state::model::Plugin;
 use kctl_state::state::operation::{Operation, OperationKind};
@@ -68,7 +68,7 @@ impl<'a> UndoPlanner<'a> {
     }
 
     /// The revision of the plugin that was the newest when the operation began.
-    pub fn find_former_revision(&self, operation: &Operation) -> Option<&'a Revision> {
+    pub fn find_former_revision(&self, operation: &Operation) -> Option<&'a HistoryEntry> {
         let history = history_of(self.group, &operation.plugin);
         let end = if operation.phase.has_ended() {
             history
@@ -108,7 +108,7 @@ impl<'a> UndoPlanner<'a> {
     }
 
     /// Whether admission will accept the revision's release.
-    pub fn can_return_to(&self, plugin: &PluginName, revision: &Revision) -> bool {
+    pub fn can_return_to(&self, plugin: &PluginName, revision: &HistoryEntry) -> bool {
         self.state.releases.contains_key(&revision.release)
             && ensure_not_pinned(self.state, self.name, plugin, &revision.version).is_ok()
             && find_rescue(self.state, self.group, plugin, revision.release).is_none()
@@ -116,7 +116,7 @@ impl<'a> UndoPlanner<'a> {
     }
 
     /// Whether a teardown has run that the revision's release lacks, as far as the state tells.
-    fn lacks_finished_teardown(&self, plugin: &PluginName, revision: &Revision) -> bool {
+    fn lacks_finished_teardown(&self, plugin: &PluginName, revision: &HistoryEntry) -> bool {
         let operation = self.state.operations.get(&revision.operation);
         let plan = operation.and_then(|operation| operation.migrations.as_ref());
         let applied = self.group.migrations.get(plugin).into_iter().flatten();

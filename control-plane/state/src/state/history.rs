@@ -11,7 +11,7 @@ use kctl_protocol::name::PluginName;
 use super::command::LogStamp;
 use super::model::Group;
 use super::operation::{Operation, OperationKind};
-pub use super::stored::history::Revision;
+pub use super::stored::history::HistoryEntry;
 
 /// Revisions of one plugin that are kept; the oldest go first.
 pub const KEPT_REVISIONS: usize = 20;
@@ -37,7 +37,7 @@ pub(super) fn record(group: &mut Group, at: LogStamp, operation: &Operation) {
     } else {
         (BTreeMap::new(), Vec::new())
     };
-    revisions.push(Revision {
+    revisions.push(HistoryEntry {
         number,
         kind: operation.kind,
         undo_to: operation.undo_to,
@@ -83,7 +83,7 @@ fn forget_oldest_histories(group: &mut Group) {
 pub fn last_removal_with_entities<'a>(
     group: &'a Group,
     plugin: &PluginName,
-) -> Option<&'a Revision> {
+) -> Option<&'a HistoryEntry> {
     group
         .history
         .get(plugin)?
@@ -93,7 +93,7 @@ pub fn last_removal_with_entities<'a>(
 
 /// The revision that an undo restores by default: the one before the newest. If the newest is a
 /// removal, it is itself the target, because it names the release that was removed.
-pub fn find_undo_target(history: &[Revision]) -> Option<&Revision> {
+pub fn find_undo_target(history: &[HistoryEntry]) -> Option<&HistoryEntry> {
     match history {
         [.., newest] if newest.is_removal() => Some(newest),
         [.., former, _] => Some(former),

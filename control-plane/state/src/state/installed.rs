@@ -7,7 +7,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::method::Method;
 use kctl_protocol::spec::ReleaseRef;
 
-use super::history::Revision;
+use super::history::HistoryEntry;
 use super::model::{ClusterState, Plugin};
 use super::operation::{Operation, OperationKind};
 
@@ -30,7 +30,7 @@ impl Plugin {
     }
 }
 
-impl Revision {
+impl HistoryEntry {
     pub fn installed(&self) -> InstalledRelease<'_> {
         InstalledRelease {
             release: self.release,

@@ -14,7 +14,7 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::Timestamp;
 
 use super::command::{Event, Rejection};
-use super::history::{Revision, find_undo_target};
+use super::history::{HistoryEntry, find_undo_target};
 use super::model::{ClusterState, Release};
 use super::operation::RequestKey;
 use super::rejections::id_reused;
@@ -120,7 +120,7 @@ pub fn find_need(
 }
 
 /// The release that the next undo would install, if it would install one.
-fn find_release_after_undo(history: &[Revision]) -> Option<Digest> {
+fn find_release_after_undo(history: &[HistoryEntry]) -> Option<Digest> {
     let target = find_undo_target(history)?;
     if !target.is_removal() {
         return Some(target.release);

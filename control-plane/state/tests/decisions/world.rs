@@ -34,7 +34,7 @@ use kctl_rollout::fleet::Fleet;
 use kctl_rollout::lease::LEASE_MS;
 use kctl_rollout::waiting::WaitingOn;
 use kctl_state::desired::node_spec;
-use kctl_state::state::history::Revision;
+use kctl_state::state::history::HistoryEntry;
 use kctl_state::state::model::{Node, NodeFacts};
 use kctl_state::state::operation::{Operation, Phase, Policy, StepKind, StepPhase};
 use kctl_state::state::{ClusterState, Command, LogStamp, apply, invariants};
@@ -242,7 +242,7 @@ impl World {
             .map_err(|rejection| rejection.code.to_string())
     }
 
-    pub fn history(&self) -> &[Revision] {
+    pub fn history(&self) -> &[HistoryEntry] {
         self.state.groups[&group()]
             .history
             .get(&plugin())

@@ -10,7 +10,7 @@ use kctl_protocol::time::Timestamp;
 use super::harm;
 use super::{ChangeRecord, progress};
 use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
-use crate::state::history::Revision;
+use crate::state::history::HistoryEntry;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, Phase};
 
@@ -206,7 +206,7 @@ fn returns_to_before(group: &Group, undo: &Operation, operation: &Operation) -> 
     }
 }
 
-pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [Revision] {
+pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [HistoryEntry] {
     group.history.get(plugin).map_or(&[], Vec::as_slice)
 }
 

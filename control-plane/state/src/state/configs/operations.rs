@@ -20,7 +20,7 @@ use kctl_protocol::time::Timestamp;
 
 use super::{Configs, renew_applier_grant};
 use crate::state::command::LogStamp;
-use crate::state::history::Revision as HistoryEntry;
+use crate::state::history::HistoryEntry;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, Phase, StepKind};
 

@@ -15,7 +15,7 @@ use super::target::Target;
 
 /// The result of a successful operation on a plugin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
+pub struct HistoryEntry {
     /// From 1, never used again for the same plugin while any of its history is kept.
     pub number: u32,
     pub kind: OperationKind,
@@ -37,7 +37,7 @@ pub struct Revision {
     pub saved: Vec<Digest>,
 }
 
-impl Revision {
+impl HistoryEntry {
     pub fn is_removal(&self) -> bool {
         self.kind == OperationKind::Remove
     }

@@ -28,7 +28,7 @@ use super::audit::Audit;
 use super::changes::ChangeRecord;
 use super::command::LogStamp;
 use super::configs::Configs;
-use super::history::Revision;
+use super::history::HistoryEntry;
 use super::members::Member;
 use super::migrations::AppliedMigration;
 use super::operation::Operation;
@@ -150,7 +150,7 @@ pub struct Group {
     pub leftovers: BTreeMap<PluginName, BTreeMap<NodeId, Grant>>,
     /// Revisions of plugins, oldest first; removed plugins are included.
     #[serde(default)]
-    pub history: BTreeMap<PluginName, Vec<Revision>>,
+    pub history: BTreeMap<PluginName, Vec<HistoryEntry>>,
     /// While set, operations begin nothing new on the group's nodes.
     #[serde(default)]
     pub hold: Option<Hold>,

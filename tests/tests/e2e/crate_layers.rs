@@ -3,6 +3,8 @@
 //! A crate's doc has a paragraph that begins with "May use:". It names the crates of this workspace
 //! that the crate may depend on.
 
+mod types;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -90,25 +92,25 @@ fn run_cargo(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Counts the lines of Rust in a file or directory, without the modules named `tests`.
-fn count_lines(path: &Path) -> usize {
+/// Reads the Rust in a file or directory, without the modules named `tests`.
+fn read_sources(path: &Path) -> Vec<(PathBuf, String)> {
     if path.file_stem().is_some_and(|stem| stem == "tests") {
-        return 0;
+        return Vec::new();
     }
     if path.is_dir() {
         let entries = fs::read_dir(path).unwrap();
         return entries
-            .map(|entry| count_lines(&entry.unwrap().path()))
-            .sum();
+            .flat_map(|entry| read_sources(&entry.unwrap().path()))
+            .collect();
     }
     if path.extension().is_none_or(|extension| extension != "rs") {
-        return 0;
+        return Vec::new();
     }
-    let source = fs::read_to_string(path).unwrap();
-    source
-        .lines()
-        .take_while(|line| *line != "mod tests {")
-        .count()
+    let mut source = fs::read_to_string(path).unwrap();
+    if let Some(newline) = source.find("\nmod tests {\n") {
+        source.truncate(newline + 1);
+    }
+    vec![(path.to_owned(), source)]
 }
 
 /// The libraries that the tests of the selected crates need, each with its features.
@@ -153,7 +155,11 @@ fn the_architecture_lists_every_crate() {
 #[test]
 fn no_crate_exceeds_the_limit_on_lines() {
     for measured in Workspace::read().packages {
-        let lines = count_lines(&measured.source_dir());
+        let sources = read_sources(&measured.source_dir());
+        let lines: usize = sources
+            .iter()
+            .map(|(_, source)| source.lines().count())
+            .sum();
         assert!(
             lines <= MAX_LINES,
             "{} has {lines} lines; split it",

@@ -1,5 +1,5 @@
 //! Moves an agent that runs as root out of a Lua directory that other users can change. Root must
-//! not write where they could redirect it with a link (invariant I26 in ARCHITECTURE.md).
+//! not write where they could redirect it with a link (invariant I26 in invariants.md).
 //!
 //! The agent copies the releases once into a directory of its own, and never writes to the former
 //! one. Kong goes on loading from there until the next change.

@@ -1,5 +1,5 @@
 //! Detects a member that returns under its old id with another store of Raft data on its disk. It
-//! has forgotten its votes and entries, so Raft is not safe with it (I18 in ARCHITECTURE.md).
+//! has forgotten its votes and entries, so Raft is not safe with it (I18 in invariants.md).
 //!
 //! Each store has a random id. The *roster* has the first store id that this member learned for
 //! each member, and every message names the stores that its sender expects at both ends.

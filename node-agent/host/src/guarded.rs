@@ -3,7 +3,7 @@
 //! Kong's package gives its configuration, its prefix and its Lua tree to Kong's user, while kctl
 //! runs as root. With a symbolic link, that user could make root read or overwrite any file. So
 //! root touches such files only through this module, or with that user's rights (invariant I26 in
-//! ARCHITECTURE.md).
+//! invariants.md).
 //!
 //! | The path | How to touch it |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Lets root do a piece of work, or run a program, with the rights of another user. That is how
-//! Kong's commands run as the user of Kong's master (invariant I26 in ARCHITECTURE.md).
+//! Kong's commands run as the user of Kong's master (invariant I26 in invariants.md).
 //!
 //! A process that is not root cannot switch, and always acts as itself.
 

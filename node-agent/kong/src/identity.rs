@@ -1,6 +1,6 @@
 //! Finds the user, groups, capabilities and variables of Kong's master.
 //!
-//! Every command of Kong runs with that identity (invariant I26 in ARCHITECTURE.md). While Kong
+//! Every command of Kong runs with that identity (invariant I26 in invariants.md). While Kong
 //! runs, it is read from the master. While Kong is down, it comes from the best available
 //! [`IdentitySource`].
 

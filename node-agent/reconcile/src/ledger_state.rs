@@ -2,7 +2,7 @@
 //! that Kong was proven to run, and past attempts.
 //!
 //! The agent never goes back to an older spec, not even after a restart (invariant I8 in
-//! ARCHITECTURE.md). A spec's `generation` grows with every change. Its `epoch` distinguishes a
+//! invariants.md). A spec's `generation` grows with every change. Its `epoch` distinguishes a
 //! cluster that was restored from a backup from the original.
 
 use std::collections::{BTreeMap, BTreeSet};

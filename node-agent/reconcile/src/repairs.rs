@@ -1,5 +1,5 @@
 //! Limits the reloads with which the agent repairs a node by itself (invariant I21 in
-//! ARCHITECTURE.md).
+//! invariants.md).
 //!
 //! A repair reloads Kong with the plugins that it has run before. Every reload can cost requests,
 //! so after three of them the agent stops and leaves the cause to a person. The count is reset

@@ -4,7 +4,7 @@
 //!
 //! Kong's package gives LuaRocks and the system's tree to Kong's user, who can therefore replace
 //! their code. Root must not run or write such files with its own rights (invariant I26, "Rights",
-//! in ARCHITECTURE.md), so the agent acts as their owner.
+//! in invariants.md), so the agent acts as their owner.
 
 use std::fs::{self, Permissions};
 use std::io;

@@ -1,4 +1,4 @@
-//! The invariants of ARCHITECTURE.md, as far as the model can state them. Violations are kept in
+//! The invariants of invariants.md, as far as the model can state them. Violations are kept in
 //! the state, so that the checker finds the shortest path to them.
 //!
 //! A removal passes the *detach barrier* once the entities are deleted, the *Admin API fence* once

@@ -1,4 +1,4 @@
-//! Checks the invariants of ARCHITECTURE.md after every event of the simulation.
+//! Checks the invariants of invariants.md after every event of the simulation.
 //!
 //! An *entity* is a plugin configuration in Kong, and a *barrier* is the check that ends a step of
 //! an operation. A *nonce* identifies one installation of an agent. A removal deletes the entities

@@ -2,7 +2,7 @@
 //!
 //! A change that harms clients must be rolled back, and a problem that affects all nodes must not
 //! stop it (I22). The rollback must not wait for old workers (I24). These numbers name invariants
-//! in ARCHITECTURE.md. An operation is *watched* if the leader judges it by the nodes' traffic.
+//! in invariants.md. An operation is *watched* if the leader judges it by the nodes' traffic.
 
 use kctl_kong_model::OldWorkers;
 use kctl_protocol::operation_id::OperationId;

@@ -5,7 +5,7 @@
 //! functions that act on it.
 //!
 //! A *member* is a replica of the control plane, a *pod* is an ephemeral node, and an *entity* is a
-//! plugin configuration in Kong. Names such as I10 are invariants of ARCHITECTURE.md.
+//! plugin configuration in Kong. Names such as I10 are invariants of invariants.md.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

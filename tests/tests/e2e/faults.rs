@@ -1,4 +1,4 @@
-//! Kills, network partitions and random commands, under which the invariants of ARCHITECTURE.md
+//! Kills, network partitions and random commands, under which the invariants of invariants.md
 //! must hold.
 
 mod apply_kills;

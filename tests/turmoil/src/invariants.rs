@@ -1,5 +1,5 @@
 //! Invariants that can be checked from outside of the product. Their numbers are those of
-//! ARCHITECTURE.md.
+//! invariants.md.
 //!
 //! | | Checked here |
 //! |---|---|

@@ -5,7 +5,7 @@
 //!
 //! The user keeps an *expectation* in the shared [`World`]: what it has requested, and what should
 //! be installed. The invariants compare the nodes with that. An *entity* is a plugin configuration
-//! in Kong. Labels such as `I9` name the invariants in ARCHITECTURE.md.
+//! in Kong. Labels such as `I9` name the invariants in invariants.md.
 
 mod calls;
 mod verify;

@@ -1,7 +1,7 @@
 //! Decides on the undo of a plugin, and first clears away an operation that blocks it.
 //!
 //! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the
-//! undo aborts that operation instead (invariant I24 in ARCHITECTURE.md: an undo that ends harm
+//! undo aborts that operation instead (invariant I24 in invariants.md: an undo that ends harm
 //! does not wait). A dry run that blocks the undo is ended even without harm.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Keeps each plugin server (the process of a plugin in Go) running while one of Kong's workers may
-//! use it, and removes it after the last such worker has ended (invariant I23 in ARCHITECTURE.md).
+//! use it, and removes it after the last such worker has ended (invariant I23 in invariants.md).
 //!
 //! The agent calls this before every observation. It updates each server's record of the workers
 //! that may use it (`clients`). It removes the directory (`home`) of a server without such workers,

@@ -1,5 +1,5 @@
 //! Gives the workers of each reload new plugin servers, which no older worker uses (invariant I23
-//! in ARCHITECTURE.md). A plugin server is the process of a plugin in Go.
+//! in invariants.md). A plugin server is the process of a plugin in Go.
 //!
 //! Kong's Go library, go-pdk, stores each configuration under a number from Kong, and Kong counts
 //! anew after a reload. In a shared server, an old worker would overwrite one route's configuration

@@ -1,5 +1,5 @@
 //! Decides which settings of the node a scratch Kong gets. That is a second Kong which tests a
-//! change, and must not disturb the running one (invariant I20 in ARCHITECTURE.md).
+//! change, and must not disturb the running one (invariant I20 in invariants.md).
 //!
 //! It inherits only what is listed here: settings that affect how plugins load, and that start no
 //! program, open no port, write no file and contact no peer. Name servers and vaults are the

@@ -1,7 +1,7 @@
 //! Starts a scratch Kong, beside the node's running one.
 //!
 //! If the node has nginx directives of its own, they are first rewritten so that they touch nothing
-//! of the running Kong (invariant I20 in ARCHITECTURE.md).
+//! of the running Kong (invariant I20 in invariants.md).
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! After a reload, the former set of workers lives on until its requests end, and keeps its memory.
 //! The limit leaves room for a rollback, which never waits for old workers (invariant I24 in
-//! ARCHITECTURE.md).
+//! invariants.md).
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::mutant::Mutant;

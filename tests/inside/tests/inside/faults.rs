@@ -1,5 +1,5 @@
 //! Crashes and power cuts at chosen points of the agent and of Raft, under which the invariants of
-//! ARCHITECTURE.md must hold.
+//! invariants.md must hold.
 
 mod crash_points;
 mod linearizability;

@@ -16,7 +16,7 @@ use crate::reconcile::is_down_with_proven_conf;
 
 impl PluginOnNode<'_> {
     /// Plans to delete one stored release that neither the spec nor Kong needs (invariant I1 in
-    /// ARCHITECTURE.md).
+    /// invariants.md).
     pub(super) fn plan_delete(&self) -> Option<Action> {
         if self.may_kong_need_old_files() {
             return None;

@@ -271,7 +271,7 @@ impl Machine {
         }
     }
 
-    /// Checks that kong.conf is always either the old or the new version (I11 in ARCHITECTURE.md).
+    /// Checks that kong.conf is always either the old or the new version (I11 in invariants.md).
     fn assert_conf_is_complete(&self, conf: &str) {
         assert!(
             self.lists_plugin(conf) || equals_without_lua_path(conf, &self.original_conf),

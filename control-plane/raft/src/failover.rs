@@ -52,6 +52,7 @@ impl Failover {
                 continue;
             }
             tokio::time::sleep(STAGGER * leader.followers_ahead).await;
+            // Where the lost leader's log ended is unknown. The voters still compare logs as usual.
             let required_last_log_id = None;
             // Act as if the old leader had handed over to this member. Raft rejects that if
             // another leader was elected meanwhile.

@@ -63,7 +63,8 @@ async fn publish(
     let mut metrics = raft.metrics();
     loop {
         let current = Leadership::from_metrics(&metrics.borrow_and_update(), election_timeout);
-        // A leader that loses its quorum changes no metric, so it looks several times per timeout.
+        // The loss of a quorum changes no metric, so a leader checks several times per timeout. Any
+        // other member learns of changes from the metrics, and rarely needs to poll.
         let poll_interval = if current.is_leader {
             election_timeout / 4
         } else {

@@ -274,14 +274,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let from = last.map_or(0, |id| id.index + 1);
         let removed = self.memory.write().entries.split_off(&from);
         // Delete from the end, so that a partial deletion leaves no gap.
-        self.write_durably(
-            removed
-                .into_keys()
-                .rev()
-                .map(|index| DiskWrite::Delete(entry_key(index)))
-                .collect(),
-        )
-        .await
+        let keys = removed.into_keys().rev().map(entry_key);
+        self.write_durably(keys.map(DiskWrite::Delete).collect())
+            .await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
@@ -292,11 +287,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             std::mem::replace(&mut memory.entries, kept)
         };
         let mut changes = vec![DiskWrite::Put(PURGED_KEY.to_vec(), encode(&upto)?)];
-        changes.extend(
-            removed
-                .into_keys()
-                .map(|index| DiskWrite::Delete(entry_key(index))),
-        );
+        changes.extend(removed.into_keys().map(entry_key).map(DiskWrite::Delete));
         self.write_durably(changes).await
     }
 }

@@ -35,7 +35,7 @@ use crate::wire;
 
 /// Bytes in each message of a snapshot.
 const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
-/// Largest message with entries. Entries are small, see `max_payload_entries`.
+/// Largest message with entries. openraft limits their number by its `max_payload_entries`.
 pub(super) const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 /// Timeouts between members: after a partition heals, a dead connection is detected and replaced
 /// after about two seconds.

@@ -109,12 +109,10 @@ impl Roster {
     }
 
     /// Adds the stores of other members. A member's first store stays for good.
-    pub(super) fn learn(&self, stores: StoreIds) -> Result<(), Fault> {
+    pub(super) fn learn(&self, mut stores: StoreIds) -> Result<(), Fault> {
+        stores.remove(&self.member);
         self.update(|record| {
-            for (member, store) in stores
-                .into_iter()
-                .filter(|(member, _)| *member != self.member)
-            {
+            for (member, store) in stores {
                 record.known.entry(member).or_insert(store);
             }
         })

@@ -100,8 +100,9 @@ impl Consensus {
         }
 
         // Start the background tasks.
+        let (_, longest_election_ms) = config.election_ms;
         let leadership =
-            leadership::watch(raft.clone(), Duration::from_millis(config.election_ms.1));
+            leadership::watch(raft.clone(), Duration::from_millis(longest_election_ms));
         let proposals = propose::start(raft.clone());
         let reads = ReadBarrier::for_leader(raft.clone(), &machine);
         let catch_up = CatchUp::start(raft.clone(), network, reads.clone());

@@ -79,8 +79,8 @@ impl Checkpointer {
 
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        // The journal still has everything that sled did not store. Wait anyway: the next one to
-        // open the store needs it released.
+        // No data is at risk, because the journal has everything that sled lacks. But the store
+        // cannot be opened again until the thread has released it.
         if let Err(error) = self.wait_until_idle() {
             tracing::error!(
                 %error,

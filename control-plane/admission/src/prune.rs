@@ -250,7 +250,7 @@ fn find_need(
     release: &Release,
     gives_up_undo: bool,
 ) -> Option<KeepReason> {
-    match pruning::find_need(sources.state, release, gives_up_undo) {
+    match pruning::find_keep_reason(sources.state, release, gives_up_undo) {
         None => find_need_of_node(sources, release),
         // Prefer to name a node. The error for an undo suggests `--give-up-undo`, which would not
         // help while a node needs the release too.

@@ -155,8 +155,9 @@ fn add_plugin(
 
     if let Some(operation) = operation {
         let mut waves = operation.steps_of(StepKind::Enable);
+        // The grants are equal only while a wave is the latest step that the node was told to do.
         if waves.any(|wave| wave.grant_of(node) == Some(plugin_spec.grant)) {
-            add_wave(operation, spec);
+            add_wave_options(operation, spec);
         }
         if let Some(task) = rehearsal_task(operation, node, plugin_spec.grant) {
             spec.rehearsals.insert(name.clone(), task);
@@ -167,8 +168,8 @@ fn add_plugin(
             spec.may_drop_values.insert(name.clone());
         }
         let purpose = purpose_on(operation, node);
-        let is_default_purpose = purpose.is_change();
-        if !is_default_purpose {
+        // An ordinary change is the default, so the spec leaves it out.
+        if !purpose.is_change() {
             spec.purposes.insert(name.clone(), purpose);
         }
     }
@@ -260,7 +261,7 @@ fn purpose_on(operation: &Operation, node: &NodeId) -> Purpose {
 }
 
 /// Adds what the node does in the wave in which it loads the operation's release.
-fn add_wave(operation: &Operation, spec: &mut NodeSpec) {
+fn add_wave_options(operation: &Operation, spec: &mut NodeSpec) {
     let Operation { plugin, policy, .. } = operation;
     spec.enabling.insert(plugin.clone());
     if policy.is_watched() {
@@ -271,8 +272,8 @@ fn add_wave(operation: &Operation, spec: &mut NodeSpec) {
     }
 }
 
-/// The task to compare both releases on test requests. Only one node gets it, and only under one
-/// grant.
+/// The task to compare both releases on test requests. Only the chosen node gets it, and only until
+/// a later step gives that node a new `grant`.
 fn rehearsal_task(operation: &Operation, node: &NodeId, grant: Grant) -> Option<RehearsalTask> {
     let rehearser = operation.rehearsal.as_ref()?.rehearser()?;
     let policy = &operation.policy;

@@ -5,7 +5,8 @@ use std::io;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Format version of every record. The encoded state has its feature level in this place.
+/// The first byte of every record. Only a snapshot of the whole state differs: it begins with its
+/// feature level instead, and has its own decoder.
 pub const FORMAT: u8 = 1;
 
 /// Version byte, then MessagePack with field names.

@@ -93,12 +93,15 @@ pub fn apply_by(
     // So the records must be drafted before the handler runs.
     let drafts = audit::draft_records(state, &command);
 
-    let is_retry = drafts.is_empty();
-    if !is_retry {
+    // Only an audited command can start an operation or a revision of configurations.
+    let is_audited = !drafts.is_empty();
+    if is_audited {
+        // Reject a step of an `apply` or an undo that was stopped meanwhile.
         changes::ensure_not_stopped(state, &command)?;
     }
     let events = run_handler(state, at, who, command)?;
-    if !is_retry {
+    if is_audited {
+        // Enter new operations and revisions into their group's list of changes.
         changes::record_parts(state, who, &events);
     }
 

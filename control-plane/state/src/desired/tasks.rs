@@ -45,7 +45,9 @@ pub(super) fn config_task(
         revision: revision.number,
         set: revision.set,
         write: !counts_as_applied,
-        // To heal is to revert what others change. An older agent needs that to write a file at all.
+        // To heal is to revert what others change. An older agent writes its file only with `heal`,
+        // so a file always gets it. If the group does not want healing, `keeps_edits` limits it to
+        // adding the configurations that the file lacks.
         heal: group.configs.heal || has_own_file,
         keeps_edits: has_own_file
             && !group.configs.heal
@@ -77,8 +79,8 @@ pub(super) fn choose_entity_task<'a>(
     Some(task)
 }
 
-/// The node's tasks besides `first`. It works on all at once, so that their waits for Kong's workers
-/// and for traffic overlap.
+/// The node's tasks besides `first`. It works on all at once, so that their waits for Kong's
+/// workers and for traffic overlap.
 pub(super) fn list_more_tasks(
     state: &ClusterState,
     group: &Group,

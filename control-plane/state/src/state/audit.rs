@@ -138,7 +138,8 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
             .filter(|operation| !state.requests.contains_key(&operation.request_id))
             .map(describe_start)
             .collect(),
-        // Older members take a new signature for a repeated upload.
+        // An upload that only adds a signature gets a record from level 6 on. Older members treat
+        // it as a repetition, and all members must write the same records.
         Command::RegisterRelease { release }
             if state.feature_level >= FeatureLevel::SIX
                 && catalogue::adds_signature(state, release) =>

@@ -5,7 +5,7 @@
 //!
 //! 1. [`start`] stores the steps, each with the request ids that it will use.
 //! 2. Once [`progress`] says that a step is due, the leader makes its requests, as a client would.
-//!    Their ids make the resulting operations and revisions parts of the step.
+//!    By their ids, the resulting operations and revisions join the step, as its parts.
 //! 3. [`advance`] records that the step has started, or why the change stops.
 //!
 //! The ids also make step 2 idempotent, so a new leader just repeats it. [`effects`] says which
@@ -31,11 +31,11 @@ use super::rejections::{id_reused, superseded, unknown_group};
 pub use super::stored::changes::{ChangeRecord, ChangeStep};
 pub(super) use recording::{record_earlier_changes, record_parts, record_repair};
 
-/// The newest changes that a group keeps, with all that their undo needs. Older ones stay
-/// while the leader works with them.
+/// How many of its newest changes a group keeps, with all that their undo needs. Older ones stay
+/// while they run, or are being undone.
 pub const KEPT_CHANGES: usize = 50;
-/// The automatic repairs that it keeps besides. A fight with another tool must not push out the
-/// changes that a person may want to undo.
+/// How many automatic repairs it keeps besides. If another tool keeps overwriting configurations,
+/// their repairs must not push out the changes that a person may want to undo.
 const KEPT_REPAIRS: usize = 10;
 
 /// The changes of a group, oldest first. Members below feature level 6 store none, so there they
@@ -54,7 +54,8 @@ pub fn not_found(group: &GroupName, number: u32) -> Fault {
         .hint(SuggestedCommand::new("history").group(group))
 }
 
-/// Finds the change that `new` repeats: one with its request id, or a running one with its intent.
+/// Finds the number of the change that `new` repeats: one with the same request id, or a running
+/// one with the same `intent`, the key of the result that a command asks for.
 ///
 /// # Errors
 /// `REQUEST_ID_REUSED`, `GROUP_NOT_FOUND`.
@@ -93,6 +94,9 @@ pub fn find_running<'a>(
 }
 
 /// Adds a change with steps to start. An undo also stops the change that it takes back.
+///
+/// The leader planned an undo when that change had `undone_parts` parts. If it has more by now, the
+/// plan would miss them, so the undo is rejected.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,
@@ -101,14 +105,12 @@ pub(super) fn start(
     mut change: ChangeRecord,
     undone_parts: usize,
 ) -> Result<Vec<Event>, Rejection> {
-    let started = |change| {
-        vec![Event::ChangeStarted {
-            group: group.clone(),
-            change,
-        }]
+    let started_event = |change| Event::ChangeStarted {
+        group: group.clone(),
+        change,
     };
     if let Some(earlier) = find_repeated(state, group, &change)? {
-        return Ok(started(earlier));
+        return Ok(vec![started_event(earlier)]);
     }
     if change.next_step().is_none() {
         return Err(Rejection::new(
@@ -126,17 +128,15 @@ pub(super) fn start(
         let undone = find_mut(record, undone)
             .filter(|undone| undone.count_parts() == undone_parts)
             .ok_or_else(|| superseded(format!("change {undone} has moved on")))?;
-        stop(
-            undone,
-            Fault::new(Code::ABORTED, format!("change {number} undoes it")),
-        );
+        let cause = Fault::new(Code::ABORTED, format!("change {number} undoes it"));
+        stop(undone, cause);
     }
     change.number = number;
     change.author = who.to_owned();
     change.at = at.proposed_at;
     record.changes.push(change);
     forget_oldest(state, group);
-    Ok(started(number))
+    Ok(vec![started_event(number)])
 }
 
 /// Records that `step` has started, or stops the change before it.
@@ -157,6 +157,7 @@ pub(super) fn advance(
         Some(failure) => stop(change, failure),
         None => change.started += 1,
     }
+    // `requests`, the file with the steps' requests, is set only while a step may still start.
     if change.started == change.steps.len() {
         change.requests = None;
     }
@@ -168,7 +169,8 @@ pub(super) fn advance(
 
 /// Keeps the remaining steps from starting, if there are any.
 pub(super) fn stop(change: &mut ChangeRecord, failure: Fault) {
-    if change.requests.take().is_some() {
+    let had_steps_left = change.requests.take().is_some();
+    if had_steps_left {
         change.failure = Some(failure);
     }
 }
@@ -189,11 +191,8 @@ pub(super) fn ensure_not_stopped(state: &ClusterState, command: &Command) -> Res
         .into_iter()
         .flat_map(|group| &group.changes);
     for change in changes.filter(|change| change.failure.is_some()) {
-        if change
-            .steps
-            .iter()
-            .any(|step| step.request_ids.contains(request_id))
-        {
+        let mut steps = change.steps.iter();
+        if steps.any(|step| step.request_ids.contains(request_id)) {
             return Err(superseded(format!("change {} has stopped", change.number)));
         }
     }
@@ -211,6 +210,7 @@ fn find_mut(group: &mut Group, number: u32) -> Option<&mut ChangeRecord> {
         .rfind(|change| change.number == number)
 }
 
+/// Enforces [`KEPT_CHANGES`] and [`KEPT_REPAIRS`].
 fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
     let Some(record) = state.groups.get(group) else {
         return;
@@ -224,7 +224,7 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
         .into_iter()
         .skip(KEPT_CHANGES)
         .chain(repairs.into_iter().skip(KEPT_REPAIRS))
-        .filter(|change| !is_needed(state, record, change))
+        .filter(|change| !is_in_use(state, record, change))
         .map(|change| change.number)
         .collect();
     if let Some(record) = state.groups.get_mut(group) {
@@ -234,9 +234,11 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
     }
 }
 
-/// A revision that Kong lacks does not count. Its successors include it, and the history of a group
-/// whose Kong is down must not grow without a limit.
-fn is_needed(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool {
+/// Whether the change has a step to start or a running operation, or is being undone.
+///
+/// Waiting for Kong to get a revision does not count. Later revisions include that one, and the
+/// history of a group whose Kong is down must not grow without a limit.
+fn is_in_use(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool {
     let has_live_operation = change
         .operations()
         .filter_map(|id| state.operations.get(id))

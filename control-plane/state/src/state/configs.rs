@@ -46,8 +46,8 @@ const KEPT_REVISIONS: usize = 20;
 /// Adds a revision, which becomes what Kong should have.
 ///
 /// # Errors
-/// `CONFIG_CHANGED` when the newest revision was replaced or concluded since `revision` was planned;
-/// `REQUEST_ID_REUSED`.
+/// `CONFIG_CHANGED` when the newest revision was replaced or concluded since `revision` was
+/// planned; `REQUEST_ID_REUSED`.
 pub(super) fn set(
     state: &mut ClusterState,
     at: LogStamp,
@@ -71,15 +71,16 @@ pub(super) fn set(
     }
 
     let newest = configs.newest().map_or(0, |revision| revision.number);
-    // Others may have built on the concluded edits, which an agent would now make again.
-    let repeats_edits = revision
+    // A revision that was planned before Kong had its predecessor includes the edits of both. If
+    // Kong has the predecessor by now, repeating its edits could overwrite what others did since.
+    let includes_former_edits = revision
         .edits
         .as_ref()
-        .is_some_and(|edits| edits.has_former_edits)
-        && configs
-            .newest()
-            .is_some_and(|former| former.applied.is_some());
-    if revision.number != newest + 1 || repeats_edits {
+        .is_some_and(|edits| edits.has_former_edits);
+    let is_former_written = configs
+        .newest()
+        .is_some_and(|former| former.applied.is_some());
+    if revision.number != newest + 1 || (includes_former_edits && is_former_written) {
         let message = format!("the configurations of group {group} changed in the meantime");
         return Err(Rejection::new(Code::CONFIG_CHANGED, message).hint("run the command again"));
     }
@@ -101,12 +102,14 @@ pub(super) fn set(
     }])
 }
 
-/// To undo a change, kctl needs its revisions and the one before them.
+/// Enforces [`KEPT_REVISIONS`], but keeps what an undo of `changes` needs: their revisions, and the
+/// one before the oldest of those.
 fn forget_oldest_revisions(configs: &mut Configs, changes: &[ChangeRecord]) {
-    let oldest_of_changes = changes.iter().flat_map(ChangeRecord::revisions).min();
+    let oldest_undoable = changes.iter().flat_map(ChangeRecord::revisions).min();
     let excess = configs.revisions.len().saturating_sub(KEPT_REVISIONS);
+    // The revisions are sorted by number, so the unneeded ones come first.
     let unneeded = configs.revisions[..excess].partition_point(|revision| {
-        oldest_of_changes.is_none_or(|oldest| revision.number + 1 < oldest)
+        oldest_undoable.is_none_or(|oldest| revision.number + 1 < oldest)
     });
     configs.revisions.drain(..unneeded);
 }
@@ -215,7 +218,8 @@ pub(super) fn conclude(
     }])
 }
 
-/// A revision that was superseded before Kong had it takes effect with the newest one.
+/// Starts all open watches on traffic that have not begun. That includes older revisions which were
+/// never written themselves, because the newest one has brought their edits to Kong.
 fn start_watches(configs: &mut Configs, written_at: Timestamp) {
     let numbers: Vec<_> = configs
         .open_watches()
@@ -248,19 +252,21 @@ pub(super) fn conclude_watch(
         return Err(not_watched());
     }
 
-    // Only a revision of feature level 6 has edits.
-    let stays_watched = record
+    // From feature level 6 on, the leader keeps judging a revision's routes for a while after the
+    // outcome, and needs its `scopes` for that. Exactly the revisions of those levels have `edits`.
+    let keeps_scopes = record
         .configs
         .revision(revision)
         .is_some_and(|own| own.edits.is_some());
     let watch = record.configs.watch_mut(revision).ok_or_else(not_watched)?;
-    // Denials stay a problem if their undo has failed.
+    // A second outcome says that the undo has failed. So the 4xx answers (`denials`) that the first
+    // one found are still a problem.
     let former_denials = watch.outcome.take().and_then(|former| former.denials);
     watch.outcome = Some(WatchOutcome {
         denials: outcome.denials.or(former_denials),
         ..outcome
     });
-    if !stays_watched {
+    if !keeps_scopes {
         watch.scopes.clear();
     }
     watch.separate_scopes.clear();
@@ -273,7 +279,8 @@ pub(super) fn conclude_watch(
 /// A watch has one outcome. If that calls for an undo, a second may say that the undo has failed.
 fn can_record_outcome(configs: &Configs, number: u32, outcome: &WatchOutcome) -> bool {
     let Some(revision) = configs.newest().filter(|newest| newest.number == number) else {
-        // The leader undoes only the newest revision.
+        // An older revision's watch may still be open. It must not report harm, because harm calls
+        // for an undo, and the leader undoes only the newest revision.
         return outcome.harm.is_none() && configs.open_watches().any(|open| open.number == number);
     };
     let is_written_to_kong = revision.applied.is_some();

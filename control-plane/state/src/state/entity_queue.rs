@@ -37,7 +37,8 @@ pub(crate) fn rank(operation: &Operation) -> impl Ord {
         is_removing: operation.entity_work() == Some(EntityWork::Detach),
         created_at: operation.created_at,
         batch: operation.batch.as_deref(),
-        // A removal deletes the configurations (`Detach`), then unloads the plugin in waves.
+        // A removal deletes the configurations (`Detach`), then unloads the plugin in waves. Any
+        // other step ranks behind those.
         waves_begun: match operation.current_step() {
             Some(step) if step.kind == StepKind::Detach => 0,
             Some(step) if step.kind == StepKind::Disable => step.wave,
@@ -61,6 +62,7 @@ pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[
         .live_operations()
         .filter(|operation| operation.applier.is_some())
         .count();
+    // The order matters only if at least two operations have an applier.
     if queued > 1 {
         state.mark_specs_changed(at);
     }

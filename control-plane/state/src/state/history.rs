@@ -1,5 +1,5 @@
-//! The history of plugins in a group: one revision for each successful operation, so that it can be
-//! undone.
+//! The history of plugins in a group: one numbered revision ([`HistoryEntry`]) for each successful
+//! operation, so that it can be undone.
 //!
 //! An undo is an install that the leader builds from a revision. If it undoes a removal, a last
 //! step re-creates the plugin configurations (`entities`) that the removal saved and deleted.
@@ -66,12 +66,8 @@ fn forget_oldest_histories(group: &mut Group) {
             .history
             .iter()
             .filter(|(name, _)| !group.plugins.contains_key(*name));
-        let oldest = removed_plugins.min_by_key(|(name, revisions)| {
-            (
-                revisions.last().map(|revision| revision.at),
-                (*name).clone(),
-            )
-        });
+        let oldest =
+            removed_plugins.min_by_key(|(_, revisions)| revisions.last().map(|last| last.at));
         let Some(oldest) = oldest.map(|(name, _)| name.clone()) else {
             break;
         };

@@ -86,8 +86,8 @@ fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, Strin
     }
 }
 
-/// A change keeps its parts, has its requests exactly while a step may start, and starts a step only
-/// after the operations of the former ones have ended and Kong has their revisions.
+/// A change keeps its parts, has its requests exactly while a step may start, and starts a step
+/// only after the operations of the former ones have ended and Kong has their revisions.
 fn check_change(
     state: &ClusterState,
     group: &Group,

@@ -10,7 +10,7 @@ use kctl_protocol::level::FeatureLevel;
 use super::LogStamp;
 use super::changes;
 use super::command::{Command, Event, Rejection};
-use super::configs::Configs;
+use super::configs::{ConfigRevision, Configs};
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
 use super::model::{ClusterState, Group, Release};
@@ -70,18 +70,7 @@ impl Command {
             Self::ChangeGroup { change, .. } => level_of_group_change(change),
             Self::RaiseFeatureLevel { level } => *level,
             Self::ConcludeRehearsal { report, .. } => report.level(),
-            Self::SetConfigs { revision, .. } if revision.needs_level_seven() => {
-                FeatureLevel::SEVEN
-            }
-            Self::StartChange { change, .. } if !change.suspects.is_empty() => FeatureLevel::SEVEN,
-            Self::RecordHealed { healed, .. } if !healed.plugins.is_empty() => FeatureLevel::SEVEN,
-            Self::SetConfigs { revision, .. } if revision.edits.is_some() => FeatureLevel::SIX,
-            Self::SetConfigs { revision, .. } => match &revision.watch {
-                None => FeatureLevel::TWO,
-                Some(watch) if watch.max_watch_ms.is_some() => FeatureLevel::SIX,
-                Some(watch) if watch.scopes.is_empty() => FeatureLevel::FOUR,
-                Some(_) => FeatureLevel::FIVE,
-            },
+            Self::SetConfigs { revision, .. } => level_of_revision(revision),
             Self::ChangeEphemeral { change, .. } => match change {
                 EphemeralChange::Excuse {
                     is_absent: true, ..
@@ -89,7 +78,10 @@ impl Command {
                 _ => FeatureLevel::THREE,
             },
 
-            // These use a field or variant that is newer than the command itself.
+            // These use a field or variant that is newer than the command itself. The first match
+            // wins, so higher levels come first.
+            Self::StartChange { change, .. } if !change.suspects.is_empty() => FeatureLevel::SEVEN,
+            Self::RecordHealed { healed, .. } if !healed.plugins.is_empty() => FeatureLevel::SEVEN,
             Self::ConcludeWatch { outcome, .. } if outcome.traffic_notes.is_some() => {
                 FeatureLevel::SEVEN
             }
@@ -145,6 +137,22 @@ impl Command {
             | Self::DismissMember { .. }
             | Self::ApproveNode { .. } => FeatureLevel::ONE,
         }
+    }
+}
+
+/// The level that introduced the newest field which the revision of configurations uses.
+fn level_of_revision(revision: &ConfigRevision) -> FeatureLevel {
+    if revision.needs_level_seven() {
+        return FeatureLevel::SEVEN;
+    }
+    if revision.edits.is_some() {
+        return FeatureLevel::SIX;
+    }
+    match &revision.watch {
+        Some(watch) if watch.max_watch_ms.is_some() => FeatureLevel::SIX,
+        Some(watch) if !watch.scopes.is_empty() => FeatureLevel::FIVE,
+        Some(_) => FeatureLevel::FOUR,
+        None => FeatureLevel::TWO,
     }
 }
 
@@ -230,11 +238,12 @@ pub(super) fn raise(
         );
         return Err(superseded(message));
     }
+    // Level 6 begins to store each group's list of changes.
     if state.feature_level < FeatureLevel::SIX && level >= FeatureLevel::SIX {
         changes::record_earlier_changes(state);
     }
     if level >= FeatureLevel::SEVEN {
-        // The tasks on declarative files change with this level.
+        // From this level on, the specs of nodes without a database have `keeps_edits`.
         state.mark_specs_changed(at);
     }
     state.feature_level = level;

@@ -153,21 +153,15 @@ fn update_standings(
 ) {
     // Add unknown members, and promote those that have become voters.
     for (id, address) in raft_members {
-        let is_voter = voters.contains(id);
-        let initial_state = if is_voter {
-            MemberState::Voter
-        } else {
-            MemberState::Joining
-        };
         let member = state.members.entry(*id).or_insert_with(|| Member {
             address: MemberAddress {
                 // This mark matters only in Raft's first log entry.
                 founding: false,
                 ..address.clone()
             },
-            standing: initial_state,
+            standing: MemberState::Joining,
         });
-        if is_voter && member.standing == MemberState::Joining {
+        if voters.contains(id) && member.standing == MemberState::Joining {
             member.standing = MemberState::Voter;
         }
     }

@@ -1,7 +1,12 @@
-//! Records which migrations an operation has run, when it ends.
+//! Records which of a plugin's database migrations an operation has run, when it ends.
 //!
-//! Kong stores only their names, and reverts none. So the record outlives rollbacks, removals and
-//! the releases themselves.
+//! A migration has a first part (`kong migrations up`), which an agent runs before it reloads Kong.
+//! It may also have a teardown (`kong migrations finish`), which runs once all nodes have the
+//! release. A successful operation has run all first parts. For one that rolled back, the nodes'
+//! results have to show how far it got.
+//!
+//! Kong stores only the names of migrations, and reverts none. So the record outlives rollbacks,
+//! removals and the releases themselves.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
@@ -11,7 +16,8 @@ use super::model::ClusterState;
 use super::operation::{NodeVerdict, Operation, Phase, StepKind};
 pub use super::stored::migrations::{AppliedMigration, MigrationPlan, MigrationProgress};
 
-/// What a rollout that was taken back shows about `kong migrations up`, from least to most.
+/// What is known about the run of `kong migrations up`. The nodes share one database, so the
+/// variant that claims the most progress wins; they are ordered by that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Evidence {
     NotRun,
@@ -61,20 +67,22 @@ pub(super) fn record(state: &mut ClusterState, operation: &Operation, phase: Pha
     let evidence = if has_succeeded {
         Evidence::Run
     } else {
-        weigh_rollout(operation)
+        infer_from_rollout(operation)
     };
     let added = list_added(plan, &operation.version, evidence);
+    // A migration whose earlier run was uncertain may be in both lists. The new record replaces it.
     let mut applied = plan.applied.clone();
     applied.retain(|former| added.iter().all(|new| new.name() != former.name()));
     applied.extend(added.iter().cloned());
 
     if has_succeeded {
         for entry in &mut applied {
-            advance(entry, plan, &operation.id);
+            update_teardown(entry, plan, &operation.id);
         }
     } else if let Some(stored) = state.operations.get_mut(&operation.id)
         && let Some(stored_plan) = &mut stored.migrations
     {
+        // The operation's result says what its rollback has left in the database.
         stored_plan.left = added;
     }
     if !applied.is_empty()
@@ -84,25 +92,30 @@ pub(super) fn record(state: &mut ClusterState, operation: &Operation, phase: Pha
     }
 }
 
-fn weigh_rollout(operation: &Operation) -> Evidence {
+/// Combines the results of the nodes that were told to load the release.
+fn infer_from_rollout(operation: &Operation) -> Evidence {
     let of_nodes = operation
         .steps_of(StepKind::Enable)
         .flat_map(|step| step.entries())
         .filter(|(_, entry)| entry.grant.is_some())
         .map(|(_, entry)| match &entry.verdict {
             Some(NodeVerdict::Verified) => Evidence::Run,
-            Some(NodeVerdict::Failed(failure)) => weigh_failure(&failure.code),
+            Some(NodeVerdict::Failed(failure)) => infer_from_failure(&failure.code),
             Some(NodeVerdict::Excused) | None => Evidence::Unknown,
         });
     match (of_nodes.max(), &operation.error) {
         (None, _) => Evidence::NotRun,
-        (Some(Evidence::Unknown), Some(error)) => weigh_failure(&error.code).max(Evidence::Unknown),
+        // The operation's own error can prove a run, but cannot rule one out.
+        (Some(Evidence::Unknown), Some(error)) => {
+            infer_from_failure(&error.code).max(Evidence::Unknown)
+        }
         (Some(evidence), _) => evidence,
     }
 }
 
-fn weigh_failure(code: &Code) -> Evidence {
+fn infer_from_failure(code: &Code) -> Evidence {
     match code {
+        // The database waits for other migrations, so the agent has not run these.
         Code::MIGRATIONS_NOT_OURS | Code::MIGRATIONS_UNFINISHED => Evidence::NotRun,
         Code::MIGRATIONS_FAILED => Evidence::Failed,
         // These follow the reload, and an agent migrates before it reloads.
@@ -124,7 +137,8 @@ fn list_added(plan: &MigrationPlan, version: &str, evidence: Evidence) -> Vec<Ap
     let mut new = plan.list_new();
     match evidence {
         Evidence::NotRun => new.clear(),
-        // Whichever has failed, the last one has not run.
+        // They run in order, and it is unknown which one failed. Only the last is sure not to have
+        // completed.
         Evidence::Failed => new.truncate(new.len().saturating_sub(1)),
         Evidence::Unknown | Evidence::Run => {}
     }
@@ -133,6 +147,7 @@ fn list_added(plan: &MigrationPlan, version: &str, evidence: Evidence) -> Vec<Ap
             migration: migration.clone(),
             version: version.to_owned(),
             progress: match evidence {
+                // Its teardown is still to come.
                 Evidence::Run if migration.has_teardown => MigrationProgress::Pending,
                 Evidence::Run => MigrationProgress::Finished,
                 _ => MigrationProgress::Uncertain,
@@ -141,8 +156,9 @@ fn list_added(plan: &MigrationPlan, version: &str, evidence: Evidence) -> Vec<Ap
         .collect()
 }
 
-/// Moves a teardown on, now that `operation` has installed the release of `plan`.
-fn advance(entry: &mut AppliedMigration, plan: &MigrationPlan, operation: &OperationId) {
+/// Updates the state of a migration's teardown, now that `operation` has installed the release of
+/// `plan`. Only a release that contains the migration can run its teardown.
+fn update_teardown(entry: &mut AppliedMigration, plan: &MigrationPlan, operation: &OperationId) {
     let is_in_release = plan.find_in_release(entry.name()).is_some();
     let is_interrupted = plan.interrupted.contains(&entry.migration.name);
     entry.progress = match entry.progress {
@@ -150,6 +166,8 @@ fn advance(entry: &mut AppliedMigration, plan: &MigrationPlan, operation: &Opera
             MigrationProgress::Due(operation.clone())
         }
         MigrationProgress::Pending => MigrationProgress::Abandoned,
+        // An earlier install made the teardown due, and the new release lacks the migration.
+        // `interrupted` names the teardowns that had not begun by then; the others count as run.
         MigrationProgress::Due(_) if is_interrupted => MigrationProgress::Pending,
         MigrationProgress::Due(_) if !is_in_release => MigrationProgress::Finished,
         _ => return,
@@ -184,7 +202,7 @@ mod tests {
             (Code::NODE_LOST, vec![Uncertain, Uncertain]),
             (Code::PROBE_FAILED, vec![Finished, Pending]),
         ] {
-            let added = list_added(&plan(), "2.0.0", weigh_failure(&code));
+            let added = list_added(&plan(), "2.0.0", infer_from_failure(&code));
             let progress = Vec::from_iter(added.into_iter().map(|entry| entry.progress));
             assert_eq!(progress, expected, "{code}");
         }
@@ -194,9 +212,9 @@ mod tests {
     fn a_pending_teardown_is_due_only_with_a_release_that_has_it() {
         let id = OperationId::default();
         let mut entry = list_added(&plan(), "2.0.0", Evidence::Run).remove(1);
-        advance(&mut entry, &MigrationPlan::default(), &id);
+        update_teardown(&mut entry, &MigrationPlan::default(), &id);
         assert_eq!(entry.progress, MigrationProgress::Abandoned);
-        advance(&mut entry, &plan(), &id);
+        update_teardown(&mut entry, &plan(), &id);
         assert_eq!(entry.progress, MigrationProgress::Due(id));
     }
 }

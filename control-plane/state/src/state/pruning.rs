@@ -82,7 +82,7 @@ impl KeepReason {
 
 /// A reason in the replicated state to keep the release; a present use comes before an undo. With
 /// `gives_up_undo`, the user accepts that the next undo becomes impossible.
-pub fn find_need(
+pub fn find_keep_reason(
     state: &ClusterState,
     release: &Release,
     gives_up_undo: bool,
@@ -125,8 +125,8 @@ fn find_release_after_undo(history: &[HistoryEntry]) -> Option<Digest> {
     if !target.is_removal() {
         return Some(target.release);
     }
-    // The revision of a removal names the removed release. Right after "remove v1", an undo brings
-    // v1 back. But after "remove v1, install v2", going back would install nothing.
+    // The history entry of a removal names the removed release. Right after "remove v1", an undo
+    // brings v1 back. But after "remove v1, install v2", going back would install nothing.
     let undoes_the_removal = history.last() == Some(target);
     undoes_the_removal.then_some(target.release)
 }
@@ -161,8 +161,8 @@ fn last_use(state: &ClusterState, release: &Release) -> Timestamp {
         .values()
         .filter_map(|group| group.history.get(&release.plugin))
         .flatten()
-        .filter(|revision| revision.release == release.digest)
-        .map(|revision| revision.at)
+        .filter(|entry| entry.release == release.digest)
+        .map(|entry| entry.at)
         .fold(release.registered_at, Timestamp::max)
 }
 
@@ -216,6 +216,7 @@ pub fn find_repeated<'a>(
         .find(|record| record.request.id == request.id);
     let is_reused = match first {
         Some(record) => record.request.body != request.body,
+        // `requests` has the ids that operations and interventions have used.
         None => state.requests.contains_key(&request.id),
     };
     if is_reused {
@@ -242,8 +243,8 @@ fn ensure_unneeded<'a>(
     gives_up_undo: bool,
 ) -> Result<(), Rejection> {
     for release in digests.filter_map(|digest| state.releases.get(digest)) {
-        if let Some(need) = find_need(state, release, gives_up_undo) {
-            return Err(need.to_rejection(release));
+        if let Some(reason) = find_keep_reason(state, release, gives_up_undo) {
+            return Err(reason.to_rejection(release));
         }
     }
     Ok(())

@@ -18,7 +18,8 @@ use super::operation::{
 };
 use super::progress::{ensure_step_may_run, grant_step};
 
-/// Makes `node` the rehearser, and lets it run its preflight.
+/// Makes `node` the rehearser, and lets it run its preflight. The rehearser is stored with its
+/// grant, the log position of this decision, which its report must quote.
 pub(super) fn assign(
     state: &mut ClusterState,
     at: LogStamp,
@@ -81,7 +82,7 @@ pub(super) fn conclude(
     }
 
     operation_mut(state, id)?.rehearsal = Some(RehearsalState::Finished { rehearser, report });
-    // A node that has dropped out of the step may have been asked to rehearse until now.
+    // With `rehearser: None`, an earlier rehearser that dropped out loses the task in its spec.
     state.mark_specs_changed(at);
     Ok(vec![Event::RehearsalConcluded {
         operation: id.clone(),

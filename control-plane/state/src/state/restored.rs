@@ -42,11 +42,9 @@ pub fn restore_from_backup(
         lifecycle::end(state, at, id, Phase::Aborted);
     }
 
-    for change in state
-        .groups
-        .values_mut()
-        .flat_map(|group| &mut group.changes)
-    {
+    // Commands with several steps, such as `kctl apply`, start no further ones.
+    let groups = state.groups.values_mut();
+    for change in groups.flat_map(|group| &mut group.changes) {
         changes::stop(change, Fault::new(Code::RESTORED, REASON));
     }
 
@@ -64,6 +62,7 @@ pub fn restore_from_backup(
 
     state.epoch = epoch;
     state.mark_specs_changed(at);
+    // Approvals for nodes to move were given for the former epoch.
     state.approved.clear();
 
     // Kong's configurations may be newer than the backup. Until a person decides, agents only

@@ -1,6 +1,8 @@
 //! Says what the changes of a group did to each plugin, and which of that was undone.
 //!
-//! An undo is a change too. If it is undone in turn, its target is in effect again.
+//! A change is what one command did. Its parts are operations on releases, and numbered revisions
+//! of the group's configurations. An undo is a change too. If it is undone in turn, the change that
+//! it took back is in effect again.
 
 use std::cmp::Reverse;
 
@@ -59,25 +61,28 @@ pub fn list<'a>(
 ) -> Vec<PartEffect<'a>> {
     let mut effects: Vec<_> = changes
         .iter()
-        .flat_map(|change| list_own(state, group, change))
+        .flat_map(|change| list_effects_of_change(state, group, change))
         .collect();
     effects
         .sort_by_key(|effect| Reverse((effect.part.began_at(), effect.change.number, effect.step)));
 
-    let mut later_undos: Vec<PartEffect<'_>> = Vec::new();
+    // Go back in time, and collect the undos that were not undone themselves. If several take an
+    // effect back, `rfind` credits the oldest of them.
+    let mut standing_undos: Vec<PartEffect<'_>> = Vec::new();
     for effect in &mut effects {
-        let undo = later_undos
+        let undo = standing_undos
             .iter()
             .rfind(|undo| undo.takes_back(group, effect));
         effect.undone_by = undo.map(|undo| undo.change.number);
         if effect.undone_by.is_none() && effect.is_undo() {
-            later_undos.push(*effect);
+            standing_undos.push(*effect);
         }
     }
     effects
 }
 
-/// The effects that last, in the same order. A change and its undo cancel out.
+/// The effects that still change something for clients, in the same order. A change and its undo
+/// cancel out, so both are left out.
 pub fn list_lasting<'a>(effects: &[PartEffect<'a>]) -> Vec<PartEffect<'a>> {
     effects
         .iter()
@@ -87,7 +92,7 @@ pub fn list_lasting<'a>(effects: &[PartEffect<'a>]) -> Vec<PartEffect<'a>> {
         .collect()
 }
 
-fn list_own<'a>(
+fn list_effects_of_change<'a>(
     state: &'a ClusterState,
     group: &'a Group,
     change: &'a ChangeRecord,
@@ -125,7 +130,8 @@ fn list_own<'a>(
 }
 
 impl<'a> PartEffect<'a> {
-    /// Whether kctl only took configurations over. That changes nothing for clients, and has no undo.
+    /// Whether kctl only tagged existing configurations as its own. That changes nothing for
+    /// clients, and has no undo.
     pub fn only_adopts(&self) -> bool {
         match self.part {
             ChangePart::Configs(revision) => revision
@@ -136,7 +142,8 @@ impl<'a> PartEffect<'a> {
         }
     }
 
-    /// `None` for a release, and for a revision from below feature level 6.
+    /// The edits of the plugin's configurations. `None` for a release, and for a revision from
+    /// below feature level 6, which recorded none.
     pub fn edits(&self) -> Option<&'a PluginEdits> {
         match self.part {
             ChangePart::Configs(revision) => revision.edits_of(self.plugin),
@@ -165,7 +172,8 @@ impl<'a> PartEffect<'a> {
         }
     }
 
-    /// Whether its undo would restore a state that was taken back for its harm.
+    /// Whether it replaced something that harmed clients, so that undoing it would bring the harm
+    /// back. A rescue is an undo that began during such harm.
     pub fn has_ended_harm(&self, state: &ClusterState, group: &Group) -> bool {
         match self.part {
             _ if self.change.is_rescue => true,
@@ -176,6 +184,8 @@ impl<'a> PartEffect<'a> {
         }
     }
 
+    /// Whether this undo takes `earlier` back: it either names it (`undoes`, `reverts`), or returns
+    /// to a state from before it (`undo_to`).
     fn takes_back(&self, group: &Group, earlier: &PartEffect<'_>) -> bool {
         match (self.part, earlier.part) {
             _ if self.plugin != earlier.plugin => false,
@@ -194,18 +204,19 @@ impl<'a> PartEffect<'a> {
     }
 }
 
-/// Whether `undo` restores a revision of its plugin from before `operation`.
+/// Whether `undo` returns to an entry of the plugin's history from before `operation`.
 fn returns_to_before(group: &Group, undo: &Operation, operation: &Operation) -> bool {
     let mut history = history_of(group, &operation.plugin).iter();
-    let revision = history.find(|revision| revision.operation == operation.id);
-    match (undo.undo_to, revision) {
-        // The revision of a removal names the release from before it.
-        (Some(to), Some(revision)) if revision.is_removal() => to <= revision.number,
-        (Some(to), Some(revision)) => to < revision.number,
+    let entry = history.find(|entry| entry.operation == operation.id);
+    match (undo.undo_to, entry) {
+        // The entry of a removal names the removed release, so returning to it undoes the removal.
+        (Some(target), Some(entry)) if entry.is_removal() => target <= entry.number,
+        (Some(target), Some(entry)) => target < entry.number,
         _ => false,
     }
 }
 
+/// One entry for each successful operation on the plugin, oldest first.
 pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [HistoryEntry] {
     group.history.get(plugin).map_or(&[], Vec::as_slice)
 }

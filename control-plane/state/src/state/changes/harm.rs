@@ -1,4 +1,8 @@
-//! Remembers which releases and revisions were taken back because they harmed clients.
+//! Searches a group's history for releases and revisions of configurations that were taken back
+//! because they harmed clients.
+//!
+//! That happens in two ways: kctl rolls a change back by itself, or a person undoes it while
+//! clients are harmed, which is called a rescue.
 
 use std::fmt;
 
@@ -7,12 +11,12 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Purpose;
 
+use super::ChangeRecord;
 use super::effects::{self, ChangePart, history_of};
-use super::{ChangeRecord, progress};
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind};
 
-/// How a release or a value was taken back. It displays as the end of a sentence.
+/// How a release or a revision was taken back. It displays as the end of a sentence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TakenBack {
     /// A person ended harm with this change. `None` if the history no longer has it.
@@ -46,7 +50,7 @@ pub fn find_rescue<'a>(
 ) -> Option<&'a Operation> {
     history_of(group, plugin)
         .iter()
-        .filter_map(|revision| state.operations.get(&revision.operation))
+        .filter_map(|entry| state.operations.get(&entry.operation))
         .rfind(|operation| {
             operation
                 .former_release()
@@ -66,44 +70,60 @@ pub fn find_for_release(
     plugin: &PluginName,
     release: Digest,
 ) -> Option<TakenBack> {
-    let rescue = find_rescue(state, group, plugin, release)
-        .map(|operation| group.change_of_operation(&operation.id))
-        .filter(|change| change.is_none_or(|change| blames(change, plugin.as_str())));
-    if let Some(change) = rescue {
-        return Some(TakenBack::Rescue(change.map(|change| change.number)));
+    // The release was installed completely, and a rescue replaced it later.
+    if let Some(operation) = find_rescue(state, group, plugin, release) {
+        let Some(rescue) = group.change_of_operation(&operation.id) else {
+            return Some(TakenBack::Rescue(None));
+        };
+        if blames(rescue, plugin.as_str()) {
+            return Some(TakenBack::Rescue(Some(rescue.number)));
+        }
     }
 
-    let (change, last_install) = group.changes.iter().rev().find_map(|change| {
-        let steps = change.steps.iter();
-        let mut operations = steps.flat_map(|step| progress::operations_of(state, step));
+    // Otherwise its last install must have ended with an error: a rescue aborted it while it ran,
+    // or kctl rolled it back.
+    let (change, install) = find_last_ended_install(state, group, release)?;
+    let error = install.error.as_ref()?;
+    let rescue = group.changes.iter().find(|undo| {
+        undo.is_rescue && undo.undoes == Some(change.number) && blames(undo, plugin.as_str())
+    });
+    match rescue {
+        Some(rescue) => Some(TakenBack::Rescue(Some(rescue.number))),
+        None => is_harm(&error.code).then_some(TakenBack::Rollback(change.number)),
+    }
+}
+
+/// The newest ended install or upgrade of `release`, and the change that it belongs to.
+fn find_last_ended_install<'a>(
+    state: &'a ClusterState,
+    group: &'a Group,
+    release: Digest,
+) -> Option<(&'a ChangeRecord, &'a Operation)> {
+    group.changes.iter().rev().find_map(|change| {
+        let mut operations = change
+            .operations()
+            .filter_map(|id| state.operations.get(id));
         let install = operations.find(|operation| {
             operation.kind != OperationKind::Remove
                 && operation.release == release
                 && operation.phase.has_ended()
         })?;
         Some((change, install))
-    })?;
-    let error = last_install.error.as_ref()?;
-    // A rescue that finds the install still running aborts it.
-    let mut undos = group.changes.iter().filter(|undo| undo.is_rescue);
-    match undos.find(|undo| undo.undoes == Some(change.number) && blames(undo, plugin.as_str())) {
-        Some(undo) => Some(TakenBack::Rescue(Some(undo.number))),
-        None => is_harm(&error.code).then_some(TakenBack::Rollback(change.number)),
-    }
+    })
 }
 
-/// Lists each revision and plugin whose configurations were taken back for harm, newest first.
+/// Lists the configurations that were taken back for harm, newest first: the number of their
+/// revision, their plugin, and how they were taken back.
 pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, TakenBack)> {
     let mut harmful = Vec::new();
     for change in &group.changes {
         for step in change.steps.iter().filter(|step| step.rollback.is_some()) {
+            // A step has a `rollback` only if it has a `revision`.
             let revision = step.revision.unwrap_or_default();
             let how = TakenBack::Rollback(change.number);
-            harmful.extend(
-                step.plugins
-                    .iter()
-                    .map(|plugin| (revision, plugin.clone(), how)),
-            );
+            for plugin in &step.plugins {
+                harmful.push((revision, plugin.clone(), how));
+            }
         }
     }
     for effect in effects::list(state, group, &group.changes) {
@@ -120,12 +140,13 @@ pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, 
     harmful
 }
 
-/// A rescue takes a whole change back, with the plugins that did no harm.
+/// Whether the rescue suspects `plugin` of the harm. It takes a whole change back, including
+/// harmless plugins. A rescue from below feature level 7 names no suspects, and blames all.
 fn blames(rescue: &ChangeRecord, plugin: &str) -> bool {
     rescue.suspects.is_empty() || rescue.suspects.contains(plugin)
 }
 
-/// Whether clients have felt a failure, unlike that of a preflight or a rehearsal.
+/// Whether a failure with this code has affected clients. A failed preflight or rehearsal has not.
 fn is_harm(code: &Code) -> bool {
     matches!(
         *code,

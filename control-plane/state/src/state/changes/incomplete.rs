@@ -1,4 +1,7 @@
-//! Finds the changes that have stopped halfway, and says when a later one has done the rest.
+//! Finds the changes that have stopped halfway, unless a later one has done the rest.
+//!
+//! A change has several steps. A step is missing if it failed or was skipped. Two changes have the
+//! same `intent` if they come from the same `kctl apply` or undo, run twice.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +11,11 @@ use super::effects::{self, ChangePart, PartEffect};
 use super::{ChangeRecord, ChangeStep, progress};
 use crate::state::model::{ClusterState, Group};
 
-/// Whether a part of the change is in effect, and a step is missing that no later change has made up
-/// for. `effects` are those of the whole group.
+/// Whether the change has ended with some steps in effect, and others still missing. `effects`
+/// lists what all changes of the group did.
 ///
-/// A node that was left out does not count: it catches up, or has a problem of its own.
+/// A step that only left out a node is not missing: that node catches up, or is reported
+/// separately.
 pub fn is_incomplete(
     state: &ClusterState,
     group: &Group,
@@ -22,7 +26,7 @@ pub fn is_incomplete(
     if missing.peek().is_none() || progress::is_running(state, group, change) {
         return false;
     }
-    if !is_in_effect(effects, change.number) || is_taken_over(group, change, effects) {
+    if !is_in_effect(effects, change.number) || is_superseded(group, change, effects) {
         return false;
     }
     // An undo has nothing left to do once its target is no longer in effect.
@@ -40,13 +44,14 @@ fn is_in_effect(effects: &[PartEffect<'_>], change: u32) -> bool {
     effects.any(|effect| effect.change.number == change && effect.undone_by.is_none())
 }
 
-/// Whether a later change has repeated this one, or has replaced its missing steps. If that has
-/// stopped too, it is the incomplete one.
-fn is_taken_over(group: &Group, change: &ChangeRecord, effects: &[PartEffect<'_>]) -> bool {
+/// Whether a later change has repeated this one, or has replaced its missing steps. If the later
+/// change has stopped halfway too, only that one counts as incomplete.
+fn is_superseded(group: &Group, change: &ChangeRecord, effects: &[PartEffect<'_>]) -> bool {
     let is_repeated = group.changes.iter().any(|later| {
         let has_same_intent = later.intent.is_some() && later.intent == change.intent;
         later.number > change.number && has_same_intent && is_in_effect(effects, later.number)
     });
+    // `completes` holds the result of `list_replaced`. A harmful revision replaces nothing.
     let is_replaced = group.configs.revisions.iter().any(|revision| {
         let edits = revision.edits.as_ref();
         revision.harm().is_none()
@@ -55,7 +60,8 @@ fn is_taken_over(group: &Group, change: &ChangeRecord, effects: &[PartEffect<'_>
     is_repeated || is_replaced
 }
 
-/// The incomplete changes that an `apply` with this intent replaces. It configures `plugins`.
+/// The incomplete changes that a new `kctl apply` replaces. It either has the same `intent`, or the
+/// `plugins` that it configures include those of all missing steps.
 pub fn list_replaced(
     state: &ClusterState,
     group: &Group,
@@ -63,17 +69,18 @@ pub fn list_replaced(
     plugins: &BTreeSet<String>,
 ) -> BTreeSet<u32> {
     let effects = effects::list(state, group, &group.changes);
-    let covers = |change: &ChangeRecord| {
+    let mut replaced = BTreeSet::new();
+    for change in &group.changes {
+        let has_same_intent = intent.is_some() && change.intent.as_ref() == intent;
         let mut missing = list_missing_steps(state, group, change);
-        (intent.is_some() && change.intent.as_ref() == intent)
-            || missing.all(|step| step.plugins.is_subset(plugins))
-    };
-    group
-        .changes
-        .iter()
-        .filter(|change| is_incomplete(state, group, change, &effects) && covers(change))
-        .map(|change| change.number)
-        .collect()
+        let covers_missing_steps = missing.all(|step| step.plugins.is_subset(plugins));
+        if is_incomplete(state, group, change, &effects)
+            && (has_same_intent || covers_missing_steps)
+        {
+            replaced.insert(change.number);
+        }
+    }
+    replaced
 }
 
 fn list_missing_steps<'a>(
@@ -88,7 +95,8 @@ fn list_missing_steps<'a>(
     })
 }
 
-/// Whether later changes have decided on the release of each plugin of the step.
+/// Whether later changes have installed or removed each plugin of a missing step. That does not
+/// make up for a step that writes configurations; only [`is_superseded`] settles those.
 fn is_made_up_for(step: &ChangeStep, change: &ChangeRecord, effects: &[PartEffect<'_>]) -> bool {
     !step.writes_configs()
         && step.plugins.iter().all(|plugin| {

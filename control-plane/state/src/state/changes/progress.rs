@@ -1,4 +1,10 @@
-//! Derives how far a change is from its operations and revisions, and what the leader does next.
+//! Derives the progress of a change, and what the leader does next.
+//!
+//! A change is what one command does, in ordered steps. A step starts operations on releases, or
+//! one revision of the group's configurations. Its state is not stored, but follows from theirs.
+//!
+//! After Kong has a revision, the leader watches traffic for harm, and may roll the revision back
+//! with a newer one.
 
 use kctl_protocol::change::{ChangeKind, ChangeStepKind, ChangeStepState};
 use kctl_protocol::codes::Code;
@@ -23,12 +29,13 @@ pub fn find_due(state: &ClusterState, group: &Group, change: &ChangeRecord) -> O
     for (index, step) in change.steps[..change.started].iter().enumerate() {
         match step_state(state, group, change, index) {
             ChangeStepState::Succeeded => {}
-            // Clients suffer until a rescue is done, so it does not wait for a watch on traffic.
+            // A rescue is an undo while clients are harmed, so it does not wait for the watch.
             ChangeStepState::Running if change.is_rescue && is_written(&group.configs, step) => {}
             ChangeStepState::Running => return None,
-            // A node that cannot follow must not keep the others on the change.
+            // An undo goes on if it only left out nodes or configurations. One broken node must not
+            // keep the others from going back.
             ChangeStepState::Partial
-                if change.kind == ChangeKind::Undo && !lacks_plugin(state, step) => {}
+                if change.kind == ChangeKind::Undo && !has_failed_operation(state, step) => {}
             _ => return Some(Due::Stop(explain_failure(state, group, step))),
         }
     }
@@ -41,6 +48,7 @@ pub fn is_running(state: &ClusterState, group: &Group, change: &ChangeRecord) ->
             .any(|index| step_state(state, group, change, index) == ChangeStepState::Running)
 }
 
+/// The state of the step at `index`, combined from those of its operations and its revision.
 pub fn step_state(
     state: &ClusterState,
     group: &Group,
@@ -52,7 +60,8 @@ pub fn step_state(
         if change.failure.is_none() {
             return ChangeStepState::Pending;
         }
-        // An undo can stop the change between a step's requests and the record of its start.
+        // The change has stopped. The step may still have operations or a revision: the leader
+        // starts those before it raises `started`, and an undo can come in between.
         if !step.has_parts() {
             return ChangeStepState::Skipped;
         }
@@ -68,6 +77,7 @@ pub fn step_state(
     if states.contains(&ChangeStepState::Running) {
         return ChangeStepState::Running;
     }
+    // Exactly one state remains if all are equal.
     states.dedup();
     match states[..] {
         // There was nothing to do.
@@ -77,7 +87,7 @@ pub fn step_state(
     }
 }
 
-/// The running operations that the step `Abort` of an `undo` is about.
+/// The running operations of the undone change that the step `Abort` of `undo` has to end.
 pub fn list_operations_to_abort<'a>(
     state: &'a ClusterState,
     group: &Group,
@@ -122,33 +132,36 @@ pub fn operation_state(operation: &Operation) -> ChangeStepState {
     }
 }
 
-/// Whether a whole plugin of the step was rolled back.
-fn lacks_plugin(state: &ClusterState, step: &ChangeStep) -> bool {
+fn has_failed_operation(state: &ClusterState, step: &ChangeStep) -> bool {
     operations_of(state, step)
         .any(|operation| operation_state(operation) == ChangeStepState::Failed)
 }
 
+/// The state of the step's revision; `None` if it has none. A step that is rolled back runs until
+/// its rollback is written and watched, and has then failed.
 fn revision_state(configs: &Configs, step: &ChangeStep) -> Option<ChangeStepState> {
     let number = step.rollback.or(step.revision)?;
     let Some(written) = find_written(configs, number) else {
         return Some(ChangeStepState::Running);
     };
-    // A newer revision ends the watch of an older one.
+    // Only the watch of the newest revision keeps a step running.
     let is_newest = written.number == configs.newest()?.number;
-    Some(if is_newest && written.is_watched() {
-        ChangeStepState::Running
-    } else if step.rollback.is_some() {
-        ChangeStepState::Failed
-    } else if count_refused(written) > 0 || configs.revision(number)?.harm().is_some() {
-        ChangeStepState::Partial
-    } else {
-        ChangeStepState::Succeeded
-    })
+    if is_newest && written.is_watched() {
+        return Some(ChangeStepState::Running);
+    }
+    if step.rollback.is_some() {
+        return Some(ChangeStepState::Failed);
+    }
+    // Kong rejected some configurations, or the revision did harm but was not rolled back.
+    if count_refused(written) > 0 || configs.revision(number)?.harm().is_some() {
+        return Some(ChangeStepState::Partial);
+    }
+    Some(ChangeStepState::Succeeded)
 }
 
-/// Whether revision `number` is a stage of an undo, whose next step takes back the releases of all
-/// the revision's plugins and watches their routes. No verdict on such a revision stops the undo,
-/// so it need not wait for traffic of its own.
+/// Whether revision `number` can skip its own wait for traffic. That holds in an undo whose next
+/// step returns all the revision's plugins to former releases: that step watches the same routes,
+/// and the undo continues whatever the first watch finds.
 pub fn is_watched_by_next_step(group: &Group, number: u32) -> bool {
     let Some(change) = group.change_of_revision(number) else {
         return false;
@@ -173,7 +186,8 @@ fn is_written(configs: &Configs, step: &ChangeStep) -> bool {
         .is_some_and(|number| find_written(configs, number).is_some())
 }
 
-/// The revision with which Kong got revision `number`. A quick successor includes it.
+/// The first revision from `number` on that was written to Kong. Each revision holds the whole set
+/// of configurations, so a later one also delivers those that were never written themselves.
 pub fn find_written(configs: &Configs, number: u32) -> Option<&ConfigRevision> {
     configs
         .revisions
@@ -181,6 +195,7 @@ pub fn find_written(configs: &Configs, number: u32) -> Option<&ConfigRevision> {
         .find(|revision| revision.number >= number && revision.applied.is_some())
 }
 
+/// How many of the revision's configurations Kong has rejected.
 pub fn count_refused(revision: &ConfigRevision) -> usize {
     revision.applied.iter().flatten().count()
 }
@@ -199,7 +214,7 @@ pub fn explain_failure(state: &ClusterState, group: &Group, step: &ChangeStep) -
         }
     }
 
-    // Prefer the operation that made the others of its batch roll back.
+    // Prefer the cause over operations that only followed it back (`BATCH_WENT_BACK` sorts last).
     operations_of(state, step)
         .filter(|operation| operation_state(operation) != ChangeStepState::Succeeded)
         .map(explain_operation)

@@ -1,6 +1,10 @@
-//! Makes each new operation and revision of configurations a part of a change.
+//! Enters new operations and revisions of configurations into their group's list of changes.
 //!
-//! A part joins the step that has its request id. Without such a step, it is a change of its own.
+//! A change is what one command did. Its steps refer to operations and revisions, its parts. A new
+//! part joins the step that lists its request id. Without such a step, it becomes a change of its
+//! own.
+//!
+//! The list is stored from feature level 6 on. For the time before, [`reconstruct`] derives it.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +55,7 @@ fn record_part(state: &mut ClusterState, author: &str, event: &Event) -> Option<
     }
 }
 
-/// Adds a row for the drift that an agent has repaired by itself.
+/// Adds a change that says that an agent has restored configurations which others had edited.
 pub(in crate::state) fn record_repair(
     state: &mut ClusterState,
     at: LogStamp,
@@ -67,11 +71,12 @@ pub(in crate::state) fn record_repair(
         plugins: healed.plugins.clone(),
         ..ChangeStep::new(ChangeStepKind::Repair)
     };
-    // Each node repairs its own declarative file after the same deployment.
-    let is_known = changes
+    // With declarative files, every node reports the same repair. Record only the first report.
+    let is_reported_by_other_node = changes
         .last()
         .is_some_and(|last| last.steps == [step.clone()] && last.author != node.as_str());
-    if healed.plugins.is_empty() || is_known {
+    // Without `plugins`, the agent wrote for another reason than such an edit.
+    if healed.plugins.is_empty() || is_reported_by_other_node {
         return;
     }
     changes.push(ChangeRecord {
@@ -140,6 +145,7 @@ pub(super) fn reconstruct(
     changes.split_off(changes.len().saturating_sub(KEPT_CHANGES))
 }
 
+/// Adds the operation to its step, after creating a change for it if it has no step.
 fn add_operation(changes: &mut Vec<ChangeRecord>, operation: &Operation, author: &str) {
     // A rehearsal changes nothing.
     if operation.policy.rehearsal_only {
@@ -169,6 +175,7 @@ fn add_operation(changes: &mut Vec<ChangeRecord>, operation: &Operation, author:
     }
 }
 
+/// Like [`add_operation`], for a revision.
 fn add_revision(
     changes: &mut Vec<ChangeRecord>,
     configs: &Configs,
@@ -200,7 +207,8 @@ fn add_revision(
         push_with_one_step(changes, change, step_kind);
     }
     if let Some(step) = find_step(changes, ChangePart::Configs(revision)) {
-        // A revert covers its plugins even if Kong never got the values that it takes back.
+        // A step that reverts a revision keeps its planned plugins. Its edits may name fewer, if
+        // Kong never got the values that it takes back.
         if step.reverts.is_none() {
             let plugins = configs.list_edited_plugins(revision);
             step.plugins = plugins.into_iter().map(str::to_owned).collect();
@@ -209,7 +217,8 @@ fn add_revision(
     }
 }
 
-/// The harmful revision whose due undo `revision` is, if any.
+/// If `revision` is the automatic undo of the harmful revision just before it, returns the number
+/// of that one.
 fn find_rolled_back_revision(configs: &Configs, revision: &ConfigRevision) -> Option<u32> {
     let former = configs.revision_before(revision)?;
     let restores_state_before = revision.undo_to? + 1 == former.number;
@@ -227,7 +236,8 @@ fn push_with_one_step(changes: &mut Vec<ChangeRecord>, change: ChangeRecord, kin
     });
 }
 
-/// A client may give an operation and a revision the same request id, so the kind counts too.
+/// Finds the step that lists the part's request id. A client may give an operation and a revision
+/// the same id, so the step must also be of the part's kind.
 fn find_step<'a>(
     changes: &'a mut [ChangeRecord],
     part: ChangePart<'_>,

@@ -1,8 +1,9 @@
-//! Says which [`Denials`] are still a problem, and lets a person accept them.
+//! Says which [`Denials`] are still a problem, and lets a person accept them. A revision of
+//! configurations has denials if it has turned successful requests into 4xx answers.
 //!
-//! They are a problem until they are accepted, or until no edit of their revision that may cover
-//! the denied routes is in effect any more. This is derived from the history, so they return if the
-//! change that ended them is undone.
+//! The suspects are those of its edits that may cover the denied routes. The denials are open until
+//! a person accepts them, or no suspect is in effect any more. This is derived from the history, so
+//! they return if the change that ended them is undone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ use crate::state::rejections::unknown_group;
 pub struct OpenDenials<'a> {
     pub change: u32,
     pub revision: u32,
+    /// A sentence with the numbers of 4xx answers before and after the revision.
     pub figures: &'a str,
     /// The edits that may cause them and are in effect, by plugin.
     pub suspects: BTreeMap<&'a str, Vec<&'a EditSummary>>,
@@ -25,12 +27,12 @@ pub struct OpenDenials<'a> {
     pub may_have_ended: bool,
 }
 
-/// Lists the open denials of a group, newest first. `present` has the denials that traffic shows
-/// now, by revision.
+/// Lists the open denials of a group, newest first. They come from the recorded outcome of a
+/// revision's watch, or else from `live_denials`: those that traffic shows now, by revision.
 pub fn list_open<'a>(
     state: &'a ClusterState,
     group: &'a Group,
-    present: &'a BTreeMap<u32, Denials>,
+    live_denials: &'a BTreeMap<u32, Denials>,
 ) -> Vec<OpenDenials<'a>> {
     let denying: Vec<_> = group
         .configs
@@ -42,10 +44,10 @@ pub fn list_open<'a>(
             let recorded = revision
                 .outcome()
                 .and_then(|outcome| outcome.denials.as_ref());
-            Some((revision, recorded.or(present.get(&revision.number))?))
+            Some((revision, recorded.or(live_denials.get(&revision.number))?))
         })
         .collect();
-    // Every status asks, so the usual case must not walk the history.
+    // Every status request calls this, so the usual case must not walk the history.
     if denying.is_empty() {
         return Vec::new();
     }
@@ -54,7 +56,7 @@ pub fn list_open<'a>(
         state,
         group,
         lasting,
-        present,
+        live_denials,
     };
     denying
         .into_iter()
@@ -67,29 +69,34 @@ struct History<'a> {
     group: &'a Group,
     /// The effects that no undo has taken back, newest first.
     lasting: Vec<PartEffect<'a>>,
-    present: &'a BTreeMap<u32, Denials>,
+    live_denials: &'a BTreeMap<u32, Denials>,
 }
 
 impl<'a> History<'a> {
+    /// Collects the revision's suspects that are in effect. `None` if there are none.
     fn find_open(
         &self,
         revision: &'a ConfigRevision,
         denials: &'a Denials,
     ) -> Option<OpenDenials<'a>> {
         let mut suspects = BTreeMap::<&str, Vec<&EditSummary>>::new();
-        let mut is_edited = false;
-        let is_present = self.present.contains_key(&revision.number);
+        let mut was_edited_since = false;
+        let is_still_denying = self.live_denials.contains_key(&revision.number);
         for (plugin, edits) in &revision.edits.as_ref()?.by_plugin {
+            // Only the first edits of a plugin are recorded one by one.
             for edit in &edits.first {
                 if denials.unrelated_scopes.contains(&edit.scope) {
                     continue;
                 }
                 let Some(later_edits) = self.list_later_edits(revision, plugin, edit) else {
-                    is_edited = true;
+                    // The edit is no longer in effect.
+                    was_edited_since = true;
                     continue;
                 };
-                is_edited |= !later_edits.is_empty();
-                if is_present || !later_edits.iter().any(|later| later.may_replace(edit)) {
+                was_edited_since |= !later_edits.is_empty();
+                // An overwritten edit stays a suspect only while traffic still shows denials.
+                let may_be_overwritten = later_edits.iter().any(|later| later.may_replace(edit));
+                if is_still_denying || !may_be_overwritten {
                     suspects.entry(plugin.as_str()).or_default().push(edit);
                 }
             }
@@ -104,12 +111,12 @@ impl<'a> History<'a> {
             revision: revision.number,
             figures: &denials.figures,
             suspects,
-            may_have_ended: is_edited && !is_present,
+            may_have_ended: was_edited_since && !is_still_denying,
         })
     }
 
-    /// The lasting edits of the same configuration since `revision`. `None` if its `edit` was undone,
-    /// or went with its plugin.
+    /// The lasting edits of the same configuration since `revision`. `None` if its `edit` was
+    /// undone, or if its plugin was removed since.
     fn list_later_edits(
         &self,
         revision: &ConfigRevision,
@@ -119,6 +126,8 @@ impl<'a> History<'a> {
         if has_lost_configs(self.state, self.group, plugin, revision.at) {
             return None;
         }
+        // Go back in time until `revision`. If that is not among the lasting effects, it was
+        // undone.
         let mut later_edits = Vec::new();
         for effect in self.lasting.iter().filter(|effect| effect.plugin == plugin) {
             if effect.part.is(ChangePart::Configs(revision)) {

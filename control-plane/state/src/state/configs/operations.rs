@@ -69,7 +69,7 @@ fn history_of<'a>(group: &'a Group, plugin: &str) -> &'a [HistoryEntry] {
     entry.map_or(&[], |(_, history)| history)
 }
 
-/// Whether the configurations of `plugin` must be left alone: the plugin is being removed,
+/// Whether agents must leave the configurations of `plugin` alone: the plugin is being removed,
 /// installed for the first time, or was removed.
 pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
     let Some((_, record)) = group

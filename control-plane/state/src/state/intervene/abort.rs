@@ -1,7 +1,7 @@
 //! Applies `kctl operation abort`, and `kctl plugin undo` of a running operation.
 //!
-//! The operation rolls back. If it is `rehearsal_only`, no Kong has loaded its release, so it just
-//! ends.
+//! The operation rolls back. If it is a dry run (`rehearsal_only`), no running Kong has loaded its
+//! release, so it just ends.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
@@ -14,6 +14,7 @@ use crate::state::operation::{OperationStep, Phase, StepPhase};
 use crate::state::rollback::{RollbackCause, roll_back};
 use crate::state::{batch, lifecycle};
 
+/// Rolls the operation back with `steps`, which the leader planned while it was at step `from`.
 pub(super) fn abort(
     state: &mut ClusterState,
     at: LogStamp,
@@ -29,7 +30,8 @@ pub(super) fn abort(
     roll_back(state, at, id, from, error, RollbackCause::Abort, steps)
 }
 
-/// An undo that has to start a rollback arrives as an abort instead.
+/// Applies an undo that starts no rollback: the operation is a dry run, or is rolling back already.
+/// The leader proposes any other undo as an abort.
 pub(super) fn undo(
     state: &mut ClusterState,
     at: LogStamp,
@@ -52,7 +54,7 @@ fn describe_abort(reason: &str) -> Failure {
     Failure::new(Code::ABORTED, message)
 }
 
-/// Ends the operation at once, in any phase. Its node deletes the files when its spec no longer
+/// Ends a dry run at once, in any phase. Its node deletes the files when its spec no longer
 /// names them.
 fn end_rehearsal(
     state: &mut ClusterState,
@@ -61,6 +63,8 @@ fn end_rehearsal(
     reason: &str,
 ) -> Result<Vec<Event>, Rejection> {
     let operation = state.operation(id)?;
+    // The dry run keeps its result if it has failed already, or if it or its batch has got too far
+    // to be taken back.
     let has_result = operation.phase == Phase::RollingBack
         || batch::is_irreversible(operation)
         || batch::find_irreversible_sibling(state, operation).is_some();

@@ -1,7 +1,7 @@
 //! Applies `kctl operation excuse`: the operation's steps no longer wait for a node.
 //!
 //! The excuse becomes the node's verdict in every unfinished step. If a removal skips a
-//! node in this way, the plugin stays in that node's desired state as a leftover.
+//! node in this way, the node's desired state keeps telling it to remove the plugin.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
@@ -75,10 +75,5 @@ fn is_waited_for(operation: &Operation, node: &NodeId) -> bool {
     operation
         .open_steps()
         .filter_map(|step| step.nodes.get(node))
-        .any(|entry| {
-            !matches!(
-                entry.verdict,
-                Some(NodeVerdict::Verified | NodeVerdict::Excused)
-            )
-        })
+        .any(|entry| matches!(entry.verdict, None | Some(NodeVerdict::Failed(_))))
 }

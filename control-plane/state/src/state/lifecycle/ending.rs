@@ -160,13 +160,15 @@ fn record_installed_release(plugin: &mut Plugin, at: LogStamp, operation: &Opera
     plugin.installed_at = at.proposed_at;
 }
 
+/// Enforces [`KEPT_OPERATIONS`], and forgets the request ids of the dropped operations.
 fn forget_oldest_operations(state: &mut ClusterState) {
     let excess = state.ended.len().saturating_sub(KEPT_OPERATIONS);
     if excess == 0 {
         return;
     }
-    // A busy group must not displace the history of a quiet one.
-    let parts_of_changes: BTreeSet<_> = state
+    // Keep the operations that a group's list of changes still refers to. The limit is for the
+    // whole cluster, and a busy group must not displace the history of a quiet one.
+    let still_referenced: BTreeSet<_> = state
         .groups
         .values()
         .flat_map(|group| &group.changes)
@@ -174,7 +176,7 @@ fn forget_oldest_operations(state: &mut ClusterState) {
         .collect();
     for oldest in state
         .ended
-        .extract_if(..excess, |id| !parts_of_changes.contains(id))
+        .extract_if(..excess, |id| !still_referenced.contains(id))
     {
         state.operations.remove(&oldest);
         state

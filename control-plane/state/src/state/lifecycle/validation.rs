@@ -50,18 +50,13 @@ fn ensure_plugin_unchanged(state: &ClusterState, operation: &Operation) -> Resul
         return Err(locked(lock_holder, plugin, group));
     }
     let release = record.and_then(|installed| installed.release);
-    match operation.kind {
-        OperationKind::Remove if release != Some(operation.release) => {
-            return Err(not_installed(plugin, group));
-        }
-        OperationKind::Install | OperationKind::Upgrade if release != operation.previous => {
-            return Err(Rejection::new(
-                Code::PLUGIN_BUSY,
-                format!("{plugin} has changed in group {group} in the meantime"),
-            )
-            .hint("try again"));
-        }
-        _ => {}
+    let is_removal = operation.kind == OperationKind::Remove;
+    if is_removal && release != Some(operation.release) {
+        return Err(not_installed(plugin, group));
+    }
+    if !is_removal && release != operation.previous {
+        let message = format!("{plugin} has changed in group {group} in the meantime");
+        return Err(Rejection::new(Code::PLUGIN_BUSY, message).hint("try again"));
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use crate::state::operation::{
 };
 use crate::state::{batch, churn, configs, fence};
 
+/// What the leader has checked on traffic during a step. The step stores it for display.
 pub(in crate::state) struct CheckedTraffic {
     pub sentence: Option<String>,
     pub notes: Option<Box<TrafficNotes>>,
@@ -26,7 +27,7 @@ pub(in crate::state) struct CheckedTraffic {
 
 /// Passes the barrier after the step at `step_index`, which moves the cursor to the next step.
 ///
-/// `summary` describes the step's result, and `traffic` is its part about traffic. In a
+/// `summary` describes the step's result. In a
 /// removal, `scan_grant` identifies the scan of Kong that found no configuration of the plugin.
 pub(in crate::state) fn advance(
     state: &mut ClusterState,

@@ -20,8 +20,8 @@ pub struct ChangeRecord {
     pub number: u32,
     pub kind: ChangeKind,
     pub request: RequestKey,
-    /// A hash of the state that an `apply` wants, or the subject of an undo. By it, the same
-    /// command finds this change again.
+    /// A key for the result that the command asks for: a hash of the state that `kctl apply` wants,
+    /// or the subject of an undo. A repeated command has the same key, and joins this change.
     pub intent: Option<String>,
     /// Empty if the change is older than feature level 6, and the audit log had forgotten it.
     pub author: String,
@@ -31,8 +31,8 @@ pub struct ChangeRecord {
     pub undoes: Option<u32>,
     /// It is an undo that began while clients were harmed.
     pub is_rescue: bool,
-    /// For a rescue: the plugins that may have caused the harm. Empty below feature level 7, which
-    /// means all that it takes back.
+    /// For a rescue: the plugins that may have caused the harm. If empty, as always below feature
+    /// level 7, all plugins of the undone change are suspected.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub suspects: BTreeSet<String>,
     pub steps: Vec<ChangeStep>,
@@ -47,7 +47,8 @@ pub struct ChangeRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeStep {
     pub kind: ChangeStepKind,
-    /// What the step is to do, such as "install rate-guard 1.1.0". It has no configuration's value.
+    /// What the step is to do, such as "install rate-guard 1.1.0". It contains no values of
+    /// configurations.
     pub task: String,
     pub plugins: BTreeSet<String>,
     /// The releases that the step will install. The catalogue keeps them until then.
@@ -56,7 +57,9 @@ pub struct ChangeStep {
     pub reverts: Option<u32>,
     /// An operation, batch or revision with one of these request ids becomes a part of the step.
     pub request_ids: BTreeSet<String>,
+    /// The operations that the step has started.
     pub operations: Vec<OperationId>,
+    /// The number of the revision that the step has made.
     pub revision: Option<u32>,
     /// The revision that has undone `revision` for its harm.
     pub rollback: Option<u32>,
@@ -83,12 +86,12 @@ impl ChangeRecord {
         }
     }
 
-    /// Whether an agent has made it without a command.
+    /// Whether it only records that an agent restored configurations which others had edited.
     pub fn is_automatic_repair(&self) -> bool {
         matches!(&self.steps[..], [step] if step.kind == ChangeStepKind::Repair)
     }
 
-    /// The step that the leader has to start next.
+    /// The step that the leader has to start next; `None` if the change has stopped or has no more.
     pub fn next_step(&self) -> Option<&ChangeStep> {
         self.requests.and(self.steps.get(self.started))
     }

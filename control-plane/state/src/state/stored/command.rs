@@ -8,7 +8,7 @@
 //! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
 //! its report, and a field `answer` holds that quoted grant.
 //!
-//! A feature [`FeatureLevel`] is a version of behaviour that all members support.
+//! A [`FeatureLevel`] is a version of behaviour that all members support.
 
 mod event;
 
@@ -102,7 +102,8 @@ pub enum Command {
     StartChange {
         group: GroupName,
         change: Box<ChangeRecord>,
-        /// For an undo: how many operations and revisions the undone change had in its plan.
+        /// For an undo: how many operations and revisions the undone change had when the leader
+        /// planned the undo. `apply` rejects the command if that number has changed.
         undone_parts: usize,
     },
     /// The leader has started this step of a change. With a `failure`, it has given the step up,
@@ -152,7 +153,7 @@ pub enum Command {
         /// The part of `summary` that says what was checked on traffic. From feature level 5.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checked: Option<String>,
-        /// From feature level 7.
+        /// The figures behind `checked`. From feature level 7.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         traffic_notes: Option<Box<TrafficNotes>>,
         /// The grant under which the applier scanned Kong and found no entity of the plugin. If the

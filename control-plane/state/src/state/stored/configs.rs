@@ -1,8 +1,9 @@
 //! The revisions of the plugin configurations that kctl manages in a group.
 //!
-//! A person makes a revision, a node writes it to Kong, and the leader undoes it if it harms
-//! clients. It holds no values, but the digest of an encrypted file with the whole set of
-//! configurations. A *grant* is the log position of the decision that gave a node its task.
+//! A person makes a revision, and a node writes it to Kong. The leader then watches traffic, and
+//! undoes the revision if it harms clients. A revision holds no values, but the digest of an
+//! encrypted file with the whole set of configurations. A *grant* is the log position of the
+//! decision that gave a node its task.
 //!
 //! [`crate::state::configs`] has the rules that change this data.
 
@@ -105,7 +106,8 @@ pub struct RevisionEdits {
     /// are set from feature level 7.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_repair: bool,
-    /// What an automatic undo has left because others had changed it. It names no values.
+    /// For an automatic undo: descriptions, without values, of what it did not take back because
+    /// others had changed it since.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<String>,
     /// The earlier changes that had stopped halfway, and whose missing steps this `apply` replaces.
@@ -115,8 +117,8 @@ pub struct RevisionEdits {
     /// compares with Kong, so it does not tell how kctl's own values changed there.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub meets_drift: BTreeSet<String>,
-    /// The former revision was not concluded when this one was planned, so its set has the edits
-    /// of both.
+    /// Kong did not have the former revision yet when this one was planned, so this one's set has
+    /// the edits of both.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_former_edits: bool,
     /// The set lists configurations that kctl has deleted. Agents report if another tool creates
@@ -128,6 +130,7 @@ pub struct RevisionEdits {
 /// The configurations of one plugin that a revision creates, updates or deletes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PluginEdits {
+    /// The first edits, up to a limit that keeps the state small.
     pub first: Vec<EditSummary>,
     /// How many there are besides `first`.
     pub more: usize,
@@ -135,8 +138,9 @@ pub struct PluginEdits {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditSummary {
-    /// Such as "service shop" or "global".
+    /// What the configuration is attached to, such as "service shop" or "global".
     pub scope: String,
+    /// The routes that it applies to.
     pub routes: RouteScope,
     /// "created", "deleted", "adopted", or the names of the updated fields.
     pub what: String,
@@ -181,7 +185,7 @@ impl PluginEdits {
     }
 }
 
-/// The watch of a revision on traffic.
+/// The leader's check of traffic after Kong got a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionWatch {
     pub check: TrafficCheck,
@@ -192,8 +196,9 @@ pub struct RevisionWatch {
     /// From feature level 5. Below level 6, it is empty once the watch has an outcome.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub scopes: BTreeSet<RouteScope>,
-    /// The same scopes by [`EditSummary::scope`], if agents also report each on its own. That tells which
-    /// edits can have caused [`Denials`]. This and the next field are set from feature level 6.
+    /// The same scopes by [`EditSummary::scope`], if agents also report each on its own. That tells
+    /// which edits can have caused [`Denials`]. This and the next field are set from feature level
+    /// 6.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub separate_scopes: BTreeMap<String, RouteScope>,
     /// A person has said that denials are intended, before or after the watch.
@@ -260,8 +265,9 @@ impl ConfigRevision {
         self.outcome()?.harm.as_ref()
     }
 
-    /// Whether [`Denials`] would be a problem. They are none after an undo, whose watch only
-    /// reports: it may close a route that the undone change had opened.
+    /// Whether [`Denials`] would count against this revision. They do not against an undo, which
+    /// may close a route that the undone change had opened. So an undo's `check` is never
+    /// `Enforce`.
     pub fn checks_denials(&self) -> bool {
         // Only a revision of feature level 6 has edits.
         let has_edits = self
@@ -346,8 +352,11 @@ impl Configs {
         self.revisions.last()
     }
 
-    /// The revisions whose watch has yet to get an outcome, newest first. A newer revision ends a
-    /// watch, unless that checks for denials: the newer one's watch would take them for normal.
+    /// The revisions whose watch has no outcome yet, newest first.
+    ///
+    /// A newer revision ends the watch of an older one, unless the older one checks for denials.
+    /// The newer watch could not find those, because it sees them as the normal traffic from
+    /// before.
     pub fn open_watches(&self) -> impl Iterator<Item = &ConfigRevision> {
         let superseded = self.revisions.iter().rev().take(MAX_OPEN_WATCHES).skip(1);
         self.newest()
@@ -364,8 +373,8 @@ impl Configs {
             .as_mut()
     }
 
-    /// The newest revision, if Kong has to be compared with it. A set that names nothing needs no
-    /// more comparisons once Kong has it.
+    /// The newest revision, if agents have to write it or compare Kong with it. An empty set needs
+    /// neither once Kong has it, unless it lists deleted configurations.
     pub fn current(&self) -> Option<&ConfigRevision> {
         self.newest().filter(|revision| {
             let lists_deleted = revision

@@ -1,4 +1,5 @@
-//! One entry of a plugin's history in a group, with everything that an undo needs.
+//! One entry of a plugin's history in a group, with everything that an undo needs. Users know it as
+//! a revision of the plugin.
 //!
 //! [`crate::state::history`] has the rules that change this data.
 
@@ -19,7 +20,7 @@ pub struct HistoryEntry {
     /// From 1, never used again for the same plugin while any of its history is kept.
     pub number: u32,
     pub kind: OperationKind,
-    /// The revision that this one brought back.
+    /// For an undo: the `number` of the entry that it brought back.
     pub undo_to: Option<u32>,
     /// The release that the operation installed or removed.
     pub release: Digest,
@@ -31,9 +32,10 @@ pub struct HistoryEntry {
     pub at: Timestamp,
     pub operation: OperationId,
     pub reason: String,
-    /// Entities that the removal deleted (id to "scope target"), and the artifacts that hold them
-    /// complete. Empty once a newer revision exists.
+    /// For a removal: the plugin configurations that it deleted in Kong. Maps each id to a text
+    /// that says what it was attached to. Emptied once a newer entry exists, like `saved`.
     pub entities: BTreeMap<String, String>,
+    /// The encrypted files with complete copies of `entities`, from which an undo re-creates them.
     pub saved: Vec<Digest>,
 }
 

@@ -10,9 +10,9 @@ pub struct MemberAddress {
     pub raft: String,
     pub grpc: String,
     pub http: String,
-    /// Set for the first members of a cluster. Their log entry has no time, so the audit log
-    /// records them with the first change. Clusters from before this field have a record with the
-    /// time 0, and keep it.
+    /// Set for the first members of a cluster. Raft's first entry has no time, so this mark
+    /// postpones their audit record until the first command. A cluster that is older than this
+    /// field wrote that record at once, with the time 0, and must replay its log the same way.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub founding: bool,
 }
@@ -25,17 +25,11 @@ impl MemberAddress {
             Some(rest) => format!("https://{rest}"),
             None => url,
         };
-        let Self {
-            raft,
-            grpc,
-            http,
-            founding,
-        } = self;
         Self {
-            raft: encrypt(raft),
-            grpc: encrypt(grpc),
-            http: encrypt(http),
-            founding,
+            raft: encrypt(self.raft),
+            grpc: encrypt(self.grpc),
+            http: encrypt(self.http),
+            founding: self.founding,
         }
     }
 }

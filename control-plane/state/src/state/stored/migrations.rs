@@ -1,5 +1,8 @@
 //! The migrations of plugins that have run in a group's database. From feature level 6.
 //!
+//! A migration's first part runs before Kong loads its release. Its teardown, which deletes what
+//! former releases read, runs once all nodes have that release.
+//!
 //! [`crate::state::migrations`] has the rules that change this data.
 
 use kctl_protocol::operation_id::OperationId;
@@ -20,9 +23,9 @@ pub struct AppliedMigration {
 pub enum MigrationProgress {
     /// Its rollout ended without showing whether it ran.
     Uncertain,
-    /// Its release was taken back before the teardown ran.
+    /// The first part has run, but its release was taken back before the teardown.
     Pending,
-    /// As `Pending`, and a later release has gone on without it.
+    /// As `Pending`, and a release without this migration has been installed since.
     Abandoned,
     /// This operation installed it. The teardown follows once no node runs another release.
     Due(OperationId),
@@ -34,8 +37,10 @@ pub enum MigrationProgress {
 pub struct MigrationPlan {
     /// What had run before the operation.
     pub applied: Vec<AppliedMigration>,
+    /// All migrations that the operation's release contains.
     pub of_release: Vec<Migration>,
-    /// The names of the due migrations that the release lacks, and whose teardown still waits.
+    /// The names of the `Due` migrations that the release lacks, and whose teardown has not begun.
+    /// Installing the release keeps that teardown from running.
     pub interrupted: Vec<String>,
     /// After a rollback: what the operation has left in the database.
     pub left: Vec<AppliedMigration>,

@@ -148,7 +148,7 @@ pub struct Group {
     /// without them. Each has the grant under which it removes the plugin once it can.
     #[serde(default)]
     pub leftovers: BTreeMap<PluginName, BTreeMap<NodeId, Grant>>,
-    /// Revisions of plugins, oldest first; removed plugins are included.
+    /// The successful operations on each plugin, oldest first; removed plugins are included.
     #[serde(default)]
     pub history: BTreeMap<PluginName, Vec<HistoryEntry>>,
     /// While set, operations begin nothing new on the group's nodes.
@@ -303,7 +303,7 @@ impl ClusterState {
     /// Artifacts with saved entities that may still be needed: those of operations in the list, and
     /// of removals that can be undone.
     pub fn saved_entities(&self) -> BTreeSet<Digest> {
-        let revisions = self
+        let history_entries = self
             .groups
             .values()
             .flat_map(|group| group.history.values().flatten());
@@ -312,7 +312,7 @@ impl ClusterState {
             .values()
             .flat_map(|operation| &operation.saved);
         operations
-            .chain(revisions.flat_map(|revision| &revision.saved))
+            .chain(history_entries.flat_map(|entry| &entry.saved))
             .copied()
             .collect()
     }
@@ -327,7 +327,7 @@ impl ClusterState {
             .collect()
     }
 
-    /// The artifacts that have values of configurations.
+    /// The encrypted artifacts, which are those with values of configurations.
     pub fn sealed_artifacts(&self) -> BTreeSet<Digest> {
         let mut digests = self.saved_entities();
         for group in self.groups.values() {

@@ -265,7 +265,7 @@ impl Operation {
             && nodes_in(StepKind::Unstage).is_superset(&staged)
     }
 
-    /// Whether the leader has aborted the removal for the harm that it did.
+    /// Whether the leader has aborted the removal because plugins or Kong's workers began to fail.
     pub fn is_aborted_for_harm(&self) -> bool {
         let is_harm = |error: &Failure| {
             matches!(
@@ -349,6 +349,7 @@ impl Operation {
     }
 }
 
-/// Separates the parts of a [`OperationStep::summary`] such as "1/1 node runs it; traffic: 250 requests".
-/// Older members of the control plane split the summary at this text, so it must not change.
+/// Separates the parts of an [`OperationStep::summary`] such as "1/1 node runs it; traffic: 250
+/// requests". Older members of the control plane split the summary at this text, so it must not
+/// change.
 pub const TRAFFIC_SEPARATOR: &str = "; traffic: ";

@@ -15,6 +15,7 @@ impl ClusterState {
     /// As [`record::encode`].
     pub fn encoded(&self) -> std::io::Result<Vec<u8>> {
         let mut bytes = record::encode(self)?;
+        // The level replaces the version byte of an ordinary record.
         bytes[0] = u8::try_from(self.feature_level.0).map_err(std::io::Error::other)?;
         Ok(bytes)
     }

@@ -51,7 +51,7 @@ pub struct Ephemeral {
     pub forget_after_ms: u64,
     /// Since when operations go on without it.
     pub silent_since: Option<Timestamp>,
-    /// Stronger than silent: not only its agent has gone, but probably its Kong too.
+    /// The silent node has probably ended or not started yet, so its Kong serves no clients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_absent: bool,
 }

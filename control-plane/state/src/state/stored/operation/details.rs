@@ -91,10 +91,7 @@ impl Operation {
             .map(|(node, _)| node.clone())
             .collect();
         // `churn` records the ephemeral nodes, such as pods, that left during the operation.
-        let departed = match self.churn.take() {
-            Some(churn) => churn.departed,
-            None => BTreeSet::new(),
-        };
+        let departed = self.churn.take().unwrap_or_default().departed;
 
         for step in &mut self.steps {
             // Ephemeral nodes that have gone are dropped first, so that they are not counted.

@@ -51,6 +51,7 @@ pub struct Policy {
     /// Nodes on which the former release does harm reload at once, beyond `max_parallel`.
     #[serde(default)]
     pub urgent: bool,
+    /// Effects of the release that the user has declared as intended.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub accept: BTreeSet<Accepted>,
     /// For a removal from data planes whose control plane has no agent: a person confirmed that it
@@ -95,14 +96,14 @@ word_enum! {
         Open = "open",
         /// Every finding of the rehearsal, but no effect on traffic. From feature level 6.
         Rehearsal = "rehearsal",
-        /// A rescue has taken the release or value back. Only admission reads this, so no policy
-        /// stores it.
+        /// The user installs it again although it was undone for harm. Only the check of the
+        /// request reads this, so no policy stores it.
         Harm = "harm",
     }
 }
 
 impl Accepted {
-    /// The form in which a rehearsal takes them.
+    /// Converts the set into the flags that a node's rehearsal task carries.
     pub fn collect_effects(accepted: &BTreeSet<Self>) -> IntendedEffects {
         IntendedEffects {
             open: accepted.contains(&Self::Open),
@@ -301,8 +302,6 @@ impl Operation {
         verdict_times
             .chain(step_times)
             .chain(intervention_times)
-            .max()
-            .unwrap_or_default()
-            .max(self.created_at)
+            .fold(self.created_at, Timestamp::max)
     }
 }

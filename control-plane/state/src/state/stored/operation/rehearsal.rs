@@ -1,4 +1,5 @@
-//! How far the rehearsal of an upgrade is. One node runs it in its preflight.
+//! The progress of an upgrade's rehearsal. One node sends the same requests through the former and
+//! the new release, as part of the step `Preflight`.
 
 use kctl_protocol::name::NodeId;
 use kctl_protocol::rehearsal::RehearsalReport;
@@ -22,12 +23,13 @@ pub enum RehearsalState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RehearsingNode {
     pub node: NodeId,
-    /// The grant of the preflight that includes the rehearsal.
+    /// The log position at which the node was told to rehearse. Its entry in the step has the same
+    /// grant, unless the entry was reset since.
     pub grant: Grant,
 }
 
 impl RehearsalState {
-    /// `reason` continues "not rehearsed, because".
+    /// A rehearsal that does not take place. `reason` completes "not rehearsed, because".
     pub fn skipped(reason: &str) -> Self {
         Self::Finished {
             rehearser: None,
@@ -69,11 +71,8 @@ impl RehearsalState {
                     return true;
                 };
                 let was_reset = entry.grant != Some(*grant);
-                was_reset
-                    || matches!(
-                        entry.verdict,
-                        Some(NodeVerdict::Failed(_) | NodeVerdict::Excused)
-                    )
+                let has_failed = matches!(entry.verdict, Some(NodeVerdict::Failed(_)));
+                was_reset || has_failed || entry.verdict == Some(NodeVerdict::Excused)
             }
             Self::Finished { .. } => false,
         }

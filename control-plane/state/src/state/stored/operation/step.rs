@@ -1,8 +1,9 @@
 //! One step of an operation, and the progress of each node in it.
 //!
-//! A [`OperationStep`] has an entry ([`NodeStep`]) for each of its nodes. That first gets a [`Grant`], the
-//! log position that allows the node to act, and then a [`NodeVerdict`]. The step can end once all
-//! nodes have one. Steps that reload Kong come in waves, each with a part of the nodes.
+//! An [`OperationStep`] has an entry ([`NodeStep`]) for each of its nodes. That first gets a
+//! [`Grant`], the log position that allows the node to act, and then a [`NodeVerdict`]. The step
+//! can end once all nodes have one. Steps that reload Kong come in waves, each with a part of the
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub struct OperationStep {
     /// The part of `summary` that says what was checked on traffic. From feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<String>,
-    /// From feature level 7.
+    /// The figures behind `checked`. From feature level 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic_notes: Option<Box<TrafficNotes>>,
     /// Number of nodes whose entries were dropped long after the operation ended, because nothing

@@ -1,13 +1,18 @@
 //! Varies the requests of a rehearsal, guided by what the plugins read and which lines they ran.
 //!
-//! A *variant* is a request of the planner, its *base*, with some inputs edited. A request that
-//! shows something new is varied further.
+//! A variant is a request of the planner, its base, with some inputs edited. A variant that shows
+//! something new is varied further.
+//!
+//! A stub plays the services that plugins call, such as an identity provider. Variants are sent in
+//! three stages, by the stub's answer: it refuses or fails, it answers 200 with fields that deny,
+//! and it approves. Approvals come last, because plugins cache them.
 //!
 //! | Step | Modules |
 //! |---|---|
 //! | See what a request has shown | `observation`, `novelty`, `search` |
 //! | Collect values from the code and the configuration | `constants`, `configured`, `lua_pattern` |
-//! | List the variants of a parent | `inputs`, `choices`, `formats`, `sizes`, `parent`, `upstream`, `service` |
+//! | List the variants of a request | `parent`, `inputs`, `choices`, `formats`, `sizes` |
+//! | Invent the answers of the stubs | `upstream`, `service` |
 //! | Take the most promising variant that is safe to send | `queue`, `base`, `hazards` |
 //! | Repeat a request for a plugin that keeps state | `series` |
 //! | Turn it into a request | `edit`, `text`, `assemble`, `fields` |
@@ -45,7 +50,7 @@ pub use self::command::write_command;
 pub(crate) use self::configured::{list_derived_values, list_secrets};
 use self::edit::{RequestEdit, RequestEdits};
 pub use self::naming::{describe, measure};
-use self::queue::{Cost, MAX_COST, SHRINKING};
+use self::queue::Eligible;
 use self::search::Search;
 pub use self::series::RequestSeries;
 use crate::plan::{PlannedRequest, RehearsalPlan};
@@ -54,16 +59,18 @@ use crate::stubs::Stage;
 
 /// The most variants of one rehearsal. At 2 ms each, they take less than a second.
 pub const MAX_VARIANTS: usize = 400;
-/// A change of configurations has less time, and mostly concerns a few inputs.
+/// The most variants for a change of configurations, which has less time and concerns few inputs.
 const MAX_VARIANTS_FOR_CONFIGS: usize = 100;
-/// All series together have this share of the budget in addition.
+/// A series repeats one request to exceed a plugin's limit. All series together get this share of
+/// the budget on top.
 const SERIES_PERCENT: usize = 75;
-/// If a plugin calls a service, this share of the budget is saved for a denial of each configuration.
+/// If a plugin calls a service, this share of the budget is reserved for the second stage.
 const FALSE_FIELDS_PERCENT: usize = 14;
-/// And this share for the code that runs only after an approval.
+/// This share is then reserved for the third stage.
 const APPROVAL_PERCENT: usize = 28;
-/// The end of each stage's budget serves only to shrink the requests that differ.
-const SHRINKING_PERCENT: usize = 4;
+/// The end of each stage's budget is reserved for simplifying: a request on which the releases
+/// differ is sent again with fewer edits, so that the report has a small example.
+const SIMPLIFYING_PERCENT: usize = 4;
 
 /// How a request derives from a request of the planner.
 #[derive(Clone, Debug)]
@@ -73,9 +80,9 @@ pub struct Variant {
     edits: RequestEdits,
     /// Makes its invented values unique, so that no cache has an answer for them.
     serial: Option<usize>,
-    /// The method and path of the base. The variant's own path may have a configured value.
+    /// The method and path of the base, for reports. The variant's own path may hold a secret.
     base_name: Option<String>,
-    /// A variant from a behaviour file has this in place of edits.
+    /// The name of a variant from a file of `plugin try --save`, which stores no edits.
     saved_name: Option<String>,
     pub(crate) series: Option<RequestSeries>,
 }
@@ -133,14 +140,15 @@ pub struct Explorer {
     /// One for each plugin.
     searches: Vec<Search>,
     stage: Stage,
+    /// The most variants to send, not counting series.
     budget: usize,
     spent: usize,
     /// How many more requests the series may send.
     series_budget: usize,
     /// The rest of the present series.
     series: VecDeque<PlannedRequest>,
-    /// The search that waits for the result of the plan's last request.
-    waiting: Option<usize>,
+    /// The index of the search that chose the plan's last request, until it has seen the result.
+    last_search: Option<usize>,
 }
 
 /// Leaves out the searches, which hold secrets.
@@ -172,7 +180,7 @@ impl Explorer {
             series_budget: budget * SERIES_PERCENT / 100,
             series: VecDeque::new(),
             spent: 0,
-            waiting: None,
+            last_search: None,
         }
     }
 
@@ -194,7 +202,7 @@ impl Explorer {
     /// Takes the last variant out of `plan`, because even the former release hangs or crashes on
     /// it. Similar variants are not sent.
     pub fn withdraw(&mut self, plan: &mut RehearsalPlan) {
-        self.waiting = None;
+        self.last_search = None;
         if let Some(request) = plan.requests.pop()
             && let Some(variant) = &request.variant
             && let Some(search) = self.find_search(&request)
@@ -217,14 +225,16 @@ impl Explorer {
         searches.find(|search| search.plugin == request.plugin)
     }
 
-    /// Returns the last request again if it has become a parent. It then meets filled caches.
+    /// Passes the result of the last variant to its search. If the variant showed something new,
+    /// returns it to be sent again, because the plugin may act differently with filled caches.
     fn learn(&mut self, plan: &RehearsalPlan, runs: [&Run; 2]) -> Option<PlannedRequest> {
-        let search = &mut self.searches[self.waiting.take()?];
-        let is_kept = search.learn_from_last(plan, runs);
+        let search = &mut self.searches[self.last_search.take()?];
+        let is_novel = search.learn_from_last(plan, runs);
         let request = plan.requests.last()?;
-        (is_kept && self.spent < self.budget).then(|| request.clone())
+        (is_novel && self.spent < self.budget).then(|| request.clone())
     }
 
+    /// The next request of the present series, or else the first of a new one.
     fn continue_series(&mut self, plan: &RehearsalPlan) -> Option<PlannedRequest> {
         for search in &mut self.searches {
             if self.series.is_empty() {
@@ -245,34 +255,32 @@ impl Explorer {
 
     /// The plugin with the fewest variants so far goes first.
     fn choose_in_stage(&mut self, plan: &RehearsalPlan) -> Option<PlannedRequest> {
-        let max_cost = self.find_affordable_cost()?;
+        let eligible = self.find_eligible()?;
         let mut turns = Vec::from_iter(0..self.searches.len());
         turns.sort_by_key(|index| self.searches[*index].spent);
         for index in turns {
-            if let Some(request) = self.searches[index].take(plan, self.stage, max_cost) {
-                self.waiting = Some(index);
+            if let Some(request) = self.searches[index].take(plan, self.stage, eligible) {
+                self.last_search = Some(index);
                 return Some(request);
             }
         }
         None
     }
 
-    /// `None` if the stage has spent its budget. It leaves a share to later stages that have work.
-    fn find_affordable_cost(&self) -> Option<Cost> {
-        let has_later_work = self.searches.iter().any(Search::has_seen_service);
-        let saved_percent = match self.stage {
-            Stage::Refusal if has_later_work => FALSE_FIELDS_PERCENT + APPROVAL_PERCENT,
+    /// Which variants the budget still allows in this stage; `None` if it allows none.
+    fn find_eligible(&self) -> Option<Eligible> {
+        let calls_service = self.searches.iter().any(Search::has_seen_service);
+        let reserved_percent = match self.stage {
+            Stage::Refusal if calls_service => FALSE_FIELDS_PERCENT + APPROVAL_PERCENT,
             Stage::FalseFields => APPROVAL_PERCENT,
             Stage::Refusal | Stage::Approval => 0,
         };
         let share = |percent: usize| self.budget * percent / 100;
-        match self
-            .budget
-            .saturating_sub(self.spent + share(saved_percent))
-        {
+        let unavailable = self.spent + share(reserved_percent);
+        match self.budget.saturating_sub(unavailable) {
             0 => None,
-            left if left <= share(SHRINKING_PERCENT) => Some(SHRINKING),
-            _ => Some(MAX_COST),
+            left if left <= share(SIMPLIFYING_PERCENT) => Some(Eligible::OnlySimplified),
+            _ => Some(Eligible::All),
         }
     }
 }

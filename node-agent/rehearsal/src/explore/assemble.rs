@@ -10,9 +10,11 @@ use super::fields::{
 use crate::plan::PlannedRequest;
 use crate::run::PluginInput;
 
-/// Leaves the stubs' answers unchanged.
+/// Returns `base` with `edits`, but leaves the stubs' answers unchanged. `serial` makes invented
+/// values unique.
 pub fn apply(base: &PlannedRequest, edits: &RequestEdits, serial: Option<usize>) -> PlannedRequest {
     let mut request = base.clone();
+    // The status that the user expects holds only for the unedited request.
     request.head.status = None;
     // The body goes first, so that an edit of its content type prevails.
     for (input, edit) in edits {
@@ -42,11 +44,8 @@ fn edit_body(
     match (input, edit) {
         (PluginInput::Body, RequestEdit::Body(payload)) => {
             request.body = payload.text.spell(serial);
-            set_header(
-                headers,
-                "content-type",
-                payload.content_type.map(String::from),
-            );
+            let content_type = payload.content_type.map(String::from);
+            set_header(headers, "content-type", content_type);
             if payload.framing == Framing::Chunked {
                 set_header(headers, "transfer-encoding", ["chunked".to_owned()]);
             }
@@ -91,11 +90,8 @@ fn edit_head(head: &mut Probe, input: &PluginInput, edit: &RequestEdit, serial: 
         (PluginInput::Cookie(name), _) => {
             let cookies = find_header(&head.headers, "cookie").unwrap_or_default();
             let cookies = edit_cookies(cookies, name, edit, serial);
-            set_header(
-                &mut head.headers,
-                "cookie",
-                (!cookies.is_empty()).then_some(cookies),
-            );
+            let value = (!cookies.is_empty()).then_some(cookies);
+            set_header(&mut head.headers, "cookie", value);
         }
         _ => {}
     }

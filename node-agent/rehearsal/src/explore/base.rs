@@ -1,5 +1,5 @@
-//! A request of the planner. Its variants must be valid HTTP, and keep its route and its invented
-//! credentials.
+//! Decides which variants of a base, a request of the planner, may be sent. They must be valid
+//! HTTP, and keep the base's route and its invented credentials.
 
 use kctl_router::entities::row::list_rows;
 use kctl_router::matching::condition::Condition;
@@ -15,7 +15,7 @@ use super::observation::Observation;
 use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::run::{PluginInput, Run};
 
-/// The start of the headers that pin a request to its route, or instruct the observer.
+/// The prefix of kctl's own headers, which select a route or control the recording in Kong.
 pub const OWN_HEADERS: &str = "x-kctl";
 /// These govern the connection or the framing of a message.
 const PROTOCOL_HEADERS: [&str; 9] = [
@@ -47,10 +47,11 @@ const MAX_NAME_BYTES: usize = 64;
 pub struct Base {
     pub request: PlannedRequest,
     pub configured: Configured,
-    /// The position of the request that stands in for this one if the body is varied.
+    /// The position in the plan of the base for edits of the body: a request for the same route
+    /// that has a body, or else this one.
     pub with_body: usize,
     route_id: Option<String>,
-    /// `None` if kctl's model of the router does not explain the base itself.
+    /// What the route demands of a request. `None` if even the base fails kctl's model of it.
     condition: Option<Condition>,
 }
 
@@ -84,7 +85,8 @@ impl Base {
         {
             return false;
         }
-        // Beyond its defaults, the planner sets values only for the route and for credentials.
+        // A generated request needs its values to match the route or to log in. The exceptions are
+        // the content type and the default headers.
         let is_planned = !self.request.is_probe() && self.has_value_for(input);
         match input {
             PluginInput::Header(name) if name == "content-type" => true,
@@ -128,7 +130,8 @@ impl Base {
                 .is_none_or(|condition| may_match(condition, variant))
     }
 
-    /// A global plugin may answer before Kong has chosen any route.
+    /// Whether a variant reached the base's route. It may also have reached none, if a global
+    /// plugin answered before Kong chose one.
     pub fn has_kept_route(&self, observation: &Observation) -> bool {
         match (&self.route_id, &observation.route_id) {
             (Some(own), Some(taken)) => own == taken,
@@ -137,6 +140,7 @@ impl Base {
         }
     }
 
+    /// Whether the path and query fit nginx's limit, and stay below the base's path.
     pub fn accepts_target(&self, target: &str) -> bool {
         let (own_path, _) = split_target(&self.request.head.path);
         let (path, _) = split_target(target);

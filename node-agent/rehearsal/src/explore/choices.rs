@@ -1,4 +1,5 @@
-//! Lists the edits for one input, the most telling first.
+//! Lists the edits to try for one input of a plugin, such as a header or the upstream's status.
+//! Those most likely to reveal a difference come first.
 
 use super::constants::{RankedConstants, extend_distinct};
 use super::edit::{FORM, Framing, JSON, OBJECT, Payload, RequestEdit};
@@ -15,10 +16,10 @@ const RARE_METHODS: [&str; 5] = ["PURGE", "PROPFIND", "QUERY", "REPORT", "SEARCH
 /// Fits into nginx's buffers for headers, even if the plugin copies it into a response.
 const LARGE_VALUE_BYTES: usize = 3000;
 /// Malformed as a Lua pattern, a replacement, a format and an escape of a URL.
-const SPECIAL: &str = "a%z(+[&\"%";
+const MALFORMED: &str = "a%z(+[&\"%";
 /// Numbers are small, because a plugin may take one for a delay. Addresses and names are reserved
 /// for examples.
-const FORMS: [&str; 8] = [
+const TYPICAL_VALUES: [&str; 8] = [
     "-1",
     "192.0.2.1",
     ".",
@@ -44,12 +45,12 @@ const MAX_BODY_BUFFER_BYTES: usize = 1 << 20;
 /// nginx may have read this much of a body together with the headers.
 const PREREAD_BYTES: usize = 10 << 10;
 
-/// The values for the variants of one parent.
+/// The values from the plugin's code and configuration that the variants of one request can use.
 #[derive(Debug)]
 pub struct Choices {
     pub constants: RankedConstants,
     pub configured: Vec<Text>,
-    /// The most promising come first.
+    /// Numbers that may limit a length, the most promising first.
     pub sizes: Vec<Size>,
     pub body_buffer_bytes: Option<usize>,
 }
@@ -100,7 +101,7 @@ impl Choices {
         sizes.flat_map(|size| size.list_bodies(framings)).collect()
     }
 
-    /// `text` in the form that `input` most likely needs.
+    /// Sets `text`. In an authorization header, it follows the code's scheme, or else `Bearer`.
     pub fn with_scheme(&self, input: &PluginInput, text: &Text) -> RequestEdit {
         if !is_authorization(input) {
             return RequestEdit::Set(text.clone());
@@ -113,17 +114,13 @@ impl Choices {
         RequestEdit::Set(text.after(scheme.map_or(BEARER, String::as_str)))
     }
 
-    /// Values behind a prefix, tokens, and near misses of configured values.
+    /// Values behind a prefix such as `Bearer `, tokens, values around a configured length, and
+    /// near misses of configured values.
     fn list_prefixed_and_near(&self, input: &PluginInput) -> Vec<RequestEdit> {
         let scheme = if is_authorization(input) { BEARER } else { "" };
         let mut prefixes = vec![scheme];
-        prefixes.extend(
-            self.constants
-                .prefixes
-                .iter()
-                .take(MAX_COMBINED)
-                .map(String::as_str),
-        );
+        let in_code = self.constants.prefixes.iter().take(MAX_COMBINED);
+        prefixes.extend(in_code.map(String::as_str));
         let configured = Vec::from_iter(self.configured.iter().take(MAX_COMBINED).cloned());
         let mut contents = vec![Text::from(TextContent::Word)];
         contents.extend(configured.clone());
@@ -138,7 +135,7 @@ impl Choices {
         ) {
             texts = interleave([texts, list_tokens(scheme)]);
         }
-        // The values of the code's own sizes are among its constants.
+        // Only configured sizes: `constants` already has the values for sizes in the code.
         let sizes = self.sizes.iter().filter(|size| size.source.is_some());
         texts = interleave([texts, sizes.flat_map(Size::list_values).collect()]);
         let mut edits = Vec::from_iter(texts.into_iter().map(RequestEdit::Set));
@@ -162,6 +159,7 @@ impl Choices {
             .collect()
     }
 
+    /// Uses each word as a path, an extension or a segment. `Set` appends to the request's path.
     fn list_paths(&self) -> Vec<RequestEdit> {
         let mut paths = Vec::new();
         let mut segments = Vec::new();
@@ -181,7 +179,7 @@ impl Choices {
             TextContent::Word.into(),
             TextContent::Empty.into(),
             Text::fixed("a/0/b.json"),
-            Text::fixed(SPECIAL),
+            Text::fixed(MALFORMED),
             Text::fixed("0"),
             Text::of_length(LARGE_VALUE_BYTES),
         ];
@@ -235,7 +233,7 @@ impl Choices {
         ])
     }
 
-    /// nginx keeps a body in memory until it exceeds the buffer by a quarter.
+    /// A size that makes nginx write the body to a file: it must exceed the buffer by a quarter.
     fn choose_large_body_bytes(&self) -> usize {
         let moderate = self
             .body_buffer_bytes
@@ -257,11 +255,11 @@ fn list_general(input: &PluginInput) -> Vec<RequestEdit> {
         RequestEdit::Repeated(TextContent::Word.into()),
         RequestEdit::Set(TextContent::Empty.into()),
         RequestEdit::Set(Text::fixed("0")),
-        RequestEdit::Set(Text::fixed(SPECIAL)),
+        RequestEdit::Set(Text::fixed(MALFORMED)),
     ];
     if is_named_by_client(input) {
         edits.push(RequestEdit::Set(Text::of_length(LARGE_VALUE_BYTES)));
-        edits.extend(FORMS.map(|form| RequestEdit::Set(Text::fixed(form))));
+        edits.extend(TYPICAL_VALUES.map(|form| RequestEdit::Set(Text::fixed(form))));
     }
     let other_types = match input {
         PluginInput::Argument(_) => vec![RequestEdit::Valueless],

@@ -61,6 +61,7 @@ pub fn write_command(plan: &RehearsalPlan, request: &PlannedRequest) -> String {
     }
 }
 
+/// Returns `request` with placeholders of `shell` for its secrets and large values.
 fn mask(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> PlannedRequest {
     let variant = request.variant.as_ref();
     let Some(variant) = variant.filter(|variant| !variant.edits.is_empty()) else {
@@ -90,12 +91,14 @@ fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     text.content = TextContent::Fixed(placeholder);
 }
 
+/// Whether a plugin has read this header during the rehearsal.
 fn is_read(plan: &RehearsalPlan, header: &str) -> bool {
     plan.read_inputs
         .contains(&PluginInput::Header(header.into()))
 }
 
-/// The values of a base come from a probe, a credential or the rule of a route.
+/// Masks a request of the planner. Any value may be secret, because it comes from the user's probe,
+/// a credential or a route's rule.
 fn mask_base(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> PlannedRequest {
     let mut masked = request.clone();
     let (path, query) = split_target(&request.head.path);
@@ -199,6 +202,7 @@ fn list_headers(plan: &RehearsalPlan, request: &PlannedRequest) -> Vec<String> {
             _ => lines.push(format!("{name}: {value}")),
         }
     }
+    // curl adds these by itself. Turn off those that matter and that the request lacks.
     let mut own_of_curl = vec![("content-type", !request.body.is_empty())];
     own_of_curl.extend(DEFAULT_HEADERS.map(|(name, _)| (name, is_read(plan, name))));
     for (name, matters) in own_of_curl {

@@ -1,5 +1,5 @@
-//! Collects values from a plugin's configurations. Each is named by its top-level field only,
-//! because a deeper name may be the key of a map, and so a secret.
+//! Collects values for test requests from a plugin's configurations. Reports name a value by its
+//! top-level field only, because a deeper name may be the key of a map, and so a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -60,8 +60,8 @@ pub struct Configured {
 }
 
 impl Configured {
-    /// Reads the configurations that apply to `request` on `route`, a row of the document. The runs
-    /// of the two sides know their defaults.
+    /// Reads the configurations that apply to `request` on `route`, before and after the change.
+    /// The defaults of their schemas come from `runs`.
     pub fn find(
         plan: &RehearsalPlan,
         request: &PlannedRequest,
@@ -73,7 +73,8 @@ impl Configured {
             plugins = Vec::from_iter(plan.coverage.keys());
         }
         let mut configured = Self::default();
-        let mut wholes = Vec::new();
+        // Changed values go first, so all others wait here.
+        let mut others = Vec::new();
         for plugin in plugins.into_iter().map(PluginName::as_str) {
             let former = find_entity(&plan.document, plugin, request, route);
             let new = find_entity(plan.new_document(), plugin, request, route);
@@ -85,15 +86,12 @@ impl Configured {
                 configured.add_changed_values(former, new, "the former config");
                 configured.add(Self::read_changed_defaults(&new_defaults, &former_defaults));
             }
-            wholes.extend([new, former].map(Self::read));
-            wholes.extend(
-                [new_defaults, former_defaults]
-                    .iter()
-                    .map(|entity| Self::read(entity).reveal()),
-            );
+            others.extend([new, former].map(Self::read));
+            let defaults = [&new_defaults, &former_defaults].map(Self::read);
+            others.extend(defaults.map(Self::mark_public));
         }
-        for whole in wholes {
-            configured.add(whole);
+        for other in others {
+            configured.add(other);
         }
         let mut seen = BTreeSet::new();
         configured
@@ -113,23 +111,23 @@ impl Configured {
         let mut changed = Self::default();
         changed.add_changed_values(one, other, "");
         changed.add_changed_values(other, one, "");
-        changed.reveal()
+        changed.mark_public()
     }
 
     /// A default stands in the code, so a report may quote it.
-    fn reveal(mut self) -> Self {
+    fn mark_public(mut self) -> Self {
         for text in &mut self.values {
             text.content = TextContent::Constant(text.spell(None));
         }
         self
     }
 
-    /// Whether values have changed, and none of them names `input`.
+    /// Whether values have changed, and none of them contains the name of `input`.
     pub fn is_unrelated_to_change(&self, input: &PluginInput) -> bool {
-        let Some(name) = find_name(input).map(str::to_lowercase) else {
-            return !self.changed.is_empty();
-        };
-        !self.changed.is_empty() && !self.changed.iter().any(|value| value.contains(&name))
+        let name = find_name(input).map(str::to_lowercase);
+        let is_named =
+            name.is_some_and(|name| self.changed.iter().any(|value| value.contains(&name)));
+        !self.changed.is_empty() && !is_named
     }
 
     /// Adds the values of `entity` that `other` lacks. Reports call its configuration `owner`.
@@ -138,10 +136,8 @@ impl Configured {
             let kept = BTreeSet::from_iter(list_leaves(&other["config"][field], usize::MAX));
             let leaves = list_leaves(value, usize::MAX).into_iter();
             for leaf in leaves.filter(|leaf| !kept.contains(leaf)).take(MAX_ITEMS) {
-                self.values.extend(derive_texts(
-                    &name_source(owner, field, value, &leaf),
-                    &leaf,
-                ));
+                let source = name_source(owner, field, value, &leaf);
+                self.values.extend(derive_texts(&source, &leaf));
                 self.changed.push(leaf.to_lowercase());
             }
         }
@@ -165,6 +161,8 @@ impl Configured {
         });
     }
 
+    /// Ranks the values so that the fields take turns. Numbers wait one turn longer, and within a
+    /// turn credentials go first.
     fn read(entity: &Value) -> Self {
         let mut configured = Self::default();
         let mut ranked = Vec::new();
@@ -175,10 +173,8 @@ impl Configured {
                 .iter()
                 .flat_map(|leaf| derive_texts(&name_source("config", field, value, leaf), leaf));
             for (position, text) in texts.enumerate() {
-                ranked.push((
-                    (position + usize::from(text.is_number()), !is_credential),
-                    text,
-                ));
+                let turn = position + usize::from(text.is_number());
+                ranked.push(((turn, !is_credential), text));
             }
             configured.inputs.extend(guess_inputs(field, value));
             configured.add_numbers(field, value);
@@ -332,6 +328,7 @@ fn is_lua_code(value: &str) -> bool {
         .any(|library| value.contains(library))
 }
 
+/// The string literals in `code`: every second part between quotes.
 fn list_literals(source: &str, code: &str) -> Vec<Text> {
     let literals = code.split(['"', '\'']).skip(1).step_by(2);
     literals
@@ -345,7 +342,8 @@ fn list_literals(source: &str, code: &str) -> Vec<Text> {
         .collect()
 }
 
-/// A report names inputs, so only a field whose name announces them counts.
+/// The headers or arguments that a field such as `header_name` names. Reports show these names, so
+/// other fields, which may be secret, do not count.
 fn guess_inputs(field: &str, value: &Value) -> Vec<PluginInput> {
     let items = value
         .as_array()

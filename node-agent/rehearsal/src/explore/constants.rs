@@ -1,5 +1,5 @@
-//! Collects values from the code of both releases, and ranks them by their chance to reach a
-//! changed line.
+//! Collects values for requests from the constants in the code of both releases, and ranks them by
+//! their chance to reach a changed line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,18 +20,19 @@ const NEARBY_LINES: u32 = 3;
 const MAX_SIZES: usize = 2;
 /// Smaller constants are seldom limits on the length of a body.
 const MIN_BODY_LIMIT: usize = 64;
-/// More than the budget lets a single parent try.
+/// More than the variants of one request can try.
 const MAX_RANKED: usize = 60;
-/// Matches go before most other edits, so they must be few.
+/// Texts that match a pattern of the code go before most other edits, so they must be few.
 const MAX_MATCHES: usize = 4;
 
+/// One constant, with the values that derive from it.
 #[derive(Debug)]
 struct Entry {
     line: CodeLine,
     /// The part of the rank that holds for all requests; lower is better.
     remoteness: u8,
     values: Vec<Text>,
-    /// The first of the values is then a match.
+    /// The constant is a pattern, and the first of `values` matches it.
     is_pattern: bool,
     prefix: Option<String>,
     size: Option<Size>,
@@ -44,7 +45,7 @@ pub struct Constants {
     pub code: String,
 }
 
-/// The constants for one parent, the most promising first.
+/// The constants for the variants of one request, the most promising first.
 #[derive(Debug, Default)]
 pub struct RankedConstants {
     pub values: Vec<Text>,
@@ -81,7 +82,7 @@ impl Constants {
                         number: constant.line,
                     };
                     let entry = Entry::new(&constant.text, line, &changed);
-                    constants.entries.push(entry.hide(&secrets));
+                    constants.entries.push(entry.mark_secrets(&secrets));
                 }
             }
         }
@@ -92,7 +93,7 @@ impl Constants {
         constants
     }
 
-    /// `ran` has the lines of the parent.
+    /// Prefers constants near a change, and in the lines that the request `ran`.
     pub fn rank(&self, ran: &BTreeSet<CodeLine>) -> RankedConstants {
         let mut entries = Vec::from_iter(&self.entries);
         entries.sort_by_cached_key(|entry| entry.rank(ran));
@@ -131,7 +132,7 @@ impl Entry {
     }
 
     /// A constant may equal a configured text, as a default does. A report must not quote it then.
-    fn hide(mut self, secrets: &BTreeMap<String, String>) -> Self {
+    fn mark_secrets(mut self, secrets: &BTreeMap<String, String>) -> Self {
         for text in self.values.iter_mut().filter(|text| !text.is_number()) {
             let value = text.spell(None);
             if let Some(source) = secrets.get(&value).cloned() {
@@ -172,6 +173,8 @@ fn parse_size(text: &str) -> Option<Size> {
     })
 }
 
+/// The constant, and a match if it is a pattern. A number that may be a limit also gives its
+/// neighbours, and texts of about that length.
 fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
     let mut values = Vec::from_iter(invent_match(text).filter(|example| is_printable(example)));
     if !text.starts_with('^') {
@@ -189,6 +192,7 @@ fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
         .collect()
 }
 
+/// Finds a word with a separator that may precede a value, such as `Token ` or `key=`.
 fn derive_prefix(text: &str) -> Option<String> {
     let prefix = invent_prefix(text)
         .or_else(|| invent_match(text))

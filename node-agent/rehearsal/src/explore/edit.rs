@@ -1,4 +1,5 @@
-//! An edit sets one input of a variant.
+//! Defines the edits that turn a request of the planner into a variant. Each sets one input: a part
+//! of the request, or of the answer of the upstream or a service.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,7 @@ pub struct Payload {
     pub text: Text,
     pub content_type: Option<&'static str>,
     pub framing: Framing,
-    /// Continues "with".
+    /// For reports, such as `a large body`.
     pub label: String,
 }
 
@@ -76,6 +77,7 @@ impl RequestEdit {
         }
     }
 
+    /// Whether the value is repeated, large, empty, malformed or of an unexpected type.
     pub fn is_unusual(&self) -> bool {
         match self {
             Self::Repeated(_) | Self::Valueless | Self::Json(_) => true,
@@ -95,29 +97,28 @@ impl RequestEdit {
             Self::Absent | Self::Upstream(_) | Self::Service(_) => false,
         }
     }
-
-    pub fn is_large(&self) -> bool {
-        self.count_padding_bytes() > 0
-    }
-
-    pub fn count_padding_bytes(&self) -> usize {
-        self.text().map_or(0, Text::count_padding_bytes)
-    }
 }
 
 impl Variant {
+    pub(super) fn count_padding_bytes(&self) -> usize {
+        let texts = self.edits.values().filter_map(RequestEdit::text);
+        texts.map(Text::count_padding_bytes).sum()
+    }
+
+    /// A copy with `edit`, and without the earlier edits that it supersedes.
     pub(super) fn with(&self, input: &PluginInput, mut edit: RequestEdit) -> Self {
         if let Some(text) = edit.text_mut() {
             keys_in_code::hide(input, text);
         }
         let mut variant = self.clone();
-        // An answer that claims to deny must not keep a field that agrees.
+        // Edited fields belong to the service's previous answer, and could turn a denial into an
+        // approval.
         if *input == PluginInput::Service {
             variant
                 .edits
                 .retain(|other, _| !matches!(other, PluginInput::ServiceField(_)));
         }
-        // An inner field brings its object along.
+        // Setting `a.b` creates `a`, so an edit that sets `a` to `{}` is redundant.
         if let PluginInput::BodyField(path) = input
             && let Some((outer, _)) = path.rsplit_once('.')
         {
@@ -136,6 +137,7 @@ impl Variant {
         variant
     }
 
+    /// How the stub for services answers; `None` if it refuses the connection.
     pub(super) fn answer_kind(&self) -> Option<AnswerKind> {
         match self.edits.get(&PluginInput::Service) {
             Some(RequestEdit::Service(answer_kind)) => Some(*answer_kind),

@@ -7,12 +7,13 @@ use super::inputs::{find_name, is_named_by_client};
 use super::text::{Text, TextContent};
 use crate::run::PluginInput;
 
-/// Each is paired with all others.
+/// How many configured values are tried as a user or a password. Each is paired with all others.
 const MAX_LOGIN_PARTS: usize = 3;
 /// Parts of the names of fields that hold a part of a credential.
 const LOGIN_WORDS: [&str; 6] = ["user", "login", "client", "pass", "secret", "key"];
 
-/// `prefix` is the scheme that has taken the parent this far, or empty.
+/// Sets `input` to texts that match the code's patterns. `prefix` is what precedes the input's
+/// present value, such as `Bearer `, or is empty.
 pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<RequestEdit> {
     let matches = &choices.constants.matches;
     if *input == PluginInput::Path {
@@ -31,6 +32,7 @@ pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<R
         return Vec::new();
     }
     let mut texts = matches.clone();
+    // A pattern with a colon probably parses `user:password`.
     if is_named_by_client(input) && matches.iter().any(|text| text.spell(None).contains(':')) {
         for part in list_login_parts(choices) {
             texts.extend([part.before(":x"), part.after("x:")]);
@@ -52,7 +54,8 @@ pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<R
     edits
 }
 
-/// Logins with one configured part and then with two, if the code knows Basic authentication.
+/// If the code mentions Basic authentication, pairs an invented word and the configured values as
+/// user and password, in both orders.
 pub fn list_logins(choices: &Choices, input: &PluginInput) -> Vec<RequestEdit> {
     let mut prefixes = choices.constants.prefixes.iter().cloned();
     let mut words = choices.constants.values.iter().map(|text| text.spell(None));

@@ -7,23 +7,28 @@ use super::edit::{RequestEdit, RequestEdits};
 use super::text::Text;
 use crate::run::PluginInput;
 
-/// After so many breakdowns, an input keeps only the edits that have proven harmless.
+/// Once so many edits of an input have led to a hang or a crash, only its harmless ones are sent.
 const MAX_BREAKDOWNS: usize = 2;
 
 #[derive(Debug, Default)]
-pub struct Hazards(BTreeMap<PluginInput, Record>);
+pub struct Hazards {
+    by_input: BTreeMap<PluginInput, Record>,
+}
 
 #[derive(Debug, Default)]
 struct Record {
     harmless: BTreeSet<RequestEdit>,
     harmful: BTreeSet<RequestEdit>,
+    /// A request with a number in this input was slow, so the plugin may sleep for that long.
     may_be_delay: bool,
 }
 
 impl Hazards {
+    /// Notes that a request with these edits got an answer. That clears no edit that is already
+    /// under suspicion.
     pub fn note_answer(&mut self, edits: &RequestEdits) {
         for (input, edit) in edits {
-            let record = self.0.entry(input.clone()).or_default();
+            let record = self.by_input.entry(input.clone()).or_default();
             if record.allows(edit) {
                 record.harmless.insert(edit.clone());
             }
@@ -32,15 +37,16 @@ impl Hazards {
 
     pub fn note_delay(&mut self, edits: &RequestEdits) {
         for (input, edit) in edits {
-            let record = self.0.entry(input.clone()).or_default();
+            let record = self.by_input.entry(input.clone()).or_default();
             record.may_be_delay |= is_number(edit) && !record.harmless.contains(edit);
         }
     }
 
+    /// Notes a hang or a crash. Each edit that is not known as harmless may be the cause.
     pub fn note_breakdown(&mut self, edits: &RequestEdits) {
         self.note_delay(edits);
         for (input, edit) in edits {
-            let record = self.0.entry(input.clone()).or_default();
+            let record = self.by_input.entry(input.clone()).or_default();
             if !record.harmless.contains(edit) {
                 record.harmful.insert(edit.clone());
             }
@@ -48,9 +54,10 @@ impl Hazards {
     }
 
     pub fn allows(&self, edits: &RequestEdits) -> bool {
-        edits
-            .iter()
-            .all(|(input, edit)| self.0.get(input).is_none_or(|record| record.allows(edit)))
+        edits.iter().all(|(input, edit)| {
+            let record = self.by_input.get(input);
+            record.is_none_or(|record| record.allows(edit))
+        })
     }
 }
 
@@ -59,7 +66,7 @@ impl Record {
         let is_suspect = self.harmful.contains(edit)
             || self.harmful.len() >= MAX_BREAKDOWNS
             || (self.may_be_delay && is_number(edit));
-        !is_suspect || self.harmless.contains(edit)
+        self.harmless.contains(edit) || !is_suspect
     }
 }
 

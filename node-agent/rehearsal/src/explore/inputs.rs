@@ -8,7 +8,8 @@ use crate::run::PluginInput;
 /// How many constants are tried as names, if a plugin walks through all headers or arguments.
 const MAX_GUESSED_NAMES: usize = 3;
 
-/// Whether the client sets it, and not a stub.
+/// Whether the input is a part of the client's request, and not of an upstream's or service's
+/// answer.
 pub fn is_of_client(input: &PluginInput) -> bool {
     is_named_by_client(input)
         || matches!(
@@ -40,7 +41,7 @@ pub fn find_name(input: &PluginInput) -> Option<&str> {
     }
 }
 
-/// The inputs for a plugin whose reading is not observed, such as one in Go.
+/// The inputs to vary if the runs do not record what the plugin reads, as in Go.
 pub fn list_usual(base: &Base) -> Vec<PluginInput> {
     let mut inputs = base.configured.inputs.clone();
     inputs.extend(
@@ -56,7 +57,8 @@ pub fn list_usual(base: &Base) -> Vec<PluginInput> {
     inputs
 }
 
-/// The inputs in `read`, and the bodies and replies that hold them.
+/// The inputs in `read` that a variant may set. A field or a header also brings the body or the
+/// reply that holds it. `UpstreamStatus` stands for the upstream's whole reply.
 pub fn list_settable(read: &[PluginInput], base: &Base) -> Vec<PluginInput> {
     let mut inputs = Vec::new();
     for input in read {
@@ -111,6 +113,7 @@ pub fn guess(read: &[PluginInput], base: &Base, constants: &[Text]) -> Vec<Plugi
                 .map(PluginInput::Argument),
         );
     }
+    // A plugin that walks through headers or arguments may look for configured names too.
     if !inputs.is_empty() {
         extend_distinct(&mut inputs, base.configured.inputs.iter().cloned());
     }

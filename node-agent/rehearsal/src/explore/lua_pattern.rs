@@ -40,7 +40,7 @@ fn translate(pattern: &str) -> Option<String> {
                 is_in_set = false;
                 regex.push(']');
             }
-            // After a letter, the author more likely means a hyphen than a repetition.
+            // Lua's lazy repetition. After a letter, the author more likely means a hyphen.
             '-' if !is_in_set && regex.ends_with(['.', ']']) => regex.push('+'),
             '[' | '\\' | '{' | '}' | '|' => regex.extend(['\\', character]),
             _ => regex.push(character),

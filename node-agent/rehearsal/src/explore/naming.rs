@@ -8,7 +8,7 @@ use crate::plan::{ClientKind, InventedCredential, PlannedRequest};
 use crate::run::PluginInput;
 use crate::stubs::StubAnswers;
 
-/// The command shows the other edits.
+/// Only the report's curl command shows further edits.
 const MAX_NAMED_EDITS: usize = 3;
 /// A shorter padding tests a limit of the code, so its exact length matters.
 const LARGE_BYTES: usize = 2048;
@@ -67,7 +67,7 @@ fn describe_once(request: &PlannedRequest) -> String {
     }
 }
 
-/// Smaller is simpler: no series, fewer edits, fewer credentials, plainer values, and then no body.
+/// A sort key that puts the simplest request first, as the best example for a report.
 pub fn measure(request: &PlannedRequest) -> impl Ord + use<> {
     let oddity: usize = list_edits(request).map(|(_, edit)| rate_oddity(edit)).sum();
     (
@@ -122,7 +122,7 @@ fn describe_credential(credential: &InventedCredential) -> String {
     format!("a valid {noun}{remark}")
 }
 
-/// Continues "with".
+/// A phrase that follows "with", such as `an empty header x-key`.
 pub(super) fn describe_edit(input: &PluginInput, edit: &RequestEdit) -> String {
     let place = name_place(input);
     match edit {

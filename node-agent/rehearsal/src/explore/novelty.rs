@@ -1,7 +1,8 @@
-//! Decides whether a request has shown something new, and what its variants cost.
+//! Decides whether a request has shown something new, and how far back its variants go in the
+//! queue.
 //!
-//! Bases that run the same lines under the same assumptions share their discoveries. So fifty like
-//! configurations are explored once.
+//! Each variant derives from a base, a request of the planner. Bases with the same [`Doubts`] that
+//! run the same lines share their discoveries, so fifty similar configurations are explored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,9 @@ use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::run::PluginInput;
 use crate::stubs::Stage;
 
-/// An input costs this much more for each parent under which it was varied before.
+/// The edits of an input cost this much more for each earlier request in which it was varied.
 const REPETITION: Cost = 8;
-/// The most that repetition adds under a parent that has run new code.
+/// The limit of that extra cost, for the variants of a request that has run new code.
 const MAX_REPETITION_IN_NEW_CODE: Cost = 2 * REPETITION;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +26,14 @@ pub enum Discovery {
     Behaviour,
 }
 
-/// What a finding on a base would assume. The lowest give the most certain findings.
+/// The ways in which a base may differ from real traffic. Bases sort by these fields, so that those
+/// with the most certain findings come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Doubts {
+    /// Another plugin answered it, and was turned off to reach the tested one.
     is_bypassed: bool,
     is_of_consumer: bool,
+    /// The rehearsal leaves out plugins of its route.
     lacks_plugins: bool,
     has_credentials: bool,
     is_probe: bool,
@@ -63,12 +67,14 @@ type BaseKind = (Doubts, BTreeSet<CodeLine>);
 
 #[derive(Debug, Default)]
 pub struct Novelty {
+    /// The lines that any request has run.
     covered: BTreeSet<CodeLine>,
     /// By the position of the base.
     kinds: BTreeMap<usize, BaseKind>,
     facts: BTreeMap<BaseKind, BTreeSet<Fact>>,
+    /// For each way in which the releases differ, the size of the smallest variant that shows it.
     fewest_edits: BTreeMap<Mismatch, usize>,
-    /// How often an input was varied: by stage, and by whether the parent reached the upstream.
+    /// How often an input was varied: by stage, and by whether the request reached the upstream.
     variations: BTreeMap<(PluginInput, Stage, bool), usize>,
 }
 
@@ -78,6 +84,7 @@ impl Novelty {
             .insert(position, (doubts, observation.lines.clone()));
     }
 
+    /// Notes what `variant` has shown; `None` if all of it was known.
     pub fn record(&mut self, variant: &Variant, observation: &Observation) -> Option<Discovery> {
         let kind = self.kinds.get(&variant.base)?;
         let facts = self.facts.entry(kind.clone()).or_default();
@@ -115,7 +122,7 @@ impl Novelty {
         let key = (input.clone(), variant.stage(), observation.has_passed());
         let count = self.variations.entry(key).or_default();
         let extra_cost = *count * REPETITION;
-        // Replacing the parent's own edit mostly gives variants that are queued already.
+        // Replacing the request's own edit mostly gives variants that are queued already.
         if !variant.edits.contains_key(input) {
             *count += 1;
         }

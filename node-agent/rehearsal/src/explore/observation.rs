@@ -32,15 +32,17 @@ pub struct Mismatch {
     endings: [RequestEnding; 2],
     /// The file and line of the new release's error.
     error_site: Option<String>,
-    /// Only one release has sent these to the client or the upstream, or has used these channels.
-    header_names: BTreeSet<String>,
+    /// The headers, and the kinds of output such as `udp`, that only one release has produced.
+    differing_names: BTreeSet<String>,
 }
 
 #[derive(Debug)]
 pub struct Observation {
     pub inputs: Vec<PluginInput>,
     pub lines: BTreeSet<CodeLine>,
+    /// With the former and the new release.
     pub endings: [RequestEnding; 2],
+    /// `None` if the releases acted alike.
     pub mismatch: Option<Mismatch>,
     pub route_id: Option<String>,
     /// A plugin has answered in place of the upstream.
@@ -55,9 +57,12 @@ impl Observation {
         let plugin = request.plugin.as_str();
         let [former, new] = runs.map(|run| run.exchanges_of(position).first());
         let as_sent = [former.or(new)?, new.or(former)?];
+        // If another plugin answered, the repeat without that plugin shows what the tested one
+        // does.
         let exchanges = as_sent.map(Exchange::bypassed);
         let endings = exchanges.map(|exchange| find_ending(request, exchange));
-        // In a single run, an error counts as a difference, so that its request is shrunk too.
+        // Without a former run, an error counts as a difference, so that the search simplifies its
+        // request too.
         let compared = match (former, endings) {
             (None, [_, RequestEnding::Broken]) => [RequestEnding::Passed, RequestEnding::Broken],
             _ => endings,
@@ -141,19 +146,19 @@ fn find_error(exchange: &Exchange) -> Option<&str> {
 }
 
 fn find_mismatch([former, new]: [&Exchange; 2], endings: [RequestEnding; 2]) -> Option<Mismatch> {
-    let header_names = &list_header_names(former) ^ &list_header_names(new);
-    if endings[0] == endings[1] && header_names.is_empty() {
+    let differing_names = &list_headers_and_channels(former) ^ &list_headers_and_channels(new);
+    if endings[0] == endings[1] && differing_names.is_empty() {
         return None;
     }
     let error = find_error(new).and_then(|error| error.split_once(": "));
     Some(Mismatch {
         endings,
         error_site: error.map(|(site, _)| site.to_owned()),
-        header_names,
+        differing_names,
     })
 }
 
-fn list_header_names(exchange: &Exchange) -> BTreeSet<String> {
+fn list_headers_and_channels(exchange: &Exchange) -> BTreeSet<String> {
     let mut messages = Vec::from_iter(exchange.upstream.iter().map(|request| &request.message));
     if let ClientResponse::Response { message, .. } = &exchange.answer {
         messages.push(message);

@@ -1,4 +1,5 @@
-//! Queues the variants of one request, their parent, whose inputs are worth varying.
+//! Queues the variants of a request that has shown something new. Each is a copy of that request,
+//! the parent, with further edits. A variant with a lower cost is sent sooner.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
@@ -17,10 +18,11 @@ use crate::stubs::Stage;
 
 /// More inputs at once would make a command too long.
 const MAX_AT_ONCE: usize = 8;
-/// The costs of a configuration's best values. They rise fast, because there may be 50 of each.
-const OWN_VALUE_COSTS: [Cost; 3] = [4, 16, 32];
-/// Leaves a plugin in Go about eight edits for each of the usual inputs.
-const USUAL_FACTOR: Cost = 7;
+/// The costs of the three best configured values. They rise fast, because up to 50 configurations
+/// share the budget.
+const CONFIGURED_VALUE_COSTS: [Cost; 3] = [4, 16, 32];
+/// With this step, about eight edits of each input stay within [`MAX_COST`].
+const UNOBSERVED_COST_STEP: Cost = 7;
 /// Random combinations come after the best single edits.
 const COMBINATION_COSTS: std::ops::Range<Cost> = 10..30;
 /// After so many combinations, one more value joins the draw.
@@ -31,7 +33,9 @@ pub struct Parent<'a> {
     variant: &'a Variant,
     base: &'a Base,
     choices: Choices,
+    /// The inputs that the plugin has read.
     pub inputs: Vec<PluginInput>,
+    /// Names that it may look for, if it has read all headers, the whole query or the raw body.
     pub guessed_inputs: Vec<PluginInput>,
 }
 
@@ -43,8 +47,10 @@ impl<'a> Parent<'a> {
         read: &[PluginInput],
         constants: RankedConstants,
     ) -> Self {
+        // Each further value costs at least 1 more, so later ones would never be sent.
         let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
+        // An edited field could turn the service's denial into an approval.
         if variant.stage() != Stage::Approval {
             settable.retain(|input| !matches!(input, PluginInput::ServiceField(_)));
         }
@@ -81,10 +87,10 @@ impl<'a> Parent<'a> {
         }
     }
 
-    /// Queues the fixed set for a plugin whose reading is not observed.
+    /// Queues a few edits of each input, for a plugin whose reads are not recorded, as in Go.
     pub fn vary_unobserved(&self, queue: &mut Queue) {
         for input in &self.inputs {
-            self.vary_in_steps(input, 0, USUAL_FACTOR, queue);
+            self.vary_in_steps(input, 0, UNOBSERVED_COST_STEP, queue);
         }
     }
 
@@ -101,7 +107,10 @@ impl<'a> Parent<'a> {
     /// Queues an invented value, and the configuration's own values, in all unset inputs at once.
     pub fn fill_all(&self, extra_cost: Cost, queue: &mut Queue) {
         queue.push(BEST + extra_cost, self.fill(|| TextContent::Word.into()));
-        for (cost, text) in OWN_VALUE_COSTS.into_iter().zip(&self.choices.configured) {
+        for (cost, text) in CONFIGURED_VALUE_COSTS
+            .into_iter()
+            .zip(&self.choices.configured)
+        {
             queue.push(cost + extra_cost, self.fill(|| text.clone()));
         }
     }
@@ -116,10 +125,8 @@ impl<'a> Parent<'a> {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(SEED);
         for (turn, cost) in COMBINATION_COSTS.enumerate() {
             let count = words.len().min(2 + turn / DRAWS_PER_VALUE);
-            queue.push(
-                cost,
-                self.fill(|| words[random.random_range::<usize, _>(0..count)].clone()),
-            );
+            let draw = || words[random.random_range::<usize, _>(0..count)].clone();
+            queue.push(cost, self.fill(draw));
         }
     }
 
@@ -135,6 +142,7 @@ impl<'a> Parent<'a> {
             .collect()
     }
 
+    /// The parent with a value from `choose` in each unset input.
     fn fill(&self, mut choose: impl FnMut() -> Text) -> Variant {
         let mut variant = self.variant.clone();
         for input in self.list_unset() {
@@ -145,6 +153,7 @@ impl<'a> Parent<'a> {
 
     fn add_edit(&self, variant: &Variant, input: &PluginInput, edit: RequestEdit) -> Variant {
         let mut child = variant.with(input, edit);
+        // A body goes into the planner's request that already has one, such as a POST.
         if matches!(input, PluginInput::Body | PluginInput::BodyField(_)) {
             child.base = self.base.with_body;
         }

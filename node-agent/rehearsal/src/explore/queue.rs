@@ -1,16 +1,17 @@
-//! Holds the variants that wait to be sent. The cheapest goes first.
+//! Holds the variants of requests that wait to be sent, in one queue for each stage of the
+//! rehearsal. The cheapest goes first.
 
 use std::collections::BTreeMap;
 
 use super::Variant;
 use crate::stubs::Stage;
 
-/// How little a variant promises. The n-th edit of an input costs about n, so that all inputs and
-/// parents get their best edits before any gets its worst.
+/// A variant's rank: the lower, the more promising. The n-th edit of an input costs about n, so
+/// every input gets its best edits before any gets its worst.
 pub type Cost = usize;
 
-/// The cost of a smaller form of a request that differs.
-pub const SHRINKING: Cost = 0;
+/// The cost of a request on which the releases differed, with one edit removed.
+pub const SIMPLIFIED: Cost = 0;
 /// The lowest cost of all other variants.
 pub const BEST: Cost = 1;
 /// Dearer variants are dropped, so a plugin that reads little spends little.
@@ -18,6 +19,12 @@ pub const MAX_COST: Cost = 50;
 /// Bounds the memory if a plugin reads hundreds of inputs. It exceeds the budget, because many
 /// variants turn out to be invalid or duplicates.
 const MAX_VARIANTS_PER_STAGE: usize = 10 * super::MAX_VARIANTS;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Eligible {
+    All,
+    OnlySimplified,
+}
 
 #[derive(Debug, Default)]
 pub struct Queue {
@@ -39,9 +46,9 @@ impl Queue {
         }
     }
 
-    pub fn pop(&mut self, stage: Stage, max_cost: Cost) -> Option<Variant> {
+    pub fn pop(&mut self, stage: Stage, eligible: Eligible) -> Option<Variant> {
         let cheapest = self.by_stage.get_mut(&stage)?.first_entry()?;
         let (cost, _) = *cheapest.key();
-        (cost <= max_cost).then(|| cheapest.remove())
+        (eligible == Eligible::All || cost == SIMPLIFIED).then(|| cheapest.remove())
     }
 }

@@ -1,4 +1,6 @@
-//! The search for the variants of one plugin: learns from each request, and picks the next.
+//! Searches for variants of the requests that test one plugin. It starts from the planner's
+//! requests, the bases. Whenever a request shows something new, it queues edited copies of it, each
+//! with a cost. The cheapest is sent next.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -12,7 +14,7 @@ use super::hazards::Hazards;
 use super::novelty::{Discovery, Doubts, Novelty};
 use super::observation::Observation;
 use super::parent::Parent;
-use super::queue::{BEST, Cost, Queue, SHRINKING};
+use super::queue::{BEST, Cost, Eligible, Queue, SIMPLIFIED};
 use super::series::SeriesPlanner;
 use super::service::{AnswerKind, ServiceFields};
 use super::{Variant, assemble, inputs, upstream};
@@ -20,9 +22,10 @@ use crate::plan::{PlannedRequest, RehearsalPlan, Sample};
 use crate::run::{PluginInput, Run};
 use crate::stubs::{Stage, StubAnswers};
 
-/// Similar configurations get the service's answers after the first has shown the fields.
+/// The cost of a service's denial and approval for each sample (a configuration on a route). They
+/// rank behind the first sample's answers, which reveal the fields that the plugin reads.
 const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
-/// For a further route of a configuration that another sample has too.
+/// For a route whose configuration is already tested on another route.
 const EXTRA_COST_OF_FURTHER_ROUTE: Cost = 35;
 /// For an input that the changed values of a configuration do not name.
 const EXTRA_COST_OF_UNCHANGED_INPUT: Cost = 3;
@@ -31,9 +34,10 @@ const MAX_PADDING_BYTES: usize = 48 << 20;
 
 pub struct Search {
     pub plugin: PluginName,
+    /// How many variants it has handed out.
     pub spent: usize,
     pub hazards: Hazards,
-    /// False if the observer sees neither its lines nor its inputs, as in Go.
+    /// Whether the runs record what the plugin reads. False for a plugin in Go.
     is_observed: bool,
     /// By their positions in the plan.
     bases: BTreeMap<usize, Base>,
@@ -42,7 +46,7 @@ pub struct Search {
     novelty: Novelty,
     queue: Queue,
     series: SeriesPlanner,
-    /// In all variants so far.
+    /// The filler bytes in the large values of all variants so far.
     padding_bytes: usize,
     /// The fingerprints of all requests so far. Different edits can give the same request.
     sent: BTreeSet<u64>,
@@ -87,11 +91,11 @@ impl Search {
 
             let variant = Variant::of(position);
             search.learn(plan, &variant, &observation);
-            if request
+            let is_first_of_sample = request
                 .sample()
-                .is_none_or(|sample| seen_samples.insert((sample, doubts)))
-            {
-                search.queue_wrong_and_right(plan, &variant, &observation);
+                .is_none_or(|sample| seen_samples.insert((sample, doubts)));
+            if is_first_of_sample {
+                search.queue_filled_inputs(plan, &variant, &observation);
             }
         }
         search
@@ -111,13 +115,15 @@ impl Search {
             return false;
         };
         self.hazards.note_answer(&variant.edits);
-        if variant.edits.values().all(|edit| !edit.is_large()) {
+        // A series repeats its request many times, so the request must be small.
+        if variant.count_padding_bytes() == 0 {
             self.series
                 .learn(&self.bases[&variant.base], position, &observation);
         }
         self.learn(plan, variant, &observation)
     }
 
+    /// Queues the variants that this result suggests. Returns whether it showed something new.
     fn learn(
         &mut self,
         plan: &RehearsalPlan,
@@ -127,7 +133,8 @@ impl Search {
         if !self.bases[&variant.base].has_kept_route(observation) {
             return false;
         }
-        self.shrink(variant, observation);
+        self.queue_simplified(variant, observation);
+        // Nothing guides a deeper search in such a plugin, so only its bases are varied.
         if !self.is_observed && !variant.edits.is_empty() {
             return false;
         }
@@ -145,19 +152,21 @@ impl Search {
         discovery.is_some()
     }
 
-    /// Tries a request that differs without each of its edits, so that the report has the smallest.
-    fn shrink(&mut self, variant: &Variant, observation: &Observation) {
+    /// If the releases differ on `variant`, queues it without each of its edits in turn, so that
+    /// the report gets the smallest example.
+    fn queue_simplified(&mut self, variant: &Variant, observation: &Observation) {
         if let Some(mismatch) = &observation.mismatch
             && self.novelty.record_mismatch(variant, mismatch)
         {
             for input in variant.edits.keys() {
-                self.queue.push(SHRINKING, variant.without(input));
+                self.queue.push(SIMPLIFIED, variant.without(input));
             }
         }
     }
 
-    /// Each sample gets a wrong and a right value, even if it has shown nothing new.
-    fn queue_wrong_and_right(
+    /// Queues a base with an invented value in all its inputs, and with configured values. So each
+    /// sample gets a wrong and a right key, even if it has shown nothing new.
+    fn queue_filled_inputs(
         &mut self,
         plan: &RehearsalPlan,
         variant: &Variant,
@@ -166,14 +175,9 @@ impl Search {
         let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
-        let is_further_route = base
-            .request
-            .sample()
-            .is_some_and(|sample| sample.configurations == 0);
-        let extra_cost = if is_further_route {
-            EXTRA_COST_OF_FURTHER_ROUTE
-        } else {
-            0
+        let extra_cost = match base.request.sample() {
+            Some(sample) if sample.configurations == 0 => EXTRA_COST_OF_FURTHER_ROUTE,
+            _ => 0,
         };
         parent.fill_all(extra_cost, &mut self.queue);
     }
@@ -231,23 +235,19 @@ impl Search {
         &mut self,
         plan: &RehearsalPlan,
         stage: Stage,
-        max_cost: Cost,
+        eligible: Eligible,
     ) -> Option<PlannedRequest> {
         loop {
-            let mut variant = self.queue.pop(stage, max_cost)?;
+            let mut variant = self.queue.pop(stage, eligible)?;
             variant.base = self.find_base_for_path(&variant).unwrap_or(variant.base);
             let Some(base) = self.bases.get(&variant.base) else {
                 continue;
             };
-            let padding: usize = variant
-                .edits
-                .values()
-                .map(RequestEdit::count_padding_bytes)
-                .sum();
-            let padding_bytes = self.padding_bytes + padding;
+            let padding_bytes = self.padding_bytes + variant.count_padding_bytes();
             if padding_bytes > MAX_PADDING_BYTES {
                 continue;
             }
+            // The draft has no serial number, so that duplicates have equal fingerprints.
             let draft = self.build(base, &variant, None);
             if self.hazards.allows(&variant.edits)
                 && base.accepts(&draft)
@@ -255,16 +255,15 @@ impl Search {
             {
                 self.spent += 1;
                 self.padding_bytes = padding_bytes;
-                let serial = variant
-                    .answer_kind()
-                    .is_some()
-                    .then_some(plan.requests.len());
+                // With unique values, the plugin cannot take the service's answer from a cache.
+                let has_service_answer = variant.answer_kind().is_some();
+                let serial = has_service_answer.then_some(plan.requests.len());
                 return Some(self.build(base, &variant, serial));
             }
         }
     }
 
-    /// A path from the code or the configuration may belong to another route than its parent.
+    /// If the variant's new path leaves the route of its base, finds a base whose route takes it.
     fn find_base_for_path(&self, variant: &Variant) -> Option<usize> {
         let Some(RequestEdit::WholePath(text)) = variant.edits.get(&PluginInput::Path) else {
             return None;
@@ -295,8 +294,8 @@ impl Search {
     }
 }
 
-/// The plugin's bases, by doubts and position. If another plugin answers a request, the same one
-/// with credentials takes its place.
+/// The plugin's bases, sorted so that those with the most certain findings come first. Skips a
+/// request that another plugin answers, if the plan also has it with credentials.
 fn observe_bases(
     plan: &RehearsalPlan,
     plugin: &PluginName,
@@ -308,10 +307,8 @@ fn observe_bases(
             && let Some(observation) = Observation::of(request, position, runs)
             && !(observation.is_answered_by_other && plan.is_also_sent_with_credentials(position))
         {
-            bases.insert(
-                (Doubts::of(plan, request, &observation), position),
-                observation,
-            );
+            let doubts = Doubts::of(plan, request, &observation);
+            bases.insert((doubts, position), observation);
         }
     }
     bases

@@ -9,9 +9,9 @@ use super::observation::Observation;
 use crate::plan::{PlannedRequest, RehearsalPlan, Sample};
 use crate::run::PluginInput;
 
-/// The first request beyond a limit may get another answer than the next.
+/// A series exceeds a limit by two, because the first excess request may get a special answer.
 const BEYOND_LIMIT: usize = 2;
-const MAX_NEIGHBOURS: usize = 5;
+const MAX_OTHER_ROUTES: usize = 5;
 
 /// What a request of a series has besides its edits.
 #[derive(Clone, Debug)]
@@ -26,13 +26,17 @@ pub struct RequestSeries {
 
 #[derive(Default)]
 pub struct SeriesPlanner {
-    /// Each sample gets a series with a request that passes, and one with a request that does not.
+    /// The samples (a configuration on a route) that have a series, and whether its request reached
+    /// the upstream. Each sample gets one series of either kind.
     seen: BTreeSet<(Option<Sample>, bool)>,
-    /// The positions of the requests to repeat, by their lowest limit.
+    /// The lowest limit and the position in the plan of each request to repeat. Low limits go
+    /// first.
     waiting: BTreeSet<(usize, usize)>,
 }
 
 impl SeriesPlanner {
+    /// Queues a series for the request at `position`, if the plugin has kept state for it and has a
+    /// limit.
     pub fn learn(&mut self, base: &Base, position: usize, observation: &Observation) {
         if observation.inputs.contains(&PluginInput::State)
             && !observation.is_answered_by_other
@@ -45,7 +49,8 @@ impl SeriesPlanner {
         }
     }
 
-    /// The next series that exceeds a limit with at most `budget` requests; otherwise nothing.
+    /// The next series, which exceeds the highest limit that `budget` allows. Empty if none is
+    /// left.
     pub fn take(
         &mut self,
         plan: &RehearsalPlan,
@@ -54,26 +59,26 @@ impl SeriesPlanner {
     ) -> Vec<PlannedRequest> {
         while let Some((_, position)) = self.waiting.pop_first() {
             let request = &plan.requests[position];
-            let neighbours = list_neighbours(request, bases);
+            let other_routes = list_other_routes(request, bases);
             let limits = &bases[&plan.find_base(position)].configured.limits;
             let mut counts = limits.iter().map(|limit| limit + BEYOND_LIMIT);
-            if let Some(times) = counts.rfind(|times| times + neighbours.len() <= budget) {
-                return build(plan, position, times, &neighbours);
+            if let Some(times) = counts.rfind(|times| times + other_routes.len() <= budget) {
+                return build(plan, position, times, &other_routes);
             }
         }
         Vec::new()
     }
 }
 
-/// The first base of each other sample.
-fn list_neighbours(request: &PlannedRequest, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
+/// The position of one request of the planner for each other sample.
+fn list_other_routes(request: &PlannedRequest, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
     let mut samples = BTreeSet::from([request.sample(), None]);
     let others = bases
         .iter()
         .filter(|(_, base)| samples.insert(base.request.sample()));
     others
         .map(|(position, _)| *position)
-        .take(MAX_NEIGHBOURS)
+        .take(MAX_OTHER_ROUTES)
         .collect()
 }
 
@@ -81,11 +86,11 @@ fn build(
     plan: &RehearsalPlan,
     position: usize,
     times: usize,
-    neighbours: &[usize],
+    other_routes: &[usize],
 ) -> Vec<PlannedRequest> {
     let id = plan.requests.len();
     let repeated = &plan.requests[position];
-    let join = |position: usize, times: usize, remark: String| {
+    let to_member = |position: usize, times: usize, remark: String| {
         let request = &plan.requests[position];
         let variant = request.variant.clone().unwrap_or(Variant::of(position));
         PlannedRequest {
@@ -93,7 +98,8 @@ fn build(
                 series: Some(RequestSeries { id, times, remark }),
                 ..variant
             }),
-            // With other answers of the service, a replay would send it at another time.
+            // A saved file sorts its requests by the service's answer, so equal answers keep the
+            // series together.
             stubs: repeated.stubs.clone(),
             ..request.clone()
         }
@@ -105,9 +111,9 @@ fn build(
         Some(route) => format!("after {times} requests on route {}", route.label),
         None => format!("after {times} times a probe"),
     };
-    let first = join(position, times, format!("sent {times} times in a row"));
-    let others = neighbours
+    let first = to_member(position, times, format!("sent {times} times in a row"));
+    let others = other_routes
         .iter()
-        .map(|other| join(*other, 1, earlier.clone()));
+        .map(|other| to_member(*other, 1, earlier.clone()));
     std::iter::once(first).chain(others).collect()
 }

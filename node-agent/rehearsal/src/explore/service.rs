@@ -13,8 +13,8 @@ use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
 use crate::run::PluginInput;
 use crate::stubs::{ServiceAnswer, Stage, StubReply};
 
-/// The usual names of a decision. A plugin shows its fields only once it has decoded a 200, and
-/// that first answer must already deny.
+/// The usual names of a field that is true if the service approves. Every invented 200 has them,
+/// because the first must deny before kctl has seen which fields the plugin reads.
 const VERDICTS: [&str; 10] = [
     "active",
     "allow",
@@ -36,7 +36,6 @@ const MAX_FIELDS: usize = 32;
 /// Outlasts a rehearsal, so that no cache expires at a random request.
 const LIFETIME_SECONDS: u32 = 3600;
 
-/// A kind of answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AnswerKind {
     Unauthorized,
@@ -70,6 +69,8 @@ impl AnswerKind {
         Self::ALL.into_iter().chain(further.map(Self::Status))
     }
 
+    /// The stage of the rehearsal that sends this answer. Approvals come last, because plugins
+    /// cache them.
     pub fn stage(self) -> Stage {
         match self {
             Self::Unauthorized | Self::Forbidden | Self::Failure => Stage::Refusal,
@@ -78,15 +79,14 @@ impl AnswerKind {
         }
     }
 
+    /// `None` for a veto or an error field, which the answer leaves out.
     fn invent_value(self, path: &str) -> Option<Value> {
         let name = path.rsplit('.').next().unwrap_or(path);
+        let mut parts = path.split('.');
+        if parts.any(|part| is_veto(part) || ERROR_FIELDS.contains(&part)) {
+            return None;
+        }
         Some(match self {
-            _ if path
-                .split('.')
-                .any(|part| is_veto(part) || ERROR_FIELDS.contains(&part)) =>
-            {
-                return None;
-            }
             Self::AllFalse => json!(false),
             _ if is_verdict(path) => json!(self != Self::FalseVerdict),
             _ => match name {
@@ -101,21 +101,23 @@ impl AnswerKind {
 
 /// The paths of the fields that a plugin reads from its services.
 #[derive(Debug, Default)]
-pub struct ServiceFields(BTreeSet<String>);
+pub struct ServiceFields {
+    paths: BTreeSet<String>,
+}
 
 impl ServiceFields {
     /// Returns whether `inputs` has a new field. `code` is the text of both releases.
     pub fn learn(&mut self, inputs: &[PluginInput], code: &str) -> bool {
-        let known = self.0.len();
+        let known = self.paths.len();
         for input in inputs {
             if let PluginInput::ServiceField(path) = input
-                && self.0.len() < MAX_FIELDS
-                && self.0.insert(path.clone())
+                && self.paths.len() < MAX_FIELDS
+                && self.paths.insert(path.clone())
             {
-                self.0.extend(guess_inner_verdicts(path, code));
+                self.paths.extend(guess_inner_verdicts(path, code));
             }
         }
-        self.0.len() > known
+        self.paths.len() > known
     }
 
     pub fn build_answer(&self, variant: &Variant) -> ServiceAnswer {
@@ -138,8 +140,8 @@ impl ServiceFields {
     }
 
     fn build_reply(&self, answer_kind: AnswerKind) -> StubReply {
-        let reads_verdict = self.0.iter().any(|path| is_verdict(path));
-        let reads_veto = self.0.iter().any(|path| is_veto(path));
+        let reads_verdict = self.paths.iter().any(|path| is_verdict(path));
+        let reads_veto = self.paths.iter().any(|path| is_veto(path));
         match answer_kind {
             AnswerKind::Unauthorized => StubReply::new(401, JSON, ERROR, "with an error"),
             AnswerKind::Forbidden => StubReply::without_body(403),
@@ -159,17 +161,13 @@ impl ServiceFields {
     }
 
     fn fill(&self, answer_kind: AnswerKind, content: &str) -> StubReply {
-        StubReply::new(
-            200,
-            JSON,
-            &self.invent_body(answer_kind).to_string(),
-            content,
-        )
+        let body = self.invent_body(answer_kind);
+        StubReply::new(200, JSON, &body.to_string(), content)
     }
 
     fn fill_with_vetoes(&self) -> StubReply {
         let mut body = self.invent_body(AnswerKind::FalseVerdict);
-        for path in self.0.iter().filter(|path| is_veto(path)) {
+        for path in self.paths.iter().filter(|path| is_veto(path)) {
             set_field(&mut body, path, Some(json!(true)));
         }
         StubReply::new(200, JSON, &body.to_string(), "with a negative decision")
@@ -180,8 +178,8 @@ impl ServiceFields {
         for name in VERDICTS {
             set_field(&mut body, name, answer_kind.invent_value(name));
         }
-        // An inner field follows its parent, and turns that into an object.
-        for path in &self.0 {
+        // The paths are sorted, so `a.b` follows `a`, and turns it into an object.
+        for path in &self.paths {
             if let Some(value) = answer_kind.invent_value(path) {
                 set_field(&mut body, path, Some(value));
             }
@@ -204,8 +202,8 @@ fn ends_with_flag(path: &str, flags: &[&str]) -> bool {
     flags.contains(&name.trim_start_matches("is").trim_start_matches('_'))
 }
 
-/// Finds `result.allow` for `result`. A plugin reads it only if `result` is an object, but an
-/// object counts as true, so no denial may try that.
+/// For the field `result`, finds verdicts such as `result.allow` in the code. Trying an object to
+/// see what the plugin reads from it is no option: Lua takes it for true, so it might approve.
 fn guess_inner_verdicts(path: &str, code: &str) -> Vec<String> {
     let name = path.rsplit('.').next().unwrap_or(path);
     let used = VERDICTS

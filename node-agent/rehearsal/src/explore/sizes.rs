@@ -22,12 +22,14 @@ pub struct Size {
     pub source: Option<String>,
 }
 
-/// So many zeros: a configured number times a unit, without the bytes around them.
+/// A run of `number * unit - fewer` zeros. `number` is configured, so reports show only its
+/// `source`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfiguredPadding {
     pub source: String,
     pub number: usize,
     pub unit: usize,
+    /// Leaves room for the text around the zeros.
     pub fewer: usize,
 }
 
@@ -38,8 +40,8 @@ impl ConfiguredPadding {
 }
 
 impl Size {
-    /// A JSON body of this size and one of a byte more. A client may leave out the length of both,
-    /// so with `framings` they can be chunked too.
+    /// For each possible unit and each of `framings`: a JSON body of one byte more than this size,
+    /// and one of exactly this size.
     pub fn list_bodies(&self, framings: &[Framing]) -> Vec<RequestEdit> {
         let units = if self.source.is_some() {
             &UNITS[..]

@@ -81,6 +81,7 @@ impl Text {
         Self::from(TextContent::Padding(bytes - 1)).after("x")
     }
 
+    /// This text with `prefix` in front.
     pub fn after(&self, prefix: &str) -> Self {
         Self {
             prefix: format!("{prefix}{}", self.prefix),
@@ -88,6 +89,7 @@ impl Text {
         }
     }
 
+    /// This text with `suffix` as its end, in place of any earlier suffix.
     pub fn before(&self, suffix: &'static str) -> Self {
         Self {
             suffix,
@@ -95,7 +97,8 @@ impl Text {
         }
     }
 
-    /// `serial` becomes a part of invented words and tokens.
+    /// The text as it is sent. `serial` makes invented words and tokens unique, so that no cache
+    /// has them.
     pub fn spell(&self, serial: Option<usize>) -> String {
         let word = match serial {
             Some(serial) => format!("{INVENTED}{serial}"),

@@ -67,7 +67,8 @@ pub fn build_reply(edits: &RequestEdits) -> StubReply {
     reply
 }
 
-/// Edits a header, a field or the body of either stub's reply. The label names the edit if it had an effect.
+/// Edits a header, a field or the body of the upstream's or a service's reply. If that has an
+/// effect, the reply's label names the edit.
 pub fn edit_reply(reply: &mut StubReply, input: &PluginInput, edit: &RequestEdit) {
     let before = reply.clone();
     match input {

@@ -13,7 +13,7 @@ const TAKEN_NAMES: [&str; 10] = [
 pub struct Shell {
     /// Each placeholder with its expansion.
     expansions: Vec<(String, String)>,
-    /// Each variable's name without a number, with its value.
+    /// The name and value of each variable. Further values for a name get `NAME_2`, and so on.
     variables: Vec<(String, String)>,
 }
 
@@ -26,7 +26,8 @@ impl Shell {
         self.add(if is_number { "" } else { "v" }, expansion)
     }
 
-    /// Returns its expansion.
+    /// Returns the variable's expansion, such as `${KEY}`. A repeated name and value give the same
+    /// one.
     fn add_variable(&mut self, source: &str, value: &str) -> String {
         let name = name_variable(source);
         let namesakes = self.variables.iter().filter(|(other, _)| *other == name);
@@ -62,6 +63,7 @@ impl Shell {
         placeholder
     }
 
+    /// Quotes `word` for the shell, and expands its placeholders.
     pub fn quote(&self, word: &str) -> String {
         let has_placeholder = self
             .expansions
@@ -79,6 +81,8 @@ impl Shell {
         }
     }
 
+    /// Puts each expansion between `opening` and `closing`, which can leave and re-enter single
+    /// quotes.
     fn expand(&self, mut quoted: String, opening: &str, closing: &str) -> String {
         for (placeholder, expansion) in &self.expansions {
             quoted = quoted.replace(

@@ -1,5 +1,5 @@
-//! Compares a replay with its file, as a snapshot test: every difference of the plugins fails,
-//! unless the user accepts it.
+//! Compares a new run with a file of `plugin try --save`, as a snapshot test: every difference of
+//! the plugins fails, unless the user accepts it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,8 @@ impl BehaviourComparison {
             .extend(report.gaps.iter().map(ToString::to_string));
         for mut difference in report.differences {
             difference.severity = rate(difference.kind, intended);
-            // A restored request does not know which of its parts are secret. The file shows it.
+            // The curl command could show secrets, because a restored request does not know which
+            // of its parts are secret. The file shows the request.
             difference.command.clear();
             // Plugins that share a route report the same difference.
             if !self.differences.contains(&difference) {

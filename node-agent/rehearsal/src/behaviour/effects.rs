@@ -1,4 +1,6 @@
-//! Describes what a request led to, and tells the work of the plugins from that of Kong.
+//! Describes what a request led to, for the file of `plugin try --save`. The control is the same
+//! request without the tried plugins. A detail (a header, a field, a path) that it shows too is
+//! Kong's work; all others are the plugins'.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -66,15 +68,17 @@ pub(super) fn describe(
 ) -> SavedEffect {
     let ending = Ending::of(exchange);
     let control_ending = Ending::of(control);
-    let usual = list_usual_details(exchange, control, stabilizer);
+    let in_control = list_control_details(exchange, control, stabilizer);
     let (from_kong, mut from_plugins): (SavedDetails, SavedDetails) =
         names::list(exchange, stabilizer)
             .into_iter()
             .partition(|(name, value)| {
-                usual.get(name) == Some(value) || names::is_stamp(name, value)
+                in_control.get(name) == Some(value) || names::is_added_by_kong(name, value)
             });
+    // The plugins have removed what only the control has. Answers of different senders differ
+    // anyway.
     if has_same_sender(exchange, control) {
-        for (name, value) in usual {
+        for (name, value) in in_control {
             if !from_kong.contains_key(&name) && value != names::REQUEST_ID {
                 from_plugins
                     .entry(name)
@@ -103,17 +107,17 @@ pub(super) fn describe(
 }
 
 /// The details of the control that Kong may have given to `exchange` too.
-pub(super) fn list_usual_details(
+pub(super) fn list_control_details(
     exchange: &Exchange,
     control: &Exchange,
     stabilizer: &Stabilizer<'_>,
 ) -> SavedDetails {
-    let mut usual = names::list(control, stabilizer);
+    let mut in_control = names::list(control, stabilizer);
     if exchange.upstream.is_none() && !has_same_sender(exchange, control) {
         // Plugins such as `cors` add their headers to any answer.
-        usual.retain(|name, _| name.starts_with(CLIENT_HEADER));
+        in_control.retain(|name, _| name.starts_with(CLIENT_HEADER));
     }
-    usual
+    in_control
 }
 
 /// Whether both answers come from the upstream, from the same plugin, or from Kong.

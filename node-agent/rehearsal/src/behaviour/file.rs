@@ -1,4 +1,5 @@
-//! Writes and reads the text of a behaviour file.
+//! Writes and reads the YAML of a behaviour file, in which `plugin try --save` keeps requests and
+//! their results.
 
 use std::sync::LazyLock;
 
@@ -13,10 +14,11 @@ use crate::plan::InventedCredential;
 
 const HEADING: &str =
     "# Written by `kctl plugin try --save`. To compare: kctl plugin try SOURCE --against FILE\n";
-/// For all requests together, which a comparison holds in memory.
+/// Placeholders such as `${3000 times 0}` let a small file expand. This limits the growth of all
+/// its requests together, which a comparison holds in memory.
 const MAX_ADDED_BYTES: usize = 512 << 20;
-/// For each byte of the file. A request takes over 100 bytes there, so every request may have a
-/// `--probe-body` with 1.5 MB of padding. Invented bodies are far smaller.
+/// The most growth for each byte of the file. A request takes over 100 bytes there, so each may
+/// have a `--probe-body` with 1.5 MB of padding. Invented bodies are far smaller.
 const MAX_ADDED_BYTES_PER_BYTE: usize = 16 << 10;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
@@ -56,6 +58,7 @@ impl Behaviour {
         if let Some(reason) = behaviour.find_damage(text.len()) {
             return Err(FileError::Damaged(reason.to_owned()));
         }
+        // Version 1 marked a varying value for fewer requests than later versions do.
         if behaviour.version == 1 {
             spread_markers(&mut behaviour);
         }

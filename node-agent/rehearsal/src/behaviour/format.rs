@@ -1,5 +1,9 @@
-//! The types of a behaviour file. Every later kctl must read them, and the names of details and
-//! placeholders too. A new field needs a default and a new [`VERSION`].
+//! The types of a behaviour file, in which `plugin try --save` keeps requests and their results.
+//! Each result is split into details, such as one header, and compared with a control: the same
+//! request without the tried plugins.
+//!
+//! Every later kctl must read these types, and the names of details and placeholders. A new field
+//! needs a default and a new [`VERSION`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -120,7 +124,8 @@ pub struct SavedRequest {
     pub results: Vec<SavedEffect>,
 }
 
-/// The requests of a series are sent one after the other, first the repeated one.
+/// A series repeats one request to exceed a limit, and then tries other routes. Its requests share
+/// the `id`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedSeries {

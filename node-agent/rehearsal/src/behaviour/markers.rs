@@ -1,5 +1,6 @@
-//! Marks the results that differ between two runs of the same plugins, so that the file has none of
-//! their values.
+//! Finds the details of a result (headers, fields, lines of a log) that differ between two runs of
+//! the same plugins. A saved file gets the marker [`VARIES`] or [`OPTIONAL`] in place of their
+//! values.
 //!
 //! What varies for one request is marked for all that end alike, because the few answers to another
 //! request may be equal by chance.
@@ -17,12 +18,14 @@ use crate::details::{Variations, switches_often};
 use crate::outputs::Channel;
 use crate::run::Run;
 
+/// Lua code that reads the time.
 static CLOCK_CALL: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r"(?x) os\.(?:date|time|clock) | ngx\.(?:now|today|time|utctime|localtime)\b | gettime
     | (?:start|request|response|connect)_time | KONG_\w+_(?:TIME|LATENCY|START|AT)",
     )
 });
+/// The name of a detail that probably holds a time.
 static CLOCK_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r"(?x) (?: time | timing | latency | duration | elapsed | took | [-_]ms
@@ -48,10 +51,10 @@ fn generalize(effect: &SavedEffect) -> Ending {
 #[derive(Default)]
 pub(super) struct Markers {
     reads_clock: bool,
-    /// A text that only this machine has.
+    /// This machine's name, unless it could also be a constant.
     hostname: Option<String>,
     details: BTreeMap<Ending, Variations<String>>,
-    /// By the id of the route.
+    /// The statuses among which chance decides, by the id of the route.
     statuses: BTreeMap<Option<String>, BTreeSet<Status>>,
     /// The channels that the plugins use only for a random share of the requests.
     sampled: BTreeSet<Channel>,
@@ -88,6 +91,7 @@ impl Markers {
     /// Takes the results of one request that was sent many times in a row.
     pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[SavedEffect]) {
         if switches_often(repeats.iter().map(SavedEffect::ending)) {
+            // Compares each result with the next.
             self.learn(route_id, repeats, &repeats[1..]);
         }
         for channel in Channel::ALL {
@@ -170,21 +174,20 @@ impl Markers {
         }
     }
 
-    /// An hour, a duration of 0 ms and the machine's name are the same in two quick runs.
+    /// Whether the value may differ on another day or machine, although two quick runs agree on it,
+    /// as on an hour or a duration of 0 ms.
     fn may_vary_later(&self, name: &str, value: &str) -> bool {
         let name = name.to_lowercase();
-        let is_of_clock =
-            (self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit"))
-                || (find_channel(&name).is_some()
-                    && !value.is_empty()
-                    && MEASURED_NAME.is_match(&name));
+        let is_time = self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit");
+        let is_measured =
+            find_channel(&name).is_some() && !value.is_empty() && MEASURED_NAME.is_match(&name);
         let mut words =
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
-        is_of_clock || words.any(|word| self.hostname.as_deref() == Some(word))
+        is_time || is_measured || words.any(|word| self.hostname.as_deref() == Some(word))
     }
 }
 
-/// Version 1 has marked each status of the upstream apart.
+/// Upgrades a file of version 1, which kept separate markers for each status of the upstream.
 pub(super) fn spread_markers(behaviour: &mut Behaviour) {
     let mut markers = Markers::default();
     for effect in behaviour.requests().flat_map(|request| &request.results) {

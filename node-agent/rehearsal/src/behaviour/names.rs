@@ -1,4 +1,5 @@
-//! Names the details of an exchange for a file, and builds messages from such details.
+//! Converts an exchange to the named values of a saved file, such as `client header etag` or `udp
+//! count`, and builds messages from such values again.
 
 use std::sync::LazyLock;
 
@@ -28,6 +29,7 @@ static ID_IN_ERROR: LazyLock<Regex> = LazyLock::new(|| {
 static PRODUCT: LazyLock<Regex> =
     LazyLock::new(|| compile(r"(?:, )?(?:[0-9.]+ )?(?:kong/[0-9][\w.-]*|openresty(?:/[0-9.]+)?)"));
 
+/// The details of the response and of the upstream's request, without secrets, times and ids.
 pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> SavedDetails {
     let mut exchange = exchange.clone();
     let mut details = take_request_ids(&mut exchange);
@@ -99,8 +101,8 @@ fn parse_output(name: &str) -> Option<MessageDetail> {
     Some(MessageDetail { receiver, part })
 }
 
-/// Whether Kong puts the detail on its messages anyway, so that no control is needed.
-pub(super) fn is_stamp(name: &str, value: &str) -> bool {
+/// Whether the detail is Kong's product name or request id, which are never the work of a plugin.
+pub(super) fn is_added_by_kong(name: &str, value: &str) -> bool {
     let is_product = matches!(
         name,
         "client header server" | "client header via" | "upstream header via"
@@ -112,6 +114,7 @@ pub(super) fn remove_product(value: &str) -> String {
     PRODUCT.replace_all(value, "").into_owned()
 }
 
+/// Returns a placeholder for each of Kong's request ids, and cuts the id out of an error's body.
 fn take_request_ids(exchange: &mut Exchange) -> SavedDetails {
     let mut ids = SavedDetails::new();
     let mut add = |name: String| ids.insert(name, REQUEST_ID.to_owned());

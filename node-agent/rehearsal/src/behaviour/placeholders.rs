@@ -94,6 +94,7 @@ impl BehaviourSecrets {
         mask_ranges(text, found.map(|(range, _)| range).collect())
     }
 
+    /// Replaces secrets and padding with placeholders.
     pub(super) fn hide(&self, text: &str) -> String {
         replace(text, self.find_plain_and_encoded(text), shorten_padding)
     }
@@ -109,6 +110,7 @@ impl BehaviourSecrets {
     /// Undoes [`Self::hide`], with the present values.
     pub(super) fn fill(&self, text: &str) -> Result<String, Missing> {
         let mut filled = String::new();
+        // After `${base64}`: its engine, and where the text to encode begins in `filled`.
         let mut open_encoding = None;
         let mut plain_parts = PLACEHOLDER.split(text);
         for placeholder in PLACEHOLDER.captures_iter(text) {
@@ -122,7 +124,8 @@ impl BehaviourSecrets {
                 let plain = filled.split_off(start);
                 filled += &engine.encode(plain);
             } else if let Some(shared_bytes) = parse_overlap(name) {
-                // The secret may have another length by now.
+                // Drop the bytes that the next secret repeats. A secret may be shorter by now, so
+                // stay within the text that is being encoded.
                 let start = open_encoding.map_or(0, |(_, start)| start);
                 let end = filled.len().saturating_sub(shared_bytes).max(start);
                 while filled.len() > end {
@@ -139,6 +142,8 @@ impl BehaviourSecrets {
         Ok(filled)
     }
 
+    /// The text for a placeholder. `None` if it is unknown, or is padding of more than `room`
+    /// bytes.
     fn look_up(&self, name: &str, room: usize) -> Option<String> {
         if name == "dollar" {
             return Some("$".into());
@@ -181,7 +186,8 @@ impl BehaviourSecrets {
     }
 }
 
-/// The explorer's near misses have an `x` before or after the value.
+/// Whether a match between these bytes is a whole word. An adjacent `x` does not count, because
+/// variants add one to a secret as a near miss. Nor does a final dot.
 fn is_word(before: &[u8], after: &[u8]) -> bool {
     let before = before.iter().rfind(|byte| **byte != b'x');
     let mut after = after.iter().skip_while(|byte| **byte == b'x');
@@ -226,7 +232,8 @@ fn is_covered(ranges: &[Range<usize>], rest: Range<usize>) -> bool {
         .is_some_and(|range| range.start == rest.start && range.end >= rest.end)
 }
 
-/// Skips a replacement if others cover its text.
+/// Applies `replacements`, and `convert_rest` to the text between them. Skips a replacement if
+/// others cover its text, and writes `${overlap N}` if they cover only its start.
 fn replace(
     text: &str,
     mut replacements: Vec<Replacement>,

@@ -1,4 +1,5 @@
-//! Puts a behaviour file together from the runs of its requests.
+//! Builds the file of `plugin try --save`. It needs three runs of the same requests: one with the
+//! plugins, a rerun that shows which values vary by chance, and a control without the plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,7 @@ pub fn record(
     hostname: &str,
 ) -> Behaviour {
     let stabilizer = Stabilizer::new(recording);
+    // A value with this machine's name would differ elsewhere, unless the name is a constant.
     let is_distinctive = hostname != "localhost" && !stabilizer.is_given(hostname);
     let mut markers = Markers::new(recording.run, is_distinctive.then(|| hostname.to_owned()));
     let mut results = Vec::new();
@@ -29,10 +31,8 @@ pub fn record(
         let second = list_effects(rerun, recording.control, position, &stabilizer);
         let route_id = find_route_id(recording, position);
         markers.learn(route_id, &first, &second);
-        markers.learn_from_repeats(
-            route_id,
-            &list_repeats(recording, rerun, position, &stabilizer),
-        );
+        let repeats = list_repeats(recording, rerun, position, &stabilizer);
+        markers.learn_from_repeats(route_id, &repeats);
         results.push(first);
     }
     let background = list_background_calls(recording.run).chain(list_background_calls(rerun));
@@ -63,6 +63,8 @@ fn list_effects(
         .collect()
 }
 
+/// The results of the copies of request `base` that `add_repeats` appended for the rerun:
+/// [`REPEATS`] for each request, in order. Empty if it has none.
 fn list_repeats(
     recording: &Recording<'_>,
     rerun: &Run,
@@ -79,6 +81,8 @@ fn list_repeats(
         .collect()
 }
 
+/// One group for each request of the planner, with its variants. The plan has the planner's
+/// requests first, so their positions are also those of their groups.
 fn build_groups(
     recording: &Recording<'_>,
     all_results: Vec<Vec<SavedEffect>>,
@@ -108,14 +112,16 @@ fn build_groups(
     groups
 }
 
+/// Replaces consecutive equal results with the first, which counts the others in `repeats`.
 fn merge_equal_results(results: &mut Vec<SavedEffect>) {
     results.dedup_by(|next, kept| {
-        next.repeats = kept.repeats;
-        let is_equal = next == kept;
-        next.repeats = 0;
+        let mut uncounted = kept.clone();
+        uncounted.repeats = 0;
+        let is_equal = *next == uncounted;
         kept.repeats += u16::from(is_equal);
         is_equal
     });
+    // The last result stands for all later times, so it needs no count.
     if let Some(last) = results.last_mut() {
         last.repeats = 0;
     }

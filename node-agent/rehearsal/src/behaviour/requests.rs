@@ -1,4 +1,6 @@
-//! Converts the requests of a plan to those of a file, and back.
+//! Converts the requests of a plan to those of a file of `plugin try --save`, and back. The file
+//! has placeholders for secrets, and one group for each request of the planner, followed by its
+//! variants.
 
 use kctl_protocol::probe::Probe;
 
@@ -7,7 +9,7 @@ use super::format::{
     ServiceReply,
 };
 use super::secrets::BehaviourSecrets;
-use super::selection::find_turn;
+use super::selection::rank_for_sending;
 use crate::explore::{self, RequestSeries, Variant};
 use crate::plan::{
     ClientKind, InventedCredential, PlannedRequest, RehearsalPlan, RequestOrigin, Sample,
@@ -129,7 +131,8 @@ pub fn restore_plan<'a>(
             pairs.push((request, expectation));
         }
     }
-    pairs.sort_by_key(|(request, _)| find_turn(request));
+    // This puts each group's first request at the group's index, which its variants have as `base`.
+    pairs.sort_by_key(|(request, _)| rank_for_sending(request));
     let (requests, expectations) = pairs.into_iter().unzip();
     let plan = RehearsalPlan {
         requests,

@@ -1,5 +1,8 @@
-//! Reads a behaviour file as a run, and pairs it with the new run. The two differ only in the work
-//! of the plugins; Kong's own differences are listed apart.
+//! Turns a file of `plugin try --save` and a new run into two runs for [`crate::compare`].
+//!
+//! Both start from the same details (headers, fields, outputs): those of today's control, a run
+//! without the plugins, overlaid with what the plugins did in the file. The new run then gets only
+//! the changes that are due to the plugins. Changes that are due to Kong are listed apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,13 +88,13 @@ impl<'a> RunReader<'a> {
         control: &Exchange,
     ) -> (Exchange, Exchange) {
         let now = effects::describe(exchange, control, &self.stabilizer);
-        let usual = effects::list_usual_details(exchange, control, &self.stabilizer);
-        let saved = if self.excuse_ending(request, saved, &now) {
+        // An excused result stands in for the saved one, so that no difference shows.
+        let saved = if self.excuse_other_ending(request, saved, &now) {
             &now
         } else {
             saved
         };
-        let mut former_details = usual;
+        let mut former_details = effects::list_control_details(exchange, control, &self.stabilizer);
         former_details.extend(saved.from_plugins.clone());
         former_details.retain(|_, value| value.as_str() != REMOVED);
         let mut new_details = former_details.clone();
@@ -155,7 +158,7 @@ impl<'a> RunReader<'a> {
     }
 
     /// Returns whether chance or Kong has given the request another ending, and notes the latter.
-    fn excuse_ending(
+    fn excuse_other_ending(
         &mut self,
         request: &PlannedRequest,
         saved: &SavedEffect,
@@ -196,6 +199,8 @@ impl<'a> RunReader<'a> {
         }
     }
 
+    /// Writes the `new` value into `details`, unless it matches, or chance or another version of
+    /// Kong explains it. `is_kongs` says that Kong has worded the value.
     fn apply_change(
         &mut self,
         name: &str,
@@ -278,7 +283,8 @@ fn expand_repeats(results: &[SavedEffect]) -> impl Iterator<Item = &SavedEffect>
         .chain(results.last().into_iter().cycle())
 }
 
-/// Of an output that depends on chance, a file has nothing but an optional count.
+/// Whether the plugins use `channel` only by chance. The file then has just an optional count for
+/// it.
 fn is_sampled(channel: Channel, details: &SavedDetails) -> bool {
     let on_channel = details
         .iter()

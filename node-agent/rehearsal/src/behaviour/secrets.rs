@@ -1,5 +1,5 @@
-//! Finds the secrets of a gateway. Each gets a name that stays when its value changes, such as
-//! `my-auth.key of pay`.
+//! Finds the secrets of a gateway, so that `plugin try --save` can write placeholders for them.
+//! Each gets a name that stays when its value changes, such as `my-auth.key of pay`.
 
 mod field;
 mod variables;
@@ -41,7 +41,7 @@ pub struct BehaviourSecrets {
     pub(super) spellings: Vec<Spelling>,
     pub(super) finder: Finder,
     values_by_name: BTreeMap<String, Vec<String>>,
-    /// What the explorer makes of the values, such as a number plus 1.
+    /// What variants make of the secrets, such as a number plus 1.
     derived: BTreeSet<String>,
     /// The names of the values that only the environment has.
     unused_variables: BTreeSet<String>,
@@ -69,7 +69,9 @@ impl BehaviourSecrets {
                     path: "config".into(),
                     secrecy: Secrecy::Public,
                 },
+                // A tried plugin whose schema is unknown.
                 Some(None) => SecretPosition::without_schema(Secrecy::Certain),
+                // Another plugin: the names of its fields decide.
                 None => SecretPosition::without_schema(Secrecy::Public),
             };
             let scope = name_scope(&plan.document, row, variables);
@@ -119,7 +121,8 @@ impl BehaviourSecrets {
         for table in sort_fields(document).into_keys() {
             for row in list_rows(document, table) {
                 let mut scope = name_scope(document, row, variables);
-                // As a namesake, it would take the number that older files give another key.
+                // Equal names are numbered in order. A name of its own keeps this credential from
+                // shifting the numbers that older files use.
                 if row["tags"][0] == INVENTED_TAG
                     && let Some(algorithm) = row["algorithm"].as_str()
                     && algorithm != "HS256"
@@ -136,11 +139,8 @@ impl BehaviourSecrets {
     fn add_probe(&mut self, probe: &PlannedRequest) {
         let public = SecretPosition::without_schema(Secrecy::Public);
         for (name, value) in &probe.head.headers {
-            self.add_text(
-                &format!("--probe-header {name}"),
-                public.enter(name).secrecy,
-                value,
-            );
+            let secrecy = public.enter(name).secrecy;
+            self.add_text(&format!("--probe-header {name}"), secrecy, value);
         }
         self.add_text("--probe", Secrecy::Public, &probe.head.path);
         match serde_json::from_str::<Value>(&probe.body) {
@@ -163,12 +163,10 @@ impl BehaviourSecrets {
         }
     }
 
+    /// Adds every text and number in `value` as a secret.
     fn add_all(&mut self, name: &str, value: &Value) {
-        self.add_value(
-            name,
-            &SecretPosition::without_schema(Secrecy::Certain),
-            value,
-        );
+        let secret = SecretPosition::without_schema(Secrecy::Certain);
+        self.add_value(name, &secret, value);
     }
 
     fn add_value(&mut self, name: &str, field: &SecretPosition<'_>, value: &Value) {
@@ -193,6 +191,7 @@ impl BehaviourSecrets {
         }
     }
 
+    /// Adds `text` unless it is public, and in any case the secrets embedded in it.
     fn add_text(&mut self, name: &str, secrecy: Secrecy, text: &str) {
         let mut values = Vec::new();
         if secrecy != Secrecy::Public {

@@ -1,5 +1,5 @@
-//! Chooses the variants that a file keeps. Values of answers play no part, because they may be
-//! random.
+//! Chooses the variants of requests that `plugin try --save` keeps: those that ran a new line or
+//! ended in a new way, and some others. Values of answers play no part, because they may be random.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,9 @@ use crate::stubs::Stage;
 /// Variants that showed nothing new fill the file up to this number. Another Kong may treat an
 /// empty or repeated value differently, although the same lines run.
 const USUAL_VARIANTS: usize = 40;
-/// So many bases are each repeated so often, to find decisions by chance.
+/// The second run repeats so many of the planner's requests, to find decisions by chance.
 const REPEATED_BASES: usize = 10;
+/// How often it repeats each.
 pub(super) const REPEATS: usize = 20;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -38,9 +39,9 @@ pub fn select_requests(
     secrets: &BehaviourSecrets,
 ) -> RehearsalPlan {
     let mut facts = BTreeSet::new();
-    let mut likes = BTreeMap::<(&Lines, Ending), usize>::new();
+    let mut counts_by_path = BTreeMap::<(&Lines, Ending), usize>::new();
     let mut chosen = BTreeSet::new();
-    let mut spares = BTreeSet::new();
+    let mut fillers = BTreeSet::new();
     for (position, request) in explored.requests.iter().enumerate() {
         let Some(exchange) = run.exchanges_of(position).first().map(Exchange::bypassed) else {
             continue;
@@ -59,16 +60,16 @@ pub fn select_requests(
             .iter()
             .any(|other| is_same(other, request))
         {
-            // The paths through the code take turns.
-            let rank = likes
+            // Each path through the code gets one filler before any gets a second.
+            let rank = counts_by_path
                 .entry((&exchange.lines, Ending::of(exchange)))
                 .or_default();
-            spares.insert((*rank, position));
+            fillers.insert((*rank, position));
             *rank += 1;
         }
     }
     let room = USUAL_VARIANTS.saturating_sub(chosen.len());
-    chosen.extend(spares.into_iter().take(room).map(|(_, position)| position));
+    chosen.extend(fillers.into_iter().take(room).map(|(_, position)| position));
     keep_variants(explored, &chosen)
 }
 
@@ -97,12 +98,13 @@ fn keep_variants(explored: &RehearsalPlan, positions: &BTreeSet<usize>) -> Rehea
             .iter()
             .map(|position| explored.requests[*position].clone()),
     );
-    plan.requests.sort_by_key(find_turn);
+    plan.requests.sort_by_key(rank_for_sending);
     plan
 }
 
-/// Sorts the requests of a file: first the bases, then the series and the variants of each stage.
-pub(super) fn find_turn(request: &PlannedRequest) -> Option<impl Ord + use<>> {
+/// A sort key. The planner's requests (`None`) come first, then the variants by the stage of the
+/// service's answer. In a stage, series come first, each led by its repeated request.
+pub(super) fn rank_for_sending(request: &PlannedRequest) -> Option<impl Ord + use<>> {
     let variant = request.variant.as_ref()?;
     let series = request
         .series()

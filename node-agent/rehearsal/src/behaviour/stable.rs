@@ -44,7 +44,8 @@ static ADDRESS: LazyLock<Regex> = LazyLock::new(|| compile(r"0x[0-9a-f]{8,}"));
 
 pub(super) struct Stabilizer<'a> {
     secrets: &'a BehaviourSecrets,
-    /// The gateway, the requests and the code. A date or an id from there is a constant.
+    /// The text of the gateway, the requests and the code's constants. A date or an id from there
+    /// does not vary, so it is kept.
     given: String,
 }
 
@@ -69,6 +70,7 @@ impl<'a> Stabilizer<'a> {
         self.given.contains(text)
     }
 
+    /// Hides the secrets in `value`, and then stabilizes it.
     pub fn convert_value(&self, value: &str) -> String {
         self.stabilize_value(&self.hide(value))
     }

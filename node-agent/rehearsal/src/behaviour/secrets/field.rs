@@ -17,6 +17,8 @@ pub enum Secrecy {
 /// The position of a value in a configuration.
 pub struct SecretPosition<'a> {
     pub schema: &'a SchemaFields,
+    /// As in the schema: `[]` stands for a list's items, `{}` for a map's keys and `.*` for its
+    /// values.
     pub path: String,
     pub secrecy: Secrecy,
 }
@@ -36,6 +38,7 @@ impl SecretPosition<'_> {
         self.schema.contains_key(&format!("{}{{}}", self.path))
     }
 
+    /// The position of the field `key`. It inherits the secrecy, unless its name says otherwise.
     pub fn enter(&self, key: &str) -> Self {
         let step = if self.is_map() { "*" } else { key };
         let secrecy = match self.secrecy {
@@ -47,6 +50,7 @@ impl SecretPosition<'_> {
         self.descend(&format!(".{step}"), secrecy)
     }
 
+    /// Appends `step` to the path. The result has `secrecy`, unless the schema marks it as secret.
     pub fn descend(&self, step: &str, secrecy: Secrecy) -> Self {
         let path = format!("{}{step}", self.path);
         let is_marked = self.schema.get(&path).is_some_and(is_marked);

@@ -1,7 +1,8 @@
 //! Finds the secrets among the environment variables.
 //!
-//! A variable whose value neither the gateway nor a probe uses stays out of a file too. But a file
-//! cannot put it into a request, which the report would print.
+//! A saved file has a placeholder for each. A variable is unused if neither the gateway nor a
+//! probe has its value. A file must not put such a variable into a request, or it could make the
+//! report print any secret of the environment.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ impl BehaviourSecrets {
             if vault_keys.iter().any(|key| name.ends_with(key.as_str())) {
                 self.add_variable(name, value);
             } else if is_secret(name, value, document) {
+                // It counts as unused until `allow_used_variables` finds its value.
                 let first = self.spellings.len();
                 self.add_variable(name, value);
                 for spelling in &self.spellings[first..] {

@@ -97,8 +97,8 @@ pub fn compare(
     verdict
 }
 
-/// Whether requests for the plugins were sent, and both sides denied or failed them all. Many plugins
-/// let a browser's preflight pass before they do their work.
+/// Whether requests for the plugins were sent, and both sides denied or failed them all. `OPTIONS`
+/// does not count, because many plugins let a browser's preflight pass unchecked.
 fn has_none_passed(
     plan: &RehearsalPlan,
     plugins: &[&PluginName],
@@ -114,7 +114,8 @@ fn has_none_passed(
     exchanges.peek().is_some() && !exchanges.map(Exchange::bypassed).any(has_passed)
 }
 
-/// A plugin may serve the request itself, and a route may lack an upstream.
+/// A plugin's own answer passes if it is a success. Otherwise a matched route is enough, because it
+/// may lack an upstream.
 fn has_passed(exchange: &Exchange) -> bool {
     match exchange.answered_by() {
         Some(_) => exchange.status().is_some_and(|status| status < 300),

@@ -75,7 +75,7 @@ impl MessageDetail {
     }
 }
 
-/// Leaves out the outputs.
+/// The details of the client's response and the upstream's request. [`split_outputs`] has the rest.
 pub(crate) fn split(exchange: &Exchange) -> Details {
     let mut details = Details::new();
     if let ClientResponse::Response { message, .. } = &exchange.answer {
@@ -99,7 +99,7 @@ pub(crate) fn list_remaining(exchange: &Exchange) -> BTreeMap<&str, i64> {
         .collect()
 }
 
-/// A quick test that spares most exchanges the split. False says nothing.
+/// A cheap test before [`split`]: if true, all details are equal. If false, they still may be.
 pub(crate) fn are_identical(one: &Exchange, other: &Exchange) -> bool {
     list_raw_parts(one) == list_raw_parts(other)
 }

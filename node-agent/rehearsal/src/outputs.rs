@@ -1,5 +1,5 @@
-//! The *outputs* of a plugin: all that it does besides changing a request and its answer. They hold
-//! secrets.
+//! Records the outputs of a plugin: its effects beside the content of a request and its response,
+//! such as calls to services and lines in the log. They may hold secrets.
 
 use kctl_kong_config::secret::KongText;
 use serde::{Deserialize, Serialize};
@@ -7,15 +7,18 @@ use serde::{Deserialize, Serialize};
 use crate::details::Details;
 use crate::run::UpstreamRequest;
 
-/// People notice a shorter wait only in their statistics.
+/// A shorter sleep of a plugin is not recorded, because clients hardly notice it.
 pub(crate) const LONG_WAIT_SECONDS: f64 = 0.5;
-/// Lua often keeps the order of two arguments by chance.
-const MIN_ORDERED_ARGUMENTS: usize = 3;
+/// A plugin that rebuilds the query from a Lua table shuffles its arguments. With only two, chance
+/// would often hide that, so such a query is ignored.
+const MIN_ARGUMENTS_FOR_REORDERING: usize = 3;
 
 #[derive(Clone, Debug)]
 pub enum Outputs {
+    /// Observed in a running Kong.
     Recorded(Vec<PluginOutput>),
-    /// A behaviour file has only their details.
+    /// Read from a file of `plugin try --save`. It stores no whole outputs, only the named values
+    /// that a comparison needs, such as `udp count`.
     Restored(Details),
 }
 
@@ -25,12 +28,13 @@ pub struct PluginOutput {
     /// Such as `logs.example:514`; empty if the channel has no addresses.
     #[serde(default)]
     pub address: String,
-    /// Empty for a connection that was refused.
+    /// What was sent, written or logged. Empty for a refused connection and for a reordering.
     pub text: KongText,
     /// How often the plugin did exactly this.
     pub times: usize,
 }
 
+/// The kind of an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Channel {
@@ -57,7 +61,7 @@ impl Channel {
         Self::Reordering,
     ];
 
-    /// Behaviour files store these words.
+    /// Saved files have these words, so they must not change.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Service => "service",
@@ -77,6 +81,7 @@ impl Default for Outputs {
 }
 
 impl Outputs {
+    /// Empty for restored outputs, whose texts were not saved.
     pub fn list_recorded(&self) -> &[PluginOutput] {
         match self {
             Self::Recorded(outputs) => outputs,
@@ -105,18 +110,19 @@ impl PluginOutput {
         (seconds >= LONG_WAIT_SECONDS).then(|| Self::new(Channel::Wait, &format!("{seconds:.1}")))
     }
 
-    /// `None` if the upstream got the arguments of `client_target` in their order.
+    /// Compares the order of the query arguments that the client sent and the upstream received.
+    /// Arguments that only one of them has do not count.
     pub fn of_reordering(client_target: &str, upstream: Option<&UpstreamRequest>) -> Option<Self> {
         let mut sent = list_argument_names(client_target);
         let mut received = list_argument_names(&upstream?.path);
         sent.retain(|name| received.contains(name));
         received.retain(|name| sent.contains(name));
-        (sent.len() >= MIN_ORDERED_ARGUMENTS && sent != received)
+        (sent.len() >= MIN_ARGUMENTS_FOR_REORDERING && sent != received)
             .then(|| Self::new(Channel::Reordering, ""))
     }
 }
 
-/// Each name once.
+/// The distinct names in the query of `target`, in the order of their first use.
 fn list_argument_names(target: &str) -> Vec<&str> {
     let (_, query) = target.split_once('?').unwrap_or_default();
     let mut names = Vec::new();

@@ -38,7 +38,8 @@ pub struct RehearsalPlan {
     pub read_inputs: BTreeSet<PluginInput>,
     /// The consumers that configurations name, and that the gateway lacks.
     pub absent_consumers: BTreeSet<String>,
-    /// The Kongs record no outputs and skip no waits, as when kctl 0.5.0 saved a behaviour.
+    /// The Kongs record no outputs of plugins and skip no waits. Set to replay a file that kctl
+    /// 0.5.0 saved in this way.
     pub omits_outputs: bool,
 }
 
@@ -57,8 +58,9 @@ impl RehearsalPlan {
         variant.map_or(position, |variant| variant.base)
     }
 
-    /// Whether the request at `position` lacks credentials, and another one has invented ones. That
-    /// gets past Kong's authentication, so this request needs no bypass.
+    /// Whether the request at `position` lacks credentials, and another one for its route has
+    /// invented ones. That one gets past Kong's authentication, so this one need not be repeated
+    /// without it.
     pub fn is_also_sent_with_credentials(&self, position: usize) -> bool {
         let base = &self.requests[self.find_base(position)];
         let mut with_credentials = self
@@ -257,7 +259,7 @@ pub struct Sample {
     pub route_id: String,
     /// For the configuration of a consumer. Kong treats the request as that consumer's.
     pub consumer_id: Option<String>,
-    /// Another route has the same configuration and plugins.
+    /// It tests nothing new, because another route has the same configuration and plugins.
     pub is_spare: bool,
     /// How many equal configurations this sample covers. If they are tested on several routes, only
     /// the first sample counts them and the others have 0, so that a sum counts each once.

@@ -218,6 +218,7 @@ async fn plan_samples(
             drafts.truncate(1);
         }
         let mut sample = sample.clone();
+        // An attempt is one request for the route, with or without invented credentials.
         let attempts = if logins.is_for_anonymous(&sample).await {
             // Kong itself makes a request without credentials that consumer's.
             sample.consumer_id = None;

@@ -31,7 +31,8 @@ pub struct Run {
     pub sources: BTreeMap<String, BTreeMap<String, SourceFile>>,
     /// The lines that ran outside of requests, also while modules loaded.
     pub background_lines: Lines,
-    /// Without those of timers that ran at a time of their own.
+    /// What plugins sent, wrote and logged outside of requests, except in timers that ran at a time
+    /// of their own.
     pub background_outputs: Outputs,
     /// Why the run lacks requests, if it does.
     pub early_end: Option<EarlyEnd>,
@@ -180,7 +181,7 @@ pub struct Call {
     pub secrets: Vec<String>,
     /// The plugin has looked for this consumer of its configuration, which the node lacks.
     pub absent_consumer: Option<String>,
-    /// What the call used before it returned, answered or threw.
+    /// The missing or invented things that the call used before it returned, answered or threw.
     pub needs: BTreeSet<MissingPart>,
 }
 
@@ -212,7 +213,7 @@ pub enum PluginPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MissingPart {
-    /// The seal refused a socket.
+    /// A socket that the rehearsal's sandbox refused.
     Network,
     /// A TCP connection, which the stub for services took or refused.
     Service,

@@ -19,7 +19,7 @@ pub struct StubReply {
 }
 
 impl StubReply {
-    /// `content` continues the status in the label, as in `with HTML`.
+    /// The label is the status followed by `content`, as in `500 with HTML`.
     pub(crate) fn new(status: u16, content_type: &str, body: &str, content: &str) -> Self {
         Self {
             status,

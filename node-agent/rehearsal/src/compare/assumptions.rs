@@ -40,7 +40,7 @@ pub(super) enum Assumption {
 }
 
 impl Assumption {
-    /// Continues "if".
+    /// A clause for the report, which follows "if".
     pub fn describe(&self) -> String {
         match self {
             Self::Upstream(label) => format!("the upstream answers {label}"),
@@ -61,7 +61,8 @@ impl Assumption {
         }
     }
 
-    /// Names a part for which the rehearsal has no stand-in. Continues "not rehearsed, because".
+    /// Why a request counts as not rehearsed; `None` if the rehearsal has a substitute for this
+    /// part.
     pub fn describe_gap(&self) -> Option<String> {
         match self {
             // The scratch Kong has a value of its own.

@@ -27,6 +27,7 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
         return;
     };
     let mut change = Change::for_background_error(call, list_assumptions(upgrade, call));
+    // Kong's own timers deliver logs and metrics, which fails without the network.
     if upgrade.plan.changes_configs() && call.is_timer && errors::is_in_kong(call) {
         change.demote_failure();
     }
@@ -50,7 +51,8 @@ pub(super) fn compare_other_plugins(
             continue;
         }
         let assumptions = evidence::derive_from_background(first_new, name);
-        // A timer that the seal breaks may have fired on only one side so far.
+        // Skip a timer that failed for want of the network or the like. It may just not have fired
+        // on the former side yet.
         let mut thrown = list_errors(first_new, name).into_iter();
         if let Some(call) = thrown.find(|call| !call.is_timer || call.needs.is_empty()) {
             let mut change = Change::for_background_error(call, assumptions);
@@ -60,8 +62,9 @@ pub(super) fn compare_other_plugins(
     }
 }
 
-/// An error is new if the former side had none, because any error may hide a later one. For a
-/// plugin's first configuration, another line is enough: `configure` may have thrown for lack of one.
+/// An error is new only if the former side had none, because any error may hide a later one. The
+/// exception is a plugin's first configuration: `configure` may have thrown for lack of one, so an
+/// error in another line is new.
 fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
     let plan = upgrade.plan;
     let is_first_config = plan.changes_configs() && !configures(&plan.document, upgrade.plugin);
@@ -74,6 +77,7 @@ fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
         .all(|former| is_first_config && errors::locate(former) != errors::locate(call))
 }
 
+/// What the rehearsal lacks that may explain the error. Without any, the error is certain.
 fn list_assumptions(upgrade: &Upgrade<'_>, call: &Call) -> Assumptions {
     let mut assumptions = evidence::derive_from_background(upgrade.new, upgrade.plugin);
     if !upgrade.plan.changes_configs() {

@@ -52,23 +52,26 @@ fn names_configured_field(run: &Run, call: &Call) -> Option<bool> {
     Some(!uses.is_empty() && uses.iter().all(|pair| CONFIG_NAMES.contains(&pair[0])))
 }
 
-/// Follows the names in the error's line back through their assignments. True in doubt.
+/// Whether the bad value may be data of the consumer. Follows the names in the error's line back
+/// through their assignments. True in doubt.
 pub(super) fn may_come_from_consumer(run: &Run, call: &Call) -> bool {
     let mut lines = list_lines_to_error(run, call).unwrap_or_default();
     let Some(last) = lines.pop() else {
         return true;
     };
     let mut names = list_names(last);
-    // The reason for a deliberate error is in the condition before it.
-    let mut lacks_condition = names.contains("error") && !is_condition(last);
+    // A call of `error` has its reason in the nearest condition above, so follow that too.
+    let mut seeks_condition = names.contains("error") && !is_condition(last);
     for line in lines.into_iter().rev() {
         let own_names = list_names(line);
         if own_names.contains("function") && !own_names.is_disjoint(&names) {
             // The value is an argument or the result of a function.
             return true;
         }
-        let is_reason = lacks_condition && is_condition(line);
-        lacks_condition &= !is_reason;
+        let is_reason = seeks_condition && is_condition(line);
+        if is_reason {
+            seeks_condition = false;
+        }
         if is_reason || !list_assigned_names(line).is_disjoint(&names) {
             names.extend(own_names);
         }
@@ -84,6 +87,7 @@ fn may_be_consumer_source(name: &str) -> bool {
 /// The code from its first line to the line of the error.
 fn list_lines_to_error<'a>(run: &'a Run, call: &'a Call) -> Option<Vec<&'a str>> {
     if let Some(code) = ConfiguredCode::find(call) {
+        // `secrets` has all texts of the configuration, and so this code too.
         let text = call
             .secrets
             .iter()

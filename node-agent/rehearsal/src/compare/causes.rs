@@ -1,4 +1,5 @@
-//! Writes one line for each cause, with the request that shows it best.
+//! Groups the differences that a rehearsal found by their cause, and writes one line of the report
+//! for each group, with the request that shows it best.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,8 +61,9 @@ pub(super) fn group(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Group> 
     groups
 }
 
-/// A line with two statuses names one request for all its routes. So a route that changes only for
-/// consumers gets another line than a route that changes for everybody.
+/// Splits a change of status by the clients that see it, for a change of configurations. The line
+/// names one request for all its routes, so a route that changes only for consumers must not share
+/// it with a route that changes for everybody.
 fn split_by_audience(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
     let has_statuses = findings
         .iter()
@@ -101,10 +103,8 @@ impl Group {
         let requests: BTreeSet<_> = findings
             .iter()
             .map(|finding| {
-                (
-                    finding.position.map(|at| plan.find_base(at)),
-                    &finding.place,
-                )
+                let base = finding.position.map(|at| plan.find_base(at));
+                (base, &finding.place)
             })
             .collect();
         let repeats = count(requests.len().saturating_sub(1));
@@ -133,7 +133,8 @@ impl Group {
         })
     }
 
-    /// Whether it is a harmless effect of configurations that only variants show.
+    /// Whether a change of configurations has this effect only on edited requests (variants), and
+    /// it is no error, hang or lost denial.
     pub fn is_side_effect(&self, plan: &RehearsalPlan) -> bool {
         plan.changes_configs()
             && self.example.is_of_variant(plan)

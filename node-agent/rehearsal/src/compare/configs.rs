@@ -62,8 +62,8 @@ pub fn report_unrun_change(plan: &RehearsalPlan) -> RehearsalReport {
     compare_change(plan, IntendedEffects::default(), &[], &[]).report
 }
 
-/// Once a route's ordinary requests end differently, most of its variants differ too. Only their
-/// errors and openings tell more.
+/// Once a route's ordinary requests end differently, most of its variants differ too. Keeps only
+/// the variants that now fail, hang or get past a denial.
 fn drop_consequences(plan: &RehearsalPlan, findings: &mut Vec<Finding>) {
     let changed_places: BTreeSet<String> = findings
         .iter()
@@ -95,6 +95,7 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
         // The line names all its routes, so both statuses must hold for each.
         change.cause = Cause::Replaced(former.generalize(), new.generalize());
     }
+    // A failure stays only if the new values are to blame, as when they name an absent consumer.
     let lacks_consumer = change.is_fault() && round.new.find_absent_consumer().is_some();
     if !lacks_consumer && !may_stop(case, change, new) {
         change.demote_failure();
@@ -115,6 +116,7 @@ fn is_deliberate(case: &Case<'_>, round: Round<'_>) -> bool {
         && (new_error.is_none() || new_error == former_error)
 }
 
+/// Whether `change` is an error, a crash or a hang that the new values have caused.
 fn may_stop(case: &Case<'_>, change: &Change, new: Outcome) -> bool {
     if change.is_fault() && matches!(new.end, End::Crashed | End::TimedOut) {
         // The record of the calls may be lost, so the changed plugin gets the blame.
@@ -128,7 +130,7 @@ fn may_stop(case: &Case<'_>, change: &Change, new: Outcome) -> bool {
 
 /// False if the error shows a weakness of the code, which other values would not cure.
 pub(super) fn is_due_to_change(case: &Case<'_>, call: &Call) -> bool {
-    // Kong's timers deliver logs and metrics, which cannot work inside the seal.
+    // Kong's timers deliver logs and metrics, which cannot work without the network.
     let is_weakness_of_kong =
         errors::is_in_kong(call) && (case.request.variant.is_some() || call.is_timer);
     !is_weakness_of_kong
@@ -136,6 +138,8 @@ pub(super) fn is_due_to_change(case: &Case<'_>, call: &Call) -> bool {
         && !case.upgrade.noise.errors.contains_on_route(case, call)
 }
 
+/// Whether an odd request met a plugin that is new on its route. A failure then shows a weakness of
+/// the plugin's code, and not of the values.
 fn is_unusual_for_added_plugin(case: &Case<'_>, plugin: &str) -> bool {
     let variant = case.request.variant.as_ref();
     variant.is_some_and(Variant::has_unusual_form)

@@ -95,9 +95,11 @@ pub(super) fn is_in_kong(call: &Call) -> bool {
 /// The errors of the former side.
 #[derive(Debug, Default)]
 pub(super) struct KnownErrors {
-    /// For any request.
+    /// The stable words of the errors in any request or timer.
     all: BTreeSet<String>,
+    /// In the planner's own requests.
     of_bases: BTreeSet<RouteError>,
+    /// In edited copies of those.
     of_variants: BTreeSet<RouteError>,
 }
 

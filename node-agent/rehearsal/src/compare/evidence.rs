@@ -1,6 +1,8 @@
-//! Derives the assumptions of one exchange from the needs of its calls, and from the plan.
+//! Finds the assumptions behind one result: the invented or missing parts of the rehearsal on which
+//! it may depend. A result without any would also occur on the real gateway.
 //!
-//! Only the calls up to the one that threw, or answered the client, count.
+//! They come from the plan, and from each call's `needs`: the parts of this kind that it used. Only
+//! the calls up to the one that threw, or answered the client, count.
 
 use kctl_protocol::name::is_bundled;
 
@@ -50,6 +52,7 @@ pub(super) fn derive(
             assumptions.extend(evidence.assume_from_call(call));
         }
     }
+    // No data that the plugin failed to fetch could define a misspelt name.
     if let Aspect::Error(call) = aspect
         && typos::is_typo(run, call)
     {
@@ -103,8 +106,8 @@ impl Evidence<'_> {
         if request.consumer_id().is_some() {
             assumptions.insert(Assumption::ForcedConsumer);
         }
-        // A plugin may read the reply in ways that the observer misses. A result that does not
-        // depend on it shows with the default reply too.
+        // A plugin may read the upstream's reply without that being recorded. A result that does
+        // not depend on it shows with the default reply too.
         if is_after_upstream && request.stubs.upstream != StubReply::default() {
             assumptions.insert(self.assume_upstream());
         }
@@ -115,6 +118,7 @@ impl Evidence<'_> {
         assumptions
     }
 
+    /// The last phase that can influence the result.
     fn last_phase(&self) -> PluginPhase {
         match self.aspect {
             Aspect::Passage => PluginPhase::Access,
@@ -136,6 +140,7 @@ impl Evidence<'_> {
         rest.any(|other| std::ptr::eq(other, call))
     }
 
+    /// Whether `call` may have influenced the result.
     fn may_decide(&self, call: &Call) -> bool {
         if self.is_thrower(call) {
             return true;
@@ -167,6 +172,8 @@ impl Evidence<'_> {
             return list_background_lacks(call);
         }
         let is_tested = call.plugin == self.case.upgrade.plugin;
+        // A plugin that only let the request pass counts only for a missing resource or TLS
+        // handshake.
         let is_bystander = !is_tested && !call.has_answered && !self.is_thrower(call);
         let mut assumptions = Vec::new();
         if !is_bystander {

@@ -14,8 +14,8 @@ use crate::details::MessageDetail;
 use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::run::Call;
 
-/// A header or argument that varies for one request counts as noise for all. So the first few
-/// requests decide, and the second run can end early.
+/// How many requests a second run repeats for a changed header or argument. A few are enough,
+/// because a name that varies for one request is ignored for all.
 const SUSPECTS_PER_NAME: usize = 8;
 /// The same for all intended effects of configurations, which differ for most requests.
 const SUSPECTS_PER_EFFECT: usize = 4;
@@ -43,6 +43,7 @@ pub(super) enum Cause {
     Lost(End),
     /// Requests now end in this way.
     Gained(End),
+    /// The former and the new outcome.
     Replaced(Outcome, Outcome),
     /// With the text of a note, and the name that follows it.
     Note(String, Option<String>),
@@ -93,6 +94,7 @@ impl Change {
         matches!(self.kind, DifferenceKind::Error | DifferenceKind::Hang)
     }
 
+    /// Whether it is an error or a hang, or lets a denied request pass.
     pub fn is_alarming(&self) -> bool {
         self.is_fault() || self.kind == DifferenceKind::Opened
     }
@@ -146,6 +148,7 @@ impl Finding {
         self.change.output.is_some() || (is_of_series && !self.change.is_alarming())
     }
 
+    /// What must be equal for two runs to have the same finding.
     fn identify(&self) -> (Option<usize>, &Cause, &Option<MessageDetail>) {
         (self.position, &self.change.cause, &self.change.output)
     }
@@ -214,11 +217,10 @@ impl Findings {
     /// request confirm each other too: a lack of memory may end as a hang, an error or a crash.
     fn demote_unconfirmed_failures(&mut self, other_run: &Self) {
         let causes = BTreeSet::from_iter(other_run.failures().map(|other| &other.change.cause));
-        let faulty_requests = BTreeSet::from_iter(
-            other_run
-                .failures()
-                .filter_map(Finding::find_faulty_request),
-        );
+        let positions = other_run
+            .failures()
+            .filter_map(Finding::find_faulty_request);
+        let faulty_requests = BTreeSet::from_iter(positions);
         for finding in &mut self.differences {
             let has_broken_down_twice = finding
                 .find_faulty_request()
@@ -242,10 +244,8 @@ impl Findings {
         let failed: BTreeSet<_> = self
             .failures()
             .filter_map(|finding| {
-                Some((
-                    finding.place.clone(),
-                    finding.find_request(plan)?.consumer_id(),
-                ))
+                let request = finding.find_request(plan)?;
+                Some((finding.place.clone(), request.consumer_id()))
             })
             .collect();
         self.gaps.retain(|position, gap| {

@@ -13,6 +13,7 @@ use crate::run::{MissingPart, PluginPhase};
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
+/// `bypassed` is the same request, repeated without another plugin that answered it first.
 pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<RehearsalGap> {
     let reason = explain(bypassed.unwrap_or(as_sent));
     // Users know their own probes, but know a generated request only by its route.
@@ -37,7 +38,8 @@ pub(super) fn find_refusal_by_nginx(case: &Case<'_>) -> Option<RehearsalGap> {
     })
 }
 
-/// The request counts as rehearsed, but a difference in what the plugin does afterwards may not show.
+/// Notes that the plugin lacked something in its log phase or a timer. The request counts as
+/// rehearsed, but a difference in that work may not show.
 pub(super) fn find_unseen_output(case: &Case<'_>) -> Option<RehearsalGap> {
     let plugin = case.upgrade.plugin;
     let calls = case.rounds.first()?.new.calls.iter();
@@ -60,6 +62,7 @@ fn explain(case: &Case<'_>) -> Option<String> {
     let Some(&round) = case.rounds.first() else {
         return Some(ENDED_EARLY.into());
     };
+    // Another plugin answered, and the request was not repeated without it.
     if case.skipped.is_empty() && round.lacks_bypass(case.upgrade.plugin) {
         return (!gets_through_with_credentials(case)).then(|| ENDED_EARLY.into());
     }
@@ -76,7 +79,8 @@ fn gets_through_with_credentials(case: &Case<'_>) -> bool {
         .any(|round| !round.lacks_bypass(upgrade.plugin))
 }
 
-/// A configuration may apply to only some requests of its route, such as those of a consumer.
+/// Whether another request for the same route and consumer ran the plugin. A changed configuration
+/// may apply to only some of them.
 fn has_sibling_that_met_change(case: &Case<'_>) -> bool {
     let upgrade = case.upgrade;
     upgrade.plan.changes_configs()
@@ -88,6 +92,8 @@ fn has_sibling_that_met_change(case: &Case<'_>) -> bool {
             .any(|call| call.plugin == upgrade.plugin)
 }
 
+/// Tells why the result proves nothing: the plugin lacked something, or the former side varies or
+/// hangs.
 fn explain_doubt(case: &Case<'_>) -> Option<String> {
     case.rounds.iter().find_map(|&round| {
         let assumptions = evidence::derive(case, case.upgrade.new, round.new, Aspect::Answer);
@@ -101,7 +107,8 @@ fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) ->
     let plugin = case.upgrade.plugin;
     let both_break_down =
         case.outcome_of(former).is_breakdown() && case.outcome_of(new).is_breakdown();
-    // The stub for services refuses this request's connections, and answers its variants.
+    // A failure for want of a service is no gap, because the request's variants get answers from
+    // it.
     if both_break_down && !has_need(new, plugin, MissingPart::Service) {
         return Some(format!(
             "the request fails with both {}s",

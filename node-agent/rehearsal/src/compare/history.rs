@@ -1,5 +1,6 @@
-//! Carries assumptions from earlier requests to later ones. A plugin with a cache or a circuit
-//! breaker acts on an invented answer without asking for it again.
+//! Carries assumptions, the invented or missing parts on which a result may depend, from earlier
+//! requests to later ones. A plugin with a cache or a circuit breaker acts on an invented answer
+//! without asking for it again.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +24,14 @@ enum Symptom {
 /// It must get the requests in the order of the plan.
 #[derive(Default)]
 pub(super) struct History {
+    /// The cacheable assumptions under which each symptom first appeared.
     by_symptom: BTreeMap<Symptom, Assumptions>,
-    /// By route: the first trouble of the new release, which may have tripped a circuit breaker.
-    troubles: BTreeMap<String, Assumptions>,
+    /// By route: the new release's first lookup or 5xx of the upstream, which may have tripped a
+    /// circuit breaker.
+    breaker_causes: BTreeMap<String, Assumptions>,
     /// By route: lookups that the new release made only once for the same request.
     caches: BTreeMap<String, Assumptions>,
-    /// The same, by the lines of the request that hit the cache. Routes may share a cache.
+    /// The same, by the lines of code that ran on the cache hit. Routes may share a cache.
     cache_hits: BTreeMap<Lines, Assumptions>,
     has_asked_service: bool,
     /// All assumptions under which the former release has denied a request.
@@ -36,6 +39,7 @@ pub(super) struct History {
 }
 
 impl History {
+    /// Learns from each round, that is each time that the request of `case` was sent.
     pub fn record(&mut self, case: &Case<'_>) {
         let upgrade = case.upgrade;
         let route = case.name_route();
@@ -49,6 +53,7 @@ impl History {
 
             let mut lookups = evidence::derive(case, upgrade.new, round.new, Aspect::Answer);
             lookups.retain(Assumption::may_be_cached);
+            // A lookup that the previous round made and this one did not was served from a cache.
             let cached = &earlier_lookups - &lookups;
             if !round.new.lines.is_empty() {
                 keep_first(&mut self.cache_hits, &round.new.lines, &cached);
@@ -56,12 +61,12 @@ impl History {
             let cached = self.cache_hits.get(&round.new.lines).unwrap_or(&cached);
             keep_first(&mut self.caches, &route, cached);
 
-            keep_first(&mut self.troubles, &route, &lookups);
+            keep_first(&mut self.breaker_causes, &route, &lookups);
             if case.request.stubs.upstream.status >= 500
                 && has_need(round.new, upgrade.plugin, MissingPart::UpstreamStatus)
             {
                 let failure = Assumptions::from([Assumption::UpstreamFailedBefore]);
-                keep_first(&mut self.troubles, &route, &failure);
+                keep_first(&mut self.breaker_causes, &route, &failure);
             }
             earlier_lookups = lookups;
         }
@@ -71,6 +76,7 @@ impl History {
     pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Assumptions {
         let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, aspect);
         let answer = &case.request.stubs.service;
+        // The plugin may have kept the service's answer, even if this request did not ask for it.
         if self.has_asked_service && *answer != ServiceAnswer::Refuses {
             assumptions.insert(Assumption::Service {
                 plugin: case.upgrade.plugin.to_owned(),
@@ -80,6 +86,7 @@ impl History {
         let Some(symptom) = find_symptom(case, round, aspect) else {
             return assumptions;
         };
+        // A result without lookups of its own inherits those that may have filled a cache.
         let mut lookups = assumptions.clone();
         lookups.retain(Assumption::may_be_cached);
         if lookups.is_empty()
@@ -97,7 +104,7 @@ impl History {
     fn recall(&self, symptom: &Symptom, route: &str) -> Option<&Assumptions> {
         let by_route = match symptom {
             // An open circuit breaker has its own status, but it does not throw or crash.
-            Symptom::Failure(End::Status(_)) => &self.troubles,
+            Symptom::Failure(End::Status(_)) => &self.breaker_causes,
             _ => &self.caches,
         };
         self.by_symptom.get(symptom).or(by_route.get(route))

@@ -99,7 +99,8 @@ fn diff(former: &Outline, new: &Outline) -> Vec<[BTreeSet<u32>; 2]> {
     let former_texts = former.list_texts();
     let new_texts = new.list_texts();
     let mut hunks = Vec::new();
-    // The positions that the library gives may be out of date once it has shifted a hunk.
+    // Track the positions here, because those of `similar` may be out of date once it has shifted a
+    // hunk.
     let mut removed = 0..0;
     let mut added = 0..0;
     for operation in capture_diff_slices(Algorithm::Patience, &former_texts, &new_texts) {
@@ -117,14 +118,15 @@ fn diff(former: &Outline, new: &Outline) -> Vec<[BTreeSet<u32>; 2]> {
     hunks
 }
 
-/// `None` if the plugin's lines were not measured.
+/// Counts the changed lines, and lists those that never ran. `None` if lines were not measured.
 pub(super) fn measure(former: &Run, new: &Run, plugin: &str) -> Option<ChangedLines> {
     new.sources.get(plugin)?;
     let [former_ran, new_ran] = [former, new].map(|run| list_all_lines_that_ran(run, plugin));
     let mut changed = LinesByFile::new();
     let mut removed = LinesByFile::new();
     for hunk in list_hunks(former, new, plugin) {
-        // An edited line counts once, unless the new one hides that the former never ran.
+        // An edited line counts only as its new form. The former lines count too if code was
+        // removed, or if only the new lines ran, so that nothing compared the two.
         let hides_gap = has_run(&new_ran, hunk.new_file, &hunk.new_lines)
             && !has_run(&former_ran, hunk.former_file, &hunk.former_lines);
         if hunk.former_lines.len() > hunk.new_lines.len() || hides_gap {
@@ -173,8 +175,9 @@ fn has_run(ran: &LinesByFile, file: &str, lines: &BTreeSet<u32>) -> bool {
     ran.get(file).is_none_or(|ran| lines.is_subset(ran))
 }
 
-/// Whether the plugin decides by a service or another part that a rehearsal invents or lacks. A
-/// probe then meets the same stubs. It does bring its credential into the database.
+/// Whether the plugin uses a service or another resource that a rehearsal invents or lacks. A
+/// user's `--probe` could then reach no further lines. The database is an exception, because a
+/// probe brings its credential along.
 fn asks_for_resource(run: &Run, plugin: &str) -> bool {
     run.list_exchanges()
         .flat_map(|exchange| &exchange.calls)

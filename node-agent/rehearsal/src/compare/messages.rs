@@ -14,6 +14,7 @@ use crate::details::{self, Details, MessageDetail, MessagePart, Receiver, list_a
 
 /// The years 2023 to 2100, in seconds.
 const UNIX_TIMES: Range<u64> = 1_700_000_000..4_100_000_000;
+/// The Kongs of a rehearsal start within this time.
 const MAX_SECONDS_BETWEEN_STARTS: u64 = 3;
 
 /// What the new release does to a detail.
@@ -41,7 +42,8 @@ impl Edit {
     }
 }
 
-/// Returns the changes that show each time that the request has the same outcome.
+/// Returns the changes that show in every round with the same outcome. A round is one sending of
+/// the request to both releases.
 pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
     let mut by_outcome = BTreeMap::<Outcome, Vec<Change>>::new();
     for round in case.list_rounds_with_equal_outcomes() {
@@ -57,7 +59,8 @@ pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
     changes.chain(compare_remaining(case)).collect()
 }
 
-/// What is left of a limit varies with each request. Only in a series, it can be compared by rounds.
+/// Compares headers such as `ratelimit-remaining`. They are predictable only in a series, which
+/// repeats a request from empty counters, and only if the former runs agree on them.
 fn compare_remaining(case: &Case<'_>) -> Option<Change> {
     case.request.series()?;
     let runs = case.upgrade.all_former_runs.iter();

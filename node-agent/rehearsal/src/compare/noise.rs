@@ -33,7 +33,8 @@ pub(super) struct Noise {
     random_approved_outcomes: BTreeSet<BTreeSet<Outcome>>,
     /// All outcomes of each variant, by its position in the plan.
     variant_outcomes: BTreeSet<(usize, Outcome)>,
-    /// The positions of the series on which the runs disagree.
+    /// The positions of the series (a request repeated to exceed a limit) on which the runs
+    /// disagree.
     random_series: BTreeSet<usize>,
     pub errors: KnownErrors,
     pub details: Variations<MessageDetail>,
@@ -122,12 +123,9 @@ impl Noise {
             Outcome::of(exchange, plan, request).generalize()
         });
         if request.variant.is_some() {
-            self.variant_outcomes.extend(
-                outcomes
-                    .iter()
-                    .flatten()
-                    .map(|outcome| (position, *outcome)),
-            );
+            for outcome in outcomes.iter().flatten() {
+                self.variant_outcomes.insert((position, *outcome));
+            }
         }
         if request.series().is_some() {
             if outcomes.windows(2).any(|pair| pair[0] != pair[1]) {
@@ -238,13 +236,15 @@ fn limits_rate(run: &Run) -> bool {
         .any(|exchange| exchange.upstream.is_none() && exchange.status() == Some(TOO_MANY_REQUESTS))
 }
 
-/// `runs` has the results of one request. With `has_state`, the plugin may count requests.
+/// Whether the runs disagree on one request, or one run switches back and forth. With `has_state`,
+/// the plugin may count requests.
 fn is_random<T: Ord>(runs: &[Vec<T>], has_state: bool) -> bool {
     let runs_disagree = (0..ROUNDS).any(|round| {
         let results = BTreeSet::from_iter(runs.iter().filter_map(|run| run.get(round)));
         results.len() > 1
     });
-    // Counters begin anew after the rounds.
+    // A counting plugin starts from zero again after the first `ROUNDS`, which would look like
+    // chance.
     let start = if has_state { ROUNDS } else { 0 };
     let mut later_results = runs.iter().map(|run| run.get(start..).unwrap_or_default());
     runs_disagree || later_results.any(switches_often)

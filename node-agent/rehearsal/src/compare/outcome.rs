@@ -18,7 +18,7 @@ pub(super) struct Outcome {
     pub has_thrown: bool,
 }
 
-/// What the client got: an [`ClientResponse`] without its headers and body.
+/// What the client got: a [`ClientResponse`] without its headers and body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End {
     Status(u16),

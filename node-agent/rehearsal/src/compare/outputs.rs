@@ -1,5 +1,8 @@
 //! Compares the outputs of both releases: what they send to services, write to shared dictionaries
 //! and log, and how long they wait. No such difference stops a change.
+//!
+//! Outputs are compared as details: single values, such as one header of a call or one line of the
+//! log. Each kind of output (channel) that a release uses also has a detail with its count.
 
 use kctl_protocol::plural;
 use kctl_protocol::rehearsal::DifferenceKind;
@@ -16,7 +19,7 @@ use crate::run::Call;
 /// The outputs of one release for one request, or outside of requests.
 pub(super) struct Side<'a> {
     pub outputs: &'a Outputs,
-    /// They know the secrets that the outputs may have.
+    /// The plugin's calls, whose `secrets` must be masked when the report quotes an output.
     pub calls: &'a [Call],
 }
 
@@ -28,7 +31,7 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, former: &Side<'_>, new: &Side<'_>) 
         former_details: &split_outputs(former.outputs),
         new_details: &split_outputs(new.outputs),
     };
-    if comparison.has_sampled_one_side() {
+    if comparison.differs_by_sampling() {
         return Vec::new();
     }
     let channels = Channel::ALL.into_iter();
@@ -46,15 +49,17 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Whether chance has let only one side send something. Its other outputs may follow from that.
-    fn has_sampled_one_side(&self) -> bool {
+    /// Whether only one release has sent something, although the plugin sends for a random share of
+    /// the requests. Its other outputs may follow from that, so nothing is compared.
+    fn differs_by_sampling(&self) -> bool {
         let optional = &self.upgrade.noise.details.optional;
         [Channel::Service, Channel::Udp].into_iter().any(|channel| {
-            self.is_on_one_side(channel) && optional.contains(&MessageDetail::count_of(channel))
+            self.is_used_by_one_release(channel)
+                && optional.contains(&MessageDetail::count_of(channel))
         })
     }
 
-    fn is_on_one_side(&self, channel: Channel) -> bool {
+    fn is_used_by_one_release(&self, channel: Channel) -> bool {
         let count = MessageDetail::count_of(channel);
         self.former_details.contains_key(&count) != self.new_details.contains_key(&count)
     }
@@ -65,8 +70,9 @@ impl Comparison<'_> {
         if channel == Channel::Wait {
             return Vec::from_iter(self.compare_waits(count_edit));
         }
-        if self.is_on_one_side(channel) {
-            return Vec::from_iter(count_edit.map(|edit| self.describe_use(channel, edit)));
+        if self.is_used_by_one_release(channel) {
+            let change = count_edit.map(|edit| self.describe_new_or_lost_channel(channel, edit));
+            return Vec::from_iter(change);
         }
 
         let mut changes = Vec::new();
@@ -76,17 +82,20 @@ impl Comparison<'_> {
                 changes.extend(edit.and_then(|edit| self.describe_content(channel, detail, edit)));
             }
         }
+        // Other content explains another count, so the count is reported only by itself.
         if changes.is_empty() && count_edit.is_some() {
             changes.push(self.describe_count(channel));
         }
         changes
     }
 
+    /// `None` if the detail is equal, or varies even with the former release.
     fn find_edit(&self, detail: &MessageDetail) -> Option<Edit> {
         messages::find_edit(self.upgrade, detail, self.former_details, self.new_details)
     }
 
     fn compare_waits(&self, count_edit: Option<Edit>) -> Option<Change> {
+        // The body of a wait is its duration.
         let seconds = MessageDetail {
             receiver: Receiver::Output(Channel::Wait),
             part: MessagePart::Body(String::new()),
@@ -110,6 +119,7 @@ impl Comparison<'_> {
             _ => return None,
         };
         Some(Change {
+            // All longer waits share one line of the report, and all shorter ones another.
             cause: Cause::Note(format!("wait {}", new > former), None),
             output: Some(seconds),
             ..Change::note(DifferenceKind::Wait, text, None)
@@ -117,7 +127,7 @@ impl Comparison<'_> {
     }
 
     /// For a channel that only one release uses.
-    fn describe_use(&self, channel: Channel, edit: Edit) -> Change {
+    fn describe_new_or_lost_channel(&self, channel: Channel, edit: Edit) -> Change {
         let details = match edit {
             Edit::Removed => self.former_details,
             Edit::Added | Edit::Changed => self.new_details,
@@ -147,7 +157,7 @@ impl Comparison<'_> {
         edit: Edit,
     ) -> Option<Change> {
         let change = match (&detail.part, edit) {
-            // The line itself has come or gone.
+            // A number comes or goes with its line, which is reported as a detail of its own.
             (MessagePart::Number(_), Edit::Added | Edit::Removed) => return None,
             (MessagePart::Message(_) | MessagePart::Number(_), _) => {
                 let text = format!("{} {} a line", name_receiver(channel), edit.verb());
@@ -167,6 +177,7 @@ impl Comparison<'_> {
         })
     }
 
+    /// For a channel that both releases use, so both have a count.
     fn describe_count(&self, channel: Channel) -> Change {
         let count = MessageDetail::count_of(channel);
         let [former, new] = [self.former_details, self.new_details]

@@ -12,7 +12,8 @@ use crate::plan::RehearsalPlan;
 
 /// The report is replicated with its operation, so its texts have to stay short.
 const MAX_TEXT_CHARS: usize = 240;
-/// One example for a former value, and one for a new value. The report only counts the others.
+/// The most lines for harmless effects that only edited requests show: one for a former value of
+/// the configuration, and one for a new value. The report only counts the others.
 const MAX_SIDE_EFFECTS: usize = 2;
 
 pub(super) fn condense(

@@ -1,4 +1,5 @@
-//! Finds the changes in the rounds of one request.
+//! Finds the changes for one request. Each round is one sending of it to both releases. A change
+//! comes with its assumptions: the invented parts of the rehearsal on which it may depend.
 //!
 //! 1. If the request has another outcome, such as another status or a crash, that is the change.
 //! 2. Otherwise its headers, bodies and upstream are compared, and what the plugin sends and logs.
@@ -50,9 +51,8 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
         changes = messages::compare(case);
         changes.extend(compare_outputs(case));
         for change in &mut changes {
-            change
-                .assumptions
-                .extend(history.assume(case, round, Aspect::Answer));
+            let assumptions = history.assume(case, round, Aspect::Answer);
+            change.assumptions.extend(assumptions);
         }
     }
     for &round in &case.rounds {
@@ -61,7 +61,8 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     changes
 }
 
-/// One round is enough for a change, because a cache saves the later rounds their calls.
+/// Compares what the plugin sends, writes and logs. A change in one round counts, because a cache
+/// may spare later rounds their calls.
 fn compare_outputs(case: &Case<'_>) -> Vec<Change> {
     let mut changes = Vec::<Change>::new();
     for round in case.list_rounds_with_equal_outcomes() {
@@ -101,7 +102,8 @@ pub(super) fn explain_inconclusive(case: &Case<'_>, round: Round<'_>) -> Option<
     }
 }
 
-/// A request can both pass and throw. A doubt about the error must not hide the opening.
+/// A denied request can now both pass (`Opened`) and throw. These are two changes, so that an
+/// uncertain error cannot hide that it passes.
 fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> Vec<DifferenceKind> {
     let former = case.outcome_of(round.former);
     let new = case.outcome_of(round.new);
@@ -141,6 +143,7 @@ fn assume_for_former(case: &Case<'_>, round: Round<'_>) -> Assumptions {
     evidence::derive(case, case.upgrade.former, round.former, aspect)
 }
 
+/// The assumptions under which a request that was denied now passes.
 fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) -> Assumptions {
     let mut assumptions = history.assume(case, round, Aspect::Passage);
     let should_pass =

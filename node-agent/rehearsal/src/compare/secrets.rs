@@ -10,7 +10,7 @@ use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::planner::INVENTED_TAG;
 use crate::run::Call;
 
-/// A shorter word of a request is part of some value by chance.
+/// A shorter word of a request would match a part of some configured value by chance.
 const MIN_PART_BYTES: usize = 4;
 
 /// Masks the words of a plugin about one request.
@@ -85,7 +85,8 @@ fn split_error(call: &Call) -> (String, &str) {
     }
 }
 
-/// A variant may send a configured value, a neighbour of it, or a part of it.
+/// The secrets that an edited request (a variant) has sent: configured values, values derived from
+/// them, and words that are a part of one.
 fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
     let Some(variant) = &request.variant else {
         return Finder::default();
@@ -93,7 +94,8 @@ fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
     let configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();
     let text = request.list_texts().join(" ").to_lowercase();
     let words = text.split(|sign: char| !sign.is_alphanumeric() && !"-_.".contains(sign));
-    // A header's name such as `host` is part of a value like `localhost` only by chance.
+    // Skip the names of the original headers: `host` is part of a value like `localhost` only by
+    // chance.
     let base_headers = &plan.requests[variant.base].head.headers;
     let parts = words
         .filter(|word| word.len() >= MIN_PART_BYTES && configured.contains(word))
@@ -118,6 +120,8 @@ pub fn add_documents(masker: &mut Masker, plan: &RehearsalPlan) {
         |entity: &Value| entity["config"].is_null() && entity["tags"][0] == INVENTED_TAG;
     for entity in entities.filter(|entity| !is_invented(entity)) {
         masker.add_entity(entity, &Secrets::NONE);
+        // A plugin's fields that kctl does not know may be secret too, so mask them like its
+        // `config`.
         if entity["config"].is_object() {
             let unknown = entity.as_object().map(unknown_fields::select);
             let entity = json!({ "name": entity["name"], "config": unknown });
@@ -126,6 +130,7 @@ pub fn add_documents(masker: &mut Masker, plan: &RehearsalPlan) {
     }
 }
 
+/// Adds the values in the user's own requests, wrapped as a configuration for the masker.
 fn add_probes(masker: &mut Masker, plan: &RehearsalPlan) {
     let probes = plan.requests.iter().filter(|request| request.is_probe());
     for probe in probes.filter(|probe| probe.variant.is_none()) {

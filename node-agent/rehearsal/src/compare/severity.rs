@@ -1,4 +1,7 @@
 //! The rule that says which differences stop an upgrade.
+//!
+//! A difference is certain if it has no assumptions: it depends on no part that the rehearsal
+//! invents or lacks, such as the answer of a service.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
@@ -70,18 +73,21 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
     is_intended || is_expected(case, new)
 }
 
-/// Whether the configuration itself admits the request, so that the former denial was the fault.
+/// Whether the configuration itself admits the request, so that the former denial was the fault. It
+/// has a valid credential in an unusual form, or a value from a list of allowed values.
 fn is_meant_to_pass(case: &Case<'_>) -> bool {
     let variant = case.request.variant.as_ref();
     let mut holders = case.request.credentials.iter().map(|login| login.holder);
-    // If the check itself is gone, the usual credential shows that too.
+    // A lost check needs no report here, because the request with the usual credential shows it
+    // too.
     if holders.any(|holder| matches!(holder, ClientKind::Elsewhere | ClientKind::Signing(_))) {
         return !has_passed_before(case, case.upgrade.plan.find_base(case.position));
     }
     let Some(value) = variant.and_then(Variant::find_allowed_value) else {
         return false;
     };
-    // If the former release honours the value elsewhere, it now counts in a wrong place.
+    // If the former release accepted the value in another input, the new one reads it from a wrong
+    // place.
     !case.upgrade.requests().any(|(position, request)| {
         let mut sent = request.variant.iter().flat_map(Variant::list_secrets);
         sent.any(|other| other == value) && has_passed_before(case, position)

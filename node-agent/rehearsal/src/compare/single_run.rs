@@ -14,12 +14,14 @@ use super::{causes, rounds};
 use crate::plan::RehearsalPlan;
 use crate::run::Run;
 
-/// The uncaught errors, crashes and hangs that only variants show, one for each cause. They are
-/// failures if they are certain, and otherwise warnings.
+/// The uncaught errors, crashes and hangs that only edited requests (variants) show, one for each
+/// cause. They are warnings if they may depend on an invented part of the rehearsal, and otherwise
+/// failures.
 pub fn find_errors(plan: &RehearsalPlan, run: &Run) -> Vec<Difference> {
     let noise = Noise::default();
     let mut findings = Findings::default();
     for plugin in BTreeSet::from_iter(plan.requests.iter().map(|request| &request.plugin)) {
+        // The run stands for both sides, so that the code for upgrades can judge it.
         let upgrade = Upgrade {
             plugin: plugin.as_str(),
             intended: IntendedEffects::default(),

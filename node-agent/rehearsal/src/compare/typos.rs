@@ -1,4 +1,5 @@
-//! Recognises an error about a name that no data of the real gateway can define.
+//! Recognises a Lua error about a misspelt global or library field. It would occur on the real
+//! gateway too, whatever data the rehearsal lacks.
 
 use super::errors::{find_source, split_position};
 use super::lines::tokens;

@@ -1,4 +1,5 @@
-//! The input of every step of the comparison.
+//! The inputs of the comparison: an [`Upgrade`] has the runs of both sides, a [`Case`] one request
+//! in them, and a [`Round`] one sending of that request.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +28,7 @@ pub(super) struct Upgrade<'a> {
     pub plugin: &'a str,
     pub intended: IntendedEffects,
     pub plan: &'a RehearsalPlan,
+    /// What varies even with the former release.
     pub noise: &'a Noise,
     /// The first of `all_former_runs`.
     pub former: &'a Run,
@@ -42,7 +44,7 @@ pub(super) struct Round<'a> {
 }
 
 impl Upgrade<'_> {
-    /// Continues "the former".
+    /// The noun for messages such as "the former release".
     pub fn name_side(&self) -> &'static str {
         if self.plan.changes_configs() {
             "configuration"
@@ -75,7 +77,8 @@ impl Round<'_> {
     }
 }
 
-/// One request, or its bypass, with what both releases did.
+/// One request, with what both releases did. If another plugin answered it, a second case has its
+/// bypass: the same request with that plugin turned off.
 pub(super) struct Case<'a> {
     pub upgrade: &'a Upgrade<'a>,
     /// The request's position in the plan.

@@ -1,5 +1,6 @@
-//! Splits outputs into details. A line of a log or a metric mixes stable words with times and
-//! counts, so each number is a detail of its own.
+//! Splits what a plugin sends, writes and logs into details: named values that are compared one by
+//! one. A line of a log or a metric mixes stable words with times and counts. So the line, with `N`
+//! for its numbers, is one detail, and each number is another.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,19 +14,20 @@ use super::{Details, MessageDetail, MessagePart, Receiver, Splitter};
 use crate::outputs::{Channel, Outputs, PluginOutput};
 use crate::run::{Message, UpstreamRequest};
 
-/// A batch may have thousands, which mostly differ from the first only in numbers.
+/// A batch may have thousands of lines, which mostly differ only in their numbers.
 const MAX_LINES: usize = 200;
-/// The name of each number repeats its line.
+/// Bounds the memory, because the name of each number's detail contains the whole line.
 const MAX_LINE_CHARS: usize = 1000;
 /// Kong fills these in with the time at which it read its document.
 const LOAD_TIMES: [&str; 2] = [".created_at", ".updated_at"];
 
 static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*"));
-/// Also an id, a fraction, a version or an address.
+/// A word with a digit: a number, an id, a version or an address.
 static NUMBER: LazyLock<Regex> =
     LazyLock::new(|| compile(r"[A-Za-z_-]*[0-9][A-Za-z0-9_-]*(?:\.[0-9][A-Za-z0-9_-]*)*"));
 
-/// A detail of several outputs has their distinct values, so that a retry changes only the count.
+/// If several outputs have a detail, it lists their distinct values. So a retry changes only the
+/// count.
 pub(crate) fn split_outputs(outputs: &Outputs) -> Cow<'_, Details> {
     let outputs = match outputs {
         Outputs::Recorded(outputs) => outputs,
@@ -130,9 +132,10 @@ impl Splitter<'_> {
         }
     }
 
+    /// Adds the line, and each of its numbers under a name such as `after took in request took N`.
     fn add_words(&mut self, line: &str) {
         let line = String::from_iter(line.chars().take(MAX_LINE_CHARS)).replace(", ", ",");
-        // Any edit may move the position in an error that a plugin passes on.
+        // Drop positions in Lua files, because any edit of the code moves them.
         let chunks = Vec::from_iter(line.split(' ').filter(|chunk| !chunk.contains(".lua:")));
         let masked_line = mask_line(&chunks);
         if masked_line.is_empty() {
@@ -144,7 +147,8 @@ impl Splitter<'_> {
             for word in chunks.iter().flat_map(|chunk| list_words(chunk)) {
                 let masked = mask_numbers(word);
                 if masked != word {
-                    // The name of a metric tells its line.
+                    // A word with dots is a metric's name, which identifies the number without its
+                    // line.
                     let place = if before.contains('.') {
                         format!("after {before}")
                     } else {

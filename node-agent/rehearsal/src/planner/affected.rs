@@ -1,7 +1,8 @@
 //! Chooses the routes for a change of configurations.
 //!
-//! It starts from the samples of each changed plugin. People also want to see which routes a change
-//! affects, so further routes fill the remaining room, even if they test nothing new.
+//! It starts from the samples of each changed plugin: distinct configurations, each with a route.
+//! People also want to see which routes a change affects, so spare routes fill the remaining room,
+//! although they test nothing new.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +33,7 @@ pub async fn choose(
     let mut candidates = Vec::new();
     for (plugin, gaps) in gaps.iter_mut() {
         let usable = samples::list_usable(lookup.catalog, plugin, gaps);
-        let configs = drop_without_parent(lookup, &usable, limit, gaps).await?;
+        let configs = drop_dangling(lookup, &usable, limit, gaps).await?;
         let choices = samples::choose(lookup, plugin, &configs, limit, gaps).await?;
         candidates.extend(choices.into_iter().enumerate());
         configs_by_plugin.push((plugin.clone(), configs));
@@ -82,7 +83,7 @@ pub async fn find_spares(
 
 /// Drops those of the first `limit` configurations whose route, service or consumer Kong lacks.
 /// Otherwise, the sample of an equal configuration would count them as rehearsed.
-async fn drop_without_parent<'a>(
+async fn drop_dangling<'a>(
     lookup: &Lookup<'_>,
     configs: &[&'a RehearsedConfig],
     limit: usize,
@@ -91,7 +92,7 @@ async fn drop_without_parent<'a>(
     let (checked, unchecked) = configs.split_at(limit.min(configs.len()));
     let lookups = checked
         .iter()
-        .map(|config| lacks_parent(lookup, config))
+        .map(|config| is_dangling(lookup, config))
         .collect();
     let answers = concurrently(lookups).await?;
     let mut kept = Vec::new();
@@ -106,7 +107,7 @@ async fn drop_without_parent<'a>(
     Ok(kept)
 }
 
-async fn lacks_parent(lookup: &Lookup<'_>, config: &RehearsedConfig) -> Result<bool, Failure> {
+async fn is_dangling(lookup: &Lookup<'_>, config: &RehearsedConfig) -> Result<bool, Failure> {
     let parents = [
         (EntityKind::Routes, &config.scope.route),
         (EntityKind::Services, &config.scope.service),
@@ -192,7 +193,8 @@ impl Selection {
 
 fn merge(kept: &mut ChosenSample, other: ChosenSample) {
     kept.configurations += other.configurations;
-    // The rehearsal takes a request as far as its plugin, so name the plugin behind the login.
+    // A request is only taken as far as its sample's plugin. So prefer the plugin that runs after
+    // the authentication.
     if bundled::demands_credentials(kept.plugin.as_str()) {
         kept.plugin = other.plugin;
     }

@@ -8,14 +8,15 @@ use super::catalog::{ConfigCatalog, RehearsedConfig};
 use super::samples::ChosenSample;
 use super::{bundled, login};
 
+/// `samples` are the rehearsed routes. Each gap becomes a "not rehearsed" line of the report.
 pub fn list(catalog: &ConfigCatalog, plugin: &str, samples: &[ChosenSample]) -> Vec<RehearsalGap> {
-    let mut is_rehearsed = false;
+    let mut changes_on_sampled_route = false;
     let mut hidden_fields = BTreeSet::new();
     for sample in samples {
         let [former, new] = catalog
             .find_effective(plugin, &sample.scope())
             .map(|config| config.map(RehearsedConfig::parse_fields));
-        is_rehearsed |= former != new;
+        changes_on_sampled_route |= former != new;
         if let Some(new) = new {
             let former = former.unwrap_or_default();
             hidden_fields.extend(login::list_hidden_changes(plugin, &former, &new));
@@ -29,7 +30,7 @@ pub fn list(catalog: &ConfigCatalog, plugin: &str, samples: &[ChosenSample]) -> 
             reason: "kctl relaxes such demands for its invented credential".into(),
         });
     }
-    if is_rehearsed {
+    if changes_on_sampled_route {
         gaps.extend(find_inherent(plugin));
     }
     gaps

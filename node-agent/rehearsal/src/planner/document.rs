@@ -33,7 +33,8 @@ const CONSUMER_FIELDS: [&str; 5] = [
     "consumer_name",
     "consumer_username",
 ];
-/// Each costs a lookup, and the absent ones have to fit into a header for the observer.
+/// Limits the consumers that configurations name. Each costs a lookup, and the absent ones go to
+/// Kong in one header.
 const MAX_NAMED_CONSUMERS: usize = 50;
 const MAX_NAME_BYTES: usize = 100;
 
@@ -45,6 +46,7 @@ pub struct Contents {
     pub consumer_ids: BTreeSet<String>,
     /// The ids and usernames that configurations name, and that Kong lacks.
     pub absent_consumers: BTreeSet<String>,
+    /// Invented consumers and credentials, which take requests past Kong's authentication.
     pub inventions: Inventions,
     credentials: Vec<Credential>,
 }
@@ -74,10 +76,8 @@ impl Contents {
         self.write_inventions(&mut tables);
         for route in self.routes.values() {
             if let Some(id) = row::parent(&route.row, "service") {
-                tables.add(
-                    EntityKind::Services,
-                    lookup.get(EntityKind::Services, id).await?,
-                );
+                let service = lookup.get(EntityKind::Services, id).await?;
+                tables.add(EntityKind::Services, service);
             }
             tables.add(EntityKind::Routes, [route.row.clone()]);
         }
@@ -100,7 +100,7 @@ impl Contents {
             // Tells Kong to hash the passwords, which must not happen twice.
             "_transform": lookup.source.has_plain_passwords(),
         });
-        for (table, rows) in tables.0 {
+        for (table, rows) in tables.rows {
             document[table] = rows.into_values().collect();
         }
         document
@@ -298,7 +298,9 @@ pub fn rewrite_configs(plan: &mut plan::RehearsalPlan, configs: &BTreeMap<String
 
 /// The document's entities, by table and id.
 #[derive(Clone, Default)]
-struct Tables(BTreeMap<&'static str, BTreeMap<String, Value>>);
+struct Tables {
+    rows: BTreeMap<&'static str, BTreeMap<String, Value>>,
+}
 
 impl Tables {
     fn add(&mut self, kind: EntityKind, rows: impl IntoIterator<Item = Value>) {
@@ -308,12 +310,12 @@ impl Tables {
     }
 
     fn insert(&mut self, table: &'static str, row: Value) {
-        let rows = self.0.entry(table).or_default();
+        let rows = self.rows.entry(table).or_default();
         rows.insert(row::id(&row).to_owned(), to_declarative(row));
     }
 
     fn contains(&self, kind: EntityKind, id: &str) -> bool {
-        self.0
+        self.rows
             .get(kind.table())
             .is_some_and(|rows| rows.contains_key(id))
     }

@@ -18,7 +18,7 @@ use super::probes::MAX_ROUTES_OF_PROBE;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GapReason {
-    /// With the most samples of a plugin.
+    /// The plugin has more distinct configurations than this limit.
     OverLimit(usize),
     ManyRoutes,
     LeftOut,
@@ -76,7 +76,9 @@ enum Subject {
 
 /// For each reason: the first subject, which the report names, and the number of all.
 #[derive(Default)]
-pub struct Gaps(BTreeMap<GapReason, (Subject, usize)>);
+pub struct Gaps {
+    by_reason: BTreeMap<GapReason, (Subject, usize)>,
+}
 
 impl Gaps {
     pub fn add(&mut self, reason: GapReason, place: String) {
@@ -90,7 +92,7 @@ impl Gaps {
     }
 
     fn add_subject(&mut self, reason: GapReason, subject: Subject) {
-        let (_, count) = self.0.entry(reason).or_insert((subject, 0));
+        let (_, count) = self.by_reason.entry(reason).or_insert((subject, 0));
         *count += 1;
     }
 
@@ -100,7 +102,7 @@ impl Gaps {
         plugin: &PluginName,
     ) -> Result<Vec<RehearsalGap>, Failure> {
         let mut gaps = Vec::new();
-        for (reason, (first, count)) in self.0 {
+        for (reason, (first, count)) in self.by_reason {
             let mut place = match first {
                 Subject::Text(text) => row::printable(&text),
                 Subject::Config(scope) => describe_scope(lookup, &scope).await?,

@@ -93,7 +93,7 @@ pub struct Logins<'a> {
     finder: AuthFinder<'a>,
     /// By their ACL groups. One consumer is not enough: a route may deny what another allows.
     accounts: BTreeMap<Option<String>, ConsumerAccount>,
-    /// For each plugin, the mechanisms whose less usual logins some sample has got.
+    /// For each tested plugin, the mechanisms that [`Self::vary_logins`] has covered on some route.
     varied: BTreeSet<(PluginName, Mechanism)>,
     pub inventions: Inventions,
 }
@@ -109,7 +109,8 @@ impl<'a> Logins<'a> {
         }
     }
 
-    /// Returns the requests of a sample: first without credentials, and then with them.
+    /// Returns the requests for a sample, which is one configuration on one route: first `drafts`
+    /// without credentials, and then with them.
     pub async fn plan_attempts(&mut self, sample: &ChosenSample, drafts: &[Draft]) -> Vec<Attempt> {
         let mut attempts = Vec::from_iter(drafts.iter().map(Attempt::without_credentials));
         let former = self.finder.find(&sample.route, GatewaySide::Former).await;
@@ -131,13 +132,16 @@ impl<'a> Logins<'a> {
         }
 
         let has_bundled_plugin = former.iter().chain(&new).any(|auth| auth.is_bundled);
-        let denies_strangers = |auth_plugins: &[AuthPlugin]| {
-            auth_plugins.iter().any(AuthPlugin::surely_denies_strangers)
+        let demands_credentials = |auth_plugins: &[AuthPlugin]| {
+            auth_plugins
+                .iter()
+                .any(AuthPlugin::surely_demands_credentials)
         };
         if sample.consumer_id.is_some() && has_bundled_plugin {
             // Only the credential selects the consumer's configuration.
             attempts.clear();
-        } else if sides.into_iter().all(denies_strangers) {
+        } else if sides.into_iter().all(demands_credentials) {
+            // All requests without credentials get the same denial, so one is enough.
             attempts.truncate(1);
         }
         attempts.extend(logins);
@@ -163,6 +167,7 @@ impl<'a> Logins<'a> {
 
         let heads = Vec::from_iter(former_logins.iter().map(|login| login.draft.to_head()));
         new_logins.retain(|login| !heads.contains(&login.draft.to_head()));
+        // A request that only the new auth plugins accept stands for a client that has migrated.
         let new_holder = match holder {
             ClientKind::Usual if !former.is_empty() => ClientKind::Migrated,
             _ => holder,

@@ -89,8 +89,9 @@ fn write_expression(route: &mut MatchableRoute, requests: &[Draft], priority: u6
     route.row["priority"] = json!(priority);
 }
 
-/// Returns the original expression. If that might turn a request away, or if the route has
-/// matchers, returns only the tests of the path, and marks a route that loses its captures.
+/// Returns the terms to keep in the route's expression: the whole original if all `requests` surely
+/// match it. Otherwise only the tests of the path that they pass; the route then notes if it loses
+/// its captures.
 fn keep_passed_terms(route: &mut MatchableRoute, requests: &[Draft]) -> Vec<String> {
     let condition = route.condition();
     if let Some(original) = route.expression()

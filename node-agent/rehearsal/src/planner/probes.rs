@@ -1,5 +1,5 @@
-//! Plans the probes. The rehearsal's Kongs get every route that may match one, so that Kong's own
-//! router decides among them.
+//! Plans the probes, the requests that the user gives with `--probe`. The rehearsal's Kongs get
+//! every route that may match one, so that Kong's own router decides among them.
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;

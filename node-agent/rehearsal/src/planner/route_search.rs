@@ -103,8 +103,8 @@ pub async fn find_obstacle(
     Ok(None)
 }
 
-/// The id and the username of the consumer of `config`, as far as a field `anonymous` has them.
-/// Requests become that consumer's by lacking a credential, so only on the routes with such a field.
+/// The id and the username of the consumer of `config`, if some auth plugin has them in its field
+/// `anonymous`. Requests then reach `config` only on the routes of such a plugin.
 async fn list_anonymous_keys(
     lookup: &Lookup<'_>,
     config: &RehearsedConfig,

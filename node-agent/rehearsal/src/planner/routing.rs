@@ -1,7 +1,8 @@
-//! Invents requests that reach the routes of the samples.
+//! Invents requests that reach the sampled routes, on which the rehearsal tests a plugin.
 //!
-//! If a request may go to another route, its own route is [pinned](super::pin). But the probes must
-//! find their routes unchanged. So if a probe may match the route too, a copy of it is pinned.
+//! If a request may go to another route, its own route is [pinned](super::pin): it demands a header
+//! that only its requests have. But the user's probes must find their routes unchanged. So if a
+//! probe may match the route too, a copy of it is pinned.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -37,12 +37,14 @@ static CONFIGURED_CONDITION: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// The lines that have tokens.
-pub(super) struct Outline(Vec<Line>);
+pub(super) struct Outline {
+    lines: Vec<Line>,
+}
 
 struct Line {
     text: String,
     number: u32,
-    /// Its number, if it can run.
+    /// The number under which LuaJIT reports this line; `None` if it has no code.
     code: Option<u32>,
     begins_with_closer: bool,
     start: Scope,
@@ -58,6 +60,7 @@ struct Scope {
 }
 
 impl Scope {
+    /// Moves past `token`. `outer` is the stack of the enclosing blocks.
     fn advance(&mut self, token: &CodeToken<'_>, outer: &mut Vec<Self>) {
         if BLOCK_CLOSERS.contains(&token.text) {
             *self = outer.pop().unwrap_or_default();
@@ -82,6 +85,7 @@ impl Outline {
         let mut scope = Scope::default();
         let mut outer = Vec::new();
         let mut follows_operator = false;
+        // Each chunk is one line. A string that spans lines keeps them together.
         for tokens in tokens::split(&source).chunk_by(|one, next| one.last_line == next.line) {
             let first = &tokens[0];
             let last = &tokens[tokens.len() - 1];
@@ -107,11 +111,11 @@ impl Outline {
                 end: scope,
             });
         }
-        Self(lines)
+        Self { lines }
     }
 
     pub fn list_texts(&self) -> Vec<&str> {
-        self.0.iter().map(|line| line.text.as_str()).collect()
+        self.lines.iter().map(|line| line.text.as_str()).collect()
     }
 
     /// The numbers of the lines of code that stand for the lines at these positions.
@@ -124,7 +128,7 @@ impl Outline {
     /// Whether the code at `number` is in another phase, or behind a condition that only another
     /// configuration can meet. `ran` has the lines that ran.
     pub fn is_beyond_requests(&self, number: u32, ran: &BTreeSet<u32>) -> bool {
-        let find_line = |number: u32| self.0.iter().rfind(|line| line.number <= number);
+        let find_line = |number: u32| self.lines.iter().rfind(|line| line.number <= number);
         let mut line = find_line(number);
         // A block begins in an earlier line, or is the whole file.
         while let Some(inner) = line.filter(|line| line.start.block > 0) {
@@ -137,13 +141,14 @@ impl Outline {
             {
                 return true;
             }
+            // Go on with the enclosing block.
             line = (head.number < inner.number).then_some(head);
         }
         false
     }
 
     fn find_code_for_line(&self, index: usize) -> Option<u32> {
-        let line = &self.0[index];
+        let line = &self.lines[index];
         let code = line
             .code
             .or_else(|| self.find_in_statement(line.start.statement));
@@ -157,7 +162,7 @@ impl Outline {
 
     fn find_in_statement(&self, statement: u32) -> Option<u32> {
         let mut lines = self
-            .0
+            .lines
             .iter()
             .filter(|line| line.start.statement == statement);
         lines.find_map(|line| line.code)
@@ -165,7 +170,7 @@ impl Outline {
 
     /// Finds the block's next line of code from `index`, or else its last. Inner blocks may never run.
     fn find_in_block(&self, block: u32, index: usize) -> Option<u32> {
-        let (before, after) = self.0.split_at(index.min(self.0.len()));
+        let (before, after) = self.lines.split_at(index.min(self.lines.len()));
         after
             .iter()
             .chain(before.iter().rev())

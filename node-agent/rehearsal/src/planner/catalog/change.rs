@@ -60,7 +60,8 @@ impl ConfigCatalog {
         tested.map(|config| config.plugin.clone()).collect()
     }
 
-    /// Also marks the rows that are written. [`Self::write`] corrects that if they stay in place.
+    /// Marks the rows that the change deletes. A written row may move to another scope, so it
+    /// counts as deleted too, until [`Self::write`] finds it in place.
     fn mark_deleted(&mut self, change: &GatewayChange) {
         let mut ids = BTreeSet::from_iter(change.deleted.iter().map(String::as_str));
         ids.extend(change.written.iter().map(row::id));
@@ -92,16 +93,19 @@ impl ConfigCatalog {
         written
     }
 
-    /// `config` comes with the role that it would have without being written.
+    /// Adds a written configuration, and gives the one that it replaces its role. `config` arrives
+    /// as `Unchanged` or `Upgraded`.
     fn write(&mut self, mut config: RehearsedConfig) {
         let former = self.find_former(&config);
-        // The id of another deleted row may have moved, and must be unique in a document.
+        // A deleted row with another id is not kept: that id may have moved to another scope, and
+        // must stay unique.
         let kept =
             former.filter(|former| former.id == config.id || former.role != ConfigRole::Deleted);
         if kept.is_some_and(|former| former.settings == config.settings) {
             self.set_former_role(&config, config.role);
             return;
         }
+        // A rehearsal cannot read that vault, so both sides keep the former configuration.
         if self.needs_remote_vault(&config) {
             if kept.is_some() {
                 self.set_former_role(&config, ConfigRole::Unchanged);

@@ -154,6 +154,7 @@ impl ConsumerAccount {
         vec![client, token]
     }
 
+    /// Adds the fields that every row of this consumer has.
     fn complete(&self, table: &'static str, mut row: Value) -> InventedRow {
         row["id"] = json!(named_id(table, &self.name));
         row["created_at"] = json!(CREATED_AT);

@@ -76,7 +76,7 @@ impl AuthPlugin {
         self.fields["anonymous"].as_str()
     }
 
-    pub fn surely_denies_strangers(&self) -> bool {
+    pub fn surely_demands_credentials(&self) -> bool {
         self.is_bundled && self.anonymous().is_none()
     }
 }
@@ -155,7 +155,9 @@ impl<'a> AuthFinder<'a> {
             .collect()
     }
 
-    /// The algorithms of the first stored credentials. One without any has an empty text.
+    /// The algorithms of the first stored credentials; `""` for a credential without one. So the
+    /// set is empty only if none was read. Only `jwt` has algorithms, so one row is enough for
+    /// other kinds.
     async fn scan_algorithms(&mut self, kind: EntityKind) -> &BTreeSet<String> {
         if !self.scanned_tables.contains_key(&kind) {
             let mut algorithms = BTreeSet::new();

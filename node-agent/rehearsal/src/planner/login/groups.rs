@@ -41,7 +41,7 @@ pub fn choose(
     let mut chosen = Vec::new();
     for (holder, admission) in ADMISSIONS {
         if let Some(&group) = groups.iter().find(|group| admit(group) == admission) {
-            // If no group keeps its access, the denial is the usual case.
+            // The first client counts as the usual one, even if the change denies or admits it.
             let holder = if chosen.is_empty() {
                 ClientKind::Usual
             } else {

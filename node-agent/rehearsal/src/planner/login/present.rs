@@ -130,7 +130,8 @@ pub fn present_token(
     present_last(auth, &carriers, others, account, drafts)
 }
 
-/// Takes the first of `drafts` that has room for the credential.
+/// Adds the credentials of `others`, and then that of `auth`, to the first of `drafts` that has
+/// room.
 fn present_last(
     auth: &AuthPlugin,
     carriers: &[Carrier],
@@ -164,7 +165,8 @@ fn present(auth: &AuthPlugin, carriers: Vec<Carrier>, attempt: &mut Attempt) -> 
     true
 }
 
-/// The ways that the change closes come first, because some clients may use them.
+/// Lists the ways to send the credential. Those that the new configuration no longer accepts come
+/// first, because they show which clients the change locks out.
 fn rank_carriers(auth: &AuthPlugin, account: &ConsumerAccount) -> Vec<Carrier> {
     let remaining = list_carriers(auth, &auth.new_fields, account);
     let mut carriers = list_carriers(auth, &auth.fields, account);

@@ -87,10 +87,13 @@ impl ConfigService for ConfigApi {
             .await?;
 
         let group = &compared.group;
-        let secret_fields = self.revisions.copy_configs(group).secrets;
+        let with_secret_fields = self.member.with_state(|state| {
+            let secrets = &state.groups.get(group)?.configs.secrets;
+            Some(secrets.keys().cloned().collect())
+        });
         Ok(Response::new(v1::ConfigForecast {
             comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
-            with_secret_fields: secret_fields.into_keys().collect(),
+            with_secret_fields: with_secret_fields.unwrap_or_default(),
             awaited: compared.answer.forecast.awaited.clone(),
             inherited: list_inherited(&compared.answer, configs.configs.len()),
             read_only: self.member.view(|sources| is_read_only(sources, group)),

@@ -71,8 +71,11 @@ impl RevisionStore {
     }
 
     fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
-        let edits = self.copy_newest(group).and_then(|newest| newest.edits);
-        edits.map(|edits| edits.variable_fields).unwrap_or_default()
+        let fields = self.member.with_state(|state| {
+            let newest = state.groups.get(group)?.configs.newest()?;
+            Some(newest.edits.as_ref()?.variable_fields.clone())
+        });
+        fields.unwrap_or_default()
     }
 
     /// The edits of revision `number`, with secrets masked. Empty if they are no longer known.

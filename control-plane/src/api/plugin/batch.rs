@@ -13,6 +13,7 @@ use kctl_protocol::proto::v1;
 use kctl_state::state::batch::batch_id_reused;
 
 use super::PluginApi;
+use super::follow_up::write_note;
 
 /// Adds to the response of each part its own warnings.
 pub(super) fn add_warnings(responses: &mut [v1::OperationAccepted], warnings: Vec<Vec<String>>) {
@@ -104,7 +105,10 @@ impl PluginApi {
         let start = build_start(&batch, &mut decisions);
         let mut notes = Vec::new();
         for decision in &decisions {
-            notes.push(self.write_note(decision).await);
+            notes.push(match decision.new_operation() {
+                Some(operation) => write_note(&self.member, &self.artifacts, operation).await,
+                None => String::new(),
+            });
         }
         if let Some(start) = start {
             // A true retry has no new operations, because all parts of a batch start together.

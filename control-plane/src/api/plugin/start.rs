@@ -58,28 +58,34 @@ impl PluginApi {
 
     pub(super) async fn execute_decision(
         &self,
-        mut decision: Decision,
+        decision: Decision,
         only_plans: bool,
     ) -> Result<v1::OperationAccepted, Fault> {
-        let note = self.write_note(&decision).await;
-        if let Decision::Start(operation) = &decision {
-            let start = Command::StartOperation {
-                operation: operation.clone(),
-            };
-            if only_plans {
-                self.try_if_uploaded(std::slice::from_ref(&decision), start)
-                    .await?;
-            } else {
-                // If the state machine recognizes a retry, the event has the id from the first try.
-                let events = self.member.propose(start).await?;
-                let started = events.into_iter().find_map(|event| match event {
-                    Event::OperationStarted { operation } => Some(Decision::Known(operation)),
-                    _ => None,
-                });
-                decision = started.unwrap_or(decision);
-            }
+        let Decision::Start(operation) = &decision else {
+            let no_note = String::new();
+            return self.respond(&decision, no_note, only_plans);
+        };
+        let start = Command::StartOperation {
+            operation: operation.clone(),
+        };
+        if only_plans {
+            // The dry run checks the caller's group, so it precedes the note, which reads the disk.
+            self.try_if_uploaded(std::slice::from_ref(&decision), start)
+                .await?;
+            let note = write_note(&self.member, &self.artifacts, operation).await;
+            return self.respond(&decision, note, only_plans);
         }
-        self.respond(&decision, note, only_plans)
+
+        let note = write_note(&self.member, &self.artifacts, operation).await;
+        let events = self.member.propose(start).await?;
+        // If the state machine recognizes a retry, the event has the id from the first try.
+        let started_id = events.iter().find_map(|event| match event {
+            Event::OperationStarted { operation } => Some(operation),
+            _ => None,
+        });
+        let id = started_id.unwrap_or(&operation.id);
+        self.member
+            .view(|sources| started_response(sources, id, note))
     }
 
     /// A dry run uploads no release, and the state machine would reject an unknown one.
@@ -96,14 +102,6 @@ impl PluginApi {
             self.member.dry_run(vec![start], |_| ()).await?;
         }
         Ok(())
-    }
-
-    /// What the user has to do after a new operation; may be empty.
-    pub(super) async fn write_note(&self, decision: &Decision) -> String {
-        match decision.new_operation() {
-            Some(operation) => write_note(&self.member, &self.artifacts, operation).await,
-            None => String::new(),
-        }
     }
 
     pub(super) fn respond(

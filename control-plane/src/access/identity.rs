@@ -208,14 +208,14 @@ impl MemberIdentity {
             CertificateNames::from_config(&self.config)?.certify(self.config.id, authority)?;
         self.use_and_save(Material {
             trusted,
-            always: self.needs_tls(),
+            always: self.requires_credentials(),
             ..issued
         })
     }
 
-    /// Whether to dial `http://` addresses with TLS too. Before credentials are required, some
-    /// members may not speak it yet.
-    fn needs_tls(&self) -> bool {
+    /// Whether callers need credentials. Only then do all members speak TLS for certain, so only
+    /// then may this one dial `http://` addresses with TLS.
+    fn requires_credentials(&self) -> bool {
         self.config.is_encrypted() || self.consensus.with_state(|state| state.access.required)
     }
 
@@ -349,7 +349,7 @@ impl MemberIdentity {
         }
 
         // The certificate is still good, but the settings that are stored with it may have changed.
-        let always = self.needs_tls();
+        let always = self.requires_credentials();
         if material.trusted != trusted || material.always != always {
             self.use_and_save(Material {
                 trusted,

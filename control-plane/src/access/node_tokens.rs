@@ -1,5 +1,5 @@
-//! Join tokens that were made before the cluster, so that a Helm chart can give one to the members
-//! and to Kong's pods at once.
+//! Registers the join tokens of `[node_tokens]`. They are made before the cluster exists, so that a
+//! Helm chart can give the same token to the members and to Kong's pods.
 
 use kctl_net::tls::{Token, read};
 use kctl_protocol::certificate::{DAY_MS, UNLIMITED_USES};
@@ -13,9 +13,10 @@ use super::identity::MemberIdentity;
 const LIFETIME_MS: u64 = 10 * 365 * DAY_MS;
 
 impl MemberIdentity {
-    /// On the leader, creates the tokens of `[node_tokens]` that the cluster does not know. A
-    /// revoked one stays revoked.
+    /// On the leader, registers the tokens that the state has no record of. A revoked token has
+    /// one, and is not registered again.
     pub(super) async fn adopt_node_tokens(&self) -> Result<(), Fault> {
+        // A new cluster first commits its certificate authority and first token (`is_secured`).
         if !self.consensus.is_leader()
             || !self.consensus.with_state(|state| state.access.is_secured())
         {

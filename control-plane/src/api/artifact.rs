@@ -41,6 +41,7 @@ fn bad_upload(message: &str) -> Status {
 pub struct ArtifactApi {
     pub member: Arc<LocalMember>,
     pub artifacts: Artifacts,
+    /// The requests to compare or rehearse that agents are working on.
     pub questions: Arc<Mutex<OpenQuestions>>,
 }
 
@@ -51,6 +52,7 @@ impl ArtifactApi {
         digest: &Digest,
         caller: &Caller,
     ) -> Result<CachedArtifact, Fault> {
+        // A node that is asked to rehearse a change needs releases that its spec lacks.
         let is_for_rehearsal = caller
             .node()
             .is_some_and(|node| self.questions.lock().is_rehearsing(node, digest));
@@ -67,6 +69,7 @@ impl ArtifactApi {
         mut release: Release,
         artifact: Blob,
     ) -> Result<v1::UploadResponse, Fault> {
+        // Drop the fields that older members cannot store, or reject a release that needs them.
         let level = self.member.with_state(|state| state.level());
         fit_to_level(&mut release, level)?;
 
@@ -160,15 +163,14 @@ async fn receive_upload(
     artifacts: &Artifacts,
     mut stream: Streaming<v1::UploadMessage>,
 ) -> Result<(Blob, v1::UploadHeader), Status> {
-    let limit = MAX_ARTIFACT;
     let Some(Part::Header(header)) = stream.message().await?.and_then(|m| m.part) else {
         return Err(bad_upload("the upload does not start with a header"));
     };
-    if header.size > limit {
+    if header.size > MAX_ARTIFACT {
         let fault = Fault::new(
             Code::ARCHIVE_TOO_LARGE,
             format!(
-                "the artifact has {} bytes, the limit is {limit}",
+                "the artifact has {} bytes, the limit is {MAX_ARTIFACT}",
                 header.size
             ),
         );

@@ -1,8 +1,9 @@
 //! The gRPC service for changes: the history of a group, an `apply` of several steps, and the undo
 //! of a whole change.
 //!
-//! A request only tries its [`steps`] and commits their plan. The leader's [`driver`] starts them,
-//! so a change outlives both its client and the leader.
+//! A request only dry-runs its [`steps`] and commits their plan. The leader's [`driver`] starts
+//! them, so a change outlives both its client and the leader. A repeated command joins the running
+//! change with the same intent, a hash of the state that it asks for.
 
 pub mod driver;
 pub mod steps;
@@ -44,7 +45,7 @@ pub struct ChangeApi {
     pub revisions: RevisionStore,
     pub artifacts: Artifacts,
     pub steps: Arc<StepRunner>,
-    /// Written by the [`driver`].
+    /// Why the next step of a change could not start. Written by the [`driver`].
     pub obstacles: Arc<Mutex<StepObstacles>>,
 }
 
@@ -55,7 +56,7 @@ impl ChangeService for ChangeApi {
     ) -> Result<Response<v1::ListChangesResponse>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         let group = parse_allowed_group(&request.group)?;
-        // An intent covers secret values, so a match would confirm a guess.
+        // The hash covers secret values, so a match would confirm a guess.
         if !request.intent.is_empty() {
             ensure_role(Role::Operator, "joining a change")?;
         }
@@ -140,10 +141,10 @@ fn list_changes(
         .groups
         .get(name)
         .ok_or_else(|| unknown_group(name))?;
-    let joined =
+    let with_intent =
         changes::find_running(sources.state, group, &request.intent).map(|change| change.number);
     let mut views = sources.changes(name, |change| {
-        request.intent.is_empty() || joined == Some(change.number)
+        request.intent.is_empty() || with_intent == Some(change.number)
     });
     views.retain(|view| request.plugin.is_empty() || view.touches(&request.plugin));
     if request.limit > 0 {
@@ -153,6 +154,8 @@ fn list_changes(
 }
 
 impl ChangeApi {
+    /// Checks the plan, and commits it unless `dry_run`. A repeated request gets its earlier
+    /// change.
     async fn begin_change(
         &self,
         plan: ChangePlan,
@@ -167,6 +170,8 @@ impl ChangeApi {
             self.mask_steps(&group, &mut details.steps);
             return Ok(details);
         }
+        // An undo has no steps if it was planned while the same undo ran. That one was not found
+        // above, so it has ended since, and `undo` plans again.
         if plan.change.steps.is_empty() {
             return Err(Fault::new(Code::SUPERSEDED, "the same undo has just ended"));
         }
@@ -174,6 +179,8 @@ impl ChangeApi {
         let mut steps = self.steps.try_steps(&plan).await?;
         self.mask_steps(&group, &mut steps);
         ensure_undo_has_work(&plan, &steps)?;
+        // The undo removes a plugin, and the user has not agreed to delete the configurations that
+        // other tools have made for it.
         if plan.spares_foreign_configs && !dry_run {
             let newest = self.revisions.copy_newest(&group);
             let set = self
@@ -221,6 +228,7 @@ impl ChangeApi {
         }
     }
 
+    /// Masks the values that may be secret although no schema or user has marked them.
     fn mask_steps(&self, group: &GroupName, steps: &mut [v1::ChangeStepDetails]) {
         for step in steps {
             self.revisions.mask_unmarked(group, &mut step.configs);

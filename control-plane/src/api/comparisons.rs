@@ -31,7 +31,7 @@ use super::LocalMember;
 pub use questions::OpenQuestions;
 use questions::{EncodedQuestion, OpenQuestion};
 
-/// The leader waits so much longer than the agent's own time limit for a comparison.
+/// Time for the download and the upload, on top of the agent's own limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Most nodes that are asked, one after the other, until one answers.
@@ -70,13 +70,14 @@ impl Comparisons {
             let Some(node) = unasked_nodes.next() else {
                 break;
             };
-            let has_substitute = unasked_nodes.len() > 0;
-            match self.ask_node(node.clone(), &encoded, has_substitute).await {
+            // Only the last candidate is worth the whole time limit.
+            let skip_if_silent = unasked_nodes.len() > 0;
+            match self.ask_node(node.clone(), &encoded, skip_if_silent).await {
                 Ok(mut answer) => {
-                    let each_node_has_own_file = question.in_files;
-                    let is_valid =
+                    let is_valid_change =
                         !question.request.is_empty() && answer.comparison.problems.is_empty();
-                    if each_node_has_own_file && is_valid {
+                    // Without a database, each node has its own declarative file to compare.
+                    if question.in_files && is_valid_change {
                         let other_nodes = unasked_nodes.collect();
                         self.add_other_files(other_nodes, question, &mut answer)
                             .await?;
@@ -91,9 +92,8 @@ impl Comparisons {
         Err(last_error)
     }
 
-    /// Asks the other nodes of a group without a database, where each has its own declarative file.
-    /// Adds their changes to `answer`, and a problem wherever one collides with an entry that the user
-    /// wrote.
+    /// Has the other nodes compare their declarative files. Adds their changes to `answer`, and a
+    /// problem wherever a change collides with an entry that kctl does not manage.
     ///
     /// A node that does not answer is skipped: its agent repeats the check before it writes.
     async fn add_other_files(
@@ -112,18 +112,16 @@ impl Comparisons {
             ..question.clone()
         };
         let question = &EncodedQuestion::new(&question)?;
-        let is_dispensable = true;
+        let skip_if_silent = true;
         let mut answers = tokio_stream::iter(nodes)
             .map(|node| async move {
-                (
-                    self.ask_node(node.clone(), question, is_dispensable).await,
-                    node,
-                )
+                let result = self.ask_node(node.clone(), question, skip_if_silent).await;
+                (node, result)
             })
             .buffered(CONCURRENT_FILE_CHECKS);
 
-        while let Some((other, node)) = answers.next().await {
-            let problems = match other {
+        while let Some((node, result)) = answers.next().await {
+            let problems = match result {
                 Ok(other) if other.comparison.problems.is_empty() => {
                     answer.add_other_node(other);
                     continue;
@@ -143,14 +141,14 @@ impl Comparisons {
         Ok(())
     }
 
-    /// The wait for a dispensable node ends once its agent is silent. A machine that has died keeps
-    /// its connection open, and would delay an undo by the whole time limit. Every wait ends
-    /// once the agent has restarted, and so forgotten the question.
+    /// Asks one agent. Gives up at the time limit, or once the agent has restarted and so forgotten
+    /// the question. With `skip_if_silent`, also gives up once the agent is silent: a dead machine
+    /// keeps its connection open, and would delay an undo by the whole time limit.
     async fn ask_node(
         &self,
         node: NodeId,
         question: &EncodedQuestion,
-        is_dispensable: bool,
+        skip_if_silent: bool,
     ) -> Result<ConfigAnswer, Fault> {
         let (answer, receiver) = oneshot::channel();
         let id = self.questions.lock().register(OpenQuestion {
@@ -158,7 +156,7 @@ impl Comparisons {
             question: question.clone(),
             answer,
         });
-        let boot = self.find_boot(&node);
+        let starts = self.count_agent_starts(&node);
         self.member
             .ask_agent(&node, AgentRequest::Configs { question: id })?;
 
@@ -169,7 +167,7 @@ impl Comparisons {
         };
         let give_up = Poller::every(LIVENESS_INTERVAL)
             .for_at_most(question.time_limit + TRANSFER_TIME)
-            .until(|| (is_dispensable && is_silent()) || self.find_boot(&node) != boot);
+            .until(|| (skip_if_silent && is_silent()) || self.count_agent_starts(&node) != starts);
         let answer = tokio::select! {
             biased;
             answer = receiver => answer.ok(),
@@ -210,7 +208,7 @@ impl Comparisons {
         }
     }
 
-    fn find_boot(&self, node: &NodeId) -> Option<u64> {
+    fn count_agent_starts(&self, node: &NodeId) -> Option<u64> {
         self.member
             .with_state(|state| state.nodes.get(node).map(|record| record.boot))
     }

@@ -71,8 +71,8 @@ impl ConfigService for ConfigApi {
         Ok(Response::new(view))
     }
 
-    /// Compares with Kong as it will be after installs and after decK has run. The request brings
-    /// the schemas and objects that these will add.
+    /// Compares with Kong as it will be after pending installs and after decK has run. The request
+    /// brings the schemas, routes, services and consumers that these will add.
     async fn forecast(
         &self,
         request: Request<v1::ForecastRequest>,
@@ -156,6 +156,7 @@ impl ConfigService for ConfigApi {
         let request = self.member.accept_as_leader(request).await?;
         let update = self.build_undo(&request).await?;
         let group = update.group.clone();
+        // If the undone revision came from an `apply`, warn that the next one would repeat it.
         let advice = self.member.with_state(|state| {
             let undone = state
                 .groups
@@ -172,8 +173,8 @@ impl ConfigService for ConfigApi {
         Ok(Response::new(accepted))
     }
 
-    /// Accepts the denials that are a problem in a group. It is no error if there are none, so that
-    /// a retry succeeds.
+    /// Declares as intended that revisions have turned successful requests into 4xx (denials). It
+    /// is no error if the group has none, so that a retry succeeds.
     async fn accept(
         &self,
         request: Request<v1::AcceptConfigsRequest>,

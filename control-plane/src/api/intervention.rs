@@ -146,16 +146,8 @@ pub(super) async fn abort_for_undo(
     reason: &str,
 ) -> Result<(), Fault> {
     let dry_run = false;
-    match propose_intervention(
-        member,
-        operation,
-        key,
-        reason,
-        &InterventionRequest::Undo,
-        dry_run,
-    )
-    .await
-    {
+    let undo = InterventionRequest::Undo;
+    match propose_intervention(member, operation, key, reason, &undo, dry_run).await {
         Err(fault) if fault.code != Code::OPERATION_ROLLING_BACK => Err(fault),
         _ => Ok(()),
     }

@@ -65,6 +65,7 @@ impl PluginService for PluginApi {
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         let (decision, mut warnings) = self.decide_undo(&request).await?;
+        // If the undone change came from an `apply`, warn that the next one would repeat it.
         if let Decision::Start(undo) = &decision {
             warnings.extend(self.member.with_state(|state| {
                 let group = state.groups.get(&undo.group)?;

@@ -117,6 +117,7 @@ impl MemberReads for LocalReads {
             let mut plugins = Vec::new();
             for (group, record) in &state.groups {
                 if let Some(newest) = record.configs.revisions.last() {
+                    // A revision keeps the configurations of a removed plugin as suspended.
                     let active = newest
                         .plugins
                         .iter()

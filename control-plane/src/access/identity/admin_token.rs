@@ -1,9 +1,9 @@
-//! Makes sure that an administrator can log in to an encrypted cluster. Every member checks this
-//! every few seconds, and the leader creates a token if one is needed.
+//! Makes sure that an administrator can log in to a cluster that requires credentials. Every member
+//! runs [`MemberIdentity::ensure_admin_access`] every few seconds; only the leader creates tokens.
 //!
-//! A new cluster commits that it uses certificates together with its certificate authority and its
-//! first token. A cluster that was created without encryption requires credentials only later, when
-//! all machines speak TLS.
+//! A new cluster with `https://` addresses requires credentials from its first start, but has
+//! neither a certificate authority nor a token. The leader secures it: one commit stores both. In a
+//! secured cluster, it only adds a token.
 
 use kctl_net::tls::{Token, fingerprint, read, write_private};
 use kctl_protocol::certificate::DAY_MS;
@@ -12,6 +12,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::time::Timestamp;
+use kctl_state::state::ClusterState;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
 
 use super::{MemberIdentity, NEW_AUTHORITY_FILE, load_or_create_authority};
@@ -25,9 +26,8 @@ const FIRST_LOGIN_MS: u64 = DAY_MS;
 const CONFIGURED_TOKEN_MS: u64 = 365 * DAY_MS;
 
 /// Builds the record under which the replicated state keeps the first administrator's token.
-/// A generated token is printed, so it serves only `once`.
-fn first_admin_record(token: &Token, once: bool) -> TokenRecord {
-    let lifetime_ms = if once {
+fn first_admin_record(token: &Token, is_generated: bool) -> TokenRecord {
+    let lifetime_ms = if is_generated {
         FIRST_LOGIN_MS
     } else {
         CONFIGURED_TOKEN_MS
@@ -35,7 +35,8 @@ fn first_admin_record(token: &Token, once: bool) -> TokenRecord {
     let purpose = TokenPurpose::Requests {
         role: Role::Admin,
         group: None,
-        once,
+        // A generated token is printed, so it allows only one login.
+        once: is_generated,
     };
     TokenRecord::new(
         token.hash(),
@@ -44,6 +45,12 @@ fn first_admin_record(token: &Token, once: bool) -> TokenRecord {
         Timestamp::now(),
         lifetime_ms,
     )
+}
+
+fn has_admin_token(state: &ClusterState) -> bool {
+    let now = Timestamp::now();
+    let mut tokens = state.access.tokens.values();
+    tokens.any(|token| is_cluster_admin(token) && token.is_valid(now))
 }
 
 fn is_cluster_admin(token: &TokenRecord) -> bool {
@@ -59,15 +66,11 @@ fn is_cluster_admin(token: &TokenRecord) -> bool {
 
 impl MemberIdentity {
     pub(super) async fn ensure_admin_access(&self) -> Result<(), Fault> {
-        let now = Timestamp::now();
-        let (requires_credentials, has_admin) = self.consensus.with_state(|state| {
-            let mut tokens = state.access.tokens.values();
-            let has_admin = tokens.any(|token| is_cluster_admin(token) && token.is_valid(now));
-            (state.access.required, has_admin)
-        });
-        self.create_token_if_needed(has_admin).await?;
+        // In a new cluster, this is false until the commit that secures it.
+        let are_tokens_in_force = self.consensus.with_state(|state| state.access.required);
+        self.create_token_if_needed().await?;
 
-        if requires_credentials {
+        if are_tokens_in_force {
             self.delete_used_admin_token();
             // A login to the dashboard needs the cluster's encryption key (in `vault`) for its
             // session cookie. Only the leader can create that key.
@@ -79,12 +82,13 @@ impl MemberIdentity {
     }
 
     /// On the leader, creates a token if the operator asks for one, or if no administrator could
-    /// log in to an encrypted cluster. `has_admin` says whether one has a valid token.
-    async fn create_token_if_needed(&self, has_admin: bool) -> Result<(), Fault> {
+    /// log in.
+    async fn create_token_if_needed(&self) -> Result<(), Fault> {
+        let has_admin = self.consensus.with_state(has_admin_token);
+        let is_locked_out = !has_admin && self.requires_credentials();
         let is_secured = self.consensus.with_state(|state| state.access.is_secured());
-        let is_token_requested = is_secured && self.is_token_file_empty();
-        let needs_token = is_token_requested || (self.needs_tls() && !has_admin);
-        if needs_token && self.consensus.is_leader() {
+        let is_requested = is_secured && self.is_token_file_empty();
+        if (is_locked_out || is_requested) && self.consensus.is_leader() {
             // Members below this feature level cannot decode commands about tokens.
             self.levels.require(FeatureLevel::TWO).await?;
             if is_secured {
@@ -106,17 +110,16 @@ impl MemberIdentity {
     async fn create_admin_token(&self) -> Result<(), Fault> {
         let authority_fingerprint = self.issuer()?;
         let token = Token::new(rand::random(), authority_fingerprint, Vec::new());
-        let once = true;
+        let is_generated = true;
         let change = AccessChange::CreateToken {
             id: token.id(),
-            token: first_admin_record(&token, once),
+            token: first_admin_record(&token, is_generated),
         };
         self.commit_generated_token(change, &token, authority_fingerprint)
             .await
     }
 
-    /// Commits a new cluster's authority and its first administrator's token. From then on, the
-    /// cluster requires credentials.
+    /// Commits a new cluster's authority and its first administrator's token.
     async fn secure_new_cluster(&self) -> Result<(), Fault> {
         // The cluster needs no authority if the operator provides all certificates.
         let authority = if self.config.tls.cert_file.is_some() {
@@ -168,12 +171,13 @@ impl MemberIdentity {
         // Write the token before the commit, so that a crash cannot lose it.
         self.write_admin_token(token)?;
         self.commit(change).await?;
-        // This matters if `change` has secured a new cluster. Otherwise the file is usually gone.
+
         self.delete_new_authority_file();
         self.print_login_command(token, authority_fingerprint)
     }
 
-    /// Deletes the local copy of the authority, which a secured cluster has in its state.
+    /// Deletes the file that held a new authority until the cluster was secured, if it still
+    /// exists.
     fn delete_new_authority_file(&self) {
         drop(std::fs::remove_file(self.file(NEW_AUTHORITY_FILE)));
     }
@@ -188,12 +192,17 @@ impl MemberIdentity {
         })
     }
 
-    /// `pin` is the fingerprint of the authority in the token. Without one, the client needs a CA
-    /// file.
-    fn print_login_command(&self, token: &Token, pin: Option<Digest>) -> Result<(), Fault> {
+    /// Without an authority's fingerprint in the token, the client needs a CA file.
+    fn print_login_command(
+        &self,
+        token: &Token,
+        authority_fingerprint: Option<Digest>,
+    ) -> Result<(), Fault> {
         let url = self.config.address()?.encrypted().grpc;
         let ca = match &self.config.tls.ca_file {
-            Some(path) if pin.is_none() => format!(" --ca-file {}", path.display()),
+            Some(path) if authority_fingerprint.is_none() => {
+                format!(" --ca-file {}", path.display())
+            }
             _ => String::new(),
         };
         // The token stays out of the log, which others may read.

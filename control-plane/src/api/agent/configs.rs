@@ -1,7 +1,8 @@
 //! Serves the two calls that agents make about plugin configurations.
 //!
-//! With `FetchConfigs`, an agent downloads a change that the leader wants compared with Kong, or
-//! the set of configurations that it must write. With `AnswerConfigs`, it uploads the result of a
+//! With `FetchConfigs`, an agent downloads either a change to compare with Kong (a question), or
+//! the set of configurations that it must write. For the set, it names its grant: the position of
+//! the log entry that allowed it to write. With `AnswerConfigs`, it uploads the result of a
 //! comparison.
 
 use bytes::Bytes;

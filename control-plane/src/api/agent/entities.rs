@@ -29,8 +29,9 @@ fn sealing_context(operation: &Operation) -> String {
     format!("{}/{}", operation.group, operation.plugin)
 }
 
-/// Returns the operation if it is at this kind of work, and the asking node is its applier. The
-/// node must name its current grant: the position of the log entry that made it the applier.
+/// Returns the operation if the asking node is its applier, and its current step is `wanted`:
+/// `Detach` deletes entities, and `Attach` re-creates them. The node must name its current grant,
+/// the position of the log entry that made it the applier.
 fn authorize_entity_work(
     member: &LocalMember,
     work: Option<pb::EntityWork>,
@@ -105,6 +106,7 @@ pub(super) async fn load(
     let operation = authorize_entity_work(member, Some(work), EntityWork::Attach)?;
 
     let mut by_id = BTreeMap::new();
+    // A later save of the same entity replaces the earlier one.
     for digest in &operation.saved {
         let plaintext = vault
             .load_and_unseal(&sealing_context(&operation), digest)

@@ -105,6 +105,7 @@ fn check_join_token(
         .ensure_admits_to(group)
 }
 
+/// Serves `Goodbye`.
 pub(super) async fn forget(member: &LocalMember, request: pb::GoodbyeRequest) -> Result<(), Fault> {
     member.confirm_leadership().await?;
     ensure_own_node(&caller()?, &request.node)?;
@@ -132,7 +133,7 @@ pub(super) async fn forget(member: &LocalMember, request: pb::GoodbyeRequest) ->
     Ok(())
 }
 
-/// The release that the request names, if the node needs it.
+/// For `BootArtifact`: the release that the request names, if the node needs it.
 pub(super) async fn find_release(
     member: &LocalMember,
     request: &pb::BootRequest,

@@ -63,7 +63,7 @@ impl AgentStream {
 
         let status: NodeStatus = hello.status.clone().unwrap_or_default().try_into()?;
         self.check_epoch(&node, &group, &hello)?;
-        let arrival = self.check_installation(&node, &group, &hello, &status)?;
+        let add_ephemeral_node = self.check_installation(&node, &group, &hello, &status)?;
         self.member.inventory.check_clone(
             &node,
             hello.boot_counter,
@@ -78,8 +78,8 @@ impl AgentStream {
             nonce: hello.install_nonce,
             boot: hello.boot_counter,
         };
-        if let Some(arrival) = arrival {
-            self.member.propose_as_control_plane(*arrival).await?;
+        if let Some(command) = add_ephemeral_node {
+            self.member.propose_as_control_plane(*command).await?;
         }
         self.register(&node, &identity, &status).await?;
 
@@ -199,19 +199,17 @@ impl AgentStream {
         status: &NodeStatus,
     ) -> Result<Option<Box<Command>>, Fault> {
         let reject_reason = self.reject_reason(node, hello);
-        if let Some(arrival) = self.classify_arrival(node, group, hello, status, reject_reason)? {
-            match arrival {
-                Arrival::New(command) => return Ok(Some(command)),
-                // A former agent of this name may still write to Kong's database. This one retries.
-                Arrival::Early(fault) => return Err(fault),
-                // Another agent is connected under this name.
-                Arrival::Clone(fault) => {
-                    self.member.inventory.record_clone(node, Timestamp::now());
-                    return Err(fault);
-                }
-                // These follow the rule for permanent nodes below.
-                Arrival::Known | Arrival::Rejected(_) => {}
+        match self.classify_arrival(node, group, hello, status, reject_reason)? {
+            Some(Arrival::New(command)) => return Ok(Some(command)),
+            // A former agent of this name may still write to Kong's database. This one retries.
+            Some(Arrival::Early(fault)) => return Err(fault),
+            // Another agent is connected under this name.
+            Some(Arrival::Clone(fault)) => {
+                self.member.inventory.record_clone(node, Timestamp::now());
+                return Err(fault);
             }
+            // Other ephemeral nodes follow the same rule as permanent ones.
+            Some(Arrival::Known | Arrival::Rejected(_)) | None => {}
         }
 
         if let Some(reason) = reject_reason {

@@ -77,7 +77,7 @@ impl AgentStream {
         self.send(ToAgent::Welcome(welcome.clone())).await
     }
 
-    /// Whether the node has migrations to finish, and may do so now.
+    /// Whether the node has Kong database migrations to finish, and may do so now.
     fn can_finish_migrations(&self, agent: &ConnectedAgent) -> bool {
         let is_unfinished = self.member.inventory.with_fleet(|fleet| {
             fleet

@@ -106,7 +106,8 @@ impl AgentStream {
         })
     }
 
-    /// The routes that the node has to report, unless this session has sent them already.
+    /// The routes whose traffic the node has to count, unless this session has sent them already.
+    /// Records them as sent.
     fn take_changed_watches(
         &self,
         node: &NodeId,
@@ -117,6 +118,7 @@ impl AgentStream {
         self.member.with_state(|state| {
             let changes = inventory.with_fleet(|fleet| {
                 let mut changes = route_watches::list_changes(state, fleet, node);
+                // The leader still judges the routes of a change for ten minutes after it.
                 if level >= Some(FeatureLevel::SIX) {
                     changes.extend(recent::list_watches(state, fleet, node, Timestamp::now()));
                 }

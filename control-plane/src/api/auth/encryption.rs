@@ -17,7 +17,8 @@ use super::rotation::machines_without_newest_certificate;
 use super::{AuthApi, LOGIN_TTL_MS};
 
 impl AuthApi {
-    /// Takes the next step. In the response, `plain` lists the machines without a certificate.
+    /// Takes the next step. In the response, `plain` lists the machines without a certificate. With
+    /// `force`, disconnected nodes do not count.
     pub(super) async fn advance_encryption(
         &self,
         request: v1::EncryptRequest,

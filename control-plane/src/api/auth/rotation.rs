@@ -37,8 +37,7 @@ pub(super) async fn next_authority(
     current: &Authority,
     request: &RotateAuthorityRequest,
 ) -> Result<Authority, Fault> {
-    let provides_own_authority = !request.certificate.is_empty();
-    if !provides_own_authority {
+    if request.certificate.is_empty() {
         return Authority::new(Some(current));
     }
     member.levels.require(FeatureLevel::THREE).await?;
@@ -63,9 +62,9 @@ async fn ensure_members_can_follow(
     let members = member.consensus.members();
     // The question about stored artifacts only serves to see which members answer.
     let answering_members = artifacts.collect_reports().await;
-    for (id, member) in &members {
+    for (id, info) in &members {
         // Only a test: the certificate is thrown away.
-        CertificateNames::from_address(&member.address)?.certify(*id, next)?;
+        CertificateNames::from_address(&info.address)?.certify(*id, next)?;
         if force && !answering_members.contains_key(id) {
             return Err(Fault::new(
                 Code::AUTHORITY_IN_USE,
@@ -114,8 +113,8 @@ async fn find_members_not_certified_by(
     })?;
     let dialer = &dialer.clone().with_keys(keys);
     let members = member.consensus.members();
-    let probes = members.into_iter().map(|(id, member)| async move {
-        let url = member.address.encrypted().grpc;
+    let probes = members.into_iter().map(|(id, info)| async move {
+        let url = info.address.encrypted().grpc;
         let connection = dialer.connect(&url, PEER_TIMEOUTS).await;
         connection
             .is_err()

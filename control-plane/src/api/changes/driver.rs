@@ -98,7 +98,8 @@ impl StepDriver {
         self.obstacles.lock().remove(key);
     }
 
-    /// Without the reports, admission would leave out checks such as the rehearsal.
+    /// Waits for the first reports of the group's agents. Without them, admission would leave out
+    /// checks such as the rehearsal.
     async fn wait_for_reports(&self, group: &GroupName) {
         let have_all_reported = || {
             self.member.view(|sources| {
@@ -113,6 +114,8 @@ impl StepDriver {
             .await;
     }
 
+    /// Starts the due step, and commits that. Commits a failure instead, which stops the change,
+    /// unless the error is temporary and a retry may follow.
     async fn try_advance(&self, key: &ChangeKey, is_last_try: bool) -> Result<(), Fault> {
         self.member.confirm_leadership().await?;
         let Some((change, due)) = self.member.with_state(|state| find_due(state, key)) else {
@@ -127,10 +130,8 @@ impl StepDriver {
                     name: change.author.clone(),
                     privilege: Privilege::All,
                 };
-                match author
-                    .scope(self.steps.start_next_step(group, &change))
-                    .await
-                {
+                let start = self.steps.start_next_step(group, &change);
+                match author.scope(start).await {
                     Err(fault) if may_pass(&fault.code) && !is_last_try => return Err(fault),
                     result => result.err(),
                 }

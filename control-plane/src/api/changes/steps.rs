@@ -1,4 +1,8 @@
-//! Tries and starts the steps of a change, with the code that serves a client's single requests.
+//! Dry-runs and starts the steps of a change, with the code that serves a client's single requests.
+//!
+//! Each step is stored as the requests that it makes: installs, removals, undos of plugins, or
+//! configurations. Three kinds of step undo earlier work: `Abort` ends the running operations of
+//! the undone change, `Return` brings former releases back, and `Revert` takes configurations back.
 
 use std::sync::Arc;
 
@@ -29,6 +33,7 @@ pub struct StepRunner {
     pub configs: Arc<ConfigApi>,
 }
 
+/// Keeps the requests of one group from being decrypted as other data.
 fn sealing_context(group: &GroupName) -> String {
     format!("{group}/steps")
 }
@@ -40,6 +45,7 @@ impl StepRunner {
         group: &GroupName,
         steps: Vec<v1::ChangeStepRequest>,
     ) -> Result<Digest, Fault> {
+        // The message only serves as a container for the steps.
         let requests = v1::StartChangeRequest {
             steps,
             ..Default::default()
@@ -80,7 +86,9 @@ impl StepRunner {
         plan: &ChangePlan,
     ) -> Result<Vec<v1::ChangeStepDetails>, Fault> {
         let ChangePlan { group, change, .. } = plan;
-        let freed_plugins = self
+        // A rehearsal, or an operation that this change will abort, still locks these plugins. A
+        // dry run would fail on the locks, so it leaves them out.
+        let locked_plugins = self
             .member
             .with_state(|state| list_freed_plugins(state, plan));
         let mut steps = Vec::new();
@@ -93,10 +101,10 @@ impl StepRunner {
             let mut requests = requests.clone();
             requests
                 .undos
-                .retain(|undo| !freed_plugins.contains(&undo.plugin));
+                .retain(|undo| !locked_plugins.contains(&undo.plugin));
             requests
                 .removals
-                .retain(|removal| !freed_plugins.contains(&removal.plugin));
+                .retain(|removal| !locked_plugins.contains(&removal.plugin));
             let dry_run = true;
             let options = requests.configs.take().unwrap_or_default();
             steps.push(v1::ChangeStepDetails {
@@ -121,7 +129,8 @@ impl StepRunner {
         let Some(step) = change.next_step() else {
             return Ok(());
         };
-        // A former leader has made the request. Only `Return` can have more than one.
+        // If the step has an operation or a revision, a former leader has made its request. A
+        // `Return` may have several requests, so it repeats them all.
         if step.has_parts() && step.kind != ChangeStepKind::Return {
             return Ok(());
         }
@@ -170,6 +179,7 @@ impl StepRunner {
             undos,
             ..
         } = requests;
+        // A step has only one kind of request.
         let mut answers = if let [install] = &installs[..] {
             let request = v1::InstallRequest {
                 dry_run,
@@ -194,10 +204,12 @@ impl StepRunner {
         } else {
             self.plugins.begin_undos(request_id, undos, dry_run).await?
         };
+        // An answer has no operation if the cluster was in the requested state already.
         answers.retain(|answer| answer.operation.is_some());
         Ok(answers)
     }
 
+    /// Aborts the running operations of the change that `undo` takes back.
     async fn abort_undone_change(
         &self,
         group: &GroupName,

@@ -1,4 +1,5 @@
-//! The questions that agents are answering.
+//! The leader's open questions: requests that an agent compare plugin configurations with Kong. The
+//! agent downloads a question by its id, and uploads the answer while an API handler waits for it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) struct OpenQuestion {
 pub(super) struct EncodedQuestion {
     json: Bytes,
     pub time_limit: Duration,
-    /// The coming releases of its rehearsal.
+    /// The new releases that the agent needs to rehearse the change, and so may download.
     releases: Vec<Digest>,
 }
 
@@ -57,6 +58,7 @@ impl OpenQuestions {
         id
     }
 
+    /// The JSON of a question, if it was put to `node`.
     pub fn find(&self, id: u64, node: &str) -> Option<Bytes> {
         self.questions
             .get(&id)

@@ -51,6 +51,7 @@ impl ConfigApi {
         &self,
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
+        // The intent is a hash of the state that an `apply` asks for.
         if let Some(intent) = &update.intent {
             self.member
                 .view(|sources| ensure_valid_retry(sources, &update.group, &update.key, intent))?;
@@ -74,6 +75,7 @@ impl ConfigApi {
 
         let compared = self.compare_and_rehearse(&update).await?;
         let newest_revision = compared.base;
+        // The update may require that a certain revision is still the newest.
         if update.base.is_some_and(|base| base != newest_revision) {
             let message = "a newer revision has come";
             return Err(Fault::new(Code::CONFIG_CHANGED, message));
@@ -84,6 +86,8 @@ impl ConfigApi {
         if update.is_undo() {
             compared.name_entries_in_problems(&mut comparison.problems);
         }
+        // Files may still have values that were undone for their harm. Setting those again needs
+        // the user's consent.
         if let Some(harm) = &comparison.harm
             && update.is_from_files
             && !update.accepts_harm
@@ -95,10 +99,12 @@ impl ConfigApi {
             compared.ensure_plan_is_current(approved, &comparison)?;
         }
 
-        let completes = self
+        // An update that makes up for changes that stopped halfway is recorded even if Kong already
+        // matches it.
+        let completed_changes = self
             .member
             .with_state(|state| update.list_completed_changes(state));
-        let has_effect = compared.needs_revision() || !completes.is_empty();
+        let has_effect = compared.needs_revision() || !completed_changes.is_empty();
         if update.dry_run || !comparison.problems.is_empty() || !has_effect {
             return Ok(v1::ConfigsAccepted {
                 comparison: Some(comparison),
@@ -107,10 +113,13 @@ impl ConfigApi {
         }
 
         self.member.view(|sources| {
+            // The request's id must not belong to another request already.
             ensure_no_second_effect(sources, &update.group, &update.key)?;
             update.ensure_plugins_not_busy(sources, &comparison)
         })?;
-        let revision = self.commit_revision(update, &compared, completes).await?;
+        let revision = self
+            .commit_revision(update, &compared, completed_changes)
+            .await?;
         Ok(v1::ConfigsAccepted {
             comparison: Some(comparison),
             revision,
@@ -122,7 +131,7 @@ impl ConfigApi {
         &self,
         update: ConfigUpdate,
         compared: &ComparedRequest,
-        completes: BTreeSet<u32>,
+        completed_changes: BTreeSet<u32>,
     ) -> Result<u32, Fault> {
         // Store the set before proposing the revision, which only refers to it.
         let bytes = compared.answer.set.to_json().map_err(internal_error)?;
@@ -131,7 +140,7 @@ impl ConfigApi {
         let (sealed_set, edits) = try_join(
             self.revisions.store_set(&update.group, &bytes),
             self.revisions
-                .store_edits(level, &update, compared, completes),
+                .store_edits(level, &update, compared, completed_changes),
         )
         .await?;
         let group = update.group.clone();

@@ -1,7 +1,7 @@
 //! Compares a requested change of plugin configurations with what Kong has.
 //!
-//! The leader sends the request and the newest set to an agent, which merges them and compares the
-//! result with Kong.
+//! The leader sends an agent a [`Question`] with the request and the stored set, the configurations
+//! of the newest revision. The agent merges them and compares the result with Kong.
 
 use std::time::Duration;
 
@@ -23,9 +23,9 @@ use kctl_views::rehearsal_result::RehearsalResult;
 use super::ConfigApi;
 use crate::access::can_read_secrets;
 
-/// An applier needs one round to find a conflict and report it.
-const CONCLUSION_TIMEOUT: Duration = Duration::from_secs(2);
-const CONCLUSION_POLL: Duration = Duration::from_millis(50);
+/// The agent that writes a revision needs one round to find a conflict and report it.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const WRITE_POLL: Duration = Duration::from_millis(50);
 
 impl ConfigApi {
     /// The view of a comparison. After a change, `check` watches the group's traffic for harm. The
@@ -54,12 +54,16 @@ impl ConfigApi {
         let (mut question, base) = self.build_question(&group, request, assumptions).await?;
         question.rehearsal = rehearsal;
         let conflicts = self.adapt_to_older_agents(&group, &mut question).await?;
+        // The configurations of a plugin are suspended from the start of its removal until it is
+        // installed: the set keeps them, but nothing may write them to Kong. So hide them from the
+        // agent, and put them back afterwards.
         let plugins = self
             .revisions
             .list_suspended_plugins(&group, &question.stored);
         let suspended_entries = suspended::take_out(&mut question, &plugins);
 
         let (node, mut answer) = self.comparisons.ask(&group, &question).await?;
+        // The newest revision is still being written, and conflicts with another writer.
         if answer.follows_conflict {
             return Err(self.wait_out_conflict(&group, base).await);
         }
@@ -67,6 +71,7 @@ impl ConfigApi {
             .rehearsal
             .and_then(|request| RehearsalResult::read(&request, node, &answer));
         answer.conflicts.extend(conflicts);
+        // Messages about problems name each requested configuration by its subject.
         if answer.subjects.is_empty() && !answer.comparison.problems.is_empty() {
             answer.subjects = question.request.list_subjects();
         }
@@ -128,7 +133,9 @@ impl ConfigApi {
         Ok((question, newest.map_or(0, |revision| revision.number)))
     }
 
-    /// Expands a revert to whole configurations if an agent needs that. Returns its conflicts.
+    /// Agents below feature level 7 cannot revert single edits. If the group has one, replaces a
+    /// revert in the question with whole configurations. Returns the revert's conflicts, the values
+    /// that were changed again since.
     async fn adapt_to_older_agents(
         &self,
         group: &GroupName,
@@ -152,17 +159,18 @@ impl ConfigApi {
         Ok(conflicts)
     }
 
-    /// Gives the applier time to conclude revision `number`, so that the next attempt can succeed.
+    /// Gives the agent time to finish writing revision `number`, so that the next attempt can
+    /// succeed. Returns the error for this attempt.
     async fn wait_out_conflict(&self, group: &GroupName, number: u32) -> Fault {
-        let is_open = |state: &ClusterState| {
+        let is_being_written = |state: &ClusterState| {
             let newest = state
                 .groups
                 .get(group)
                 .and_then(|record| record.configs.newest());
             newest.is_some_and(|newest| newest.applied.is_none())
         };
-        let poller = Poller::every(CONCLUSION_POLL).for_at_most(CONCLUSION_TIMEOUT);
-        while self.member.with_state(is_open) && poller.pause().await.is_ok() {}
+        let poller = Poller::every(WRITE_POLL).for_at_most(WRITE_TIMEOUT);
+        while self.member.with_state(is_being_written) && poller.pause().await.is_ok() {}
         let message = format!(
             "revision {number} is still being written, and conflicts with a change made without kctl"
         );

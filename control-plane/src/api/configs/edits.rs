@@ -1,7 +1,9 @@
-//! Keeps and reads what a revision has changed in Kong.
+//! Keeps and reads a revision's edits: what it has changed in Kong.
 //!
 //! The names of plugins, scopes and fields go into the log. The values go into an encrypted file,
-//! with secrets masked, because only the agent's comparison knows which fields are secret.
+//! with secrets masked, because only the agent's comparison knows which fields are secret. For an
+//! older revision without such a record, the edits are derived from the sets of configurations
+//! before and after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +37,7 @@ fn sealing_context(group: &GroupName) -> String {
 
 impl RevisionStore {
     /// Returns `None` below feature level 6, where a revision cannot refer to its edits.
+    /// `completes` has the changes that had stopped halfway, and that this revision makes up for.
     pub(super) async fn store_edits(
         &self,
         level: FeatureLevel,
@@ -60,8 +63,8 @@ impl RevisionStore {
         Ok(Some(edits))
     }
 
-    /// Masks the secrets that no mark covers: the fields that had values from `DECK_` variables, and
-    /// values with the signs of a secret.
+    /// Masks the values that may be secret although no schema or user says so: those that came from
+    /// `DECK_` variables, and those that look like a secret.
     pub fn mask_unmarked(&self, group: &GroupName, changes: &mut [v1::ConfigChange]) {
         let fields = self.copy_variable_fields(group);
         for change in changes {
@@ -70,6 +73,7 @@ impl RevisionStore {
         }
     }
 
+    /// The fields whose values came from `DECK_` variables.
     fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
         let fields = self.member.with_state(|state| {
             let newest = state.groups.get(group)?.configs.newest()?;
@@ -120,18 +124,19 @@ impl RevisionStore {
             return Ok(None);
         };
         let mut set = self.load_set(group, Some(revision.set)).await?;
+        // From feature level 7, a set carries its own edits. Otherwise they are derived.
         if let Some(edits) = set.edits.take() {
             return Ok(Some((edits, set)));
         }
         let Some((before, after)) = self.load_sets_around(group, &configs, number).await? else {
             return Ok(None);
         };
-        let written = match revision.edits {
+        let masked_edits = match revision.edits {
             Some(_) => self.load_edits(group, number).await?,
             None => Vec::new(),
         };
         Ok(Some((
-            revert::derive_edits(&before, &after, &written),
+            revert::derive_edits(&before, &after, &masked_edits),
             after,
         )))
     }
@@ -147,11 +152,12 @@ impl RevisionStore {
             return Ok(None);
         };
         let former = configs.revision_before(revision);
+        // Revision 1 starts from the empty set. Any other needs its predecessor.
         if former.is_none() && number > 1 {
             return Ok(None);
         }
-        // Keep the former set's pending writes: Kong may have got them only after the comparison
-        // for `revision`, whose set then lists them too.
+        // Unlike `load_current_set`, do not mark the former set's pending writes as done: Kong may
+        // have got them only after the comparison for `revision`, whose set then lists them too.
         let mut before = self
             .load_set(group, former.map(|former| former.set))
             .await?;
@@ -234,6 +240,7 @@ impl RevisionStore {
     }
 }
 
+/// Describes the scope of a configuration by the ids of its route, service or consumer.
 fn describe_place(place: &str) -> String {
     let targets: Vec<_> = decode_place(place)
         .map(|(kind, id)| format!("{kind} {id}"))

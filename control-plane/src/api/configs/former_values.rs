@@ -1,5 +1,8 @@
-//! Agents before 0.6.0 reported errors with the values that they quote, and the state keeps those
-//! errors. This teaches the views the values, as far as the kept revisions have them.
+//! Masks secrets in the errors of old agents.
+//!
+//! Agents before 0.6.0 quoted configuration values in their errors, and the state keeps those
+//! errors. This task gives the configurations of all kept revisions to the masker, which hides
+//! their secret values in every view.
 
 use std::collections::HashSet;
 use std::future::pending;
@@ -16,7 +19,8 @@ use crate::status_publisher::StatusPublisher;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Follows new revisions until every member is at level 7. Never returns.
+/// Follows new revisions until the cluster is at feature level 7 and all their sets are loaded.
+/// Then idles, because a task that returned would stop the member.
 pub(crate) async fn learn_former_values(publisher: StatusPublisher, vault: Vault) {
     let mut loaded_sets = HashSet::new();
     let mut known_configs = HashSet::new();
@@ -26,32 +30,33 @@ pub(crate) async fn learn_former_values(publisher: StatusPublisher, vault: Vault
             let configs = groups.map(|(name, group)| (name.clone(), group.configs.clone()));
             (state.level(), Vec::from_iter(configs))
         });
-        let mut is_done = level >= FeatureLevel::SEVEN;
+        let mut has_loaded_all = true;
         for (group, configs) in groups {
             for set in configs.revisions.iter().map(|revision| revision.set) {
                 if loaded_sets.contains(&set) {
                     continue;
                 }
                 let Ok(bytes) = load_set_json(&vault, &group, &set).await else {
-                    is_done = false;
+                    has_loaded_all = false;
                     continue;
                 };
                 loaded_sets.insert(set);
                 for entry in ConfigSet::from_json(&bytes).unwrap_or_default().entries {
                     let entity = json!({ "name": entry.name, "config": entry.config });
                     if known_configs.insert(entity.to_string()) {
-                        let marked = configs.secrets.get(&entry.name);
-                        let marked = marked.map_or(Secrets::NONE, Secrets::at);
-                        publisher.masker.write().add_entity(&entity, &marked);
+                        let paths = configs.secrets.get(&entry.name);
+                        let secrets = paths.map_or(Secrets::NONE, Secrets::at);
+                        publisher.masker.write().add_entity(&entity, &secrets);
                     }
                 }
             }
         }
-        if is_done {
+        if has_loaded_all && level >= FeatureLevel::SEVEN {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    // Free the memory, which the idle task would keep.
     drop(known_configs);
     pending().await
 }

@@ -1,4 +1,5 @@
-//! Finds the values of a plan that were taken back for their harm before.
+//! Finds the planned edits of plugin configurations that repeat an edit which was undone because it
+//! harmed clients.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,9 @@ use kctl_views::configs::change_view;
 use super::store::RevisionStore;
 
 impl RevisionStore {
-    /// Returns one sentence for each revision and plugin whose harm the plan would repeat.
+    /// Returns a sentence for each revision and plugin whose harm the plan would repeat, and how
+    /// that revision was undone. The plan, an agent's `answer`, turns the set `stored` into
+    /// `answer.set`.
     pub(super) async fn find_former_harm(
         &self,
         group: &GroupName,
@@ -33,6 +36,7 @@ impl RevisionStore {
 
         let mut findings = Vec::new();
         for (number, plugin, how) in &harmful {
+            // If the agent has not listed the edits, derive them from the two sets.
             let mut planned = answer.set.edits.clone().unwrap_or_else(|| {
                 let written: Vec<_> = changes.iter().map(change_view).collect();
                 derive_edits(stored, &answer.set, &written)
@@ -40,7 +44,8 @@ impl RevisionStore {
             planned.retain(|edit| edit.entry.name == *plugin);
             let mut repeated = self.list_repeated_edits(group, *number, &planned).await?;
 
-            // A person has accepted a value that a later revision has set again.
+            // If a later revision has set the same value again without being undone, a person has
+            // accepted that value.
             for later in self.copy_configs(group).revisions {
                 let is_harmless = harmful.iter().all(|(other, ..)| *other != later.number);
                 let has_edited = later.number > *number && later.edits_of(plugin).is_some();
@@ -53,15 +58,14 @@ impl RevisionStore {
             }
             if !repeated.is_empty() {
                 let subjects: Vec<_> = repeated.iter().map(Conflict::subject).collect();
-                findings.push((
-                    format!("this change of {} {how}", join_names(&subjects)),
-                    *how,
-                ));
+                let sentence = format!("this change of {} {how}", join_names(&subjects));
+                findings.push((sentence, *how));
             }
         }
         Ok(findings)
     }
 
+    /// The `planned` edits that `revision` has made too.
     async fn list_repeated_edits(
         &self,
         group: &GroupName,

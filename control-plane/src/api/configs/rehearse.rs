@@ -43,7 +43,8 @@ impl ConfigApi {
         let compared = self
             .compare_with_kong(group, parse_change(&configs)?, assumptions, Some(rehearsal))
             .await?;
-        // Otherwise an `Apply` with the same fingerprint would lead to another gateway.
+        // An `Apply` may reuse the report only if it leads to the same gateway. It would not if the
+        // rehearsal assumed new releases, or objects that Kong still lacks.
         if !changes_code && compared.answer.forecast.awaited.is_empty() {
             self.remember_preview(conditions, &compared);
         }
@@ -123,8 +124,9 @@ impl ConfigApi {
         .await
     }
 
-    /// A fingerprint covers neither routes nor a node's memory. So a preview that rehearsed
-    /// nothing gets a second chance.
+    /// Keeps the report for the `Apply` that confirms this comparison, which names it by its
+    /// fingerprint. A report that rehearsed nothing is not kept: the cause, such as missing routes
+    /// or too little memory on the node, may end without changing the fingerprint.
     fn remember_preview(&self, conditions: Conditions, compared: &ComparedRequest) {
         if let Some(result) = &compared.rehearsal
             && result.report.rehearsed > 0
@@ -136,6 +138,8 @@ impl ConfigApi {
         }
     }
 
+    /// What a report depends on besides the change. `intended` has the effects that the user
+    /// accepts.
     fn read_conditions(&self, group: &GroupName, intended: IntendedEffects) -> Conditions {
         let releases = self.member.with_state(|state| {
             let plugins = state.groups.get(group)?.plugins.values();

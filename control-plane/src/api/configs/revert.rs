@@ -1,4 +1,7 @@
-//! Loads what the revert of a revision needs, for every kind of undo, and words its conflicts.
+//! Builds, previews and writes a revert: a revision that inverts the edits of an earlier one, and
+//! keeps later edits.
+//!
+//! A revert has a conflict where a value was changed again since, with kctl or without it.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +38,7 @@ impl ConfigApi {
             return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
                 .hint(SuggestedCommand::new("config history").group(group)));
         };
+        // The later revisions whose edits are still in effect.
         let lasting = self
             .member
             .view(|sources| list_lasting_revisions(sources, group, number, plugins));
@@ -66,7 +70,8 @@ impl ConfigApi {
         self.member
             .view(|sources| kctl_admission::configs::ensure_writable(sources, group))?;
 
-        // Kong can compare only with the schemas that it runs.
+        // Kong can compare only with the schemas that it runs. If an earlier step brings another
+        // release back, just show the revision's edits inverted.
         let follows_other_release = undo.steps[..index].iter().any(|earlier| {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
@@ -90,6 +95,7 @@ impl ConfigApi {
         Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
     }
 
+    /// Commits the revert that is the next step of `undo`.
     pub async fn write_revert(
         &self,
         group: &GroupName,
@@ -130,45 +136,28 @@ impl ConfigApi {
         })
     }
 
-    /// Stops a revert that a person has asked for, unless it is to overwrite.
+    /// Rejects a revert with conflicts, and names the change that caused them if it is known.
     pub(super) async fn ensure_no_conflict(
         &self,
         update: &ConfigUpdate,
         conflicts: &[Conflict],
     ) -> Result<(), Fault> {
         let name = &update.group;
-        let overwrites = update
-            .request
-            .revert
-            .as_ref()
-            .is_none_or(|revert| revert.overwrites);
+        // Only a revert that a person has asked for has a `command`. An automatic one takes back
+        // what it can.
         let (Some(command), Some(number)) = (&update.command, update.reverts) else {
             return Ok(());
         };
-        if conflicts.is_empty() || overwrites {
+        let revert = update.request.revert.as_ref();
+        if conflicts.is_empty() || revert.is_none_or(|revert| revert.overwrites) {
             return Ok(());
         }
 
-        // Name a change whose undo helps, if there is one.
         let plugins: BTreeSet<_> = conflicts
             .iter()
             .map(|conflict| conflict.plugin.clone())
             .collect();
-        let explains = |change: &v1::ConfigChange| {
-            let mut own = conflicts.iter().filter(|conflict| conflict.is_from_kctl);
-            own.find(|conflict| revert::explains(change, conflict))
-        };
-        let lasting = self
-            .member
-            .view(|sources| list_lasting_revisions(sources, name, number, &plugins));
-        let mut cause = self.revisions.find_edit(name, lasting, explains).await?;
-        if cause.is_none() && conflicts.iter().any(|conflict| conflict.is_from_kctl) {
-            let newest = self.revisions.newest_number(name).unwrap_or(0);
-            cause = self
-                .revisions
-                .find_edit(name, (number + 1..=newest).collect(), explains)
-                .await?;
-        }
+        let cause = self.find_cause(name, number, &plugins, conflicts).await?;
         let subject = match cause {
             Some((_, conflict)) => conflict.subject(),
             None => join_names(&Vec::from_iter(conflicts.iter().map(Conflict::subject))),
@@ -176,6 +165,8 @@ impl ConfigApi {
 
         self.member.view(|sources| {
             let group = sources.state.groups.get(name);
+            // Without a record of the undone change, only a return to a whole revision can be
+            // suggested.
             let Some((group, undone)) =
                 group.and_then(|group| Some((group, group.change_of_revision(number)?)))
             else {
@@ -194,5 +185,34 @@ impl ConfigApi {
                 command.clone(),
             ))
         })
+    }
+
+    /// Finds a revision after `number` that has caused one of the conflicts, and that conflict.
+    /// Prefers a revision that is still in effect, because undoing it helps.
+    async fn find_cause<'a>(
+        &self,
+        group: &GroupName,
+        number: u32,
+        plugins: &BTreeSet<String>,
+        conflicts: &'a [Conflict],
+    ) -> Result<Option<(u32, &'a Conflict)>, Fault> {
+        let find_conflict = |edit: &v1::ConfigChange| {
+            let mut from_kctl = conflicts.iter().filter(|conflict| conflict.is_from_kctl);
+            from_kctl.find(|conflict| revert::explains(edit, conflict))
+        };
+        let in_effect = self
+            .member
+            .view(|sources| list_lasting_revisions(sources, group, number, plugins));
+        let cause = self
+            .revisions
+            .find_edit(group, in_effect, find_conflict)
+            .await?;
+        if cause.is_some() || !conflicts.iter().any(|conflict| conflict.is_from_kctl) {
+            return Ok(cause);
+        }
+
+        let newest = self.revisions.newest_number(group).unwrap_or(0);
+        let later = (number + 1..=newest).collect();
+        self.revisions.find_edit(group, later, find_conflict).await
     }
 }

@@ -32,31 +32,40 @@ impl ConfigApi {
     ) -> Result<(), Fault> {
         let mut request = parse_step(&step)?;
         let base = self.revisions.newest_number(group).unwrap_or(0);
-        let later = self
+        // The revisions that other commands have made since the change began.
+        let later_revisions = self
             .member
             .with_state(|state| list_later_revisions(state, group, change));
-        let removed = list_removed_plugins(change);
+        let removed_plugins = list_removed_plugins(change);
 
-        // A comparison takes seconds on a large gateway, and the update makes its own.
-        if step.only_planned || !later.is_empty() || !removed.is_empty() {
+        // Compare only if a check below needs it. A comparison takes seconds on a large gateway,
+        // and `try_apply` makes its own.
+        if step.only_planned || !later_revisions.is_empty() || !removed_plugins.is_empty() {
             let compared = self
                 .compare_with_kong(group.clone(), request.clone(), Assumptions::default(), None)
                 .await?;
             let changes = &compared.answer.comparison.changes;
-            let mut due: Vec<_> = changes.iter().map(change_view).collect();
-            if !removed.is_empty() && request.prune.is_some() {
+            let mut differences: Vec<_> = changes.iter().map(change_view).collect();
+            // A removal must delete its plugin's configurations itself, so that its undo restores
+            // them. So replace the pruning with a list of the other deletions.
+            if !removed_plugins.is_empty() && request.prune.is_some() {
                 request.prune = None;
-                request
-                    .delete
-                    .extend(spare_configs_of_removals(&mut due, &removed));
+                let other_deletions = spare_configs_of_removals(&mut differences, &removed_plugins);
+                request.delete.extend(other_deletions);
             }
-            if step.only_planned && !covers(&step.planned, &step.unplanned, &due) {
+            // The user has reviewed `planned`. `unplanned` has the fields whose schema the installs
+            // have changed since; those may differ too.
+            if step.only_planned && !covers(&step.planned, &step.unplanned, &differences) {
                 return Err(outdated("the configurations in Kong"));
             }
-            let by_id: BTreeMap<_, _> = due.iter().map(|change| (&change.id, change)).collect();
+            // Stop if another command has edited a configuration that this step would write.
+            let by_id: BTreeMap<_, _> = differences
+                .iter()
+                .map(|change| (&change.id, change))
+                .collect();
             if let Some((_, edit)) = self
                 .revisions
-                .find_edit(group, later, |edit| by_id.get(&edit.id).copied())
+                .find_edit(group, later_revisions, |edit| by_id.get(&edit.id).copied())
                 .await?
             {
                 return Err(outdated(&format!(

@@ -38,6 +38,8 @@ impl RevisionStore {
             .unwrap_or_default()
     }
 
+    /// The plugins of `set` whose configurations must not be written to Kong, because the plugin
+    /// was removed, is being removed, or is being installed for the first time.
     pub fn list_suspended_plugins(&self, group: &GroupName, set: &ConfigSet) -> BTreeSet<String> {
         self.member
             .with_state(|state| suspended::list_plugins(state, group, set))

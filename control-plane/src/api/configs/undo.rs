@@ -1,7 +1,7 @@
-//! Builds the update of `kctl config undo`, and of the automatic undo.
+//! Builds the update of `kctl config undo`, and of the automatic undo of a harmful revision.
 //!
-//! Without a target, it reverts the edits of the newest revision. With one, it requests the whole
-//! set of that revision.
+//! Without a target, it reverts the edits of the newest revision. With one, it returns to all
+//! configurations of that revision.
 
 use kctl_admission::configs::undo::{
     UNSPECIFIED, ensure_no_return_to_harm, is_rescue, revision_not_found,
@@ -38,8 +38,10 @@ impl ConfigApi {
             self.member.levels.require(FeatureLevel::SEVEN).await?;
         }
 
-        let (target, reverts, restore) = if request.to == UNSPECIFIED {
-            // The automatic undo must not wait, even if the revision was an attempt at a cure.
+        let reverts_newest = request.to == UNSPECIFIED;
+        let (target, restore) = if reverts_newest {
+            // If the newest revision has ended harm, undoing it would bring the harm back. Reject
+            // that, unless the revision is itself harmful and due for the automatic undo.
             if newest.undo_due().is_none() {
                 self.member
                     .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
@@ -48,19 +50,20 @@ impl ConfigApi {
                 .member
                 .with_state(|state| list_revertible_plugins(state, &group, newest));
             let revert = self.request_revert(&group, newest.number, &plugins, request.overwrite);
-            (newest.number - 1, Some(newest.number), revert.await?)
+            (newest.number - 1, revert.await?)
         } else {
             let target = configs.revision(request.to).ok_or_else(not_found)?;
             let restore = self.request_return(&group, target, newest).await?;
-            (target.number, None, restore)
+            (target.number, restore)
         };
 
         Ok(ConfigUpdate {
             reason,
             undo_to: Some(target),
-            reverts,
+            reverts: reverts_newest.then_some(newest.number),
             command: Some(SuggestedCommand::new("config undo")),
             dry_run: request.dry_run,
+            // Whether a revision after the target may be harming clients now.
             is_rescue: self
                 .member
                 .view(|sources| is_rescue(sources, &group, target)),
@@ -88,6 +91,7 @@ impl ConfigApi {
             }
         });
         let current_set = self.revisions.load_current_set(group, Some(newest)).await?;
+        // The plugins whose configurations must be left alone, such as removed ones.
         let suspended = &self.revisions.list_suspended_plugins(group, &old_set)
             | &self.revisions.list_suspended_plugins(group, &current_set);
         Ok(revert::return_to(

@@ -55,7 +55,7 @@ impl PluginApi {
             .view(|sources| kctl_admission::gather_dry_runs(sources, &mut decisions));
         let only_plans = request.dry_run && !request.rehearse;
         if only_plans && let Some(start) = build_start(&batch, &mut decisions) {
-            self.try_after_uploads(&parts, start).await?;
+            self.check_with_described_releases(&parts, start).await?;
         }
         let mut accepted = self.start_batch(batch, decisions, only_plans).await?;
         add_warnings(&mut accepted.operations, warnings);
@@ -103,6 +103,7 @@ impl PluginApi {
         only_plans: bool,
     ) -> Result<v1::BatchAccepted, Fault> {
         let start = build_start(&batch, &mut decisions);
+        // A note says what the user has to do after the operation.
         let mut notes = Vec::new();
         for decision in &decisions {
             notes.push(match decision.new_operation() {
@@ -111,7 +112,8 @@ impl PluginApi {
             });
         }
         if let Some(start) = start {
-            // A true retry has no new operations, because all parts of a batch start together.
+            // All parts of a batch start together. So if some are new and others have started
+            // before, this is no retry: another batch has used the id.
             if decisions
                 .iter()
                 .any(|part| matches!(part, Decision::Known(_)))
@@ -119,7 +121,7 @@ impl PluginApi {
                 return Err(batch_id_reused(&batch));
             }
             if only_plans {
-                self.try_if_uploaded(&decisions, start).await?;
+                self.check_with_stored_releases(&decisions, start).await?;
             } else {
                 self.member.propose(start).await?;
             }

@@ -1,5 +1,7 @@
-//! Reads the migrations of releases from their artifacts, so that admission can check an install or
-//! an undo against the database.
+//! Reads the Kong database migrations of releases from their artifacts, so that admission can check
+//! an install or an undo against the database.
+//!
+//! A dry run uploads no artifact, so its request declares the migrations of its release instead.
 
 use kctl_admission::Decision;
 use kctl_admission::declared::list_warnings;
@@ -43,12 +45,15 @@ impl PluginApi {
         let candidate = IncomingRelease::of_operation(operation, is_forced);
         let checked = self.check_migrations(&candidate, declared).await?;
         let level = self.member.with_state(|state| state.feature_level);
+        // Older members cannot store the plan, and a mere rehearsal migrates nothing.
         if level >= FeatureLevel::SIX && !operation.policy.rehearsal_only {
             operation.migrations = checked.plan.map(Box::new);
         }
         Ok(checked.warnings)
     }
 
+    /// Adds to `releases` the migrations of the stored releases that the check needs, and runs it.
+    /// A release whose artifact cannot be read is not added.
     pub(super) async fn check_migrations(
         &self,
         candidate: &IncomingRelease,

@@ -39,6 +39,7 @@ pub(crate) async fn enforce_retention(member: Arc<LocalMember>, keep: NonZeroUsi
     loop {
         tokio::time::sleep(RETENTION_INTERVAL).await;
         let level = member.with_state(|state| state.level());
+        // Members below feature level 5 cannot decode the commands that prune.
         if !member.consensus.is_leader() || level < FeatureLevel::FIVE {
             continue;
         }

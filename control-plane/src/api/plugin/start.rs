@@ -1,4 +1,8 @@
-//! Starts the operation of a single request, or tries it in a dry run.
+//! Starts the operation of a single request, or only plans it in a dry run.
+//!
+//! A dry run applies the start command to a copy of the state, which rejects an unknown release.
+//! But a dry run uploads nothing. So it is checked with the release that the request describes, and
+//! with the release that the cluster stores. Each check is skipped if its release is missing.
 
 use kctl_admission::release::{fit_to_level, is_uploaded};
 use kctl_admission::{Decision, declared, hybrid};
@@ -28,7 +32,7 @@ impl PluginApi {
             let start = Command::StartOperation {
                 operation: operation.clone(),
             };
-            self.try_after_uploads(std::slice::from_ref(request), start)
+            self.check_with_described_releases(std::slice::from_ref(request), start)
                 .await?;
         }
         let mut accepted = self.execute_decision(decision, only_plans).await?;
@@ -36,9 +40,8 @@ impl PluginApi {
         Ok(accepted)
     }
 
-    /// Tries `start` after the uploads that the dry runs in `requests` leave out. Does nothing
-    /// unless each of them declares its release.
-    pub(super) async fn try_after_uploads(
+    /// Dry-runs `start` as if the releases that `requests` describe had been uploaded.
+    pub(super) async fn check_with_described_releases(
         &self,
         requests: &[v1::InstallRequest],
         start: Command,
@@ -49,6 +52,7 @@ impl PluginApi {
             let Some(mut release) = declared::read_release(request)? else {
                 return Ok(());
             };
+            // Like a real upload, drop the fields that older members cannot store.
             fit_to_level(&mut release, level)?;
             commands.push(Command::RegisterRelease { release });
         }
@@ -56,6 +60,7 @@ impl PluginApi {
         self.member.dry_run(commands, |_| ()).await
     }
 
+    /// Starts the decided operation, if there is a new one. With `only_plans`, just checks it.
     pub(super) async fn execute_decision(
         &self,
         decision: Decision,
@@ -70,7 +75,7 @@ impl PluginApi {
         };
         if only_plans {
             // The dry run checks the caller's group, so it precedes the note, which reads the disk.
-            self.try_if_uploaded(std::slice::from_ref(&decision), start)
+            self.check_with_stored_releases(std::slice::from_ref(&decision), start)
                 .await?;
             let note = write_note(&self.member, &self.artifacts, operation).await;
             return self.respond(&decision, note, only_plans);
@@ -88,8 +93,8 @@ impl PluginApi {
             .view(|sources| started_response(sources, id, note))
     }
 
-    /// A dry run uploads no release, and the state machine would reject an unknown one.
-    pub(super) async fn try_if_uploaded(
+    /// Dry-runs `start`, if the cluster stores the releases of all new operations.
+    pub(super) async fn check_with_stored_releases(
         &self,
         decisions: &[Decision],
         start: Command,
@@ -104,6 +109,7 @@ impl PluginApi {
         Ok(())
     }
 
+    /// Builds the response to a decision. `note` says what the user has to do afterwards.
     pub(super) fn respond(
         &self,
         decision: &Decision,
@@ -131,10 +137,10 @@ impl PluginApi {
         };
         self.member
             .view(|sources| hybrid::ensure_can_detach(&sources, operation))?;
-        Ok(if dry_run {
-            Some(references::preview_removal(&self.member, operation).await)
-        } else {
-            None
-        })
+        if !dry_run {
+            return Ok(None);
+        }
+        let preview = references::preview_removal(&self.member, operation).await;
+        Ok(Some(preview))
     }
 }

@@ -24,9 +24,9 @@ const OPERATION_END_TIMEOUT: Duration = Duration::from_secs(20);
 const RESCUE_REASON: &str = "an undo was requested while clients suffered";
 
 impl PluginApi {
-    /// Starts the undos of several plugins. Changes of releases form the `batch`, because they may
-    /// share a module. The undo of a removal cannot roll back once it restores configurations, so
-    /// it runs beside the batch.
+    /// Starts the undos of several plugins. Those that replace an installed release start together
+    /// as `batch`, because they may share a module. The others start alone: the undo of a removal
+    /// cannot roll back once it restores configurations.
     pub async fn begin_undos(
         &self,
         batch: String,
@@ -46,6 +46,7 @@ impl PluginApi {
                 _ => alone.push((decision, warnings)),
             }
         }
+        // A single operation needs no batch.
         if together.len() == 1 {
             alone.append(&mut together);
         }
@@ -69,13 +70,14 @@ impl PluginApi {
         request: &v1::UndoRequest,
     ) -> Result<(Decision, Vec<String>), Fault> {
         let mut decision = self.admit_undo(request).await?;
-        let none_declared = MigrationsByRelease::new();
+        let known_migrations = MigrationsByRelease::new();
         let warnings = self
-            .plan_migrations(&mut decision, request.force_migrations, none_declared)
+            .plan_migrations(&mut decision, request.force_migrations, known_migrations)
             .await?;
         Ok((decision, warnings))
     }
 
+    /// Ends or awaits an operation that blocks the undo, and then asks admission.
     async fn admit_undo(&self, request: &v1::UndoRequest) -> Result<Decision, Fault> {
         // The idempotency key, by which the state machine recognizes a retry.
         let key = RequestKey {
@@ -96,6 +98,7 @@ impl PluginApi {
                 abort_for_undo(member, &operation, key, RESCUE_REASON).await?;
                 return Ok(Decision::Known(operation));
             }
+            // The operation does not cause the harm, but locks the plugin.
             Some(BlockingOperation::InTheWay(operation)) => {
                 // Checked first, so that a rejected undo aborts nothing.
                 let candidate = member.with_state(|state| IncomingRelease::of_undo(state, request));

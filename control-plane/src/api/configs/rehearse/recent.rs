@@ -1,4 +1,6 @@
-//! The leader's memory of recent rehearsals. A new leader starts without it, and rehearses again.
+//! The leader's memory of recent rehearsals, so that a command that previews a change of
+//! configurations and then applies it rehearses only once. A new leader starts without it, and
+//! rehearses again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -30,6 +32,7 @@ pub(super) struct Conditions {
     pub group: GroupName,
     /// The group's installed releases.
     pub releases: Vec<Digest>,
+    /// The effects that the user has accepted, and that therefore fail no rehearsal.
     pub intended: IntendedEffects,
 }
 
@@ -61,7 +64,8 @@ impl RecentRehearsals {
         self.0.truncate(CAPACITY);
     }
 
-    /// A failure is not reused, because the user may have removed its cause.
+    /// The newest matching result, if it has passed. A failure is not reused, because the user may
+    /// have removed its cause.
     pub(super) fn find_passed(
         &self,
         occasion: &Occasion,

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::status_publisher::StatusPublisher;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// An election or a restart takes less.
+/// A shorter absence is not logged, because an election or a restart takes less.
 const GRACE: Duration = Duration::from_secs(3);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -28,17 +28,13 @@ pub(crate) async fn keep_logging(publisher: StatusPublisher) {
         absences.retain(|name, _| presence.contains_key(name));
         for (name, is_present) in presence {
             if !is_present {
-                let new = Absence {
+                let absence = absences.entry(name.clone()).or_insert(Absence {
                     since: Instant::now(),
                     logged_at: None,
-                };
-                absences
-                    .entry(name.clone())
-                    .or_insert(new)
-                    .log_if_due(&name);
-            } else if absences
-                .remove(&name)
-                .is_some_and(|absence| absence.logged_at.is_some())
+                });
+                absence.log_if_due(&name);
+            } else if let Some(ended) = absences.remove(&name)
+                && ended.logged_at.is_some()
             {
                 tracing::info!("{name} answers again");
             }
@@ -46,7 +42,8 @@ pub(crate) async fn keep_logging(publisher: StatusPublisher) {
     }
 }
 
-/// Tells by name who answers. Only the leader knows that of the other members.
+/// Whether each member, and the leader, answers; by its name in the log. A follower cannot tell
+/// that of other followers, and leaves them out.
 fn check_presence(cluster: &ClusterView) -> BTreeMap<String, bool> {
     let known = cluster
         .members

@@ -103,6 +103,7 @@ fn read_error(path: &Path, error: &std::io::Error) -> Fault {
     }
 }
 
+/// Runs `id`: `-un` prints the name of this process's user, and `-gn` that of its group.
 fn ask_id(option: &str) -> Option<String> {
     let output = std::process::Command::new("id").arg(option).output().ok()?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
@@ -157,9 +158,8 @@ impl MemberConfig {
             .chain(self.join.iter().flatten())
             .collect();
         let has_https = urls.iter().any(|url| endpoint::is_encrypted(url));
-        let has_only_https = urls.iter().all(|url| endpoint::is_encrypted(url));
-        let mixes_schemes = has_https != has_only_https;
-        if mixes_schemes {
+        let has_http = urls.iter().any(|url| !endpoint::is_encrypted(url));
+        if has_https && has_http {
             return Err(invalid(
                 "some addresses start with https:// and some with http://; use one of them for all",
             ));

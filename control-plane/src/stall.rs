@@ -4,8 +4,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::OperationView;
 use kctl_protocol::time::Timestamp;
 
-/// Whether the operation waits for something that ends by itself: a bake, a maintenance window, or
-/// another operation of its batch, which has its own reason.
+/// Whether the operation waits for something that ends by itself: the watch of traffic after a wave
+/// (`BAKING`), a maintenance window, or another operation of its batch, which is judged on its own.
 pub fn waits_as_planned(operation: &OperationView) -> bool {
     operation.waiting_on.iter().any(|wait| {
         matches!(

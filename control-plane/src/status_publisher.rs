@@ -45,7 +45,7 @@ pub struct StatusPublisher {
     pub member_reports: watch::Receiver<MemberReports>,
     pub dialer: Dialer,
     pub keys: Keys,
-    /// See [`ViewSources::masker`].
+    /// Hides the secret values that old agents have quoted in their errors.
     pub masker: Arc<RwLock<Masker>>,
 }
 

@@ -22,12 +22,8 @@ pub(super) async fn serve(
         let fault = Fault::new(Code::INVALID_DIGEST, format!("{digest:?} is not a digest"));
         return fault_response(StatusCode::BAD_REQUEST, &fault.hint("kctl plugin list"));
     };
-    match shared
-        .state
-        .reads
-        .artifact(digest, caller.map(|caller| caller.0))
-        .await
-    {
+    let caller = caller.map(|Extension(caller)| caller);
+    match shared.state.reads.artifact(digest, caller).await {
         Ok(artifact) => {
             let length = artifact.blob.size();
             let headers = [

@@ -89,12 +89,8 @@ pub(super) async fn serve(
     if is_cached_by_client(&headers, &etag) {
         return (StatusCode::NOT_MODIFIED, caching).into_response();
     }
-    (
-        caching,
-        [(header::CONTENT_TYPE, asset.media_type)],
-        asset.body,
-    )
-        .into_response()
+    let content_type = [(header::CONTENT_TYPE, asset.media_type)];
+    (caching, content_type, asset.body).into_response()
 }
 
 /// Whether `If-None-Match` lists `etag`, as a strong or a weak tag.

@@ -55,11 +55,10 @@ pub(super) async fn show(
         prometheus_text::encode(&mut text, &registry).map(|()| text)
     });
     match encoded.await {
-        Ok(Ok(text)) => (
-            [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
-            text,
-        )
-            .into_response(),
+        Ok(Ok(text)) => {
+            let headers = [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)];
+            (headers, text).into_response()
+        }
         _ => fault_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             &Fault::new(Code::INTERNAL, "cannot encode the metrics"),

@@ -177,17 +177,12 @@ async fn operations(State(shared): Context, Query(query): Query<GroupQuery>) -> 
 /// Audit records that this member has. `?plugin=` and `?operation=` filter them, `?since_ms=`
 /// limits their age.
 async fn audit(State(shared): Context, Query(query): Query<AuditQuery>) -> Response {
-    let AuditQuery {
-        plugin,
-        operation,
-        since_ms,
-    } = query;
-    Json(shared.state.reads.audit(&AuditRequest {
-        plugin,
-        operation,
-        since_ms,
-    }))
-    .into_response()
+    let request = AuditRequest {
+        plugin: query.plugin,
+        operation: query.operation,
+        since_ms: query.since_ms,
+    };
+    Json(shared.state.reads.audit(&request)).into_response()
 }
 
 async fn operation(State(shared): Context, Path(id): Path<String>) -> RestResult {

@@ -227,15 +227,8 @@ fn login_page(
         next,
     };
     let html = page.render().unwrap_or_default();
-    (
-        status,
-        [(
-            header::SET_COOKIE,
-            set_cookie_value(LOGIN_COOKIE, &nonce, ""),
-        )],
-        Html(html),
-    )
-        .into_response()
+    let cookie = set_cookie_value(LOGIN_COOKIE, &nonce, "");
+    (status, [(header::SET_COOKIE, cookie)], Html(html)).into_response()
 }
 
 pub(super) async fn show_login(State(shared): Context, headers: HeaderMap) -> Response {
@@ -283,11 +276,9 @@ pub(super) async fn login(
 
     match begin_session(authorizer, sessions, &headers, &fields).await {
         Ok(session) => {
-            let session = [(
-                header::SET_COOKIE,
-                set_cookie_value(SESSION_COOKIE, &session, ""),
-            )];
-            (session, Redirect::to(safe_redirect(&fields.next))).into_response()
+            let cookie = set_cookie_value(SESSION_COOKIE, &session, "");
+            let redirect = Redirect::to(safe_redirect(&fields.next));
+            ([(header::SET_COOKIE, cookie)], redirect).into_response()
         }
         Err(fault) => login_page(
             &shared.assets,

@@ -85,11 +85,8 @@ pub(super) fn sse_response(
     let events =
         Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE).event(heartbeat()));
     // The header keeps an nginx in front of the member from buffering the stream.
-    (
-        [(HeaderName::from_static("x-accel-buffering"), "no")],
-        events,
-    )
-        .into_response()
+    let headers = [(HeaderName::from_static("x-accel-buffering"), "no")];
+    (headers, events).into_response()
 }
 
 /// A comment for proxies, and an event for scripts, which cannot see comments.

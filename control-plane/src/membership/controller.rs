@@ -126,11 +126,9 @@ pub fn with_members<R>(
 
 /// A member's report without its applied index, which changes with every log entry.
 fn without_index((id, report): (&u64, &MemberReport)) -> (u64, MemberReport) {
-    (
-        *id,
-        MemberReport {
-            applied_index: 0,
-            ..report.clone()
-        },
-    )
+    let report = MemberReport {
+        applied_index: 0,
+        ..report.clone()
+    };
+    (*id, report)
 }

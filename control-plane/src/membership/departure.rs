@@ -34,6 +34,7 @@ pub(crate) async fn watch(consensus: Consensus, artifacts: Artifacts) -> Result<
             changed = leadership.changed() => if changed.is_err() { return Ok(()) },
             changed = applied.changed() => if changed.is_err() { return Ok(()) },
             () = tokio::time::sleep(ASK_AFTER_SILENCE), if !is_leader => {
+                // The artifact store has the connections to the other members, so it asks them.
                 if artifacts.is_removed().await {
                     return Err(consensus.mark_removed());
                 }

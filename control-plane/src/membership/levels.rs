@@ -45,6 +45,7 @@ impl Levels {
         if is_allowed() {
             return Ok(());
         }
+        // No command raises the level to less than 3, so the members' reports decide.
         self.consensus
             .with_state(|state| ensure_all_support(state, &reports, needed))
     }

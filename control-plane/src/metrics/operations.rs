@@ -113,10 +113,10 @@ impl OperationCounters {
 
     fn count_rollback(&self, operation: &Operation) {
         let kind = ("kind", operation.kind.as_str());
-        let cause = if operation.is_aborted_for_harm() {
-            // No person asked for this abort: the leader saw plugin errors or crashes.
-            CAUSE_FAILURE
-        } else if operation.interventions.aborted {
+        // The leader itself aborts an operation if it sees plugin errors or crashes.
+        let is_aborted_by_person =
+            operation.interventions.aborted && !operation.is_aborted_for_harm();
+        let cause = if is_aborted_by_person {
             CAUSE_ABORT
         } else {
             CAUSE_FAILURE

@@ -1,5 +1,7 @@
 //! The list of problems that need attention, worst first, each with its fix. It is the page
 //! `/problems`, and a part of several others.
+//!
+//! Problems with the same cause share one row, that of their [`RootProblem`].
 
 use std::collections::BTreeSet;
 
@@ -123,7 +125,8 @@ pub(super) fn find_group<'a>(problem: &'a AttentionView, view: &'a StatusView) -
     Some(&node.group)
 }
 
-/// Whether the plugin is the problem's subject, or one of the possible causes of its denials.
+/// Whether the plugin is the problem's subject. `CONFIG_DENIES` says that a change has turned
+/// successful requests into 4xx (denials), and is about each plugin that may have caused them.
 pub(super) fn is_about_plugin(problem: &AttentionView, plugin: &str, view: &StatusView) -> bool {
     if problem.code != Code::CONFIG_DENIES {
         return problem.subject == plugin;
@@ -131,6 +134,7 @@ pub(super) fn is_about_plugin(problem: &AttentionView, plugin: &str, view: &Stat
     view.groups
         .iter()
         .flat_map(|group| &group.denials)
+        // The suggested undo identifies the change.
         .filter(|denials| denials.undo == problem.undo)
         .flat_map(|denials| &denials.plugins)
         .any(|name| name == plugin)
@@ -148,12 +152,11 @@ fn link_subjects(
         .plugins
         .iter()
         .map(|plugin| (&plugin.name, &plugin.group));
+    let configured = configured
+        .iter()
+        .map(|plugin| (&plugin.name, &plugin.group));
     let names: BTreeSet<&String> = installed
-        .chain(
-            configured
-                .iter()
-                .map(|plugin| (&plugin.name, &plugin.group)),
-        )
+        .chain(configured)
         .filter(|(_, its_group)| matches_filter(group, its_group))
         .map(|(name, _)| name)
         .filter(|name| is_about_plugin(problem, name, view))
@@ -175,10 +178,8 @@ fn choose_buttons(cause: &RootProblem<'_>, request: &PageRequest) -> Buttons {
     let mut buttons = Vec::new();
     if let Some(operation) = cause.operation
         && problem.is_error()
-        && problem.fix
-            == SuggestedCommand::new("operation abort")
-                .arg(&operation.id)
-                .to_string()
+        && let abort = SuggestedCommand::new("operation abort").arg(&operation.id)
+        && problem.fix == abort.to_string()
         && request.viewer.may_change(&operation.group)
     {
         buttons.push(("abort", format!("{}/abort", link::operation(&operation.id))));
@@ -188,7 +189,9 @@ fn choose_buttons(cause: &RootProblem<'_>, request: &PageRequest) -> Buttons {
     {
         let address = link::change_action(&undo.group, undo.id, "undo", &undo.plugins);
         // Overwriting is a decision for the command line.
-        buttons.extend((!undo.overwrite).then_some(("undo", address)));
+        if !undo.overwrite {
+            buttons.push(("undo", address));
+        }
         if problem.code == Code::CONFIG_DENIES {
             let address = link::change_action(&undo.group, undo.id, "accept", &[]);
             buttons.push(("accept", address));

@@ -73,8 +73,8 @@ fn shows_only_people(query: &Parameters) -> bool {
     }
 }
 
-/// The log calls every replacement of a release an upgrade, and its hashes cover that word. Only
-/// the operation knows the direction.
+/// The audit log calls every replacement of a release an upgrade, and cannot change that word,
+/// because its records are hashed. The operation, if it is still kept, has the exact verb.
 fn name_replacement(operation: Option<&OperationView>) -> &str {
     match operation {
         Some(operation) if operation.undo_to > 0 => "undo",

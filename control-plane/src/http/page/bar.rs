@@ -43,6 +43,7 @@ impl Bar {
             });
             bar.length += length;
         }
+        // An SVG's view box must not be empty.
         bar.length = bar.length.max(1);
         bar
     }

@@ -30,13 +30,16 @@ pub(super) struct Catalogue<'a> {
 }
 
 impl<'a> Catalogue<'a> {
-    /// At most `limit` plugins; a plugin comes first if it throws, or if a node lacks it.
+    /// Lists at most `limit` plugins of each kind. Installed plugins that throw Lua errors come
+    /// first, then those that are changing or missing on a node.
     pub fn new(request: &'a PageRequest, limit: usize) -> Self {
         let view = &*request.view;
         let mut plugins = NodeReach::all(&view.plugins, &view.nodes);
         plugins.sort_by_key(|reach| {
             let is_settled = reach.plugin.operation.is_empty() && reach.is_running_everywhere();
-            (reach.plugin.throwing == 0, is_settled, &reach.plugin.name)
+            let is_error_free = reach.plugin.throwing == 0;
+            // `false` sorts first.
+            (is_error_free, is_settled, &reach.plugin.name)
         });
         plugins.truncate(limit);
         Self {

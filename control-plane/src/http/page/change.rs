@@ -1,4 +1,4 @@
-//! `/history/{id}?group=G`: one change, with its steps, its values and what is missing.
+//! `/history/{id}?group=G`: the page of one change, with its steps, results and problems.
 //!
 //! The change comes from this member's state, so the page works without a leader. The values of
 //! configurations come from the leader, which masks the secret ones.
@@ -80,8 +80,9 @@ struct ChangePage<'a> {
     running: Vec<OperationCard<'a>>,
     /// What the command has printed.
     report: ReportCard,
+    /// The responses that clients got on the routes of the change.
     charts: Vec<AnswerChart>,
-    /// Of uncaught errors, which may begin after the watch.
+    /// Uncaught Lua errors, which may begin after kctl has stopped watching the traffic.
     error_charts: Vec<Chart<'a>>,
     steps: ChangeSteps,
     /// Why the values of its configurations are not shown.
@@ -110,7 +111,7 @@ impl Page for Change {
             .ok_or_else(|| changes::not_found(&group, number))?;
 
         let mut revisions = Vec::new();
-        if details.is_ok() && change.steps.iter().any(|step| step.revision > 0) {
+        if details.is_ok() && has_configs(&change) {
             let mut client = request.config_client();
             let call = client.history(ConfigHistoryRequest {
                 group: group.to_string(),
@@ -148,18 +149,17 @@ impl<'a> ChangePage<'a> {
         let step_details = details
             .as_ref()
             .map_or(&[][..], |details| details.steps.as_slice());
-        let has_values = change.steps.iter().any(|step| step.revision > 0);
+
         let command = SuggestedCommand::new("history")
             .arg(change.id)
             .group(&change.group);
-        let operations = || {
-            step_details
-                .iter()
-                .flat_map(|step| &step.operations)
-                .flat_map(|answer| &answer.operation)
-        };
+        let operations = step_details
+            .iter()
+            .flat_map(|step| &step.operations)
+            .flat_map(|answer| &answer.operation);
+        // What the change has done so far.
         let done = Achievement {
-            operations: operations().cloned().collect(),
+            operations: operations.clone().cloned().collect(),
             revisions,
             configs: step_details
                 .iter()
@@ -172,7 +172,7 @@ impl<'a> ChangePage<'a> {
             // A ✔ would contradict a problem that blames the change.
             report: ReportCard(report_result(&done, badge.tone == Tone::Good)),
             charts: draw_charts(&done),
-            error_charts: operations()
+            error_charts: operations
                 .take(MAX_CARDS)
                 .filter_map(|operation| Chart::new(operation, request))
                 .collect(),
@@ -189,7 +189,7 @@ impl<'a> ChangePage<'a> {
                 .map(|operation| OperationCard::new(operation, request))
                 .collect(),
             steps: ChangeSteps::new(change, step_details, request),
-            values_fault: if has_values {
+            values_fault: if has_configs(change) {
                 details.as_ref().err()
             } else {
                 None
@@ -197,6 +197,11 @@ impl<'a> ChangePage<'a> {
             command: Advice::new(&command.to_string()),
         }
     }
+}
+
+/// Whether a step has written configurations. One that has not has the revision 0.
+fn has_configs(change: &ChangeView) -> bool {
+    change.steps.iter().any(|step| step.revision > 0)
 }
 
 /// The findings of the rehearsals, and for a change that has succeeded its result.
@@ -209,8 +214,8 @@ fn report_result(done: &Achievement, has_succeeded: bool) -> Report {
         own.map(|line| (line, view.plugins.join(" ")))
     });
     let mut report = Report::from(merge_lines(findings, done.operations.len()));
-    let has_parts = !done.operations.is_empty() || !done.revisions.is_empty();
-    if has_parts && has_succeeded {
+    let has_done_anything = !done.operations.is_empty() || !done.revisions.is_empty();
+    if has_done_anything && has_succeeded {
         let result = done.to_report(ReportDetail::Brief);
         report.lines.extend(result.lines);
         report.results = result.results;
@@ -220,10 +225,8 @@ fn report_result(done: &Achievement, has_succeeded: bool) -> Report {
 
 fn draw_charts(done: &Achievement) -> Vec<AnswerChart> {
     let of_operations = done.operations.iter().map(|view| {
-        (
-            format!("routes of {}", view.plugins.join(" ")),
-            &view.traffic_notes,
-        )
+        let name = format!("routes of {}", view.plugins.join(" "));
+        (name, &view.traffic_notes)
     });
     let of_revisions = done
         .revisions

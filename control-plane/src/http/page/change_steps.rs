@@ -45,12 +45,8 @@ impl ChangeSteps {
     pub fn new(change: &ChangeView, details: &[ChangeStepDetails], request: &PageRequest) -> Self {
         let unknown = ChangeStepDetails::default();
         let steps = change.steps.iter().enumerate().map(|(index, view)| {
-            Step::new(
-                view,
-                details.get(index).unwrap_or(&unknown),
-                &change.group,
-                request,
-            )
+            let details = details.get(index).unwrap_or(&unknown);
+            Step::new(view, details, &change.group, request)
         });
         Self {
             group: change.group.clone(),

@@ -1,8 +1,10 @@
-//! The dashboard's table that compares an operation's traffic on the former and the new release.
+//! The dashboard's charts of traffic, with one column for each time step.
 //!
-//! Each release has one row of the table: its figures, and a small chart with one column for each
-//! time step. The charts show requests per node on one scale, so that they compare although the
-//! numbers of nodes differ. A second table has the plugin's routes.
+//! [`Evidence`] compares an operation's traffic on the former and the new release. Each release has
+//! one row: its figures, and a small chart. The charts show requests per node on one scale, so that
+//! they compare although the numbers of nodes differ. A second table has the plugin's routes.
+//!
+//! [`AnswerChart`] shows the responses on the routes of a change, before and after it.
 
 use askama::Template;
 use kctl_protocol::evidence::{self, COLUMNS, TrafficRow};
@@ -19,6 +21,7 @@ const COLUMN_WIDTH: usize = 10;
 #[derive(Debug, Template)]
 #[template(path = "evidence.html")]
 pub(super) struct Evidence<'a> {
+    /// The figures and the chart of each release.
     sides: Vec<(TrafficRow<'a>, Vec<Column>)>,
     routes: RouteResultTable,
 }
@@ -29,6 +32,7 @@ pub(super) struct Evidence<'a> {
 pub(super) struct AnswerChart {
     title: String,
     columns: Vec<Column>,
+    /// The position of the line that marks the time of the change.
     change_x: usize,
     peak: u64,
     step_ms: u64,

@@ -99,7 +99,8 @@ pub(super) fn list_changes(request: &PageRequest, group: &str, plugin: &str) -> 
         .flat_map(|view| request.reads().changes(&view.name))
         .filter(|change| plugin.is_empty() || change.touches(plugin))
         .collect();
-    // One group keeps the order of its ids, whatever the clocks of its leaders said.
+    // Sort by time only to merge several groups. A single group keeps the order of its ids, even if
+    // the clocks of its leaders disagreed.
     if changes
         .iter()
         .any(|change| change.group != changes[0].group)
@@ -116,6 +117,7 @@ struct HistoryPage<'a> {
     plugin: &'a str,
     changes: ChangeList<'a>,
     paging: Paging,
+    /// False below feature level 6, where the cluster keeps no history of changes.
     records_changes: bool,
 }
 

@@ -168,7 +168,7 @@ pub(super) fn phase_badge(operation: &OperationView) -> StateBadge<'_> {
     StateBadge::new(&operation.phase)
 }
 
-/// Like [`phase_badge`], but an operation loses its check mark while its release throws.
+/// Like [`phase_badge`], but an operation loses its check mark while its release throws Lua errors.
 pub(super) fn result_badge<'a>(
     operation: &'a OperationView,
     plugins: &[PluginView],
@@ -209,7 +209,7 @@ pub(super) fn verified_count(step: &StepView) -> usize {
 fn group_waits(operation: &OperationView) -> Vec<Wait<'_>> {
     let mut reasons = BTreeMap::<_, Vec<_>>::new();
     for wait in &operation.waiting_on {
-        // Obstacles come first.
+        // `false` sorts first, so obstacles come before nodes that are merely at work.
         let order = (wait.reason == Code::IN_PROGRESS, &wait.reason);
         reasons.entry(order).or_default().push(wait);
     }

@@ -43,15 +43,9 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .filter(|operation| matches_query(operation))
         .map(|operation| OperationCard::new(operation, request))
         .collect();
-    let (ended, paging) = Paging::paginate(
-        request
-            .ended_operations()
-            .into_iter()
-            .filter(matches_query)
-            .collect(),
-        PAGE_SIZE,
-        request,
-    );
+    let mut ended = request.ended_operations();
+    ended.retain(matches_query);
+    let (ended, paging) = Paging::paginate(ended, PAGE_SIZE, request);
 
     Ok(Content::new(
         "Operations",

@@ -26,6 +26,7 @@ const MAX_NODES: usize = 15;
 struct OverviewPage<'a> {
     summary: &'a Summary,
     attention: Attention<'a>,
+    /// The number of all problems, including those that are not shown.
     problems: usize,
     changes: ChangeList<'a>,
     records_changes: bool,
@@ -56,7 +57,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         .is_some_and(|cluster| cluster.leader.is_some());
     let mut causes = list_causes(&view.attention, &view.operations);
     let problems = causes.len();
-    // The card of the operation says what it waits for, and has the buttons.
+    // Leave out warnings about an operation: its card says what it waits for, and has the buttons.
     causes.retain(|cause| cause.problem.is_error() || cause.operation.is_none());
     keep_foremost(&mut causes, MAX_PROBLEMS);
 

@@ -298,17 +298,10 @@ fn history_rows<'a>(
             }
             _ => None,
         };
-        let undo = if may_change && can_restore(revision, subject.installed) {
+        let undo = (may_change && can_restore(revision, subject.installed)).then(|| {
             let number = revision.revision.to_string();
-            Some(link::plugin_subpage(
-                name,
-                group,
-                "undo",
-                &[("to", &number)],
-            ))
-        } else {
-            None
-        };
+            link::plugin_subpage(name, group, "undo", &[("to", &number)])
+        });
         rows.push(RevisionRow {
             revision,
             verb: revision.verb(&subject.history),
@@ -331,15 +324,13 @@ fn can_restore(revision: &RevisionView, installed: Option<&PluginView>) -> bool 
     }
 }
 
-/// The list of changes has the buttons that undo them.
+/// Offers only `remove`. The buttons to undo are in the list of changes.
 fn buttons(name: &str, subject: &PluginInGroup<'_>) -> Buttons {
-    let remove = |_| {
-        (
-            "remove",
-            link::plugin_subpage(name, &subject.group, "remove", &[]),
-        )
-    };
-    Buttons(Vec::from_iter(subject.installed.map(remove)))
+    if subject.installed.is_none() {
+        return Buttons::default();
+    }
+    let address = link::plugin_subpage(name, &subject.group, "remove", &[]);
+    Buttons(vec![("remove", address)])
 }
 
 /// The problems of this plugin in this group. One without a known group concerns every group.

@@ -1,4 +1,5 @@
-//! Renders a [`Report`]. The terminal prints the same lines.
+//! Renders a [`Report`], the lines in which kctl sums up a plan or a result, as a card of the
+//! dashboard. The command line prints the same lines.
 
 use askama::Template;
 use kctl_protocol::rehearsal_text::PROMPT;
@@ -8,7 +9,7 @@ use super::advice::Advice;
 use super::code::CodeLink;
 use super::frame::clip;
 
-/// A plan can have thousands.
+/// Most lines that the template shows. A plan can have thousands.
 const MAX_LINES: usize = 50;
 
 #[derive(Debug, Default, Template)]

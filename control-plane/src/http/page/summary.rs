@@ -55,6 +55,7 @@ impl Summary {
         }
 
         let mut sentences = Vec::new();
+        // The sentence begins with the worst problem, without the commands that fix it.
         for cause in list_causes(view.attention.first(), &[]) {
             for ReportLine { mark, text, .. } in cause.to_report().results {
                 sentences.push(format!("{mark} {}", clip(before_commands(&text))));

@@ -95,15 +95,9 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         command: Advice::new(&format!("kctl operation status {}", operation.id)),
     };
     let phase = phase_badge(operation);
-    Ok(Content::new(
-        format!(
-            "{} {}: {}",
-            phase.symbol,
-            operation_title(operation),
-            phase.text
-        ),
-        &page,
-    ))
+    let title = operation_title(operation);
+    let title = format!("{} {title}: {}", phase.symbol, phase.text);
+    Ok(Content::new(title, &page))
 }
 
 fn removal_steps(operation: &OperationView) -> Vec<RemovalStep<'_>> {
@@ -254,12 +248,8 @@ impl<'a> ExcuseLinks<'a> {
 
 /// The badge of the step's phase. A step that ended with unverified nodes is shown as a warning.
 fn step_badge<'a>(operation: &OperationView, step: &'a StepView) -> StateBadge<'a> {
-    if step.phase == StepPhase::Done
-        && step
-            .nodes
-            .iter()
-            .any(|node| node.status != NodeResult::Verified)
-    {
+    let is_verified = |node: &NodeStepView| node.status == NodeResult::Verified;
+    if step.phase == StepPhase::Done && !step.nodes.iter().all(is_verified) {
         return StateBadge::marked(Mark::Warning, "Done in part");
     }
     StateBadge::new(operation.name_phase_of(step))

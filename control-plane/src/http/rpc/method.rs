@@ -1,5 +1,5 @@
-//! The methods of `kctl.v1`, and the rules that give each its form in HTTP. The transcoder and the
-//! OpenAPI document share them.
+//! The methods of `kctl.v1`, and the rules that give each its form in HTTP. The transcoder from
+//! JSON to gRPC and the OpenAPI document share them.
 
 use std::sync::LazyLock;
 

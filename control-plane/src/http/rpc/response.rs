@@ -35,11 +35,10 @@ pub(super) async fn write(
             let message = first.ok_or_else(|| Status::internal("the answer has no message"))?;
             axum::Json(MessageJson(&message)).into_response()
         }
-        RpcOutput::JsonLines => (
-            [(CONTENT_TYPE, JSON_LINES)],
-            Body::from_stream(whole_stream(first).map(encode_line)),
-        )
-            .into_response(),
+        RpcOutput::JsonLines => {
+            let lines = whole_stream(first).map(encode_line);
+            ([(CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response()
+        }
         RpcOutput::Bytes(field) => {
             // An error breaks the connection, so that no client takes a part of the file for all of
             // it.

@@ -27,7 +27,7 @@ pub(in crate::http::page) struct ChangeAction {
 #[derive(Clone, Copy, Debug)]
 enum Verb {
     Undo,
-    /// Declares the denials of the group's configurations intended.
+    /// Accepts that configurations of the group have turned successful requests into 4xx (denials).
     Accept,
 }
 
@@ -150,7 +150,8 @@ fn list_lines(details: &ChangeDetails) -> Vec<ReportLine> {
         .collect()
 }
 
-/// The releases and values that the person agrees to.
+/// The facts that must be the same at preview and confirmation: the steps with their values, and
+/// each release with its number of nodes.
 fn list_terms(details: &ChangeDetails) -> Vec<String> {
     let plans = details
         .steps

@@ -29,12 +29,9 @@ pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -
         }
         _ => &[],
     };
-    Buttons(
-        verbs
-            .iter()
-            .map(|verb| (*verb, format!("{}/{verb}", link::operation(&operation.id))))
-            .collect(),
-    )
+    let page = link::operation(&operation.id);
+    let buttons = verbs.iter().map(|verb| (*verb, format!("{page}/{verb}")));
+    Buttons(buttons.collect())
 }
 
 fn verbs_while_paused(operation: &OperationView) -> &'static [&'static str] {

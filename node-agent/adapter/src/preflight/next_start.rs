@@ -60,11 +60,12 @@ impl ScratchTester {
         // Plugins in Go run in server processes, which have a test of their own.
         test_servers(&self.node, wanted, &edited).await?;
         let cli = self.node.cli(None)?;
+        // Look the path up before the slow rendering: a `kong prepare` may delete `.kong_env` then.
+        let declarative_file = find_declarative_file(&self.node);
         let mut scratch =
             ScratchKong::like_next_start(&self.node, cli, &conf, wanted, &start_variables).await?;
 
         // Test the whole list, with the declarative file fitted to the new releases' schemas.
-        let declarative_file = find_declarative_file(&self.node);
         let new_text = fit_declarative_file(&self.node, wanted)?.map(|(_, text)| text);
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),

@@ -20,9 +20,11 @@ use super::ScratchTester;
 use super::self_contained::is_self_contained_upgrade;
 use crate::changes::preconditions::check_conf_is_in_effect;
 use crate::changes::restart::check_can_restart;
-use crate::changes::schema_change::{find_declarative_file, fit_declarative_file};
+use crate::changes::schema_change::fit_declarative_file;
 use crate::conf_edit::edit_conf_for;
-use crate::entities::{check_reload_keeps_entities, read_declared_plugins, warn_of_way_back};
+use crate::entities::{
+    check_reload_keeps_entities, declarative_file_path, read_declared_plugins, warn_of_way_back,
+};
 use crate::health::database::find_outage;
 use crate::health::unless_unresponsive;
 use crate::render::KongCommand;
@@ -46,6 +48,9 @@ impl ScratchTester {
 
         let tree = ProcessTree::of(self.node.prefix());
         let prepared = self.node.read_prepared().ok();
+        let declarative_file = prepared
+            .as_ref()
+            .and_then(|prepared| declarative_file_path(&self.node, prepared));
         let cli = self.node.cli(tree.as_ref())?;
         let environment = match &prepared {
             Some(prepared) => {
@@ -59,7 +64,6 @@ impl ScratchTester {
         };
         let scratch = ScratchKong::new(&self.node, KongCommand { cli, environment }).await;
 
-        let declarative_file = find_declarative_file(&self.node);
         // A value that the new release has no field for, and that kctl may not drop, must stay in
         // the declarative file. Kong then rejects the change.
         let new_declarative_text = if existing_configs

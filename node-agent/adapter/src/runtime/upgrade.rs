@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::upgrade_watch::{StartTest, UpgradeWatch};
 use crate::changes::schema_change::find_declarative_file;
+use crate::entities::declarative_file_path;
 use crate::node::KongNode;
 use crate::scratch_kong::ScratchKong;
 
@@ -146,12 +147,15 @@ async fn test_upgrade_if_due(
 
 /// A number that changes with Kong, its rocks, its configuration and the files of its plugins.
 fn hash_start_inputs(node: &KongNode) -> u64 {
-    let config_files = find_declarative_file(node)
+    let prepared = node.read_prepared().ok();
+    let config_files = prepared
+        .as_ref()
+        .and_then(|prepared| declarative_file_path(node, prepared))
         .into_iter()
         .chain([node.config.conf.clone()]);
     let mut stamp = installation::stamp(config_files) ^ node.installation_stamp();
 
-    let Ok(prepared) = node.read_prepared() else {
+    let Some(prepared) = prepared else {
         return stamp;
     };
     let directory = node.working_dir();
@@ -179,10 +183,11 @@ async fn test_start(node: &KongNode) -> Result<(), Failure> {
     let cli = node.cli(tree.as_ref())?;
     let start_variables = start_environment::of(tree.as_ref());
     let plugins = node.last_proven_plugins();
+    // Look the path up before the slow rendering: a `kong prepare` may delete `.kong_env` then.
+    let declarative_file = find_declarative_file(node);
     let scratch =
         ScratchKong::like_next_start(node, cli, &conf, &plugins, &start_variables).await?;
 
-    let declarative_file = find_declarative_file(node);
     let runner = PreflightRunner {
         declarative_file: declarative_file.as_deref(),
         ..scratch.runner(Preflight::Parse)

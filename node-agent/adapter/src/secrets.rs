@@ -3,6 +3,7 @@
 //!
 //! Other programs write to Kong too, so only a reading after an error finds all that the error may
 //! quote. An error that repeats needs no reading: it gets the masked message of the earlier one.
+//! Errors are of one kind if their texts have the same [`pattern`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,11 +26,11 @@ use crate::node::KongNode;
 
 /// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
 const PAUSE_PER_ROW: Duration = Duration::from_millis(30);
-/// So few rows cost too little for a pause.
+/// The first rows of a reading add nothing to the pause after it, because they cost so little.
 const FREE_ROWS: usize = 100;
 /// The pause after a failed reading, and the time for which a masked message is reused.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// After so many kinds of errors in one interval, the errors of one line count as one kind.
+/// After so many kinds in one interval, all errors from one line of Lua count as one kind.
 const MAX_KINDS: usize = 200;
 
 /// Changes, observations and traffic samples share one reader, so its state is behind locks.
@@ -51,7 +52,7 @@ struct RecentErrors {
 
 impl RecentErrors {
     fn forget_if_expired(&mut self) {
-        if self.expire_at < Some(Instant::now()) {
+        if self.expire_at.is_none_or(|at| at < Instant::now()) {
             self.messages.clear();
             self.expire_at = Some(Instant::now() + INTERVAL);
         }
@@ -71,7 +72,8 @@ impl SecretReader {
     /// Adds the secrets that Kong has now to those that are masked. `None` if Kong is in trouble,
     /// or if the last reading was too recent.
     pub(crate) async fn read(&self) -> Option<Reading> {
-        let is_paused = *self.paused_until.lock() > Some(Instant::now());
+        let paused_until = *self.paused_until.lock();
+        let is_paused = paused_until.is_some_and(|until| until > Instant::now());
         let is_in_trouble = self.node.health.lock().has_broken_workers()
             || self.node.database_outage.ongoing().is_some();
         if is_paused || is_in_trouble {
@@ -86,6 +88,7 @@ impl SecretReader {
         reading
     }
 
+    /// Learns the secrets in Kong's variables and settings, and then those in its entities.
     async fn take_reading(&self) -> Result<Reading, Failure> {
         let prepared = self.node.read_prepared_cached()?;
         let mut variables = self.node.identity().likely_variables();
@@ -104,15 +107,17 @@ impl SecretReader {
         Reading::take(&stores, None, &marked, &variables).await
     }
 
+    /// Masks the secrets in `errors`. Reads Kong's secrets first if an error is of a new kind.
     pub(crate) async fn mask_errors(&self, errors: Vec<RawError>) -> Vec<UncaughtError> {
         self.recent.lock().forget_if_expired();
         let is_flood = self.recent.lock().messages.len() >= MAX_KINDS;
         let keys = Vec::from_iter(errors.iter().map(|error| to_key(error, is_flood)));
         let is_known = |key| self.recent.lock().messages.contains_key(key);
-        let mut reading = None;
-        if !keys.iter().all(is_known) {
-            reading = self.read().await;
-        }
+        let reading = if keys.iter().all(is_known) {
+            None
+        } else {
+            self.read().await
+        };
 
         let messages = &mut self.recent.lock().messages;
         let mut masked = Vec::new();

@@ -39,7 +39,7 @@ use crate::Kong;
 use crate::health::database::look_for_outage;
 use crate::node::KongNode;
 
-/// What the tasks that measure traffic share. Each field is filled by one task, and the sampler
+/// What the tasks that measure traffic share. One task fills each field, and the sampler also
 /// reads the other two. Code that holds several locks takes them in the order of the fields.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficState {
@@ -67,17 +67,13 @@ impl Traffic for Kong {
 
     async fn sample_traffic(&self) -> Option<TrafficSample> {
         let (mut sample, mut raw) = self.traffic.take_sample(&self.node)?;
+        let secrets = &self.secrets;
+        // `mask_errors` reads Kong's secrets when it needs them. `add_exits_and_past` does not.
         if !raw.past.is_empty() || !raw.exited.is_empty() {
-            self.secrets.read().await;
+            secrets.read().await;
         }
-        sample.errors = self
-            .secrets
-            .mask_errors(std::mem::take(&mut raw.uncaught))
-            .await;
-        sample.logged = self
-            .secrets
-            .mask_errors(std::mem::take(&mut raw.logged))
-            .await;
+        sample.errors = secrets.mask_errors(std::mem::take(&mut raw.uncaught)).await;
+        sample.logged = secrets.mask_errors(std::mem::take(&mut raw.logged)).await;
         raw.add_exits_and_past(&mut sample);
         Some(sample)
     }

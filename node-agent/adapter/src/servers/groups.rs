@@ -66,13 +66,15 @@ pub(super) async fn move_or_stop(
     master: ProcessId,
 ) -> Result<(), Failure> {
     // If a server that was stopped for the last reload is still down, the master has failed to
-    // start it. The coming reload is then the rollback, which must not fail in the same way.
+    // start it. The coming reload is then the rollback. It stops no server, so that it cannot
+    // fail in the same way.
     let stopped_last_time = std::mem::take(&mut moves.lock().stopped);
     let is_any_still_down = stopped_last_time
         .iter()
         .any(|server| server.listens_since().is_none());
 
     let stopped = run_blocking(move || {
+        // Try to move each server, and keep the list of those that could not be moved.
         servers.retain(|server| server.join_control_groups(master.pid).is_err());
         if is_any_still_down {
             return Ok(Vec::new());

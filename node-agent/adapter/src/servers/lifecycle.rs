@@ -137,13 +137,16 @@ fn update_clients(
         return recorded;
     };
     let is_limited_to_old_workers = matches!(recorded, Clients::Only(_));
-    let clients = match (serving.contains(server), is_limited_to_old_workers) {
+    let is_serving = serving.contains(server);
+    let clients = if is_serving && is_limited_to_old_workers {
         // Another program has reloaded Kong with a former kong.conf, which names this server.
-        (true, true) => Clients::Any,
-        // A reload has replaced the server, but its old workers still run. A server without workers
-        // stays as it is: `kctl doctor` may be about to reload Kong with it.
-        (false, false) if recorded.may_any_run(tree) => recorded.retire(tree),
-        _ => return recorded,
+        Clients::Any
+    } else if !is_serving && !is_limited_to_old_workers && recorded.may_any_run(tree) {
+        // A reload has replaced the server, so limit it to the old workers that still run. A server
+        // without workers stays as it is: `kctl doctor` may be about to reload Kong with it.
+        recorded.retire(tree)
+    } else {
+        return recorded;
     };
     if let Err(failure) = server.record_clients(&clients) {
         tracing::debug!(%failure, "cannot record the workers of a plugin server");

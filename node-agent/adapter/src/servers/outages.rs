@@ -1,4 +1,4 @@
-//! Watches the plugin servers of the running Kong.
+//! Finds the plugin servers (processes of plugins in Go) of the running Kong that are down.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::node::KongNode;
 use crate::secrets::SecretReader;
 
-/// Time between two checks. A server may log every connection.
+/// Time between two checks. Each connects to the servers, which may log every connection.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(3);
 
 /// The last check for servers that are down.
@@ -35,7 +35,8 @@ impl ServerOutages {
             let directory = node.working_dir();
             let find = || plugin_servers::find_outages(prepared, tree, node.prefix(), &directory);
             let mut outages = find().await;
-            // A server's last words may quote a value that the agent has yet to read.
+            // A new outage quotes the server's last output, which may contain a secret. So read
+            // Kong's secrets, and build the messages again with those masked.
             if outages.len() > self.failures.len() && secrets.read().await.is_some() {
                 outages = find().await;
             }

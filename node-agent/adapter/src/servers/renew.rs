@@ -6,7 +6,8 @@
 //! with that of another.
 //!
 //! So right before each reload, the agent starts a successor of every server that is in use, and
-//! writes its directory (`home`) into kong.conf and into the output of `kong prepare`.
+//! writes its directory (`home`) into kong.conf and into the output of `kong prepare`. Each
+//! server has a record of its `clients`, the workers that may use it.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -38,7 +39,8 @@ impl PluginServers {
     /// one, and any other change fails.
     ///
     /// # Errors
-    /// Those of [`ReleaseServer::set_up`] and [`ReleaseServer::start`], and of editing and preparing kong.conf.
+    /// Those of [`ReleaseServer::set_up`] and [`ReleaseServer::start`], and of editing and
+    /// preparing kong.conf.
     pub(crate) async fn renew(
         &self,
         purpose: Purpose,
@@ -71,14 +73,7 @@ impl PluginServers {
             write_servers_to_conf(&self.node, &next)?;
             // Editing the prepared files is faster than `kong prepare`. But Kong encrypts values
             // from vaults with the hash of `.kong_env`, which an edit would change.
-            let has_edit_succeeded = !prepared.has_vault_references()
-                && current.iter().zip(&next).all(|(from, to)| {
-                    edit_prepared(
-                        &self.node,
-                        &PathReplacement::between(&from.home(), &to.home()),
-                    )
-                });
-            if !has_edit_succeeded {
+            if prepared.has_vault_references() || !replace_homes(&self.node, &current, &next) {
                 prepare(&self.node, command).await?;
             }
         }
@@ -93,17 +88,22 @@ impl PluginServers {
     }
 }
 
+/// Points the prepared files from each of `current` to the server at the same position in `next`.
+/// Returns whether that succeeded.
+fn replace_homes(node: &KongNode, current: &[ReleaseServer], next: &[ReleaseServer]) -> bool {
+    let mut pairs = current.iter().zip(next);
+    pairs.all(|(from, to)| edit_prepared(node, &PathReplacement::between(&from.home(), &to.home())))
+}
+
 fn write_servers_to_conf(node: &KongNode, servers: &[ReleaseServer]) -> Result<(), Failure> {
     // Repeat the present value, because `None` would remove kctl's entry from the Lua path.
     let link_dir = node.read_conf()?.conf.link_dir(&node.managed_path);
-    write_conf(
-        node,
-        &ConfChange {
-            link_dir,
-            servers: Some(settings_of(node.dialect().version, servers)),
-            ..ConfChange::default()
-        },
-    )
+    let change = ConfChange {
+        link_dir,
+        servers: Some(settings_of(node.dialect().version, servers)),
+        ..ConfChange::default()
+    };
+    write_conf(node, &change)
 }
 
 /// Checks that all `servers` are in the agent's own directory.

@@ -50,8 +50,10 @@ const AMBIENT_VARIABLES: [&str; 12] = [
 pub(super) struct UsersServers {
     searched_at: Option<Instant>,
     worker_pids: Vec<i32>,
-    /// Kong reads priorities only at a reload, so these are valid while `worker_pids` run.
+    /// The part of each report that has the priority. Kong reads priorities only at a reload, so
+    /// it is valid while `worker_pids` run.
     priorities: BTreeMap<PluginName, FoundServer>,
+    /// The complete reports.
     servers: BTreeMap<PluginName, FoundServer>,
 }
 
@@ -156,8 +158,7 @@ async fn describe_process(
         let real_args = arguments::make_portable(&command, &directory);
         let reported_args = arguments::mask_secrets(&real_args);
         // A takeover cannot reuse the reported arguments if a secret is missing from them.
-        let is_any_masked = reported_args != real_args;
-        report.has_all_args = !is_any_masked;
+        report.has_all_args = reported_args == real_args;
         report.args = reported_args;
     }
 

@@ -63,14 +63,15 @@ impl StreamListeners {
         if self.are_ports_mapped {
             return None;
         }
-        // A TLS connection passes two servers of nginx. Only the line of the second has the
-        // plugins' status, but it has no port. So the first line must not vouch for a route.
+        // Trust the logged port only for a listener without TLS. A TLS connection passes two
+        // servers of nginx, and gets two lines. The one with the port lacks the plugins' status.
         let is_plain_port = |listener: &StreamListener| {
             listener.port == connection.server_port && !listener.has_tls
         };
         if self.listeners.iter().any(is_plain_port) {
             return connection.server_port;
         }
+        // Otherwise the port is certain only if all listeners of this protocol have the same.
         let mut candidates = self.listeners.iter().filter(|listener| {
             connection
                 .protocol

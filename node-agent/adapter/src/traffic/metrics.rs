@@ -44,7 +44,7 @@ pub(super) struct Metrics {
     pub coverage: Coverage,
     /// The plugin has `latency_metrics`.
     pub has_times: bool,
-    /// The routes whose counters have risen.
+    /// The routes whose counters have risen, which shows that the metrics count them.
     pub routes: BTreeSet<RouteKey>,
     /// The last counters, and when their scrape began.
     previous: Option<(Timestamp, ResponseCounters)>,
@@ -67,7 +67,8 @@ impl Window {
         self.ms >= MIN_WINDOW_MS && self.requests >= MIN_REQUESTS
     }
 
-    /// The coverage after this window. It stays `current` unless the window is clear about it.
+    /// The coverage after this window. It stays `current` between one and two thirds, so that it
+    /// does not flap. It also stays if the requests are so few that all may be health checks.
     fn judge(&self, current: Coverage) -> Coverage {
         let covers_two_thirds = 3 * self.responses >= 2 * self.requests;
         let covers_one_third = 3 * self.responses >= self.requests;
@@ -112,7 +113,8 @@ impl Metrics {
             self.restart_coverage(&counters);
         }
 
-        // The previous scrape may have lacked the responses of its last second.
+        // Workers publish their counters late, so the previous scrape may have lacked its newest
+        // responses.
         let period = Period {
             earliest: earlier_at.minus_ms(METRICS_SYNC_MS),
             latest: scrape.period.latest,

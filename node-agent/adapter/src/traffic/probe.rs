@@ -1,5 +1,5 @@
-//! Sends a probe through the node's own proxy, and checks that it gets the status that the user
-//! expects.
+//! Sends a probe, a test request that the user has written, through the node's own proxy. Checks
+//! that it gets the status that the user expects.
 
 use std::time::Duration;
 

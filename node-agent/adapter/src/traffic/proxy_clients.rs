@@ -11,14 +11,12 @@ pub(super) fn list_clients(master: i32, ports: &[u16]) -> ProxyClients {
     let Ok(master) = Process::new(master) else {
         return clients;
     };
-    for socket in [master.tcp(), master.tcp6()]
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    let readable_tables = [master.tcp(), master.tcp6()].into_iter().flatten();
+    for socket in readable_tables.flatten() {
         let local = socket.local_address;
         let remote = socket.remote_address;
-        // Only the end that closes first stays in the table. That may be a local client's.
+        // Of a closed connection, only the end that closed first stays in the table. If the client
+        // is on this machine, that may be its end, which has the proxy's port as the remote one.
         let client = if ports.contains(&local.port()) {
             remote
         } else if ports.contains(&remote.port()) && remote.ip() == local.ip() {

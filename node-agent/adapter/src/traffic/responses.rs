@@ -1,5 +1,7 @@
 //! Counts the proxy's responses by route and status, from the lines of its access log.
 //!
+//! A batch sums the responses with the same route and time.
+//!
 //! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests
 //! are left out as far as they can be recognised; see [`Sharing`].
 
@@ -62,7 +64,7 @@ pub(super) struct Lines {
 /// When the new lines of a log were written.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Written {
-    /// Their own times do not matter then.
+    /// They are all new, so their own times do not matter.
     SinceLastSample,
     /// At any time up to this one, so each needs its own time.
     Before(Timestamp),
@@ -213,7 +215,7 @@ impl Counter<'_, '_> {
 
         let mut counts = RouteCounts::of(1, response.outcome(), response.request_time_ms);
         // `counts` has only this response. Its 5xx is the upstream's fault if that sent one too.
-        // A gRPC server sends its errors with HTTP status 200.
+        // So is any error that Kong only passed on: a gRPC server sends its own with HTTP 200.
         let is_passed_on = response.upstream_status == Some(response.status);
         if is_passed_on || matches!(response.upstream_status, Some(500..600)) {
             counts.upstream_errors = counts.server_errors;

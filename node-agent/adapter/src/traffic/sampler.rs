@@ -67,8 +67,8 @@ impl RawErrors {
         }));
         if let Some(history) = &mut sample.history {
             for (at, error) in self.past {
-                // It may quote a secret that has been replaced since, so Kong's secrets are no
-                // help.
+                // An old error may quote a secret that Kong no longer has. So mask it without
+                // relying on a reading of Kong's present secrets.
                 let message = error.mask(None);
                 history.errors.push((at, error.with_message(message)));
             }

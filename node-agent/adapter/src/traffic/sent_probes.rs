@@ -1,4 +1,5 @@
-//! Recognises the agent's probes in the access log, so that they count for no route.
+//! Recognises probes in the access log, so that they count for no route. A probe is a test request
+//! that the user has written, and that the agent sends through the proxy.
 //!
 //! A probe has no mark, because Kong and the upstream must get it as its author wrote it. So the
 //! first line with its target, and with its status once that is known, stands for it.
@@ -7,11 +8,13 @@
 use kctl_log_format::Response;
 use kctl_protocol::time::{Period, Timestamp};
 
-/// A probe without a line is forgotten after its timeout and the longest usual `flush=`.
+/// How long a probe waits for its line: its timeout, plus the usual delay of a buffered log.
 const KEPT_MS: u64 = 20_000;
 
 #[derive(Debug, Default)]
-pub(super) struct SentProbes(Vec<SentProbe>);
+pub(super) struct SentProbes {
+    unlogged: Vec<SentProbe>,
+}
 
 #[derive(Debug)]
 struct SentProbe {
@@ -37,7 +40,7 @@ impl SentProbe {
 impl SentProbes {
     /// Call it before sending: the line may be read before the answer is.
     pub fn add(&mut self, target: &str, now: Timestamp) {
-        self.0.push(SentProbe {
+        self.unlogged.push(SentProbe {
             target: target.to_owned(),
             status: None,
             sent_at: now,
@@ -45,20 +48,26 @@ impl SentProbes {
     }
 
     pub fn set_status(&mut self, target: &str, status: u16) {
-        let mut unanswered = self.0.iter_mut().filter(|probe| probe.status.is_none());
+        let mut unanswered = self
+            .unlogged
+            .iter_mut()
+            .filter(|probe| probe.status.is_none());
         if let Some(probe) = unanswered.rfind(|probe| probe.target == target) {
             probe.status = Some(status);
         }
     }
 
     pub fn expire(&mut self, now: Timestamp) {
-        self.0
+        self.unlogged
             .retain(|probe| now.0.abs_diff(probe.sent_at.0) < KEPT_MS);
     }
 
     /// Whether a probe explains the response. Each probe explains one.
     pub fn claim(&mut self, response: &Response<'_>, period: Option<Period>) -> bool {
-        let index = self.0.iter().position(|probe| probe.fits(response, period));
-        index.map(|index| self.0.remove(index)).is_some()
+        let index = self
+            .unlogged
+            .iter()
+            .position(|probe| probe.fits(response, period));
+        index.map(|index| self.unlogged.remove(index)).is_some()
     }
 }

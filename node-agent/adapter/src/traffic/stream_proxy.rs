@@ -14,7 +14,8 @@ use super::log_files::Sharing;
 use super::responses::{AccessLog, Lines, Written};
 use super::sent_probes::SentProbes;
 
-/// A connection of this length may outlast a short watch, or be from before the change.
+/// A connection of this length may be logged too late for the check after a change, or may have
+/// begun before the change.
 const LONG_CONNECTION_MS: u64 = 3_000;
 const LOGGED_AT_END: &str = "nginx logs a connection only when it ends";
 
@@ -63,7 +64,9 @@ impl StreamProxy {
             return Connections::default();
         };
         let buffering = log.chosen.buffering;
+        // The caller passes `Before` only for the lines from before the agent's start.
         let is_history = matches!(written, Written::Before(_));
+        // The lines of a buffered log may be older than the last sample.
         let written = if buffering == Buffering::None {
             written
         } else {
@@ -80,6 +83,7 @@ impl StreamProxy {
         Connections { lines, buffering }
     }
 
+    /// Says what the log cannot show about connections, and why.
     pub fn add_blind_spots(&self, spots: &mut BlindSpots, now: Timestamp) {
         let gap = match &self.log {
             Ok(log) => log.chosen.describe_status_gap(),

@@ -48,7 +48,7 @@ impl AffectedRoutes {
         }
     }
 
-    /// Gives `cause` to the watches without routes. The others keep theirs.
+    /// Records after a failed reading why the new watches have no routes. The others keep theirs.
     pub fn note_failure(&mut self, watches: &RouteWatches, cause: &str) {
         for (watch, selector) in watches {
             if self.reason_to_read(watch, selector) != ReadingReason::Nothing {
@@ -67,13 +67,15 @@ impl AffectedRoutes {
         }
     }
 
+    /// Notes the route only while some change is watched.
     pub fn note_unclear_404(&mut self, route: RouteKey) {
         if !self.entries.is_empty() {
             self.with_unclear_404.insert(route);
         }
     }
 
-    /// Takes from `table` the routes that have lost requests to ambiguity since the last call.
+    /// Marks the watches that have missed a request since the last call, because it fitted too many
+    /// routes to count for any.
     pub fn collect_ambiguous(&mut self, table: &mut RouteTable) {
         let ambiguous = table.take_crowded_keys();
         for entry in &self.entries {
@@ -107,7 +109,8 @@ impl AffectedRoutes {
         sets
     }
 
-    /// A watch whose selector has changed keeps its former routes until the next reading.
+    /// Forgets the watches that are not in `watches`. Only their names count: a watch whose
+    /// selector has changed keeps its former routes until the next reading.
     fn forget_ended(&mut self, watches: &RouteWatches) {
         for entry in &mut self.entries {
             entry.watches.retain(|watch| watches.contains_key(watch));

@@ -1,5 +1,8 @@
 //! Reads Kong's routes, and the plugin configurations of the changes in progress, when the
 //! `schedule` says so. The lock on the routes is never held while Kong is asked.
+//!
+//! For each such change, the leader sends a watch. Its selector says which plugin configurations
+//! change, and so which routes are affected.
 
 use std::fs;
 use std::time::Duration;
@@ -38,6 +41,7 @@ pub(super) enum ConfigVersion {
     Files(u64),
 }
 
+/// Reads the routes at the agent's start, if the access log has recent requests that need them.
 pub async fn read_if_log_is_recent(node: &KongNode, routes: &Mutex<Routes>) {
     if find_age_of_last_request(node).is_some_and(|age| age < RECENT_TRAFFIC) {
         routes.lock().add_reason_to_read(ReadingReason::Traffic);

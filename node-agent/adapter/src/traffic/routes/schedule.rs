@@ -32,7 +32,7 @@ pub enum ReadingReason {
     UnknownLabel,
     /// The routes that a change affects could not be read.
     FailedWatch,
-    /// The leader asks for the routes that a change affects.
+    /// The leader has begun to watch a change, and asks for the routes that it affects.
     NewWatch,
 }
 

@@ -58,7 +58,8 @@ pub(super) fn find_route_of_entry(
     if let Some(fields) = fields
         && fields.path
     {
-        // The error page hides every other method from `$request_method`.
+        // After an upstream's failure, nginx redirects to its error page. That turns
+        // `$request_method` into GET, except for HEAD.
         let shows_method = fields.request_line || (fields.method && method == b"HEAD");
         if !shows_method {
             request.method = None;

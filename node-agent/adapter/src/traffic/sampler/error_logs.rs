@@ -19,8 +19,8 @@ pub(super) struct ErrorLogs {
     pub files: Vec<LogFile>,
     /// The Lua files of kctl's plugins, to attribute errors to them.
     pub modules: Vec<Module>,
-    /// The files of `proxy_error_log` at the last successful check that the master writes to it.
-    /// The check is repeated only if they change, as after a rotation.
+    /// The inodes of `proxy_error_log` when the master was last found to write to it. That check is
+    /// repeated only if they change, as after a rotation.
     pub verified_files: Option<Vec<FileId>>,
 }
 

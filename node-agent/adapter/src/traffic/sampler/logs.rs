@@ -96,7 +96,8 @@ impl Logs {
         let choice = access_log::choose_stream_log(prefix, |key| prepared.get(key), is_readable);
         let open = |name: &str| reuse_or_open(&mut open_logs, &locate(name), history_bytes);
         let mut proxy = StreamProxy::new(listeners, choice, open);
-        // Each reload reopens the logs, and the watch that follows must know of long connections.
+        // Keep this over a reload: the check of the traffic after it must know that connections
+        // last long, and so reach the log late.
         proxy.long_connection_at = long_connection_at;
         self.stream_proxy = Some(proxy);
     }
@@ -149,7 +150,8 @@ impl Logs {
         proxy.read(written, Timestamp::now(), find_route)
     }
 
-    /// Finds a fault that hides a log which Kong's settings would let the agent read.
+    /// Finds a fault of the machine that hides a log from the agent: a full disk, or a file that
+    /// was deleted or replaced. A log that Kong's settings hide is no fault.
     pub fn find_fault(&self, is_error_log_unreadable: bool, master: i32) -> Option<String> {
         let access_log = self.access.iter().map(|log| &log.file);
         let mut readable_logs = access_log.chain(&self.errors.files);

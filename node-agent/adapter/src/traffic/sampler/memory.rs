@@ -1,7 +1,8 @@
 //! Finds out whether new entities in Kong's database explain a rise of the workers' memory. The
 //! leader cannot tell, because it does not see the entities that other tools create.
 //!
-//! Listing them is costly, so it happens only at a new peak, halfway to a reported leak.
+//! Listing them is costly, so it happens only at a new peak of the memory, when the rise is half of
+//! what the leader would report as a leak.
 
 use futures_util::FutureExt as _;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -12,10 +13,12 @@ use tokio::task::JoinHandle;
 
 use crate::node::KongNode;
 
-/// A rise is examined once it has these bytes, and this part of the former peak.
+/// A rise is examined once it has so many bytes over all workers.
 const MIN_RISE_BYTES: u64 = 32 << 20;
+/// It must also be at least the former peak divided by this.
 const MIN_RISE_DIVISOR: u64 = 8;
-/// The most that an entity adds to a worker, with the garbage of rebuilds. Kong 3.9 needs a fifth.
+/// The most that an entity adds to a worker, including the garbage from rebuilding the router. Kong
+/// 3.9 needs a fifth of this.
 const BYTES_PER_ENTITY: u64 = 128 << 10;
 /// Workers may still grow this long after an entity was created.
 const REBUILD_MS: u64 = 30_000;
@@ -26,7 +29,7 @@ const MAX_AGE_MS: u64 = 600_000;
 pub(super) struct MemoryWatch {
     /// The time and the bytes per worker of the last peak that was examined.
     peak: Option<(Timestamp, u64)>,
-    /// Tells whether entities explain that peak.
+    /// The task that counts the new entities. It returns whether they explain that peak.
     check: Option<JoinHandle<bool>>,
 }
 
@@ -55,7 +58,8 @@ impl MemoryWatch {
         })
     }
 
-    /// Returns the result of the last count of new entities, once. Starts another if it is due.
+    /// Returns true for one sample, after a count has found enough new entities. At a new peak,
+    /// starts the next count in the background.
     pub fn is_rise_explained(
         &mut self,
         node: &KongNode,
@@ -63,11 +67,8 @@ impl MemoryWatch {
         sample: &TrafficSample,
     ) -> bool {
         let finished = self.check.take_if(|check| check.is_finished());
-        let is_explained = matches!(
-            finished.and_then(|check| check.now_or_never()),
-            Some(Ok(true))
-        );
-        // Without a database, every load creates all entities anew.
+        let result = finished.and_then(|check| check.now_or_never());
+        // Without a database, every load creates all entities anew, so their age tells nothing.
         if prepared.home() == ConfigHome::Database
             && self.check.is_none()
             && let Some(needed) = self.record(sample.memory, sample.serving.len(), Timestamp::now())
@@ -78,7 +79,7 @@ impl MemoryWatch {
                 count.is_ok_and(|count| count >= needed.entities)
             }));
         }
-        is_explained
+        matches!(result, Some(Ok(true)))
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) struct ServerExits {
 #[derive(Debug)]
 struct WatchedServer {
     server: ReleaseServer,
-    /// Its number of exits at the last sample.
+    /// Its number of exits at the last sample; `None` before its first.
     exit_count: Option<u64>,
 }
 
@@ -31,8 +31,7 @@ impl ServerExits {
             .collect();
     }
 
-    /// The servers that have exited since the last sample. A server restarts at
-    /// most once a second.
+    /// The servers that have exited since the last sample. Several exits of one count as one.
     pub fn read_new(&mut self, prepared: &KongEnv) -> Vec<ReleaseServer> {
         // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
         // present, so `prepared_at` is never later than now.

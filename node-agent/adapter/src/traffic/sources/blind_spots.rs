@@ -59,7 +59,8 @@ impl Sources {
         if !log.fields.path {
             spots.paths = Some(explain_missing(log, "$request"));
         }
-        // The metrics can take over the routes that differ only by host.
+        // Missing hosts are no blind spot once the metrics count all routes that differ only by
+        // host. `handover` moves those routes from the log to the metrics.
         let lacks_needed_hosts = !log.fields.host && routes.matches_by_host();
         if lacks_needed_hosts && !self.handover.is_complete {
             spots.hosts = Some(explain_missing(log, "$host"));

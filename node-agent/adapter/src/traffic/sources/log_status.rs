@@ -41,7 +41,7 @@ impl Default for LogStatus {
 
 impl LogStatus {
     /// Sets the access log after the workers have changed. If it is the same file in the same
-    /// format, the verdict on its silence stays.
+    /// format, `silence` keeps what it has found out.
     pub fn set(&mut self, log: Result<ChosenLog, NoLog>) {
         let buffering = log.as_ref().map(|log| log.buffering).unwrap_or_default();
         match (&self.chosen, &log) {
@@ -71,7 +71,7 @@ impl LogStatus {
         self.buffering != Buffering::None
     }
 
-    /// The lines of a buffered log may be older than the previous sample.
+    /// When the new lines were written. Those of a buffered log may predate the previous sample.
     pub fn date_new_lines(&self, now: Timestamp) -> Written {
         if self.is_buffered() {
             Written::Before(now)

@@ -8,6 +8,9 @@
 //! - `Paths`: usable metrics give the responses by route, and the log gives the node's totals.
 //! - `Statuses`: usable metrics give both.
 //!
+//! A batch sums responses with the same route and time. `explain` marks those 5xx in batches that
+//! the error log blames on an upstream.
+//!
 //! The connections of the stream proxy count like requests, and are only in its own log.
 
 use kctl_kong::logs::access_log::Buffering;
@@ -205,7 +208,7 @@ fn estimate_periods(batches: &mut [ResponseBatch], buffering: Buffering, reloads
     }
 }
 
-/// The sample has its number of requests already.
+/// Keeps only the statuses, because the sample has counted its requests already.
 fn without_requests(mut counts: Counts) -> Counts {
     counts.requests = 0;
     counts

@@ -94,7 +94,7 @@ pub struct PendingEdit {
 
 impl AdapterState {
     /// Whether `wanted` replaces or drops a release that is proven to run.
-    pub fn ends_a_release(&self, wanted: &WantedPlugins) -> bool {
+    pub fn unloads_a_release(&self, wanted: &WantedPlugins) -> bool {
         let mut running = self.proof.iter().flat_map(|proof| &proof.wanted.listed);
         running.any(|(plugin, release)| wanted.listed.get(plugin) != Some(release))
     }

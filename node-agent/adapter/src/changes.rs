@@ -10,7 +10,8 @@
 //!
 //! `wanted` is the whole list of plugins after a change, and `before` is the list to roll back to.
 //! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
-//! reports no failure that the shutdown has caused.
+//! reports no failure that the shutdown has caused. `secrets.read` learns the secret values in
+//! Kong, so that an error which quotes one is masked.
 
 pub(crate) mod dropped_values;
 pub(crate) mod enact;
@@ -91,7 +92,7 @@ impl PluginListChanges for Kong {
         plugin: &PluginName,
     ) -> Result<(), Failure> {
         self.tester
-            .clear_way_for_start(&self.migrator, wanted, plugin)
+            .test_and_set_up_start(&self.migrator, wanted, plugin)
             .await?;
         self.configure_next_start(wanted).await.map(drop)
     }

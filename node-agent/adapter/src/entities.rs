@@ -1,4 +1,5 @@
-//! Reads and writes Kong's plugin entities: its stored configurations of plugins.
+//! Reads and writes Kong's plugin entities: its stored configurations of plugins. This file only
+//! passes the calls of two traits on. In them, to "declare" is to edit the declarative file.
 //!
 //! | Kong keeps them | Modules |
 //! |---|---|
@@ -48,14 +49,14 @@ pub(crate) use self::file_records::managed_entries;
 pub(crate) use self::file_writer::FileWriter;
 pub(crate) use self::licence::add_licence;
 pub(crate) use self::listings::Listings;
-pub(crate) use self::lost_planes::observe_planes;
+pub(crate) use self::lost_planes::observe_hybrid_mode;
 pub(crate) use self::memory_only::{check_posted_config_allows, check_posted_config_loads};
 pub(crate) use self::posted_watch::PostedConfigWatch;
 pub(crate) use self::rehearsal_plan::{plan_change_rehearsal, plan_rehearsal};
-pub(crate) use self::rewrites::find_coming_configs;
+pub(crate) use self::rewrites::find_edited_configs;
 pub(crate) use self::stored::read_stored_entities;
 pub(crate) use self::ways_back::{
-    forget_ways_back_to, has_way_back_to, revert_for, save_ways_back, warn_of_way_back,
+    forget_finished_reverts, has_due_revert, revert_for, save_reverts, warn_of_revert,
 };
 use crate::Kong;
 

@@ -87,7 +87,6 @@ pub struct Kong {
     secrets: Arc<SecretReader>,
     renderer: Arc<ConfRenderer>,
     tester: Arc<ScratchTester>,
-
     servers: Arc<PluginServers>,
     migrator: Arc<Migrator>,
     observer: Observer,

@@ -5,7 +5,8 @@
 //! - `kong migrations finish` deletes what only earlier releases needed. The leader asks for it
 //!   after the last node has loaded the new release.
 //!
-//! Between the two, the flag `migrating` is set in the agent's state file.
+//! Between the two, the flag `migrating` is set in the agent's state file. The leader repeats its
+//! request, so the agent may skip a `finish` that it cannot run yet.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 use crate::node::KongNode;
 use crate::render::{ConfRenderer, KongCommand};
 
-/// Kong finds the list of migrations under either name.
+/// Kong finds a plugin's migrations in either of these Lua modules.
 const MODULES: [&str; 2] = ["migrations", "migrations.init"];
 /// Time until a `finish` that failed is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
@@ -35,8 +36,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 pub(crate) struct Migrator {
     node: Arc<KongNode>,
     renderer: Arc<ConfRenderer>,
-    /// When and why the last `kong migrations finish` failed. Observations read it meanwhile.
-    finish_failure: Mutex<Option<(Instant, Failure)>>,
+    /// Set if the last `kong migrations finish` failed.
+    failed_finish: Mutex<Option<FailedFinish>>,
+}
+
+#[derive(Debug)]
+struct FailedFinish {
+    at: Instant,
+    message: String,
 }
 
 impl Migrator {
@@ -44,11 +51,12 @@ impl Migrator {
         Self {
             node: node.clone(),
             renderer: renderer.clone(),
-            finish_failure: Mutex::default(),
+            failed_finish: Mutex::default(),
         }
     }
 
-    /// Runs `kong migrations up` for those of `plugins` that have migrations.
+    /// Runs `kong migrations up` for those of `plugins` that have migrations. `conf` is the text of
+    /// the edited kong.conf, whose Lua path leads to the new releases.
     pub(crate) async fn up(
         &self,
         plugins: &[&PluginName],
@@ -58,33 +66,30 @@ impl Migrator {
         let Some(migrations) = plan_migrations(&self.node, plugins, conf, command)? else {
             return Ok(());
         };
-        *self.finish_failure.lock() = None;
-        // `up` calls this to record that a `finish` is outstanding.
+        // The new releases get their own attempt to finish.
+        *self.failed_finish.lock() = None;
+        // Called only if the migrations will need a `finish`.
         let record_unfinished = || self.node.state_file.set_migrating(true);
         migrations.up(record_unfinished).await
     }
 
-    /// Runs `kong migrations finish` for the releases that Kong is verified to run. Does nothing
-    /// during an edit of kong.conf, or shortly after a failed attempt.
+    /// Runs `kong migrations finish`, if that is outstanding and can run now.
     pub(crate) async fn finish_if_due(&self) -> Result<(), Failure> {
         let state = self.node.state_file.snapshot();
-        let failed_recently = self
-            .finish_failure
-            .lock()
-            .as_ref()
-            .is_some_and(|(at, _)| at.elapsed() < RETRY_INTERVAL);
         let is_editing_conf = state.pending.is_some();
-        if !state.migrating || is_editing_conf || failed_recently {
+        if !state.migrating || is_editing_conf || self.has_failed_recently() {
             return Ok(());
         }
+        // The proof names the releases that Kong is verified to run. Only theirs may be finished.
         let Some(proof) = state.proof else {
-            // The agent has not verified which releases Kong runs.
             return Ok(());
         };
 
         let result = self.finish(&proof.wanted).await;
-        let failure = result.as_ref().err().cloned();
-        *self.finish_failure.lock() = failure.map(|failure| (Instant::now(), failure));
+        *self.failed_finish.lock() = result.as_ref().err().map(|failure| FailedFinish {
+            at: Instant::now(),
+            message: failure.message.clone(),
+        });
         let is_finished = result?;
         if is_finished {
             self.node.state_file.set_migrating(false)?;
@@ -92,18 +97,23 @@ impl Migrator {
         Ok(())
     }
 
-    /// Runs `kong migrations finish` if necessary. Returns whether nothing is left to finish.
+    fn has_failed_recently(&self) -> bool {
+        matches!(&*self.failed_finish.lock(), Some(failed) if failed.at.elapsed() < RETRY_INTERVAL)
+    }
+
+    /// Returns `false` if the migrations must wait: another node holds Kong's lock, or kong.conf
+    /// does not lead to the running releases.
     async fn finish(&self, running_plugins: &WantedPlugins) -> Result<bool, Failure> {
         let conf = self.node.read_conf()?;
         let prepared = self.node.read_prepared()?;
         let tree = self.node.running_processes()?;
-        // kctl's entry in the Lua path names a directory of links, one to each plugin's release.
+        // The command finds the releases through kctl's directory of links in kong.conf's Lua path.
+        // If another program has changed that entry, it would migrate other releases.
         if conf.conf.link_dir(&self.node.managed_path) != running_plugins.link_dir {
-            // Another program has edited kong.conf, so the command would migrate other releases
-            // than the running ones.
             return Ok(false);
         }
 
+        // Run it with the `KONG_*` variables that reproduce the settings of the running Kong.
         let command = self
             .renderer
             .infer_command(&conf.text, &prepared, running_plugins, Some(&tree))
@@ -116,8 +126,8 @@ impl Migrator {
     }
 
     /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
-    pub fn can_finish(&self) -> bool {
-        self.node.state_file.snapshot().migrating && self.finish_failure.lock().is_none()
+    pub fn has_work_to_finish(&self) -> bool {
+        self.node.state_file.snapshot().migrating && self.failed_finish.lock().is_none()
     }
 
     /// The warning to report while this node's migrations are not finished.
@@ -125,8 +135,8 @@ impl Migrator {
         if !self.node.state_file.snapshot().migrating {
             return None;
         }
-        let reason = match &*self.finish_failure.lock() {
-            Some((_, failure)) => failure.message.clone(),
+        let reason = match &*self.failed_finish.lock() {
+            Some(failed) => failed.message.clone(),
             None => {
                 "kctl finishes those of the installed releases once every node of the group runs them"
                     .to_owned()
@@ -137,8 +147,8 @@ impl Migrator {
     }
 }
 
-/// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, or if
-/// none of `plugins` has migrations.
+/// Gathers the inputs of `kong migrations`. Returns `None` if the node has no database, if Kong is
+/// older than 1.0, or if none of `plugins` has migrations.
 fn plan_migrations<'a>(
     node: &'a KongNode,
     plugins: &[&PluginName],
@@ -149,12 +159,9 @@ fn plan_migrations<'a>(
     let dialect = node.dialect();
     let directory = node.working_dir();
     let parsed = NodeConf::parse(conf, dialect.grammar)?;
-    let home = ConfigHome::from_settings(|key| {
-        environment
-            .get(&variable(key))
-            .cloned()
-            .or_else(|| parsed.get(key))
-    });
+    // A `KONG_*` variable overrides kong.conf.
+    let from_variable = |key: &str| environment.get(&variable(key)).cloned();
+    let home = ConfigHome::from_settings(|key| from_variable(key).or_else(|| parsed.get(key)));
     if !dialect.can_list_migrations() || home != ConfigHome::Database {
         return Ok(None);
     }
@@ -165,6 +172,7 @@ fn plan_migrations<'a>(
     if planned.is_empty() {
         return Ok(None);
     }
+    // The command runs in another directory than Kong, where relative paths would not work.
     let environment =
         resolve::with_absolute_lua_path(environment, conf, dialect.grammar, &directory);
     Ok(Some(Migrations {

@@ -67,7 +67,6 @@ impl KongNode {
             managed_path,
             database_outage: LastOutage::default(),
             health: Mutex::default(),
-
             config_cache: ConfigCache::default(),
             identity: IdentityCache::default(),
             working_dir: WorkingDirCache::default(),
@@ -163,7 +162,7 @@ impl KongNode {
         if !runs_without_prepared_file {
             return Err(failure);
         }
-        let agents_copy = &self.state_file.prepared;
+        let agents_copy = &self.state_file.prepared_copy;
         KongEnv::from_file(agents_copy, &dialect).map_err(|_| failure)
     }
 

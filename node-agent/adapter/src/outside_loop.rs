@@ -129,7 +129,7 @@ impl Kong {
 
     /// Whether `kong migrations finish` is outstanding, and has not failed on this node.
     pub fn has_migrations_to_finish(&self) -> bool {
-        self.migrator.can_finish()
+        self.migrator.has_work_to_finish()
     }
 
     /// The warning to report while this node's migrations are not finished.

@@ -39,7 +39,7 @@ pub(crate) struct ScratchTester {
     pub node: Arc<KongNode>,
     pub renderer: Arc<ConfRenderer>,
     notices: Arc<Mutex<Notices>>,
-    /// The releases that have passed `check_defaults`. Their change repeats it before the reload.
+    /// The releases that have passed `check_defaults`, which is repeated just before their reload.
     with_checked_defaults: Mutex<BTreeMap<PluginName, Digest>>,
 }
 
@@ -157,8 +157,8 @@ impl ScratchTester {
         Ok(check)
     }
 
-    /// Tests `wanted` with `all_configs`, and warns if they lack the values of one of Kong's
-    /// partials.
+    /// Tests `wanted` with `all_configs`. Warns if they lack the values of a partial, a block of
+    /// values that several of Kong's configurations link to.
     async fn test_with_partials(
         &self,
         wanted: &WantedPlugins,
@@ -170,7 +170,8 @@ impl ScratchTester {
             lacks_partials |= skip_unmerged(configs);
         }
         let check = self.test_in_scratch(wanted, mode, &all_configs).await?;
-        // After mere parsing, a warning about the skipped start matters more.
+        // There is room for one warning. If Kong only parsed the files, it may already say that the
+        // start was skipped, which matters more.
         if lacks_partials && check != PreflightCheck::Parsed {
             let message = "kctl cannot resolve some partials, so their values were not checked";
             self.notices.lock().skipped_checks = Some(Failure::new(Code::NO_PREFLIGHT, message));

@@ -4,7 +4,8 @@
 //! The rehearsal runs beside the preflight, the test that the new release loads. If it cannot run,
 //! the preflight alone decides, and the report says why.
 //!
-//! A [`RehearsalPlan`] has the requests, and a declarative configuration (`document`) with their routes.
+//! A [`RehearsalPlan`] has the requests, and a declarative configuration (`document`) with their
+//! routes. `fit_document` adapts its plugin configurations to the schemas of one side's releases.
 
 mod change;
 mod document;
@@ -34,7 +35,7 @@ use crate::entities::plan_rehearsal;
 use crate::node::KongNode;
 use crate::preflight::ScratchTester;
 use crate::preflight::late_defaults::read_prepared_if_cached;
-use crate::preflight::partials::merge_coming_configs;
+use crate::preflight::partials::merge_edited_configs;
 use crate::scratch_kong::ScratchKong;
 
 impl ScratchTester {
@@ -89,6 +90,7 @@ impl ScratchTester {
         // `document` may have values that keep the release from starting. It may also get defaults
         // that a node which reloads from its cache would lack.
         let has_failed_to_start = matches!(result, Err(Obstacle::Start(ScratchSide::New, ..)));
+        // In either case, learn the schema, and rehearse again if it changes the document.
         if has_failed_to_start || read_prepared_if_cached(&self.node).is_some() {
             // The preflight usually learns the schema. Only otherwise does another Kong boot.
             preflight_ended.notified().await;
@@ -147,8 +149,9 @@ async fn plan_for_node(
 ) -> Result<RehearsalPlan, Failure> {
     let prepared = node.read_prepared()?;
     let mut plan = plan_rehearsal(node, &prepared, rehearsal.tasks).await?;
-    let coming = Box::pin(merge_coming_configs(node, &prepared, wanted)).await?;
-    rewrite_configs(&mut plan, &coming);
+    // The new release gets the values that the user has edited in the declarative file for it.
+    let edited = Box::pin(merge_edited_configs(node, &prepared, wanted)).await?;
+    rewrite_configs(&mut plan, &edited);
     Ok(add_node_settings(node, plan, &prepared))
 }
 

@@ -30,7 +30,7 @@ const KEEP_PREPARED_STEP: &str = "kong.keep-armed";
 pub struct AdapterStateFile {
     path: PathBuf,
     /// The path of the agent's copy of `.kong_env`, the settings that `kong prepare` has rendered.
-    pub prepared: PathBuf,
+    pub prepared_copy: PathBuf,
     state: Mutex<AdapterState>,
 }
 
@@ -44,7 +44,7 @@ impl AdapterStateFile {
             .unwrap_or_default();
         Self {
             path,
-            prepared: state_dir.join("kong_env"),
+            prepared_copy: state_dir.join("kong_env"),
             state: Mutex::new(state),
         }
     }
@@ -64,14 +64,14 @@ impl AdapterStateFile {
         let Some(bytes) = self.read_if_not_copied(path) else {
             return Ok(());
         };
-        replace(KEEP_PREPARED_STEP, &self.prepared, &bytes)
-            .map_err(|error| not_written(&self.prepared, &error))
+        replace(KEEP_PREPARED_STEP, &self.prepared_copy, &bytes)
+            .map_err(|error| not_written(&self.prepared_copy, &error))
     }
 
     /// The content of `.kong_env`, unless it is empty or already copied.
     fn read_if_not_copied(&self, path: &Path) -> Option<Vec<u8>> {
         let bytes = guarded::read(path).ok().filter(|bytes| !bytes.is_empty())?;
-        let is_copied = guarded::read(&self.prepared).is_ok_and(|copy| copy == bytes);
+        let is_copied = guarded::read(&self.prepared_copy).is_ok_and(|copy| copy == bytes);
         if is_copied { None } else { Some(bytes) }
     }
 
@@ -80,7 +80,7 @@ impl AdapterStateFile {
     }
 
     /// The link directories in `links_root` that workers of earlier reloads may still read from.
-    /// The current one may be among them.
+    /// Each has links to the releases of one change. The current one may be among them.
     pub fn old_link_dirs(&self, tree: &ProcessTree, links_root: &Path) -> BTreeSet<PathBuf> {
         let state = self.state.lock();
         // After a reboot, another process may have the same id.
@@ -118,7 +118,7 @@ impl AdapterStateFile {
         });
         let kong_env_copy = kong_env_bytes.as_deref().map(|bytes| Replacement {
             step: KEEP_PREPARED_STEP,
-            path: &self.prepared,
+            path: &self.prepared_copy,
             bytes,
         });
         let other_files: Vec<Replacement> = backup.into_iter().chain(kong_env_copy).collect();

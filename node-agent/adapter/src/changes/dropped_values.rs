@@ -21,7 +21,7 @@ use kctl_reconcile::gateway::Intent;
 use kctl_reconcile::wanted::WantedPlugins;
 use serde_json::Value;
 
-use crate::entities::find_coming_configs;
+use crate::entities::find_edited_configs;
 use crate::node::KongNode;
 use crate::secrets::SecretReader;
 
@@ -154,11 +154,11 @@ async fn record_and_summarize_losses(
         Some(api) => api.entities(plugin).await?,
         None => config_cache::entities(node.prefix(), &prepared, plugin.as_str()),
     };
-    // An entity loses nothing if the declarative file has other values for it.
-    let coming = find_coming_configs(node, &prepared, wanted).await;
+    // Skip the entities that the user has edited in the declarative file: the reload replaces them.
+    let edited = find_edited_configs(node, &prepared, wanted).await;
     let bodies: Vec<Value> = entities
         .iter()
-        .filter(|entity| !coming.contains_key(&entity.id))
+        .filter(|entity| !edited.contains_key(&entity.id))
         .filter_map(|entity| serde_json::from_str(&entity.body).ok())
         .collect();
 

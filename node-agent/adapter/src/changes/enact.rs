@@ -38,7 +38,7 @@ use super::prove::current_state::{prove_current_state, prove_once_started};
 use super::reload::ReloadFailure;
 use crate::entities::memory_only::IfBroken;
 use crate::entities::{
-    DataPlanes, check_posted_config_allows, is_posted, save_ways_back, warn_of_way_back,
+    DataPlanes, check_posted_config_allows, is_posted, save_reverts, warn_of_revert,
 };
 use crate::migrate::Migrator;
 use crate::node::KongNode;
@@ -61,7 +61,7 @@ pub(crate) struct Changer {
     migrator: Arc<Migrator>,
     pub(super) notices: Arc<Mutex<Notices>>,
     migrated_releases: MigratedReleases,
-    /// Ends the wait for the new workers, so that the change rolls back.
+    /// Notified when the change is cancelled while it waits for the new workers. It rolls back.
     pub proof_given_up: Arc<Notify>,
 }
 
@@ -183,6 +183,7 @@ impl Changer {
             self.restore_files(plan).await;
             return Err(Waiting(failure));
         }
+        // Such a configuration may also lack a default that the new release relies on.
         let recheck = self
             .tester
             .recheck_defaults(plan.wanted, plan.before, &plan.prepared);
@@ -209,8 +210,8 @@ impl Changer {
 
     /// Edits kong.conf, and renders the prefix from it. Restores both if Kong rejects the file.
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
-        self.notices.lock().reverted_file = warn_of_way_back(&plan.rewrites);
-        save_ways_back(&self.node, &plan.rewrites, plan.before, plan.wanted)?;
+        self.notices.lock().reverted_file = warn_of_revert(&plan.rewrites);
+        save_reverts(&self.node, &plan.rewrites, plan.before, plan.wanted)?;
         self.write_files(&plan.change, plan.wanted)?;
 
         // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.

@@ -63,7 +63,7 @@ pub(super) async fn check_reload_preconditions(
 }
 
 /// Runs the `checks` before a reload that lists the plugins `names`, but skips them if the
-/// workers do not answer.
+/// workers do not answer and the reload drops no plugin. Skipped checks give `T::default()`.
 pub(super) async fn check_if_responsive<T: Default>(
     node: &KongNode,
     prepared: &KongEnv,

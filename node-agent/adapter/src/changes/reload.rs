@@ -92,7 +92,7 @@ async fn signal_and_prove(
     }
 
     // Compare with the last proof now, because `record_state_before` deletes it.
-    let unloads_a_release = node.state_file.snapshot().ends_a_release(wanted);
+    let unloads_a_release = node.state_file.snapshot().unloads_a_release(wanted);
     let mut before = record_state_before(node, wanted, new_servers, command, &prepared, tree)
         .await
         .map_err(NotSent)?;

@@ -1,8 +1,13 @@
 //! Adapts the declarative file to a release whose schema has other fields than the running one.
 //!
-//! The values for which the release has no field must leave the file before the reload. kctl takes
-//! them only out of its own entries, and keeps them under [`WHOLE_CONFIG_KEY`] until a release has
-//! their fields again. A database needs no write, because Kong skips unknown fields when it reads.
+//! Kong rejects the file if it has a value for which the release has no field. So before the
+//! reload, the agent edits the file in two ways:
+//!
+//! - In the entries that kctl wrote, it moves such values under [`WHOLE_CONFIG_KEY`]. They return
+//!   when a release has their fields again.
+//! - On a return to a former release, it reverts the user's edits that this release rejects.
+//!
+//! A database needs no write, because Kong skips unknown fields when it reads.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::path::PathBuf;
@@ -18,7 +23,7 @@ use kctl_reconcile::wanted::WantedPlugins;
 use super::enact::Changer;
 use crate::conf_edit::write_conf;
 use crate::entities::{
-    declarative_file_path, forget_ways_back_to, has_way_back_to, managed_entries, revert_for,
+    declarative_file_path, forget_finished_reverts, has_due_revert, managed_entries, revert_for,
 };
 use crate::node::KongNode;
 
@@ -30,6 +35,7 @@ impl Changer {
         wanted: &WantedPlugins,
     ) -> Result<(), Failure> {
         match fit_declarative_file(&self.node, wanted)? {
+            // The new text reverts edits of the user, so keep a copy of them, and tell the user.
             Some((file, text)) if revert_for(&self.node, wanted, &file.text).is_some() => {
                 file.back_up_reverted()?;
                 write_both_files(&self.node, change, &file, &text)?;
@@ -38,7 +44,7 @@ impl Changer {
             Some((file, text)) => write_both_files(&self.node, change, &file, &text)?,
             None => write_conf(&self.node, change)?,
         }
-        forget_ways_back_to(&self.node, wanted)
+        forget_finished_reverts(&self.node, wanted)
     }
 }
 
@@ -61,14 +67,12 @@ pub(crate) fn fit_declarative_file(
     wanted: &WantedPlugins,
 ) -> Result<Option<(DeclarativeFile, String)>, Failure> {
     let managed = managed_entries(node);
-    if managed.is_empty() && !has_way_back_to(node, wanted) {
+    if managed.is_empty() && !has_due_revert(node, wanted) {
         return Ok(None);
     }
     let Some((path, text)) = read_declarative_file(node) else {
         return Ok(None);
     };
-    // A release that returns may reject edits that the owner of the file has made for its
-    // successor.
     let reverted = revert_for(node, wanted, &text).unwrap_or_else(|| text.clone());
     // If kctl cannot edit its entries, leave them unchanged. Kong then accepts or rejects them.
     let fitted = refit(&reverted, &managed, &node.schemas().of(wanted)).unwrap_or(reverted);
@@ -76,6 +80,7 @@ pub(crate) fn fit_declarative_file(
         return Ok(None);
     }
 
+    // Opening the file for an edit reads it again.
     let file = DeclarativeFile::open(path, &node.identity().rights, &node.targets)?;
     if file.text != text {
         let reason = "another program changed it at the same moment";
@@ -113,7 +118,7 @@ fn describe_revert(file: &DeclarativeFile) -> Failure {
     Failure::new(Code::DECLARATIVE_CONFIG_REVERTED, message)
 }
 
-/// Whether an edit of the declarative file puts kept values back. Such an entry loses its marker.
+/// Whether an edit puts kept values back, which removes [`WHOLE_CONFIG_KEY`] from their entry.
 fn restores_values(old_text: &str, new_text: &str) -> bool {
     new_text.matches(WHOLE_CONFIG_KEY).count() < old_text.matches(WHOLE_CONFIG_KEY).count()
 }

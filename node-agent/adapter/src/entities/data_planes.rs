@@ -1,7 +1,7 @@
 //! Finds the data planes of a hybrid cluster that are late: they have not received a write.
 //!
 //! Before a write, the agent records the hash of each data plane's configuration. One that still
-//! has this hash after the write is late.
+//! has this hash after the write is late. The recorded hashes are called baselines.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::node::KongNode;
 
-/// Checks that are further apart than this belong to different removals.
+/// A removal calls `follow_deletion` again and again. After a longer gap, it is a new removal.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Shared by all tasks that write entities.
@@ -27,12 +27,9 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct DataPlanes {
     /// Serializes the updates of the file with the hashes.
     file_lock: tokio::sync::Mutex<()>,
-    unused_plugins: Mutex<UnusedPlugins>,
+    /// The plugins that are being removed, and have no entities left.
+    unused_plugins: Mutex<BTreeMap<PluginName, Unused>>,
 }
-
-/// The plugins that are being removed, and have no entities left.
-#[derive(Debug, Default)]
-struct UnusedPlugins(BTreeMap<PluginName, Unused>);
 
 #[derive(Debug)]
 struct Unused {
@@ -40,19 +37,17 @@ struct Unused {
     checked_at: Instant,
 }
 
-impl UnusedPlugins {
+impl DataPlanes {
     /// Notes that the plugin has no entities. Returns for how long that is known.
-    fn record(&mut self, plugin: &PluginName, now: Instant) -> Duration {
-        self.0
-            .retain(|_, unused| now - unused.checked_at < MAX_CHECK_INTERVAL);
-        let since = self.0.get(plugin).map_or(now, |unused| unused.since);
+    fn record_unused(&self, plugin: &PluginName, now: Instant) -> Duration {
+        let mut plugins = self.unused_plugins.lock();
+        plugins.retain(|_, unused| now - unused.checked_at < MAX_CHECK_INTERVAL);
+        let since = plugins.get(plugin).map_or(now, |unused| unused.since);
         let checked_at = now;
-        self.0.insert(plugin.clone(), Unused { since, checked_at });
+        plugins.insert(plugin.clone(), Unused { since, checked_at });
         now - since
     }
-}
 
-impl DataPlanes {
     /// Writes the hashes to disk, so that a restarted agent still has them.
     pub async fn record(&self, node: &KongNode) -> Result<(), Failure> {
         let _file_guard = self.file_lock.lock().await;
@@ -68,8 +63,8 @@ impl DataPlanes {
         durable::write_json("data-planes", &baselines_path(node), &new_baselines)
     }
 
-    /// Returns the data planes that are late for the deletion of the plugin's entities. None can be
-    /// late while Kong still has `entities`; such a call records what to compare with.
+    /// Called repeatedly during the removal of `plugin`. While Kong still has its `entities`, this
+    /// records the baselines. Once they are deleted, it returns the data planes that are late.
     ///
     /// # Errors
     /// `DATA_PLANE_BEHIND` while a write may still be on its way, which takes up to `push_time`.
@@ -85,7 +80,7 @@ impl DataPlanes {
             return Ok(Vec::new());
         }
         if entities.is_empty() {
-            let unused_for = self.unused_plugins.lock().record(plugin, Instant::now());
+            let unused_for = self.record_unused(plugin, Instant::now());
             if unused_for < push_time && planes.iter().any(DataPlane::is_connected) {
                 let which = format!("without {plugin}");
                 return Err(push_pending_failure(push_time, &which));
@@ -101,7 +96,7 @@ impl DataPlanes {
             return Err(push_pending_failure(push_time, &which));
         }
         self.record(node).await?;
-        self.unused_plugins.lock().0.remove(plugin);
+        self.unused_plugins.lock().remove(plugin);
         Ok(Vec::new())
     }
 }

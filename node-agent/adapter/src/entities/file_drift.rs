@@ -22,15 +22,16 @@ use super::declared::{api_with_load_timeout, has_loaded, read_declared_plugins, 
 use super::rewrites::{Rewrites, find_rejected_rewrites};
 use crate::node::KongNode;
 
+/// The usual advice in the error.
 const LOAD_THE_FILE: &str =
     "add to it what was posted to /config, or load it yourself with `kong reload`";
-/// The running release would reject the file.
+/// The advice if the user cannot load the file, because the running release would reject it.
 const SPLIT_THE_EDIT: &str =
     "add to it what was posted to /config, and make other edits after the change of release";
 
 /// Checks that the reload to `wanted` neither drops nor changes an entity, except those of
-/// removed plugins. It may load what Kong could not load so far: configurations of a new plugin,
-/// and values that only a new release accepts. Returns the latter.
+/// removed plugins. It may add entities. It may also load the [`Rewrites`], which it returns: the
+/// user's edits of plugin configurations that the running release rejects.
 ///
 /// # Errors
 /// `DECLARATIVE_CONFIG_DIFFERS`.
@@ -105,6 +106,7 @@ pub(super) async fn check_only_edit_takes_effect(
 ) -> Result<(), Failure> {
     let api = &api_with_load_timeout(node)?;
     let place = &file.place();
+    // If Kong runs the unedited file, the edit is the only difference.
     if has_loaded(api, &file.text).await? {
         return Ok(());
     }
@@ -115,8 +117,9 @@ pub(super) async fn check_only_edit_takes_effect(
         // The edit was planned for what Kong runs. So it must not replace a row that the file's
         // owner has changed and not loaded yet.
         let mut unloaded = find_differences(api, place, &file.text).await?;
-        unloaded.retain(|former| {
-            let is_same_row = |other: &FileDifference| other.id == former.id;
+        // Keep the rows that `edit` itself changes: they differ, but are no side effect so far.
+        unloaded.retain(|owners_edit| {
+            let is_same_row = |other: &FileDifference| other.id == owners_edit.id;
             differences.iter().any(is_same_row) && !side_effects.iter().any(is_same_row)
         });
         side_effects.append(&mut unloaded);

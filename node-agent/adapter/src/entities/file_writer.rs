@@ -30,7 +30,8 @@ pub(crate) struct FileWriter {
     /// One change applies the same edit three times: to check it, to make it, and to verify it.
     /// Without this cache, each would parse the whole file.
     last_edit: Mutex<Option<AppliedEdit>>,
-    /// The workers use the text that was posted last. A new agent cannot know that.
+    /// Step 4 is done for the last post. It starts as false, because a previous agent may have
+    /// crashed during that step.
     is_rebuild_over: AtomicBool,
 }
 
@@ -42,7 +43,7 @@ struct AppliedEdit {
 }
 
 impl FileWriter {
-    /// Takes only the first step.
+    /// Takes only step 1, and changes nothing.
     pub(super) async fn check(
         &self,
         node: &KongNode,
@@ -95,7 +96,7 @@ impl FileWriter {
         if !rejections.is_empty() {
             return explain_rejections(&file, edit, rejections);
         }
-        listings.follow_edit(edit, &file.text, &text);
+        listings.update_cache_after_edit(edit, &file.text, &text);
         if let Some(staged) = staged {
             staged.commit()?;
         }
@@ -158,7 +159,8 @@ async fn check_edited(
     edited.map_err(|reason| invalid(file.place(), reason))
 }
 
-/// Fails if Kong has rejected an entry that is not in `edit`.
+/// Turns Kong's `rejections` into one failure for each entry of `edit`, by id. Fails as a whole if
+/// Kong has rejected an entry that is not in `edit`.
 fn explain_rejections(
     file: &DeclarativeFile,
     edit: &DeclarativeEdit,

@@ -26,8 +26,8 @@ use crate::node::KongNode;
 pub(crate) struct Listings {
     last_listing: tokio::sync::Mutex<Option<Listing>>,
     /// The last answer to `GET /`, which names the plugins in use.
-    last_root: Mutex<Option<(LoadedVersion, AdminRoot)>>,
-    /// The same, where the configuration has no version.
+    versioned_root: Mutex<Option<(LoadedVersion, AdminRoot)>>,
+    /// The last answer to `GET /` of a Kong that has no [`LoadedVersion`], as with a database.
     slow_root: Mutex<SlowRoot>,
     file_names: Mutex<Option<FileNames>>,
 }

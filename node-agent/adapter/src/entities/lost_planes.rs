@@ -18,7 +18,7 @@ const RECENT: Duration = Duration::from_secs(15 * 60);
 /// gone.
 const MAX_REPORTED: usize = 500;
 
-pub(crate) async fn observe_planes(node: &KongNode, observation: &mut KongObservation) {
+pub(crate) async fn observe_hybrid_mode(node: &KongNode, observation: &mut KongObservation) {
     let facts = &mut observation.facts;
     if facts.role == KongRole::DataPlane
         && let Ok(prepared) = node.read_prepared()

@@ -1,5 +1,8 @@
 //! Observes a Kong that gets its configuration only through `POST /config`, such as a pod of the
 //! ingress controller.
+//!
+//! It reports whether Kong still waits for its first configuration. For each plugin in use, it also
+//! reports advice: the Kubernetes objects that the user must delete to remove the plugin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

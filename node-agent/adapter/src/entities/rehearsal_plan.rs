@@ -1,4 +1,5 @@
-//! Gives the planner of a rehearsal the node's entities, wherever the node keeps them.
+//! Gives the planner of a rehearsal the node's entities, wherever the node keeps them. From them,
+//! the planner chooses the routes and requests that test a change in a temporary Kong.
 
 use async_trait::async_trait;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -30,7 +31,7 @@ pub(crate) async fn plan_rehearsal(
         .map_err(explain_failed_read)
 }
 
-/// As [`plan_rehearsal`], for a change of the gateway.
+/// As [`plan_rehearsal`], for a change of configurations, or a preview of other plugins.
 pub(crate) async fn plan_change_rehearsal(
     node: &KongNode,
     change: &ChangeRehearsal,
@@ -54,6 +55,9 @@ async fn read_and_plan(
         // `GET /` is no shortcut for an unused plugin: Kong scans all plugins to answer it.
         return planner::plan(&api.open_workspaces().await?, tasks).await;
     }
+
+    // Without an Admin API, the entities are in a data plane's cache or a declarative file. Avoid
+    // reading them if the cache shows that no rehearsed plugin is in use.
     let configured = node.config_cache.names(node.prefix(), prepared);
     let is_used = tasks
         .keys()
@@ -65,6 +69,7 @@ async fn read_and_plan(
         return planner::plan(&no_workspaces, tasks).await;
     }
 
+    // Only probes, the requests that the user has written, need the consumers' credentials.
     let has_probes = tasks.values().any(|task| !task.probes.is_empty());
     let mut kinds = EntityKind::ALL.to_vec();
     kinds.retain(|kind| has_probes || !kind.is_credential());
@@ -94,7 +99,9 @@ fn describe_for_planner(change: &ChangeRehearsal) -> GatewayChange {
     }
 }
 
-/// The former rows have their defaults. If this one lacked them, each would count as changed.
+/// The plugin entity that `config` writes; `None` for a deletion. It gets its schema's defaults, as
+/// Kong's present entities have, or each default would count as changed. If the change also
+/// replaces the release, Kong's present schema does not apply.
 fn build_written_row(change: &ChangeRehearsal, config: &EntityChange) -> Option<Value> {
     let mut row = config.body.as_ref()?.to_value();
     let mut releases = change.request.releases.iter();
@@ -108,7 +115,8 @@ fn build_written_row(change: &ChangeRehearsal, config: &EntityChange) -> Option<
     Some(row)
 }
 
-/// Takes the plugin entities from the comparison's snapshot. Listing thousands again takes seconds.
+/// Takes the plugin entities from the snapshot that the change was planned with, because listing
+/// thousands again takes seconds. All other entities come from `others`.
 struct SnapshotSource<'a, S> {
     plugins: &'a KongSnapshot,
     others: S,

@@ -18,15 +18,16 @@ use super::file_drift::compare_with_kong;
 use super::revert_for;
 use crate::node::KongNode;
 
+/// The edited configurations, by plugin.
 pub(crate) type Rewrites = BTreeMap<PluginName, Vec<Rewrite>>;
 
 /// The `config` that the reload to `wanted` gives each rewritten entity, by its id in Kong.
-pub(crate) async fn find_coming_configs(
+pub(crate) async fn find_edited_configs(
     node: &KongNode,
     prepared: &KongEnv,
     wanted: &WantedPlugins,
 ) -> BTreeMap<String, Value> {
-    // Without a comparison, callers use Kong's values. The reload's own checks report why.
+    // After a failure, callers use Kong's values. The check before the reload reports the failure.
     let rewrites = read_rewrites(node, prepared, wanted)
         .await
         .unwrap_or_default();
@@ -37,8 +38,9 @@ pub(crate) async fn find_coming_configs(
         .collect()
 }
 
-/// The rewrites that the running releases reject. Any other difference may come from
-/// `POST /config`, and a reload must not overwrite it.
+/// The rewrites that the running releases reject. Kong cannot have loaded these, so they are meant
+/// for the new release. Any other difference may mean that `POST /config` has changed Kong since it
+/// loaded the file, and a reload must not overwrite that.
 pub(super) async fn find_rejected_rewrites(
     node: &KongNode,
     prepared: &KongEnv,
@@ -68,6 +70,7 @@ async fn read_rewrites(
     let Some(api) = node.admin_api(prepared) else {
         return Ok(Rewrites::new());
     };
+    // A return to a former release first reverts the edits that were made for its successor.
     let text = revert_for(node, wanted, &text).unwrap_or(text);
     let running = node.running_plugins().listed;
     let mut plugins = Vec::new();
@@ -106,7 +109,7 @@ async fn select_rejected(
             body["config"] = rewrite.config.clone();
         }
         let errors = api.validate(&body).await?;
-        // Kong rejects the name of a plugin that it does not run yet.
+        // Kong does not run the plugin yet, so no running release can reject any of its values.
         if errors.contains_key("name") {
             break;
         }
@@ -117,8 +120,9 @@ async fn select_rejected(
     Ok(rejected)
 }
 
-/// Takes the loaded values from the list of plugins. Kong's export leaves some quotes out, and may
-/// have a secret in place of its reference.
+/// Replaces each rewrite's former values, which a rollback writes into the file, with those from
+/// `/plugins`. They came from `GET /config`, which leaves some quotes out, and may have a secret in
+/// place of its vault reference.
 async fn use_exact_values(
     api: &AdminApi,
     plugin: &PluginName,

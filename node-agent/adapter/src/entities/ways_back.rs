@@ -1,10 +1,13 @@
-//! Lets a release return although the declarative file has been edited for its successor.
+//! Reverts the user's edits of the declarative file when a plugin returns to a former release.
 //!
-//! The file's owner may have written values that only the new release accepts. So before the
-//! change, the agent saves the former values. If the former release returns, they go back into the
-//! file.
-
-use std::path::PathBuf;
+//! For an upgrade, the user may write values into the file that only the new release accepts. After
+//! a rollback or an undo, Kong would then reject the file. So:
+//!
+//! 1. Before the upgrade, [`save_reverts`] saves these edits in the agent's state directory.
+//! 2. When the former release returns, [`revert_for`] gives the text with the former values.
+//! 3. Once that text is written, [`forget_finished_reverts`] deletes the saved edits.
+//!
+//! `wanted` is always the list of plugins after the change in progress.
 
 use kctl_host::durable;
 use kctl_kong_config::declarative::{Rewrite, revert_rewrites};
@@ -19,25 +22,27 @@ use serde::{Deserialize, Serialize};
 use super::rewrites::Rewrites;
 use crate::node::KongNode;
 
-/// The edits that have to be reverted when a plugin returns to a release.
+const FILE_NAME: &str = "rewrites.json";
+
+/// The edits to revert when `plugin` returns to the release `digest`, which rejects them.
 #[derive(Serialize, Deserialize)]
-struct WayBack {
+struct SavedRevert {
     plugin: PluginName,
-    /// The release that rejects the rewrites.
     digest: Digest,
+    /// Each has one plugin configuration, with its values before and after the user's edit.
     rewrites: Vec<Rewrite>,
 }
 
-impl WayBack {
-    fn leads_to(&self, wanted: &WantedPlugins) -> bool {
+impl SavedRevert {
+    /// Whether `wanted` has the release that rejects the edits.
+    fn is_due(&self, wanted: &WantedPlugins) -> bool {
         let release = wanted.listed.get(&self.plugin);
         release.is_some_and(|release| release.digest == self.digest)
     }
 }
 
-/// Saves how each release of `before` gets its configurations back. Replaces the plugin's older
-/// ways back, unless the change to `wanted` is about to take one.
-pub(crate) fn save_ways_back(
+/// Saves the edits that the releases in `before` have `rejected`, for a return to those releases.
+pub(crate) fn save_reverts(
     node: &KongNode,
     rejected: &Rewrites,
     before: &WantedPlugins,
@@ -47,68 +52,69 @@ pub(crate) fn save_ways_back(
         let Some(former) = before.listed.get(plugin) else {
             continue;
         };
-        let way_back = WayBack {
+        let revert = SavedRevert {
             plugin: plugin.clone(),
             digest: former.digest,
             rewrites: rewrites.clone(),
         };
-        // A repair stays on its release.
-        if way_back.leads_to(wanted) {
+        // The plugin keeps its release, so saving this would revert the user's edits at once.
+        if revert.is_due(wanted) {
             continue;
         }
-        let mut ways = read_ways_back(node);
-        ways.retain(|way| way.plugin != *plugin || way.leads_to(wanted));
-        ways.push(way_back);
-        write_ways_back(node, &ways)?;
+        // Replace the plugin's older reverts, except one that this very change still has to apply.
+        let mut saved = read_reverts(node);
+        saved.retain(|older| older.plugin != *plugin || older.is_due(wanted));
+        saved.push(revert);
+        write_reverts(node, &saved)?;
     }
     Ok(())
 }
 
-pub(crate) fn has_way_back_to(node: &KongNode, wanted: &WantedPlugins) -> bool {
-    read_ways_back(node).iter().any(|way| way.leads_to(wanted))
+pub(crate) fn has_due_revert(node: &KongNode, wanted: &WantedPlugins) -> bool {
+    read_reverts(node).iter().any(|saved| saved.is_due(wanted))
 }
 
-/// The text without the rewrites that a returning release of `wanted` rejects. `None` if it has
-/// none, or cannot be edited; Kong then accepts or rejects the file.
+/// The declarative file's `text` without the saved edits that the releases in `wanted` reject.
+/// Returns `None` if there is nothing to revert, or if the text cannot be edited.
 pub(crate) fn revert_for(node: &KongNode, wanted: &WantedPlugins, text: &str) -> Option<String> {
-    let ways = read_ways_back(node).into_iter();
-    let rewrites: Vec<Rewrite> = ways
-        .filter(|way| way.leads_to(wanted))
-        .flat_map(|way| way.rewrites)
+    let rewrites: Vec<Rewrite> = read_reverts(node)
+        .into_iter()
+        .filter(|saved| saved.is_due(wanted))
+        .flat_map(|saved| saved.rewrites)
         .collect();
     if rewrites.is_empty() {
         return None;
     }
-    revert_rewrites(text, &rewrites)
-        .ok()
-        .filter(|reverted| reverted != text)
+    let reverted = revert_rewrites(text, &rewrites).ok()?;
+    (reverted != text).then_some(reverted)
 }
 
-/// Call it once the files name `wanted`. The owner may make the same edits again, which must stay.
-pub(crate) fn forget_ways_back_to(node: &KongNode, wanted: &WantedPlugins) -> Result<(), Failure> {
-    let mut ways = read_ways_back(node);
-    let count = ways.len();
-    ways.retain(|way| wanted.listed.contains_key(&way.plugin) && !way.leads_to(wanted));
-    if ways.len() == count {
+/// Deletes the reverts that the change has applied, and those of removed plugins. Call it after
+/// writing the files. Otherwise the agent would also revert these edits if the user repeats them.
+pub(crate) fn forget_finished_reverts(
+    node: &KongNode,
+    wanted: &WantedPlugins,
+) -> Result<(), Failure> {
+    let mut saved = read_reverts(node);
+    let count_before = saved.len();
+    saved.retain(|revert| wanted.listed.contains_key(&revert.plugin) && !revert.is_due(wanted));
+    if saved.len() == count_before {
         return Ok(());
     }
-    write_ways_back(node, &ways)
+    write_reverts(node, &saved)
 }
 
-fn ways_back_path(node: &KongNode) -> PathBuf {
-    node.config.state_dir.join("rewrites.json")
+fn read_reverts(node: &KongNode) -> Vec<SavedRevert> {
+    durable::read_json(&node.config.state_dir.join(FILE_NAME)).unwrap_or_default()
 }
 
-fn read_ways_back(node: &KongNode) -> Vec<WayBack> {
-    durable::read_json(&ways_back_path(node)).unwrap_or_default()
+fn write_reverts(node: &KongNode, reverts: &[SavedRevert]) -> Result<(), Failure> {
+    let path = node.config.state_dir.join(FILE_NAME);
+    durable::write_json("declarative", &path, &reverts)
 }
 
-fn write_ways_back(node: &KongNode, ways: &[WayBack]) -> Result<(), Failure> {
-    durable::write_json("declarative", &ways_back_path(node), &ways)
-}
-
-/// Tells before a change of release that its way back will edit the owner's file.
-pub(crate) fn warn_of_way_back(rejected: &Rewrites) -> Option<Failure> {
+/// The warning before an upgrade that a rollback would revert the `rejected` edits.
+pub(crate) fn warn_of_revert(rejected: &Rewrites) -> Option<Failure> {
     if rejected.is_empty() {
         return None;
     }

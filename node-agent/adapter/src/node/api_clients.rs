@@ -30,12 +30,10 @@ impl KongNode {
             .or_else(|| self.admin_api(prepared))
     }
 
-    /// See [`AdminApi::check_certificates`]. Without both APIs, a reload cannot be proved.
+    /// Checks that TLS works with each API that Kong has. The proof of a reload asks both.
     pub async fn check_certificates(&self, prepared: &KongEnv) -> Result<(), Failure> {
-        for api in [self.admin_api(prepared), self.status_api(prepared)]
-            .into_iter()
-            .flatten()
-        {
+        let apis = [self.admin_api(prepared), self.status_api(prepared)];
+        for api in apis.into_iter().flatten() {
             api.check_certificates().await?;
         }
         Ok(())

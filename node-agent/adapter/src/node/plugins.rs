@@ -1,4 +1,7 @@
 //! Which plugins Kong runs, their schemas, and where it finds their files.
+//!
+//! The plugins come from the proof: the agent's record of the releases that it has verified a set
+//! of workers to run.
 
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::entities::schemas::SchemaStore;

@@ -30,8 +30,11 @@ pub(super) struct VersionAnswer {
     /// `None` makes the next detection ask again: a later `kong version` has failed, or
     /// `warm_up` has not got the distribution.
     pub stamp: Option<Stamp>,
+    /// The version, with the file format and the commands that follow from it.
     pub dialect: Dialect,
+    /// Kong's bundled plugins and Lua search path, which a second command tells.
     pub distribution: Option<Stamped<Distribution>>,
+    /// The rocks and modules that come with Kong.
     pub shipped: Option<Stamped<Arc<KongLibraries>>>,
 }
 

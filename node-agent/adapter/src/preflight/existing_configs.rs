@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::late_defaults::read_prepared_if_cached;
 use super::partials::merge_partials;
 use crate::changes::dropped_values::hidden_fields;
-use crate::entities::find_coming_configs;
+use crate::entities::find_edited_configs;
 use crate::node::KongNode;
 
 /// Reads the configurations of each plugin in `checks`, as its release in `wanted` would get
@@ -36,11 +36,13 @@ pub(super) async fn read_existing_configs(
             .collect(),
     };
 
-    let coming = find_coming_configs(node, prepared, wanted).await;
+    let edited = find_edited_configs(node, prepared, wanted).await;
     let mut all_configs = Vec::new();
     for ((plugin, check), mut entities) in checks.iter().zip(entities_by_plugin) {
-        // The declarative file replaces these, and the preflight parses that file.
-        entities.retain(|entity| !coming.contains_key(&entity.id));
+        // Skip the entities that the user has edited in the declarative file. The preflight tests
+        // their new values when it parses that file.
+        entities.retain(|entity| !edited.contains_key(&entity.id));
+        // Add the values of the partials, the shared blocks that the entities link to.
         Box::pin(merge_partials(node, prepared, &mut entities)).await?;
         let mut configs = ExistingConfigs {
             entities,
@@ -71,7 +73,7 @@ fn fit_entities(
     let running_schema = node.schema_of(plugin, &node.last_proven_plugins());
 
     // The database keeps the values that an earlier change has dropped, but Kong does not show them
-    // while the running release lacks their fields.
+    // while the running release lacks their fields. The test must not report them as missing.
     if let Some(running_schema) = &running_schema {
         configs.hidden = hidden_fields(node, plugin);
         for paths in configs.hidden.values_mut() {
@@ -92,6 +94,7 @@ fn fit_entities(
                 losses.iter().all(|loss| loss.is_default)
             });
         let removed_values = fit_entity(&new_schema, &mut draft);
+        // The entity fits already, unless the new schema has no `config`, which must then go too.
         if removed_values.is_empty() && new_schema.has_config {
             continue;
         }
@@ -103,8 +106,8 @@ fn fit_entities(
     }
 }
 
-/// A node that reloads from a cache keeps the values of `hidden` fields only until its next
-/// configuration.
+/// On a node that reloads from a cache of its configuration, keeps only the `hidden` fields whose
+/// values are still in that cache. Each new configuration overwrites them.
 fn forget_uncached_fields(node: &KongNode, hidden: &mut HiddenFields) {
     let Some(prepared) = read_prepared_if_cached(node) else {
         return;

@@ -1,10 +1,12 @@
-//! Keeps a release from running without its defaults, on a node that reloads from a cache. Kong
-//! caches a configuration that was posted to `/config`, or that came from a control plane.
+//! Rejects an upgrade whose new release would read nil in place of one of its defaults.
 //!
-//! Kong adds some defaults of a new release there only with the next configuration;
-//! [`late_defaults`] says which. kctl stops instead of supplying them.
-//! The old workers reject a field that they do not know, the new ones take requests at once,
-//! and a post of kctl's own could overwrite a newer one of the controller.
+//! That happens on a node that reloads its configuration from a cache: a data plane, or a Kong that
+//! is configured through `POST /config`. The cached entities were filled in with the old schema.
+//! Some defaults of the new one arrive late, with the next configuration; [`late_defaults`] says
+//! which.
+//!
+//! kctl cannot supply them. Before the reload, the old workers reject the unknown field. After it,
+//! the new workers already take requests.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +29,7 @@ use crate::node::KongNode;
 type Config = Map<String, Value>;
 
 impl ScratchTester {
-    /// The part of a preflight that checks the plugins in `checks`.
+    /// Checks each plugin in `checks` whose release changes, as a part of the preflight.
     ///
     /// # Errors
     /// `CONFIG_BREAKS`.
@@ -40,13 +42,13 @@ impl ScratchTester {
             return Ok(());
         };
         let is_cached = has_cached_config(&self.node, &prepared);
-        let feeds_caches =
+        let has_data_planes =
             prepared.role() == KongRole::ControlPlane && prepared.dialect.is_3_or_later();
         let running = self.node.running_plugins();
         for (plugin, config_check) in checks {
-            // A control plane speaks for its data planes, which may have no agent or another group.
-            // But it cannot know whether they still hold the values that an undo needs.
-            let is_affected = is_cached || (feeds_caches && !config_check.goes_back);
+            // A control plane checks on behalf of its data planes, which may have no agent. It
+            // skips a return to a former release, whose values their caches may still have.
+            let is_affected = is_cached || (has_data_planes && !config_check.goes_back);
             if !is_affected || !replaces_release(plugin, wanted, &running, &prepared) {
                 continue;
             }
@@ -59,6 +61,7 @@ impl ScratchTester {
                 self.boot_to_learn_schemas(&[&running]).await;
                 check().await?;
             }
+            // Remember the release for `recheck_defaults`.
             if is_cached && let Some(release) = wanted.listed.get(plugin) {
                 let mut checked = self.with_checked_defaults.lock();
                 checked.insert(plugin.clone(), release.digest);
@@ -68,7 +71,8 @@ impl ScratchTester {
     }
 
     /// Repeats the check just before the reload, because Kong may have received another
-    /// configuration since. A forced change was not checked, and goes on.
+    /// configuration since. Skips a release that the preflight has not checked, as with
+    /// `--force-config`.
     ///
     /// # Errors
     /// `CONFIG_BREAKS`.
@@ -98,11 +102,11 @@ impl ScratchTester {
         prepared: &KongEnv,
     ) -> Result<(), Failure> {
         // Without the schema, no scratch Kong could start, and the preflight says so.
-        let Some(coming_schema) = self.node.schema_of(plugin, wanted) else {
+        let Some(new_schema) = self.node.schema_of(plugin, wanted) else {
             return Ok(());
         };
         let mut running_schema = self.node.schema_of(plugin, running);
-        // The running copy may have been installed by hand.
+        // The agent has no schema of a plugin that was installed by hand, so ask Kong.
         if running_schema.is_none()
             && let Some(api) = self.node.admin_api(prepared)
         {
@@ -113,19 +117,20 @@ impl ScratchTester {
 
         let mut late = BTreeSet::new();
         for config in read_cached_configs(&self.node, plugin, prepared).await {
-            let fields = late_defaults::find(running_schema.as_ref(), &coming_schema, &config);
+            let fields = late_defaults::find(running_schema.as_ref(), &new_schema, &config);
             late.extend(fields);
         }
         if late.is_empty() {
             return Ok(());
         }
-        // The user may force the release next.
+        // If the user now forces the release, `recheck_defaults` must not stop it.
         self.with_checked_defaults.lock().remove(plugin);
         Err(describe(plugin, late, prepared.role()))
     }
 }
 
-/// A data plane of Kong 2 parses its configuration again at each reload.
+/// Whether a reload takes the entities from a cache. On a data plane of Kong 2, it does not: that
+/// parses its configuration again.
 fn has_cached_config(node: &KongNode, prepared: &KongEnv) -> bool {
     let is_data_plane = prepared.role() == KongRole::DataPlane && prepared.dialect.is_3_or_later();
     is_data_plane || is_posted(node, prepared)
@@ -157,11 +162,12 @@ async fn read_cached_configs(
             .filter_map(|body| Some(read_config(&serde_json::from_str(body).ok()?)))
             .collect();
     }
-    // Nothing shows the configurations, so assume one.
+    // The configurations cannot be read. Assume the worst: one that has no values at all.
     vec![Config::new()]
 }
 
-/// False for a first install, which has no configurations, and for an adoption.
+/// Whether Kong has loaded `plugin`, and will load other code for it. That is not so for a first
+/// install, nor if kctl adopts a plugin that was installed by hand and leaves its files in place.
 fn replaces_release(
     plugin: &PluginName,
     wanted: &WantedPlugins,

@@ -102,8 +102,9 @@ impl ScratchTester {
         })
     }
 
-    /// Does all that must precede the edit of kong.conf for Kong's next start.
-    pub(crate) async fn clear_way_for_start(
+    /// Does all that must precede the edit of kong.conf for Kong's next start: sets up the servers
+    /// of plugins in Go, tests `plugin`, and runs its migrations.
+    pub(crate) async fn test_and_set_up_start(
         &self,
         migrator: &Migrator,
         wanted: &WantedPlugins,

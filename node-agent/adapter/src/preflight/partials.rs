@@ -12,30 +12,31 @@ use kctl_reconcile::wanted::WantedPlugins;
 use kctl_rehearsal::entities::{EntityKind, Partials};
 use serde_json::Value;
 
-use crate::entities::find_coming_configs;
+use crate::entities::find_edited_configs;
 use crate::node::KongNode;
 
+/// The field of a plugin entity that lists its links to partials.
 const LINKS: &str = "partials";
 
 /// The configurations that the next reload takes from an edited declarative file, by their id, with
 /// the partials that Kong has for them now.
-pub(crate) async fn merge_coming_configs(
+pub(crate) async fn merge_edited_configs(
     node: &KongNode,
     prepared: &KongEnv,
     wanted: &WantedPlugins,
 ) -> Result<BTreeMap<String, Value>, Failure> {
-    let mut coming = find_coming_configs(node, prepared, wanted).await;
-    if coming.is_empty() {
-        return Ok(coming);
+    let mut edited = find_edited_configs(node, prepared, wanted).await;
+    if edited.is_empty() {
+        return Ok(edited);
     }
     let Some(api) = node.admin_api(prepared) else {
-        return Ok(coming);
+        return Ok(edited);
     };
     let names: Vec<_> = wanted.listed.keys().collect();
     let loaded = api.entities_of(&names).await?;
     let mut rewritten = Vec::new();
     for mut entity in loaded.into_iter().flatten() {
-        if let Some(config) = coming.get(&entity.id) {
+        if let Some(config) = edited.get(&entity.id) {
             entity.body = replace_config(&entity.body, config);
             rewritten.push(entity);
         }
@@ -43,11 +44,12 @@ pub(crate) async fn merge_coming_configs(
     merge_partials(node, prepared, &mut rewritten).await?;
     for entity in rewritten {
         let row: Value = serde_json::from_str(&entity.body).unwrap_or_default();
-        coming.insert(entity.id, row["config"].clone());
+        edited.insert(entity.id, row["config"].clone());
     }
-    Ok(coming)
+    Ok(edited)
 }
 
+/// Copies the values of the partials into the `entities` that link to them.
 pub(super) async fn merge_partials(
     node: &KongNode,
     prepared: &KongEnv,
@@ -79,8 +81,8 @@ pub(super) async fn merge_partials(
     Ok(())
 }
 
-/// Removes the links that could not be merged, and exempts their blocks from the check. Returns
-/// whether there were any.
+/// Removes the links that [`merge_partials`] has left. Marks their blocks as `hidden`, so that the
+/// test does not report the values as missing. Returns whether there were any such links.
 pub(super) fn skip_unmerged(configs: &mut ExistingConfigs) -> bool {
     let mut has_skipped = false;
     for entity in configs

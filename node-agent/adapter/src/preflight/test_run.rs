@@ -23,7 +23,7 @@ use crate::changes::restart::check_can_restart;
 use crate::changes::schema_change::fit_declarative_file;
 use crate::conf_edit::edit_conf_for;
 use crate::entities::{
-    check_reload_keeps_entities, declarative_file_path, read_declared_plugins, warn_of_way_back,
+    check_reload_keeps_entities, declarative_file_path, read_declared_plugins, warn_of_revert,
 };
 use crate::health::database::find_outage;
 use crate::health::unless_unresponsive;
@@ -66,10 +66,10 @@ impl ScratchTester {
 
         // A value that the new release has no field for, and that kctl may not drop, must stay in
         // the declarative file. Kong then rejects the change.
-        let new_declarative_text = if existing_configs
+        let must_keep_values = existing_configs
             .iter()
-            .any(|configs| configs.has_unknown_fields)
-        {
+            .any(|configs| configs.has_unknown_fields);
+        let new_declarative_text = if must_keep_values {
             None
         } else {
             fit_declarative_file(&self.node, wanted)?.map(|(_, text)| text)
@@ -110,10 +110,9 @@ impl ScratchTester {
             // If the running Kong reaches its database, the error is about another one that the
             // plugin uses, and so is the fault of the release.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
+                let outage = find_outage(&self.node).await;
                 let code = Code::PREFLIGHT_FAILED;
-                Err(find_outage(&self.node)
-                    .await
-                    .unwrap_or(Failure { code, ..failure }))
+                Err(outage.unwrap_or(Failure { code, ..failure }))
             }
             Err(failure) => Err(failure),
         }
@@ -134,7 +133,8 @@ impl ScratchTester {
         let entities_check = check_reload_keeps_entities(&self.node, prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
-            self.notices.lock().reverted_file = warn_of_way_back(&result?);
+            // It returns the user's edits of the declarative file that a rollback would revert.
+            self.notices.lock().reverted_file = warn_of_revert(&result?);
         }
         check_can_restart(&self.node, prepared, tree)?;
         check_conf_is_in_effect(&self.node, conf, prepared, wanted)

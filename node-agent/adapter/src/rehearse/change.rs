@@ -1,5 +1,6 @@
-//! Rehearses a change of the gateway: edited configurations, removed plugins and coming releases,
-//! in any mix. It changes nothing on the node, and so runs beside the agent's loop.
+//! Rehearses a change before it is made: edited configurations, removed plugins and new releases,
+//! in any mix. It sends the same requests through two temporary Kongs, the former and the new side.
+//! It changes nothing on the node, and so runs beside the agent's loop.
 
 use kctl_conf_editor::dialect::Dialect;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -25,6 +26,8 @@ use crate::entities::plan_change_rehearsal;
 use crate::preflight::ScratchTester;
 
 impl ScratchTester {
+    /// `proven` has the plugins that Kong runs. `previewed` has those after the change, and is
+    /// `None` if only configurations change.
     pub async fn rehearse_change(
         &self,
         change: &ChangeRehearsal,
@@ -42,7 +45,8 @@ impl ScratchTester {
 
         check_can_rehearse(&self.node)?;
         let sides = build_sides(&self.node, &plan, change, proven, previewed, &prepared)?;
-        // With the unedited file, the variables come from the cache that reloads also use.
+        // Both sides run with the running Kong's variables. Inferring them from the unedited
+        // kong.conf reuses a cached result.
         let conf = self.node.read_conf()?.text;
         let scratch = self.scratch_kong(&conf, &proven.plugins).await?;
         let rehearser = scratch.rehearser();
@@ -55,7 +59,8 @@ impl ScratchTester {
 
         match result {
             Ok(report) => Ok(report),
-            // Other failures may come from the missing network or database.
+            // A missing Lua module is the fault of the changed plugins. Any other failed start may
+            // only come from the temporary Kong's lack of a network or a database.
             Err((ScratchSide::New, StartError::Failed(failure)))
                 if previewed.is_some() && failure.code == Code::MISSING_DEPENDENCY =>
             {
@@ -69,7 +74,7 @@ impl ScratchTester {
     }
 }
 
-/// Whether a plugin goes while a custom one stays or comes, which could require its modules.
+/// Whether the change removes a plugin whose Lua modules another custom plugin could `require`.
 fn may_break_other_plugins(
     dialect: &Dialect,
     request: &RehearsalRequest,
@@ -92,6 +97,7 @@ async fn test_loading(
     for setup in [&mut sides.former, &mut sides.new] {
         setup.document = json!({"_format_version": "3.0"});
     }
+    // The former side has to run only if the new one fails, or has errors outside of requests.
     let new = rehearser.replay(&sides.new, plan).await;
     if let Ok(run) = &new
         && run.background.iter().all(|call| call.error.is_none())
@@ -112,6 +118,7 @@ async fn test_loading(
 fn describe_missing_module(failure: &Failure, intended: IntendedEffects) -> Difference {
     let kongs_words = find_quotation(&failure.message).unwrap_or(&failure.message);
     Difference {
+        // The user may have accepted all findings in advance.
         severity: if intended.findings {
             Severity::Warning
         } else {

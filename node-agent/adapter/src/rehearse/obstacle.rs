@@ -26,7 +26,9 @@ pub(crate) enum Obstacle {
     /// The Kong cannot be cut off from the network, or its plugins need something that it then
     /// lacks.
     #[error("{0}")]
-    Seal(StartError),
+    Isolation(StartError),
+    /// The side that failed, its name for the user, and Kong's error. "Sealed" means cut off from
+    /// the network.
     #[error("{1} does not start in a sealed Kong without a database: {2}")]
     Start(ScratchSide, &'static str, String),
 }
@@ -48,21 +50,20 @@ pub(super) fn explain_failed_start(
     plan: &RehearsalPlan,
 ) -> Obstacle {
     let StartError::Failed(failure) = error else {
-        return Obstacle::Seal(error);
+        return Obstacle::Isolation(error);
     };
     if is_about_licence(&failure.message) {
         return Obstacle::Unlicensed;
     }
-    let subject = match (&plan.subject, side) {
-        (
-            RehearsalSubject::Releases | RehearsalSubject::ReleasesAndValues(_),
-            ScratchSide::Former,
-        ) => "the former release",
-        (RehearsalSubject::Releases | RehearsalSubject::ReleasesAndValues(_), ScratchSide::New) => {
-            "the new release"
-        }
-        (RehearsalSubject::Configurations(_), ScratchSide::Former) => "the present gateway",
-        (RehearsalSubject::Configurations(_), ScratchSide::New) => "the changed gateway",
+    let compares_releases = matches!(
+        plan.subject,
+        RehearsalSubject::Releases | RehearsalSubject::ReleasesAndValues(_)
+    );
+    let subject = match side {
+        ScratchSide::Former if compares_releases => "the former release",
+        ScratchSide::New if compares_releases => "the new release",
+        ScratchSide::Former => "the present gateway",
+        ScratchSide::New => "the changed gateway",
     };
     Obstacle::Start(side, subject, failure.message)
 }

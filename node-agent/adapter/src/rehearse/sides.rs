@@ -29,6 +29,7 @@ pub(super) struct Sides {
 /// The code that one side loads.
 #[derive(Clone)]
 struct SideCode<'a> {
+    /// The plugins that kctl manages, and the directory with their files.
     managed: &'a WantedPlugins,
     lua_dir: &'a Path,
     /// The setting `plugins`.
@@ -36,6 +37,8 @@ struct SideCode<'a> {
     lua_path: String,
 }
 
+/// The plugins that Kong was last verified to run. `None` if the output of `kong prepare` leads to
+/// other releases, as in the middle of a change.
 pub(crate) fn read_proven_plugins(node: &KongNode) -> Option<ProvenPlugins> {
     let prepared = node.read_prepared_cached().ok()?;
     let plugins = node.last_proven_plugins();
@@ -48,6 +51,7 @@ pub(crate) fn read_proven_plugins(node: &KongNode) -> Option<ProvenPlugins> {
     })
 }
 
+/// `previewed` has the plugins after the change; `None` if only configurations change.
 pub(super) fn build_sides(
     node: &KongNode,
     plan: &RehearsalPlan,
@@ -103,14 +107,15 @@ fn set_up_side(
     code: &SideCode<'_>,
     other_side: &SideCode<'_>,
 ) -> Result<Setup, Failure> {
-    // The plan names the plugins of both sides.
+    // The plan names the plugins of both sides, so leave out those that only the other side has.
     let absent = &other_side.names - &code.names;
     let plugins_in_use = &list_plugins_in_use(plan, &node.dialect()) - &absent;
     let tested = plan
         .coverage
         .keys()
         .filter(|plugin| !absent.contains(plugin.as_str()));
-    // The editor accepts only the node's own link directories.
+    // The editor would reject the temporary directory of previewed releases. So it writes none, and
+    // `replace_code_settings` sets the whole Lua path below.
     let edit = ConfChange {
         link_dir: None,
         ..change_for(node, code.managed)

@@ -78,10 +78,10 @@ fn is_prefix_up_to_date(node: &KongNode, conf: &ConfFile, prepared: &KongEnv) ->
     let (Ok(conf_plugins), Ok(prepared_plugins)) = (conf.conf.plugins(), prepared.plugins()) else {
         return false;
     };
+    // `has_same_files` covers the files that the settings name, such as certificates.
     conf_plugins == prepared_plugins
-&& conf.conf.nginx().is_subset(&prepared.conf.nginx())
-// The files that the settings name, such as certificates, are inputs too.
-    && prepared.has_same_files(node.prefix())
+        && conf.conf.nginx().is_subset(&prepared.conf.nginx())
+        && prepared.has_same_files(node.prefix())
 }
 
 /// Points the prepared files at another link directory. Returns true only if both the nginx

@@ -38,7 +38,7 @@ use self::warnings::list_limitations;
 use super::post_watch::PostWatch;
 use super::rejection_watch::RejectionWatch;
 use super::upgrade_watch::UpgradeWatch;
-use crate::entities::{Listings, PostedConfigWatch, is_posted, observe_planes};
+use crate::entities::{Listings, PostedConfigWatch, is_posted, observe_hybrid_mode};
 use crate::migrate::Migrator;
 use crate::node::KongNode;
 use crate::notices::Notices;
@@ -109,7 +109,7 @@ impl Observer {
         let mut tree = ProcessTree::of(node.prefix());
         observe_processes(node, tree.as_ref(), &mut observation);
 
-        let mut was_asked = false;
+        let mut has_observed_apis = false;
         match node.read_prepared() {
             Ok(prepared) => {
                 observe_prepared(node, &prepared, &mut observation);
@@ -120,7 +120,7 @@ impl Observer {
                     observe_declarative_file(node, listings, &prepared, &mut observation);
                     self.observe_running(&prepared, tree, &mut observation)
                         .await;
-                    was_asked = true;
+                    has_observed_apis = true;
                 } else {
                     // Only a running Kong can tell that its database is back, so drop any outage.
                     node.database_outage.end();
@@ -141,18 +141,20 @@ impl Observer {
         if tree.as_ref().is_some_and(|tree| !tree.is_settled()) {
             tree = ProcessTree::of(node.prefix()).or(tree);
         }
-        // A Kong without an Admin API cannot tell its version, so the agent infers it from the
-        // processes. If Kong should have answered and did not, the agent reports no such guess.
+        let guessed_version =
+            self.upgrade
+                .lock()
+                .observe(node, tree.as_ref(), installed_version, &mut observation);
+        // Report the guess only for a Kong that has no Admin API to tell its version, and not for
+        // one that should have answered.
         let has_api_failed = observation.facts.has_admin_api && observation.loaded.is_none();
-        let may_report_guess = was_asked && !has_api_failed;
-        self.upgrade.lock().observe(
-            node,
-            tree.as_ref(),
-            installed_version,
-            may_report_guess,
-            &mut observation,
-        );
-        observe_planes(node, &mut observation).await;
+        if let Some(version) = guessed_version
+            && has_observed_apis
+            && !has_api_failed
+        {
+            observation.facts.version = version.to_string();
+        }
+        observe_hybrid_mode(node, &mut observation).await;
         observation
     }
 

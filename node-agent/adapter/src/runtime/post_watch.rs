@@ -1,4 +1,5 @@
-//! Tracks whether Kong has rejected the latest configuration that was posted to `/config`.
+//! Tracks whether Kong has rejected the latest configuration that was posted to `/config`. The
+//! Admin API's access log shows the status of each post.
 
 use std::path::Path;
 
@@ -16,7 +17,7 @@ pub(super) struct PostWatch {
 }
 
 impl PostWatch {
-    /// Returns the problem of a running Kong, until it accepts a post again.
+    /// Returns a warning from a rejected post until the next accepted one.
     pub fn check(
         &mut self,
         prefix: &Path,
@@ -29,6 +30,7 @@ impl PostWatch {
             .split_whitespace()
             .next()?;
         let path = log_file::locate_for(tree.master.pid, prefix, name);
+        // Open the log anew if the settings now name another file.
         self.log.take_if(|log| log.path() != path);
         let log = self.log.get_or_insert_with(|| PostLog::open(&path));
         self.latest = log.poll().or(self.latest);

@@ -29,6 +29,7 @@ const PARSE_TIME: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct RejectionWatch {
     log: Option<RejectionLog>,
+    /// The rejection that still stands, and what has arrived since.
     standing: Option<(RejectedReload, Deliveries)>,
 }
 
@@ -75,7 +76,8 @@ impl RejectionWatch {
     }
 }
 
-/// Kong's privileged agent may receive the configurations, and is not among the workers.
+/// Whether `pid` is a child of the master, and no old worker. It need not be a worker at all:
+/// Kong's privileged agent may be the process that receives the configurations.
 fn is_current(pid: i32, tree: &ProcessTree) -> bool {
     process::is_child(pid, tree.master.pid) && tree.draining().all(|worker| worker.pid != pid)
 }
@@ -94,7 +96,8 @@ fn describe(rejection: &RejectedReload) -> Failure {
     Failure::new(Code::DATA_PLANE_REJECTS_CONFIG, message).with_plugins(&rejection.missing_plugins)
 }
 
-/// What has come from the control plane since a rejection.
+/// Detects the arrival of a configuration since a rejection, by the count of received bytes on the
+/// TCP connection to the control plane.
 #[derive(Debug, Default)]
 struct Deliveries {
     last_reading: Option<TcpConnection>,
@@ -103,16 +106,17 @@ struct Deliveries {
 
 impl Deliveries {
     fn record(&mut self, reading: Option<TcpConnection>, now: Instant) {
-        // A connection that does not last may have brought only a handshake.
+        // The connection is gone, so its bytes may have been only a handshake.
         let Some(reading) = reading else {
             self.config_arrived_at = None;
             return;
         };
         let last = *self.last_reading.get_or_insert(reading);
+        // A connection to another address may not be the one to the control plane.
         if reading.peer_address != last.peer_address {
             return;
         }
-        // On a new connection, a configuration cannot be told from the handshake.
+        // Another inode means a new connection, whose handshake would look like a configuration.
         let new_bytes = reading.received_bytes.saturating_sub(last.received_bytes);
         if reading.inode == last.inode && new_bytes >= MIN_CONFIG_BYTES {
             self.config_arrived_at = Some(now);

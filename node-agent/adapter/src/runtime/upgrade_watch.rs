@@ -1,7 +1,8 @@
 //! Notices that a package upgrade has replaced Kong on the disk, while the former version still
 //! runs, and warns about it. `upgrade.rs` tests whether the new Kong would start.
-
-use std::fmt;
+//!
+//! The Admin API tells the running version. Without its answer, the agent infers the version from
+//! Kong's processes: a process keeps the version with which it started.
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::process::{self, ProcessId, ProcessTree};
@@ -12,10 +13,10 @@ use kctl_reconcile::gateway::KongObservation;
 
 use crate::node::KongNode;
 
-/// A Kong on the disk that may not be the running one.
+/// The Kong on the disk differs from the running one, or the running version is unknown.
 #[derive(Clone, Debug)]
 pub(super) struct Upgrade {
-    /// Without an Admin API, it is known only if the agent saw the workers before the upgrade.
+    /// `None` if Kong has not told its version, and the agent cannot infer it.
     running: Option<KongVersion>,
     pub on_disk: KongVersion,
     pub start: StartTest,
@@ -32,15 +33,15 @@ pub(super) enum StartTest {
 /// A process of the running Kong at the previous observation.
 #[derive(Clone, Copy, Debug)]
 struct SeenProcess {
-    /// The oldest serving worker, or the master if there was none.
+    /// A serving worker, because a reload may load another version under the same master. It is the
+    /// master only if there was no such worker.
     id: ProcessId,
     /// The version that the process runs, if that is known.
     version: Option<KongVersion>,
 }
 
 impl SeenProcess {
-    /// Whether the process is still the master or a serving worker. It need not be the oldest
-    /// worker any more, because an older one may have taken longer to start.
+    /// Whether the process is still the master, or a worker that takes new connections.
     fn is_in_service(self, tree: &ProcessTree) -> bool {
         self.id == tree.master || tree.serving().any(|worker| worker == self.id)
     }
@@ -54,47 +55,47 @@ pub(crate) struct UpgradeWatch {
 
 impl UpgradeWatch {
     /// Compares the running Kong with the one on the disk, and adds a warning to `observation`.
+    /// `tree` is `None` while Kong is down, and `on_disk` if `kong version` has failed.
     ///
-    /// With `may_report_guess`, an `observation` without a version gets the inferred one, or else
-    /// the one on the disk. That is for a Kong without an Admin API, not for one whose API fails.
+    /// If a running Kong has not told its version, returns the best guess at it.
     pub fn observe(
         &mut self,
         node: &KongNode,
         tree: Option<&ProcessTree>,
         on_disk: Option<KongVersion>,
-        may_report_guess: bool,
         observation: &mut KongObservation,
-    ) {
-        let former_upgrade = self.upgrade.take();
+    ) -> Option<KongVersion> {
         let (Some(tree), Some(on_disk)) = (tree, on_disk) else {
-            return;
+            self.upgrade = None;
+            return None;
         };
 
-        // Find the running version: from the Admin API, or else from the age of the processes.
-        let reported = KongVersion::parse(&observation.facts.version).ok();
-        let running = reported.or_else(|| self.infer_running_version(node, tree, on_disk));
+        let from_admin_api = KongVersion::parse(&observation.facts.version).ok();
+        let running = from_admin_api.or_else(|| self.infer_running_version(node, tree, on_disk));
         let oldest_worker = tree.serving().min_by_key(|worker| worker.started);
         self.last_seen = Some(SeenProcess {
             id: oldest_worker.unwrap_or(tree.master),
             version: running,
         });
-        if reported.is_none() && may_report_guess {
-            observation.facts.version = running.unwrap_or(on_disk).to_string();
-        }
 
+        self.record_versions(running, on_disk);
+        let warning = self.upgrade.as_ref().and_then(Upgrade::warning);
+        observation.warnings.extend(warning);
+        from_admin_api.is_none().then(|| running.unwrap_or(on_disk))
+    }
+
+    fn record_versions(&mut self, running: Option<KongVersion>, on_disk: KongVersion) {
+        // A test's result holds as long as the disk has the same version.
+        let start = match self.upgrade.take() {
+            Some(former) if former.on_disk == on_disk => former.start,
+            _ => StartTest::Untested,
+        };
         // An unknown running version counts as different, so that the Kong on the disk is tested.
-        if running != Some(on_disk) {
-            let start = match former_upgrade {
-                Some(former) if former.on_disk == on_disk => former.start,
-                _ => StartTest::Untested,
-            };
-            let upgrade = self.upgrade.insert(Upgrade {
-                running,
-                on_disk,
-                start,
-            });
-            observation.warnings.extend(upgrade.warning());
-        }
+        self.upgrade = (running != Some(on_disk)).then_some(Upgrade {
+            running,
+            on_disk,
+            start,
+        });
     }
 
     fn infer_running_version(
@@ -103,12 +104,12 @@ impl UpgradeWatch {
         tree: &ProcessTree,
         on_disk: KongVersion,
     ) -> Option<KongVersion> {
-        // The same processes still run the same version.
         if let Some(seen) = self.last_seen
             && seen.is_in_service(tree)
         {
             return seen.version;
         }
+        // A master that started after the installation runs the installed version.
         let installed_at = process::ticks_of(node.installed_at());
         (installed_at <= tree.master.started).then_some(on_disk)
     }
@@ -122,39 +123,32 @@ impl UpgradeWatch {
         }
     }
 
-    /// Rewords the error that a reload would change other settings, if an upgrade of Kong is the
-    /// cause. The original message advises a reload, which would switch to the new version.
-    pub fn explain(&self, failure: Failure) -> Failure {
-        if failure.code != Code::EFFECTIVE_CONFIG_DIFFERS {
-            return failure;
+    /// Rewords `EFFECTIVE_CONFIG_DIFFERS` ("a reload would change other settings") during an
+    /// upgrade. Its usual message advises a reload, which would switch to the new version.
+    pub fn explain(&self, mut failure: Failure) -> Failure {
+        if let Some(upgrade) = &self.upgrade
+            && failure.code == Code::EFFECTIVE_CONFIG_DIFFERS
+        {
+            failure.message = upgrade.describe(
+                "a reload would switch to it; \
+                 put the running version back, or stop Kong and try again",
+            );
         }
-        let Some(upgrade) = &self.upgrade else {
-            return failure;
-        };
-        let message = format!(
-            "{upgrade}, and a reload would switch to it; \
-             put the running version back, or stop Kong and try again"
-        );
-        Failure { message, ..failure }
-    }
-}
-
-/// The beginning of every warning. `kctl status` before 0.4.0 takes the version from its second
-/// word.
-impl fmt::Display for Upgrade {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let running = self
-            .running
-            .map_or("Kong".to_owned(), |version| version.to_string());
-        write!(
-            f,
-            "Kong {} has replaced the running {running} on the disk",
-            self.on_disk
-        )
+        failure
     }
 }
 
 impl Upgrade {
+    /// A message about the upgrade that ends with `outlook`. The version on the disk must stay its
+    /// second word, because `kctl status` before 0.4.0 reads it there.
+    fn describe(&self, outlook: &str) -> String {
+        let on_disk = self.on_disk;
+        let running = self
+            .running
+            .map_or("Kong".to_owned(), |version| version.to_string());
+        format!("Kong {on_disk} has replaced the running {running} on the disk, and {outlook}")
+    }
+
     fn warning(&self) -> Option<Failure> {
         let (code, outlook) = match &self.start {
             StartTest::Works => return None,
@@ -168,19 +162,16 @@ impl Upgrade {
                 Code::VERSION_SKEW,
                 format!("the agent cannot test whether it starts: {message}"),
             ),
-            StartTest::Fails(Failure { code, message, .. }) => {
-                let cause = if *code == Code::CONF_REFUSED {
-                    "settings"
-                } else {
-                    "plugins"
-                };
-                (
-                    Code::RESTART_WOULD_FAIL,
-                    format!("would not start with this node's {cause}: {message}"),
-                )
-            }
+            StartTest::Fails(Failure { code, message, .. }) if *code == Code::CONF_REFUSED => (
+                Code::RESTART_WOULD_FAIL,
+                format!("would not start with this node's settings: {message}"),
+            ),
+            StartTest::Fails(Failure { message, .. }) => (
+                Code::RESTART_WOULD_FAIL,
+                format!("would not start with this node's plugins: {message}"),
+            ),
         };
-        let warning = Failure::new(code, format!("{self}, and {outlook}"));
+        let warning = Failure::new(code, self.describe(&outlook));
         Some(warning.with_kong_on_disk(self.on_disk.to_string()))
     }
 }

@@ -1,7 +1,7 @@
 //! Edits, prepares and reloads directly, without a plan and without a rollback.
 //!
-//! `kctl doctor` reloads a kong.conf that it has repaired. The boot gate edits the file just before
-//! Kong starts.
+//! `kctl doctor` reloads a kong.conf that it has repaired. The boot gate, a command that runs just
+//! before Kong starts, edits the file for that start.
 
 use std::path::Path;
 
@@ -26,6 +26,7 @@ use crate::render::prepare::prepare;
 use crate::servers::renew::check_owns_servers;
 
 impl Changer {
+    /// Makes the running Kong load kong.conf as it is. `environment` has the `KONG_*` variables.
     pub async fn reload_current_conf(&self, environment: Environment) -> Result<(), Failure> {
         self.node.detect_version().await?;
         let tree = self.node.running_processes()?;
@@ -56,7 +57,7 @@ impl Changer {
         prepare(&self.node, &KongCommand { cli, environment }).await
     }
 
-    /// Returns whether kong.conf had to change.
+    /// Writes `wanted` into the files of a Kong that is down. Returns whether kong.conf changed.
     pub fn configure_next_start(&self, wanted: &WantedPlugins) -> Result<bool, Failure> {
         if let Some(tree) = ProcessTree::of(self.node.prefix()) {
             let message = format!(

@@ -46,7 +46,8 @@ pub(super) struct ChangePlan<'a> {
     /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not
     /// run.
     pub replacement: Option<PathReplacement>,
-    /// The edits of the declarative file that the releases of `before` reject.
+    /// The user's edits of the declarative file that the releases of `before` reject. A rollback
+    /// has to revert them.
     pub rewrites: Rewrites,
     pub command: KongCommand,
 }
@@ -91,7 +92,8 @@ impl Changer {
             .map_err(Waiting)?;
 
         // Kong's database must be up, and no entity may use a plugin that the reload drops. A new
-        // release may fix workers that hang, so it may go ahead without their answers.
+        // release may fix workers that hang, so it may go ahead without their answers. A repair
+        // brings no new release, and must pass the checks.
         let preconditions = async {
             let checks = check_reload_preconditions(node, &prepared, &tree, &names);
             if wanted == before {
@@ -123,7 +125,8 @@ impl Changer {
             .check_keeps_nginx_conf(&command.cli, &tree)
             .map_err(Refused)?;
 
-        // The first change on a node warns if the agent cannot see the command that starts Kong.
+        // The first change on a node warns if the agent cannot see the command that starts Kong,
+        // because a `KONG_PLUGINS` there would override kong.conf.
         let is_first_change = before.listed.is_empty() && !wanted.listed.is_empty();
         let is_start_unseen =
             is_first_change && !start_command::is_visible(node.prefix(), Some(&tree));

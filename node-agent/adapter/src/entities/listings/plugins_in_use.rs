@@ -1,7 +1,10 @@
 //! Tells cheaply which plugins have entities: in Kong, and in its declarative file.
 //!
-//! Kong names them in its answer to `GET /`, the [`AdminRoot`], but reads all plugin entities for that.
-//! Parsing the file is as costly. So both results are cached.
+//! Kong names them in its answer to `GET /`, the [`AdminRoot`], but reads all plugin entities for
+//! that. Parsing the file is as costly. So both results are cached.
+//!
+//! The answer holds while Kong's loaded version stays the same: the hash of its configuration, and
+//! its workers. A Kong with a database has no such version.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -44,19 +47,20 @@ impl Listings {
             Err(_) => return api.root().await,
         };
 
-        if let Some((last_version, root)) = &*self.last_root.lock()
+        if let Some((last_version, root)) = &*self.versioned_root.lock()
             && *last_version == version
         {
             return Ok(root.clone());
         }
         let root = api.root().await?;
+        // Cache the answer only if Kong has loaded nothing else during the request.
         if read_loaded_version(node, api).await?.as_ref() == Some(&version) {
-            *self.last_root.lock() = Some((version, root.clone()));
+            *self.versioned_root.lock() = Some((version, root.clone()));
         }
         Ok(root)
     }
 
-    /// See [`super::slow_root`].
+    /// Without a version, reuses an answer for some seconds, and only if Kong is slow to give one.
     async fn read_unversioned_root(
         &self,
         node: &KongNode,
@@ -67,6 +71,7 @@ impl Listings {
         };
         let asked_at = Instant::now();
         let recent_root = self.slow_root.lock().recall(&workers, asked_at);
+        // A cheap request still shows whether the API and the database work.
         if let Some(root) = recent_root
             && api.can_list_entities().await?
         {
@@ -85,11 +90,11 @@ impl Listings {
 
     /// Keeps the last answer to `GET /` valid after Kong has loaded `edited` in place of `former`,
     /// unless the edit may have ended the use of a plugin.
-    pub fn follow_edit(&self, edit: &DeclarativeEdit, former: &str, edited: &str) {
+    pub fn update_cache_after_edit(&self, edit: &DeclarativeEdit, former: &str, edited: &str) {
         // `withdraw` has the configurations of plugins that are being removed.
         let only_adds = edit.delete.is_empty() && edit.withdraw.is_empty();
         if only_adds
-            && let Some((version, root)) = &mut *self.last_root.lock()
+            && let Some((version, root)) = &mut *self.versioned_root.lock()
             && version.hash == hash_like_kong(former)
         {
             version.hash = hash_like_kong(edited);
@@ -122,7 +127,7 @@ impl Listings {
             return Ok(BTreeSet::new());
         };
         // If Kong has loaded this very text and named its plugins, there is no need to parse it.
-        if let Some((version, root)) = &*self.last_root.lock()
+        if let Some((version, root)) = &*self.versioned_root.lock()
             && version.hash == hash_like_kong(&text)
         {
             return Ok(root.enabled.clone());

@@ -1,5 +1,5 @@
-//! Decides when an observation may reuse Kong's answer to `GET /`, the [`AdminRoot`], on a node whose
-//! configuration has no version.
+//! Decides when an observation may reuse Kong's answer to `GET /`, the [`AdminRoot`], on a node
+//! where no hash shows whether the configuration has changed.
 //!
 //! Kong reads all plugin entities from its database for that answer. With thousands of them, asking
 //! once a second would keep a worker from its clients for a fifth of the time. While the workers
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 const SLOW_ANSWER: Duration = Duration::from_millis(50);
 /// The fastest of so many answers counts, because a busy machine delays single ones.
 const COMPARED_ANSWERS: usize = 8;
-/// Keeps these requests at 2 % of one worker's time, up to [`MAX_AGE`].
+/// An answer is reused for this many times its duration, so asking takes 2 % of a worker's time.
 const AGE_PER_DURATION: u32 = 50;
 const MAX_AGE: Duration = Duration::from_secs(15);
 
@@ -32,7 +32,7 @@ pub(super) struct Answer {
 #[derive(Debug, Default)]
 pub(super) struct SlowRoot {
     last: Option<Answer>,
-    /// Oldest first.
+    /// How long the latest answers took, oldest first.
     durations: VecDeque<Duration>,
 }
 
@@ -52,6 +52,7 @@ impl SlowRoot {
         is_valid.then(|| last.root.clone())
     }
 
+    /// For how long an answer may be reused; `None` unless all recent answers were slow.
     fn find_max_age(&self) -> Option<Duration> {
         let fastest = *self.durations.iter().min()?;
         let is_always_slow = self.durations.len() == COMPARED_ANSWERS && fastest >= SLOW_ANSWER;

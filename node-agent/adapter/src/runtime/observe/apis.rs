@@ -38,10 +38,8 @@ pub(super) async fn observe_apis(
         Some(answers) => answers,
         None if observation.facts.has_admin_api => {
             let message = "Kong's workers crash or hang, and do not answer";
-            (
-                Err(Failure::new(Code::ADMIN_API_UNREACHABLE, message)),
-                None,
-            )
+            let failure = Failure::new(Code::ADMIN_API_UNREACHABLE, message);
+            (Err(failure), None)
         }
         None => (Ok(None), None),
     };

@@ -13,8 +13,9 @@ use kctl_reconcile::gateway::KongObservation;
 
 use super::Observer;
 
-/// The kernel does not change while the agent runs.
-static SEAL_FAILURE: LazyLock<Option<Failure>> = LazyLock::new(find_seal_failure);
+/// Why this machine cannot cut a temporary Kong off from the network, if it cannot. That depends on
+/// the kernel, so it is checked only once.
+static ISOLATION_FAILURE: LazyLock<Option<Failure>> = LazyLock::new(find_seal_failure);
 
 /// Warnings about what this Kong cannot do. `restarts` says whether it restarts for every change.
 pub(super) fn list_limitations(dialect: &Dialect, restarts: bool) -> Vec<Failure> {
@@ -49,7 +50,7 @@ impl Observer {
             warnings.extend(self.migrator.warn_if_unfinished());
         }
         warnings.extend(self.notices.lock().warnings());
-        warnings.extend(SEAL_FAILURE.clone());
+        warnings.extend(ISOLATION_FAILURE.clone());
     }
 
     /// The warning that a `KONG_PLUGINS` may override `names`, the list in kong.conf, at Kong's

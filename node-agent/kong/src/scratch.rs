@@ -56,6 +56,7 @@ pub struct Scratch {
     /// The user and groups with which Kong's commands run. `rights.act` runs a closure as that
     /// user.
     rights: Rights,
+    /// A process that cleans up the directory and its Kong if this process is killed.
     _reaper: Option<Reaper>,
 }
 

@@ -10,7 +10,9 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::environment::Environment;
 use kctl_kong::installation::cli::KongCli;
 use kctl_kong::process::{ProcessTree, start_environment};
-use kctl_kong::scratch::preflight::{ExistingConfigs, PreflightDepth, PreflightRunner};
+use kctl_kong::scratch::preflight::{
+    ExistingConfigs, PreflightDepth, PreflightRunner, QuickTestOutcome,
+};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::Preflight;
@@ -91,9 +93,8 @@ impl ScratchTester {
         {
             let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
             // Meanwhile test nginx's configuration, whose result is cached for the reload.
-            let (result, ()) = join(quick_test, self.renderer.test_nginx_ahead(prepared)).await;
-            // Without a result, the full test decides.
-            if let Some(result) = result {
+            let (outcome, ()) = join(quick_test, self.renderer.test_nginx_ahead(prepared)).await;
+            if let QuickTestOutcome::Final(result) = outcome {
                 return self.conclude(result).await;
             }
         }

@@ -31,6 +31,7 @@ pub fn stretch(limit: Duration) -> Duration {
 /// `None` without a quota, which cgroups v2 write as `max`, and v1 as `-1`.
 fn read_quota_in(cgroup: &Path) -> Option<f64> {
     let read = |name: &str| fs::read_to_string(cgroup.join(name)).ok();
+    // The text is `QUOTA PERIOD`. v1 has a file for each number, and each ends in a line break.
     let text = read("cpu.max")
         .or_else(|| Some(read("cpu.cfs_quota_us")? + &read("cpu.cfs_period_us")?))?;
     let mut numbers = text.split_whitespace().map(str::parse::<u32>);

@@ -76,7 +76,8 @@ fn read(path: &Path) -> String {
 }
 
 /// Rewrites the configuration that is rendered in the prefix `scratch` as one text that writes only
-/// there. It listens on `entrance`, and otherwise only on unix sockets in that prefix.
+/// there. It listens on `entrance`, the agent's way into this Kong, and otherwise only on unix
+/// sockets in that prefix.
 pub fn isolate(scratch: &Path, entrance: &Entrance, dialect: &Dialect) -> String {
     let mut isolation = Isolation {
         scratch,
@@ -84,7 +85,7 @@ pub fn isolate(scratch: &Path, entrance: &Entrance, dialect: &Dialect) -> String
         allocated_paths: 0,
         open_files: Vec::new(),
     };
-    let text = isolation.rewrite_file(&scratch.join(MAIN), 0);
+    let text = isolation.rewrite_file(&scratch.join(MAIN));
     add_dbless_directives(text, &read(&scratch.join("nginx-kong.conf")), dialect)
 }
 
@@ -180,9 +181,9 @@ struct Isolation<'a> {
 
 impl Isolation<'_> {
     /// The file's text with its includes inlined and its directives rewritten.
-    fn rewrite_file(&mut self, path: &Path, depth: usize) -> String {
+    fn rewrite_file(&mut self, path: &Path) -> String {
         let is_cycle = self.open_files.iter().any(|open| open == path);
-        if is_cycle || depth > MAX_DEPTH {
+        if is_cycle || self.open_files.len() > MAX_DEPTH {
             return String::new();
         }
         let mut text = read(path);
@@ -190,7 +191,7 @@ impl Isolation<'_> {
         // Go backwards, so that a replacement does not move the spans that are still to do.
         for directive in nginx_conf::parse(&text).into_iter().rev() {
             let is_block = text[directive.span.clone()].ends_with('{');
-            match self.rewrite_directive(&directive, is_block, depth) {
+            match self.rewrite_directive(&directive, is_block) {
                 Rewrite::Keep => {}
                 Rewrite::Delete => text.replace_range(directive.span, ""),
                 Rewrite::Replace(new_text) => text.replace_range(directive.span, &new_text),
@@ -201,16 +202,11 @@ impl Isolation<'_> {
     }
 
     /// Decides how `directive` must change, so that it touches nothing of the running Kong.
-    fn rewrite_directive(
-        &mut self,
-        directive: &Directive,
-        is_block: bool,
-        depth: usize,
-    ) -> Rewrite {
+    fn rewrite_directive(&mut self, directive: &Directive, is_block: bool) -> Rewrite {
         let name = directive.name.as_str();
         let set_value = |value: &str| Rewrite::Replace(format!("{name} {value};"));
         match name {
-            "include" => Rewrite::Replace(self.inline_include(directive.first(), depth)),
+            "include" => Rewrite::Replace(self.inline_include(directive.first())),
             // A server whose `listen` is deleted would open port 80, so each gets a unix socket.
             "server" if directive.args.is_empty() => {
                 Rewrite::Replace(format!("server {{ listen unix:{};", self.allocate_path()))
@@ -244,13 +240,13 @@ impl Isolation<'_> {
     }
 
     /// The rewritten text of all files that `include PATTERN` names.
-    fn inline_include(&mut self, pattern: &str, depth: usize) -> String {
+    fn inline_include(&mut self, pattern: &str) -> String {
         let pattern = self
             .find_scratch_copy(pattern)
             .unwrap_or_else(|| self.scratch.join(pattern));
         expand_glob(&pattern)
             .iter()
-            .map(|file| self.rewrite_file(file, depth + 1))
+            .map(|file| self.rewrite_file(file))
             .collect()
     }
 

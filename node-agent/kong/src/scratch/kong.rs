@@ -27,6 +27,7 @@ use crate::logs::kong_messages::load_failure_code;
 pub(super) struct ScratchKong<'a> {
     launcher: &'a Launcher<'a>,
     scratch: &'a Scratch,
+    /// The listeners through which the agent reaches it.
     entrance: Entrance,
     cli: KongCli,
     conf_path: PathBuf,
@@ -79,10 +80,10 @@ impl<'a> ScratchKong<'a> {
         if self.cli.template.is_some() || settings.nginx_needs_isolation {
             return true;
         }
-        // The secret is usually checked by an injected directive (`nginx_admin_…` in kong.conf).
+        // Its ports must demand a secret header, to keep other local users out. A Kong that cannot
+        // inject that check through kong.conf gets it from the rewrite. The rewrite needs
+        // `kong prepare`, which only the versions with `ReloadMethod::Reload` have.
         let dialect = &self.launcher.dialect;
-        // For an older Kong, the rewrite adds that check. It needs `kong prepare`, which an older
-        // Kong has only with `ReloadMethod::Reload`.
         !dialect.can_inject_directives() && dialect.reload_method == ReloadMethod::Reload
     }
 

@@ -86,7 +86,7 @@ pub enum Rigor {
     Parse,
     /// The boot check. A plugin's `init_worker` may fail, because it may need the real node.
     LenientBoot,
-    /// The boot check, including every plugin's `init_worker` up to its need for the database.
+    /// The boot check. A plugin's `init_worker` may fail only because it lacks the database.
     StrictBoot,
 }
 
@@ -97,6 +97,15 @@ impl From<Preflight> for Rigor {
             Preflight::Boot => Self::StrictBoot,
         }
     }
+}
+
+/// The result of [`PreflightRunner::test_without_bundled_plugins`].
+#[derive(Debug)]
+pub enum QuickTestOutcome {
+    /// The list has passed, or Kong hangs with it.
+    Final(Result<PreflightDepth, Failure>),
+    /// Only [`PreflightRunner::test_change`] can decide.
+    NeedsFullTest,
 }
 
 /// What a preflight tests besides a kong.conf, and in which Kong.
@@ -174,8 +183,8 @@ impl<'a> PreflightRunner<'a> {
         Err(failure)
     }
 
-    /// Blames the change only if the `current` kong.conf stays below the limit. A large declarative
-    /// file can exceed it by itself.
+    /// Blames the change only if the `current` kong.conf stays below the memory limit of a scratch
+    /// Kong. A large declarative file can exceed it by itself.
     async fn explain_lack_of_memory(&self, failure: &Failure, current: &[u8]) -> Failure {
         let existing_failure = self.find_existing_failure(current).await;
         if existing_failure.is_some_and(|failure| has_reached_limit(&failure)) {
@@ -185,27 +194,25 @@ impl<'a> PreflightRunner<'a> {
         }
     }
 
-    /// A shortcut for releases that need no other plugin. It skips the bundled plugins and the
+    /// A quick test for releases that need no other plugin. It skips the bundled plugins and the
     /// system's CA certificates, which take most of a start.
-    ///
-    /// Returns `Some` with a final verdict. Returns `None` if the shortcut is impossible, or has
-    /// failed other than by a hang; the caller then runs the full [`Self::test_change`].
     pub async fn test_without_bundled_plugins(
         &self,
         conf: &[u8],
         wanted: &WantedPlugins,
-    ) -> Option<Result<PreflightDepth, Failure>> {
-        let settings = self.build_reduced_settings(conf, wanted)?;
+    ) -> QuickTestOutcome {
+        let Some(settings) = self.build_reduced_settings(conf, wanted) else {
+            return QuickTestOutcome::NeedsFullTest;
+        };
         match self.run_checks(&settings).await {
-            Ok(checked) => Some(Ok(checked)),
-            // A hang has used up the time limit, and the full test would wait that long again.
-            Err(failure) if failure.code == Code::KONG_HANGS => Some(Err(failure)),
-            // What this test leaves out may have caused the failure, so the full test decides.
-            Err(_) => None,
+            // What this test leaves out may have caused the failure. But a hang has used up the
+            // time limit, and the full test would wait that long again.
+            Err(failure) if failure.code != Code::KONG_HANGS => QuickTestOutcome::NeedsFullTest,
+            result => QuickTestOutcome::Final(result),
         }
     }
 
-    /// The settings for that shortcut; `None` if this node cannot take it.
+    /// The settings for that quick test; `None` if it is impossible on this node.
     fn build_reduced_settings(&self, conf: &[u8], wanted: &WantedPlugins) -> Option<Settings> {
         // Without the bundled plugins, Kong would reject their entities.
         let reads_node_entities = self.declarative_file.is_some()

@@ -34,7 +34,7 @@ pub fn enable() {
 pub struct Reaper(Child);
 
 impl Reaper {
-    /// Without a reaper, the agent's next start cleans up.
+    /// `None` if no reaper can start. The agent's next start then cleans up.
     pub fn start(directory: &Path) -> Option<Self> {
         if !IS_ENABLED.load(Ordering::Relaxed) {
             return None;
@@ -69,6 +69,7 @@ pub fn main(args: &[OsString]) -> ExitCode {
     let [_program, directory] = args else {
         return ExitCode::FAILURE;
     };
+    // This blocks until the owner has ended, which closes the pipe.
     if io::copy(&mut io::stdin(), &mut io::sink()).is_err() {
         return ExitCode::FAILURE;
     }
@@ -79,8 +80,10 @@ pub fn main(args: &[OsString]) -> ExitCode {
             kill_with_children(pid);
         }
         thread::sleep(SWEEP_PAUSE);
-        // Once the directory is gone, another user could take its name.
-        is_deleted = is_deleted || fs::remove_dir_all(directory).is_ok();
+        // Delete it only once: afterwards, another user could take its name.
+        if !is_deleted {
+            is_deleted = fs::remove_dir_all(directory).is_ok();
+        }
     }
     ExitCode::SUCCESS
 }

@@ -1,6 +1,7 @@
 //! Runs a rehearsal: sends the same requests through the former and the new releases or
-//! configurations, each in a sealed scratch Kong. The crate `kctl-rehearsal` plans the requests and
-//! judges the results.
+//! configurations, each in a temporary Kong. That Kong is normally sealed: it has no network, and
+//! writes only in its scratch directory. `kctl-rehearsal` plans the requests and compares the
+//! results.
 //!
 //! ```text
 //! kong.rs ──► Kong, with observer.lua ──► stub.rs (every upstream and service)
@@ -9,8 +10,6 @@
 //!
 //! Each arrow is a Unix socket in the scratch directory. Each side gets its own Kong, so that no
 //! cache or counter passes from one side to the other.
-//!
-//! The *seal* cuts a Kong off from the network, and lets it write only in that directory.
 
 mod configs;
 mod exploration;
@@ -113,7 +112,7 @@ pub enum ScratchSide {
 #[derive(Debug)]
 pub struct ComparedRuns {
     pub reports: BTreeMap<PluginName, RehearsalReport>,
-    /// The first run of the new release. Positions beyond the caller's plan are variants.
+    /// The first run of the new release: the requests of the caller's plan, then their variants.
     pub new_run: Run,
 }
 
@@ -126,12 +125,12 @@ pub struct Rehearser<'a> {
 }
 
 impl Rehearser<'_> {
-    /// Rehearses the upgrade of the plugins in `tasks`, with the requests of `plan` and, in sealed
-    /// Kongs, with variants of them.
+    /// Rehearses the upgrade of the plugins in `tasks`, with the requests of `plan`. Sealed Kongs
+    /// also get variants: the same requests with edited inputs.
     ///
-    /// If the releases seem to differ, the former one runs again. That shows what depends on the
-    /// process, the clock or chance. A failure must also repeat in a second run of the new one, and
-    /// so must a difference in outputs or in a series.
+    /// The requests whose results differ between the releases are suspects. The former release gets
+    /// them again, many times, which shows what varies by process, clock or chance. If the verdict
+    /// needs confirmation, as for a failure, the new release runs a second time too.
     pub async fn compare(
         &self,
         former: &Setup,
@@ -169,7 +168,7 @@ impl Rehearser<'_> {
         })
     }
 
-    fn has_room_for_two(&self) -> bool {
+    fn has_memory_for_two_kongs(&self) -> bool {
         memory::available() / 2 > self.launcher.required_memory
     }
 
@@ -184,8 +183,8 @@ impl Rehearser<'_> {
         Ok(Box::pin(record(kong, schedule)).await)
     }
 
-    /// As [`Self::start_and_run`], for two Kongs. Their requests begin together, so that the former
-    /// run sees every tick of the clock that could make an answer differ.
+    /// As [`Self::start_and_run`], for two Kongs. Their requests begin together, so that an answer
+    /// that depends on the clock varies on the former side too, and is not blamed on the change.
     async fn start_and_run_both(
         &self,
         former: &Setup,

@@ -44,7 +44,7 @@ const SWITCHED_OFF: [&str; 12] = [
     "vitals",
 ];
 
-const AUTHORITIES_KEY: &str = "lua_ssl_trusted_certificate";
+const TRUSTED_CAS_KEY: &str = "lua_ssl_trusted_certificate";
 
 /// Settings that keep a started scratch Kong small, and its errors in one file.
 const PROCESS_SETTINGS: [(&str, &str); 10] = [
@@ -84,8 +84,8 @@ pub(super) struct Settings {
     /// The node runs plugins in other languages than Lua.
     has_plugin_servers: bool,
     files: LuaFiles,
-    /// Those of `plugins` that are written in Lua.
-    lua_plugins: Vec<String>,
+    /// Those of `plugins` that a plugin server runs. Empty on a node without such servers.
+    external_plugins: Vec<String>,
     /// The names in the setting `plugins`.
     plugins: Vec<String>,
     /// The node names no certificate authorities of its own for Lua.
@@ -116,7 +116,8 @@ impl Settings {
         // none of them. So it gets only the commands that print their schemas.
         let servers =
             plugin_servers::configured(|key| node_settings.get(key).cloned(), dialect.version);
-        // Only a user's own command can have relative paths, and `cd` needs a shell.
+        // A user's own command may have relative paths, so it runs in Kong's working directory.
+        // The `cd` for that needs a shell.
         let has_users_server = servers
             .iter()
             .any(|server| server.managed_server().is_none());
@@ -140,10 +141,8 @@ impl Settings {
             lua_path: dialect.expand_lua_path(setting("lua_package_path")),
             directory: directory.to_owned(),
         };
-        let mut lua_plugins = plugins.clone();
-        if has_plugin_servers {
-            lua_plugins.retain(|name| files.has_plugin(name));
-        }
+        let mut external_plugins = plugins.clone();
+        external_plugins.retain(|name| has_plugin_servers && !files.has_plugin(name));
         let identity = &launcher.cli.identity;
         let mut on_node = identity.likely_variables();
         on_node.extend(variables.clone());
@@ -165,9 +164,9 @@ impl Settings {
                 && !supervised::is_supervised(),
             has_plugin_servers,
             files,
-            lua_plugins,
+            external_plugins,
             plugins,
-            has_default_authorities: matches!(setting(AUTHORITIES_KEY), "" | "system"),
+            has_default_authorities: matches!(setting(TRUSTED_CAS_KEY), "" | "system"),
             lua_path: setting("lua_package_path").to_owned(),
         })
     }
@@ -215,7 +214,9 @@ impl Settings {
             return None;
         }
         let mut settings = self.for_parse();
-        settings.set("plugins", self.lua_plugins.join(","));
+        let mut lua_plugins = self.plugins.clone();
+        lua_plugins.retain(|name| !self.external_plugins.contains(name));
+        settings.set("plugins", lua_plugins.join(","));
         Some(settings)
     }
 
@@ -229,8 +230,6 @@ impl Settings {
         }
         plugins.extend(kept);
         self.plugins = Vec::from_iter(plugins);
-        // Without plugin servers, all plugins are in Lua.
-        self.lua_plugins.clone_from(&self.plugins);
         self.inherited.set("plugins", self.plugins.join(","));
         Some(self)
     }
@@ -239,7 +238,7 @@ impl Settings {
     /// starts would parse them all. A list that the node has set itself stays.
     pub fn without_system_authorities(mut self) -> Self {
         if self.has_default_authorities {
-            self.inherited.set(AUTHORITIES_KEY, "");
+            self.inherited.set(TRUSTED_CAS_KEY, "");
         }
         self
     }
@@ -265,8 +264,9 @@ impl Settings {
         servers: &[PluginServer],
     ) -> ScratchConfig {
         let mut settings = self.for_start();
-        // A preflight drops `KONG_REDIS_HOST`, which could be a setting of a later Kong. Here,
-        // configurations may refer to it, and the seal would contain such a setting.
+        // `inherited` lacks a variable such as `KONG_REDIS_HOST`, which could be a setting of a
+        // later Kong. Here, configurations may refer to it. Such a setting would do no harm in a
+        // Kong that is cut off from the network and the node's files.
         settings.environment.extend(self.plugin_variables.clone());
         settings.set("proxy_listen", Entrance::ProxySocket.address());
         settings.set("admin_listen", "off");
@@ -289,23 +289,20 @@ impl Settings {
         settings
     }
 
-    /// The plugins that a rehearsal cannot load: they have no files in Lua, and are not those of
-    /// `servers`. They need another plugin server, or an entity of Kong Enterprise defines them, as
-    /// for a clone.
+    /// The plugins that a rehearsal cannot load, because they have neither files in Lua nor one of
+    /// `servers`. Such a plugin runs in a plugin server of the user. Or it is in use without being
+    /// listed, because an entity of Kong Enterprise defines it, as for a clone.
     pub fn find_unserved_plugins(
         &self,
         plugins_in_use: Option<&BTreeSet<String>>,
         servers: &[PluginServer],
     ) -> Vec<String> {
-        let mut unserved = self.plugins.clone();
-        unserved.retain(|name| !self.lua_plugins.contains(name));
-        let in_use = plugins_in_use.into_iter().flatten();
-        let unlisted = in_use.filter(|name| !self.plugins.contains(name));
-        unserved.extend(
-            unlisted
-                .filter(|name| !self.files.has_plugin(name))
-                .cloned(),
-        );
+        let mut unserved = self.external_plugins.clone();
+        for name in plugins_in_use.into_iter().flatten() {
+            if !self.plugins.contains(name) && !self.files.has_plugin(name) {
+                unserved.push(name.clone());
+            }
+        }
         unserved.retain(|name| servers.iter().all(|server| server.name != *name));
         unserved
     }

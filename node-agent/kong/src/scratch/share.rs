@@ -1,5 +1,5 @@
-//! Decides what scratch Kongs may take of the memory and the processors that they share with the
-//! serving Kong.
+//! Decides how much memory and processor time scratch Kongs may take. They are the temporary Kongs
+//! that test a change, and share the machine with the serving Kong.
 //!
 //! Kubernetes kills a whole container that exceeds its memory. So each process of a scratch Kong
 //! gets a limit, at which its own allocations fail.
@@ -19,7 +19,8 @@ const AMPLE_MEMORY: u64 = 2048 * MIB;
 const MAX_KONGS_AT_ONCE: u64 = 4;
 /// A worker with all bundled plugins has 85 MiB.
 const MIN_MEMORY_LIMIT: u64 = 100 * MIB;
-/// Kongs that start together would use up a smaller quota early in each period.
+/// Below this CPU quota, Kongs that start together would use it up. The kernel would then throttle
+/// the serving Kong too.
 const AMPLE_PROCESSORS: f64 = 2.0;
 
 /// Whether scratch Kongs may start at the same time.
@@ -37,8 +38,8 @@ pub async fn run_both<A: Future, B: Future>(first: A, second: B) -> (A::Output, 
     }
 }
 
-/// The bytes that one process may allocate. What a single test leaves is for its other processes,
-/// and for the serving Kong.
+/// The bytes that one process may allocate. With ample memory, several Kongs share it. Otherwise
+/// tests run one by one, and leave half for their other processes and for the serving Kong.
 fn choose_memory_limit(available: u64) -> u64 {
     if available > AMPLE_MEMORY {
         available / MAX_KONGS_AT_ONCE
@@ -69,6 +70,7 @@ pub fn limit_memory(command: &mut Command) {
     unsafe { command.pre_exec(apply) };
 }
 
+/// Whether Lua ran out of memory, which is how the limit shows.
 pub(super) fn has_reached_limit(failure: &Failure) -> bool {
     failure.message.contains(phrases::OUT_OF_MEMORY)
 }

@@ -31,11 +31,12 @@ use crate::scratch::{Scratch, cpu};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A port that was free may be taken a moment later, so a start is retried with other ports.
 const MAX_ATTEMPTS: usize = 3;
+/// Lua code that ignores an error in `init_worker` if it follows a failed use of the database.
 const WITHOUT_DATABASE: &[u8] = include_bytes!("without_database.lua");
 
 /// Which errors of `init_worker` a scratch Kong ignores.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Excuse {
+enum Ignore {
     /// Kong runs without any code of kctl.
     Nothing,
     MissingDatabase,
@@ -44,30 +45,30 @@ enum Excuse {
 impl PreflightRunner<'_> {
     /// Runs the boot check. No process of the scratch Kong is left afterwards.
     pub(super) async fn boot(&self, settings: &Settings) -> Result<PreflightDepth, Failure> {
-        let Err(failure) = self.boot_on_free_ports(settings, Excuse::Nothing).await else {
+        let Err(failure) = self.boot_on_free_ports(settings, Ignore::Nothing).await else {
             return Ok(PreflightDepth::by(PreflightCheck::Booted));
         };
         let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
-        // The other rigors tolerate a failed `init_worker` anyway.
+        // Only a strict test needs the second start. In others, the parse check then decides.
         if !may_need_database || self.rigor != Rigor::StrictBoot {
             return Err(failure);
         }
         match self
-            .boot_on_free_ports(settings, Excuse::MissingDatabase)
+            .boot_on_free_ports(settings, Ignore::MissingDatabase)
             .await
         {
             Ok(()) => Ok(PreflightDepth::by(PreflightCheck::BootedWithoutDatabase)),
             // The first error may have hidden a real one of another plugin.
-            Err(unexcused) if unexcused.code == Code::INIT_WORKER_FAILED => Err(unexcused),
+            Err(real) if real.code == Code::INIT_WORKER_FAILED => Err(real),
             Err(_) => Err(failure),
         }
     }
 
-    async fn boot_on_free_ports(&self, settings: &Settings, excuse: Excuse) -> Result<(), Failure> {
+    async fn boot_on_free_ports(&self, settings: &Settings, ignore: Ignore) -> Result<(), Failure> {
         let mut attempt = 1;
         loop {
             let scratch = Scratch::for_nginx(self.launcher.prefix, self.launcher.cli)?;
-            let result = self.boot_in(&scratch, settings, excuse).await;
+            let result = self.boot_in(&scratch, settings, ignore).await;
             scratch.stop().await;
 
             match result {
@@ -81,12 +82,12 @@ impl PreflightRunner<'_> {
         &self,
         scratch: &Scratch,
         settings: &Settings,
-        excuse: Excuse,
+        ignore: Ignore,
     ) -> Result<(), Failure> {
         let listeners = Listeners::on_free_ports()?;
         let secret = Secret::generate();
         let mut config = self.build_boot_config(settings, &listeners, &secret);
-        if excuse == Excuse::MissingDatabase {
+        if ignore == Ignore::MissingDatabase {
             // Under this name, nginx loads it in place of Kong's main module.
             scratch.write("kong.lua", WITHOUT_DATABASE)?;
             settings.prepend_lua_path(&mut config, &scratch.lua_path());
@@ -98,7 +99,7 @@ impl PreflightRunner<'_> {
         let entrance = Entrance::Ports(listeners, secret);
         let mut kong = ScratchKong::new(&self.launcher, scratch, config, entrance)?;
         kong.prepare(settings).await?;
-        // This Kong gets no seal, which would deny it the network and the node's files.
+        // Unlike the Kong of a rehearsal, this one may use the network and the node's files.
         let no_seal = None;
         kong.start(no_seal).await?;
 

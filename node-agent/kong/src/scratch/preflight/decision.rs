@@ -32,9 +32,9 @@ impl PreflightRunner<'_> {
     /// Runs the checks in the quickest order, and returns the verdict.
     pub(super) async fn run_checks(&self, settings: &Settings) -> Result<PreflightDepth, Failure> {
         let config = settings.for_parse();
-        let boots_at_once = self.is_boot_required(settings) && self.has_memory_for_boot();
-        // Only the parse check reads the declarative file. Without one, it follows a failed start.
-        if boots_at_once && self.declarative_file.is_none() {
+        let will_boot = self.is_boot_required(settings) && self.has_memory_for_boot();
+        // Without a declarative file, a successful boot makes the parse check needless.
+        if will_boot && self.declarative_file.is_none() {
             let failure = match self.boot(settings).await {
                 Ok(checked) => return Ok(checked),
                 Err(failure) => failure,
@@ -45,7 +45,8 @@ impl PreflightRunner<'_> {
             let parsed = self.parse(&config).await?;
             self.conclude(settings, parsed, BootCheck::Finished(Err(failure)))
                 .await
-        } else if boots_at_once && share::can_overlap() {
+        } else if will_boot && share::can_overlap() {
+            // Both checks are needed, and the machine has room to run them at the same time.
             let (parsed, booted) = tokio::join!(self.parse(&config), self.boot(settings));
             self.conclude(settings, parsed?, BootCheck::Finished(booted))
                 .await

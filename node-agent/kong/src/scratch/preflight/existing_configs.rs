@@ -143,7 +143,8 @@ impl ExistingConfigs {
     }
 }
 
-/// The rejections that an error quotes: the first few, and then only those with a new reason.
+/// The rejections that an error quotes: the first [`MAX_NAMED`], and then only those with a new
+/// reason, up to [`MAX_QUOTED`] in all.
 fn select_examples(rejections: &[Rejection]) -> Vec<&Rejection> {
     let mut examples = Vec::new();
     let mut reasons = BTreeSet::new();
@@ -169,7 +170,7 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();
     for body in configs.iter().flat_map(ExistingConfigs::bodies) {
-        // Kong may quote any of its values.
+        // Kong's error may quote any value of the entity, so the masker must know them.
         secrets::learn(|masker| masker.add_entity(&body, &Secrets::NONE));
         let fields = ["id", "name", "config", "protocols"].into_iter();
         let mut plugin: Value = fields

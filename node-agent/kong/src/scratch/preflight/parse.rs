@@ -6,7 +6,8 @@
 //! whether the plugins or their configurations are at fault.
 //!
 //! The boot check starts a scratch Kong instead. It is more reliable, but not always possible. The
-//! parse check may reject what a real Kong accepts, such as a plugin's use of `kong.db`.
+//! parse check then decides alone, although it may reject what a real Kong accepts, such as a
+//! plugin's use of `kong.db`.
 
 use std::path::{Path, PathBuf};
 
@@ -36,28 +37,22 @@ impl PreflightRunner<'_> {
     /// Runs the parse check. An error means that it could not run.
     pub(super) async fn parse(&self, config: &ScratchConfig) -> Result<ParseOutcome, Failure> {
         let scratch = Scratch::new(self.launcher.prefix, self.launcher.cli)?;
-        let conf_path = scratch.write("kong.conf", &config.conf)?;
+        let conf = scratch.write("kong.conf", &config.conf)?;
 
-        let outcome_if_plugins_load = match self.provide_configs_file(&scratch)? {
-            None => ParseOutcome::Passed,
-            Some(file) => match self
-                .find_rejection(&file, &conf_path, &scratch, config)
-                .await?
-            {
-                None => return Ok(ParseOutcome::Passed),
-                Some(reason) => ParseOutcome::ConfigsRejected(reason),
-            },
-        };
+        let mut configs_rejection = None;
+        if let Some(file) = self.provide_configs_file(&scratch)? {
+            configs_rejection = self.find_rejection(&file, &conf, &scratch, config).await?;
+            if configs_rejection.is_none() {
+                return Ok(ParseOutcome::Passed);
+            }
+        }
 
         // Kong rejects an empty file only if the plugins do not load.
-        let file = self.write_empty_file(&scratch)?;
-        match self
-            .find_rejection(&file, &conf_path, &scratch, config)
-            .await?
-        {
-            None => Ok(outcome_if_plugins_load),
-            Some(reason) => Ok(ParseOutcome::PluginsRejected(reason)),
+        let empty = self.write_empty_file(&scratch)?;
+        if let Some(reason) = self.find_rejection(&empty, &conf, &scratch, config).await? {
+            return Ok(ParseOutcome::PluginsRejected(reason));
         }
+        Ok(configs_rejection.map_or(ParseOutcome::Passed, ParseOutcome::ConfigsRejected))
     }
 
     fn write_empty_file(&self, scratch: &Scratch) -> Result<PathBuf, Failure> {
@@ -129,7 +124,8 @@ impl PreflightRunner<'_> {
                 .any(|configs| !configs.entities.is_empty())
     }
 
-    /// Decides by the parse check alone, because `obstacle` prevents the boot check.
+    /// Decides by the parse check alone, because `obstacle`, a lack of memory or of a licence,
+    /// prevents the boot check.
     pub(super) async fn decide_without_boot(
         &self,
         settings: &Settings,

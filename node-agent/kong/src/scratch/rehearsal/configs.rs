@@ -1,5 +1,9 @@
-//! Rehearses a change of configurations. Its answers nearly always differ, so only a finding
-//! that needs a second run costs a reload.
+//! Rehearses a change of plugin configurations: sends the same requests to a Kong with the former
+//! ones and to a Kong with the new ones.
+//!
+//! The requests whose results differ are suspects, and such a change nearly always has some. To
+//! save time, the former Kong repeats them without a reload. The new Kong is reloaded only if a
+//! finding needs confirmation.
 
 use std::collections::BTreeSet;
 use std::{mem, slice};
@@ -16,8 +20,8 @@ use super::{Rehearser, ScratchSide, Setup, StartError, blame_former, blame_new};
 use crate::scratch::share::run_both;
 
 impl Rehearser<'_> {
-    /// Compares the two sides of `plan`. A failure must repeat in a second run of the new side.
-    /// Dropping the future ends both Kongs.
+    /// Compares the results of `plan` before and after the change. `intended` has the effects that
+    /// the user accepts. Dropping the future ends both Kongs.
     pub async fn compare_configs(
         &self,
         former: &Setup,
@@ -28,23 +32,19 @@ impl Rehearser<'_> {
         let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
         let plan = &first.plan;
         let mut new_runs = vec![mem::take(&mut first.new.run)];
-        let verdict = compare_change(
-            plan,
-            intended,
-            slice::from_ref(&first.former.run),
-            &new_runs,
-        );
+        let first_former_run = slice::from_ref(&first.former.run);
+        let verdict = compare_change(plan, intended, first_former_run, &new_runs);
 
-        let repeat =
+        let repeat_former =
             Box::pin(self.repeat_and_stop(&mut first.former, former, plan, &verdict.suspects));
         let former_result = if verdict.needs_confirmation {
             let schedule = SendSchedule::new(plan, ROUNDS).ending_with(&verdict.suspects);
             let rerun_new = Box::pin(self.rerun_and_stop(&mut first.new, new, &schedule));
-            let (former_result, new_result) = run_both(repeat, rerun_new).await;
+            let (former_result, new_result) = run_both(repeat_former, rerun_new).await;
             new_runs.push(new_result.map_err(blame_new)?.run);
             former_result
         } else {
-            let (former_result, ()) = tokio::join!(repeat, first.new.stop());
+            let (former_result, ()) = tokio::join!(repeat_former, first.new.stop());
             former_result
         };
         let former_runs = former_result.map_err(blame_former)?;
@@ -60,14 +60,14 @@ impl Rehearser<'_> {
         suspects: &BTreeSet<usize>,
     ) -> Result<Vec<Run>, StartError> {
         if recorder.is_running() || suspects.is_empty() {
-            // The run is complete without its repeats.
+            // The repeats join the first run, which stays valid if they end early.
             let _ended_early = SendSchedule::of_repeats(plan, suspects)
                 .send_to(recorder)
                 .await;
             recorder.stop().await;
             return Ok(vec![mem::take(&mut recorder.run)]);
         }
-        // This Kong had to leave its memory to the other one.
+        // This Kong was stopped to free memory for the other one, so a fresh one replays the plan.
         let schedule = SendSchedule::new(plan, ROUNDS)
             .ending_with(suspects)
             .repeating(suspects);

@@ -1,8 +1,12 @@
-//! Makes the first run of both sides: the planner's requests, and then each variant that the
-//! explorer adds, to both Kongs at the same time.
+//! Makes the first run of a rehearsal, in the former Kong and in the new one.
 //!
-//! If the former side hangs or crashes on a variant, the variant leaves the plan, and fresh Kongs
-//! replay the others. So every later run can replay the plan, and reaches the same states.
+//! Both get the planned requests. Then the [`Explorer`] invents variants of them, with edited
+//! inputs, from what the plugins have read so far. Each variant joins the plan and goes to both.
+//!
+//! If the former Kong hangs or crashes on a variant, the change is not to blame. That variant
+//! leaves the plan, and fresh Kongs replay the others, so that every later run can replay the plan.
+//!
+//! With memory for only one Kong, the variants go to the former one, and the new one replays them.
 
 use std::time::Duration;
 
@@ -16,19 +20,19 @@ use super::rounds::SendSchedule;
 use super::{Confinement, Rehearser, ScratchSide, Setup, StartError, blame_former, blame_new};
 use crate::scratch::share::run_both;
 
-/// The variants take a second on an idle machine, but a busy node must reach the last stage too.
-/// The time begins anew after a restart.
+/// The time for all variants, which begins anew after a restart. They take a second on an idle
+/// machine, but a busy node must get through them too.
 pub const TIME_LIMIT: Duration = Duration::from_secs(30);
-/// Each may follow a hang of several seconds.
+/// Restarts are few, because each may follow a hang of several seconds.
 const MAX_RESTARTS: usize = 3;
-/// A plugin that takes the number 1 for seconds needs longer than this.
-pub const DELAY: Duration = Duration::from_millis(900);
+/// A slower request suggests that the plugin sleeps for a number in it, even if that is 1 second.
+pub const SLOW_REQUEST: Duration = Duration::from_millis(900);
 
 pub struct Exploration<'a> {
     rehearser: &'a Rehearser<'a>,
     former_setup: &'a Setup,
     new_setup: &'a Setup,
-    /// With the variants.
+    /// The caller's plan, followed by the variants.
     pub plan: RehearsalPlan,
     pub former: RunRecorder,
     /// With memory for only one Kong, it is stopped during the exploration.
@@ -36,7 +40,7 @@ pub struct Exploration<'a> {
 }
 
 impl<'a> Exploration<'a> {
-    /// May leave the Kongs running.
+    /// Makes the first run. The Kongs may still run afterwards, so that the caller can reuse them.
     pub async fn run(
         rehearser: &'a Rehearser<'a>,
         former_setup: &'a Setup,
@@ -44,13 +48,13 @@ impl<'a> Exploration<'a> {
         plan: &RehearsalPlan,
     ) -> Result<Self, (ScratchSide, StartError)> {
         let schedule = SendSchedule::new(plan, ROUNDS);
-        let has_room_for_both = rehearser.has_room_for_two();
-        let (former, new) = if has_room_for_both {
+        let has_memory_for_both = rehearser.has_memory_for_two_kongs();
+        let (former, new) = if has_memory_for_both {
             rehearser
                 .start_and_run_both(former_setup, new_setup, &schedule)
                 .await?
         } else {
-            // This short run shows the explorer the new code.
+            // The explorer needs this run to learn what the new release reads.
             let new = rehearser.run_and_stop(new_setup, &schedule).await;
             let former = rehearser.start_and_run(former_setup, &schedule).await;
             (former.map_err(blame_former)?, new.map_err(blame_new)?)
@@ -64,7 +68,8 @@ impl<'a> Exploration<'a> {
             new,
         };
 
-        // Without the seal, hundreds of invented requests would reach real services.
+        // Only a sealed Kong lacks the network. From any other, hundreds of invented requests would
+        // reach real services.
         if rehearser.confinement == Confinement::Sealed
             && is_intact(&exploration.former)
             && is_intact(&exploration.new)
@@ -77,7 +82,8 @@ impl<'a> Exploration<'a> {
                 exploration.new.update_background()
             );
         }
-        if !has_room_for_both && exploration.plan.requests.len() > plan.requests.len() {
+        let has_variants = exploration.plan.requests.len() > plan.requests.len();
+        if has_variants && !has_memory_for_both {
             exploration.replay_on_new().await.map_err(blame_new)?;
         }
         exploration
@@ -86,12 +92,13 @@ impl<'a> Exploration<'a> {
         Ok(exploration)
     }
 
+    /// Sends variants until the explorer has no more.
     async fn explore(&mut self) -> Result<(), EarlyEnd> {
         let mut explorer = Explorer::new(&self.plan, &self.former.run, &self.new.run);
         let mut deadline = Deadline::after(TIME_LIMIT);
         let mut restarts = 0;
         while let Some(index) = explorer.extend(&mut self.plan, &self.former.run, &self.new.run) {
-            let usual_end = Deadline::after(DELAY);
+            let slow_after = Deadline::after(SLOW_REQUEST);
             let result = self.send_to_both(index, deadline).await;
             if self.former.has_broken_down() {
                 explorer.withdraw(&mut self.plan);
@@ -107,7 +114,7 @@ impl<'a> Exploration<'a> {
                 return Err(EarlyEnd::HangOrCrash);
             } else {
                 result?;
-                if usual_end.has_passed() {
+                if slow_after.has_passed() {
                     explorer.note_delay(&self.plan.requests[index]);
                 }
             }
@@ -142,6 +149,7 @@ impl<'a> Exploration<'a> {
         Ok(())
     }
 
+    /// Sends the whole plan to a new Kong, after the former one has freed its memory.
     async fn replay_on_new(&mut self) -> Result<(), StartError> {
         self.former.stop().await;
         let schedule = SendSchedule::new(&self.plan, ROUNDS);
@@ -153,6 +161,7 @@ impl<'a> Exploration<'a> {
     }
 }
 
+/// Whether the Kong got all its requests, and neither hung nor crashed.
 pub fn is_intact(recorder: &RunRecorder) -> bool {
     recorder.run.early_end.is_none() && !recorder.has_broken_down()
 }

@@ -1,7 +1,7 @@
 //! Runs the server of a plugin in Go for one Kong of a rehearsal. It shares nothing with the
 //! servers of the node's Kong, and is not restarted.
 //!
-//! The seal denies it the network and the node's files.
+//! With a [`Seal`], it has no network and cannot write the node's files.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,8 @@
 //! - The client.
 //! - The observer, a Lua module inside Kong, which traces the calls of plugins.
 //! - The stubs, two servers that stand for every upstream and for the services of plugins.
-//! - The seal. If it has denied a plugin something, the result says nothing about the real Kong.
+//! - The seal, which denies Kong the network and the node's files. Each denial is recorded as a
+//!   need of the plugin, because the result then says nothing about the real Kong.
 
 mod start;
 
@@ -55,8 +56,9 @@ pub struct RehearsalKong {
     instructions: Option<Instructions>,
     upstream: Stub,
     service: Stub,
+    /// How the stub `service` answers now.
     service_answer: ServiceAnswer,
-    /// How often `service_answer` has changed.
+    /// How often `service_answer` has changed. With each change, Kong drops the cached answer.
     service_generation: u32,
     servers: Vec<GoServer>,
     /// The servers that asked for the network before the first request.
@@ -65,7 +67,7 @@ pub struct RehearsalKong {
     worker: Worker,
     /// False if the last request has hung or crashed. Callers then send no other.
     pub is_responsive: bool,
-    /// The node's plugins that this Kong lacks, because it has neither their files nor their servers.
+    /// The node's plugins for which this Kong has neither files nor a server.
     unserved_plugins: BTreeSet<String>,
     scratch: Scratch,
     seal: Option<Arc<Seal>>,
@@ -153,28 +155,24 @@ impl RehearsalKong {
         let has_lost_trace = trace.is_none();
         let mut trace = trace.unwrap_or_default();
         if self.seal.is_some() {
-            // The observer never sees that a file is denied, and a hang or crash loses its record
-            // of a denied connection.
+            // A hang or crash loses the observer's record of connections, so the stub and the seal
+            // stand in for it. The observer never sees a denied file.
             let plugin = request.plugin.as_str();
-            if has_lost_trace && self.service.take_request().is_some() {
-                trace
-                    .calls
-                    .push(call_with_need(plugin, MissingPart::Service));
+            let needs = if has_lost_trace && self.service.take_request().is_some() {
+                vec![call_with_need(plugin, MissingPart::Service)]
             } else if has_lost_trace && self.count_refusals() > refusals_before {
-                trace
-                    .calls
-                    .push(call_with_need(plugin, MissingPart::Network));
+                vec![call_with_need(plugin, MissingPart::Network)]
             } else {
-                trace
-                    .calls
-                    .extend(find_needs_for_files(&log, &answer, plugin));
-            }
+                find_needs_for_files(&log, &answer, plugin)
+            };
+            trace.calls.extend(needs);
         }
 
         let upstream = self.upstream.take_request().map(|request| UpstreamRequest {
             address: trace.address.unwrap_or_default(),
             ..request
         });
+        // Outputs are all that a plugin does besides changing the request and its answer.
         let mut outputs = trace.outputs;
         outputs.extend(PluginOutput::of_wait(trace.waited_seconds));
         outputs.extend(PluginOutput::of_reordering(
@@ -201,6 +199,7 @@ impl RehearsalKong {
 
     fn prepare_stubs(&mut self, answers: &StubAnswers) {
         self.upstream.set_reply(&answers.upstream);
+        // Forget what the service received during earlier requests.
         let _earlier = self.service.take_request();
         if let Some(reply) = answers.service.reply() {
             self.service.set_reply(reply);
@@ -211,6 +210,7 @@ impl RehearsalKong {
         }
     }
 
+    /// Sends `instructions` to the observer, unless it has them already.
     async fn instruct(&self, instructions: &Instructions) -> Result<(), ClientResponse> {
         if self.instructions.as_ref() != Some(instructions) {
             let control = Control::Turn { instructions };
@@ -238,7 +238,8 @@ impl RehearsalKong {
             ClientResponse::TimedOut => TRACE_LIMIT_AFTER_HANG,
             _ => REQUEST_LIMIT,
         };
-        // The next request usually has the same instructions, which saves it a control request.
+        // `Turn` returns the trace, and sets the instructions for the next request. That one
+        // usually has the same, and then needs no control request of its own.
         let control = Control::Turn {
             instructions: &instructions,
         };
@@ -329,8 +330,8 @@ fn reports_denied_path(line: &str) -> bool {
     action.split(' ').any(is_path) || action.contains("unix:/")
 }
 
-/// Guesses whether the request went on without the denied access. It probably waits for a
-/// connection to a Unix socket outside a timer, but not for the writing of a file.
+/// Guesses whether the request went on without the denied access. A request waits neither for a
+/// timer nor, usually, for the writing of a file. It does wait for a connection to a Unix socket.
 fn is_background_work(denial: &str) -> bool {
     let is_unix_socket = denial.contains("unix");
     denial.contains("context: ngx.timer") || !is_unix_socket

@@ -1,4 +1,4 @@
-//! Talks to the Kong of a rehearsal: as a client of its proxy, and to the *observer*.
+//! Talks to the Kong of a rehearsal: as a client of its proxy, and to the observer.
 //!
 //! The observer, `observer.lua`, runs inside that Kong and records every call of a plugin. It
 //! answers requests that have a [`Control`] in a special header, and returns a [`Trace`].
@@ -57,11 +57,13 @@ pub struct Instructions {
     service_generation: u32,
     /// After the request, the timers of the tested plugins run without waiting for their time.
     runs_timers: bool,
-    /// The [id](kctl_rehearsal::explore::RequestSeries::id) of the request's series.
+    /// Equal for the requests of a series, a sequence that tests a plugin which keeps state. The
+    /// series begins with empty counters, and its clock stands still.
     #[serde(skip_serializing_if = "Option::is_none")]
     series: Option<usize>,
+    /// The consumers that configurations name, but that the node's Kong lacks.
     absent_consumers: BTreeSet<String>,
-    /// As [`RehearsalPlan::omits_outputs`].
+    /// Records no outputs of plugins and skips no waits, to match results that kctl 0.5.0 saved.
     omits_outputs: bool,
 }
 
@@ -126,7 +128,7 @@ pub struct Observer {
     client: Client,
     /// Keeps its connection.
     control_client: Client,
-    /// The factor for all time limits; see [`cpu::read_slowdown`].
+    /// The factor for all time limits. It is above 1 with less than a whole processor.
     slowdown: f64,
 }
 
@@ -148,7 +150,7 @@ impl Observer {
         })
     }
 
-    /// Sends a control request. Fails with [`ClientResponse::TimedOut`] or [`ClientResponse::Broken`].
+    /// Sends a control request. Fails with `TimedOut` or `Broken`.
     pub async fn control(
         &self,
         control: Control<'_>,

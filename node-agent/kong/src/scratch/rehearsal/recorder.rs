@@ -1,4 +1,7 @@
-//! Sends requests to one Kong of a rehearsal, and records its run.
+//! Sends requests to one Kong of a rehearsal, and records each with its result, as an exchange.
+//!
+//! Another plugin may answer a request before the tested one runs, such as with a 401. The request
+//! is then sent again without that plugin, and its exchange keeps this retry as its bypass.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use super::kong::RehearsalKong;
 const MAX_SKIPPED: usize = 4;
 static SKIP_NO_PLUGINS: BTreeSet<String> = BTreeSet::new();
 
-/// No request begins after it.
+/// The moment after which no request begins.
 #[derive(Clone, Copy)]
 pub struct Deadline(Instant);
 
@@ -75,6 +78,7 @@ impl RunRecorder {
         self.kong.take()?.renew().await
     }
 
+    /// Sends the request at `index` in the plan, as often in a row as the plan says.
     pub async fn send(
         &mut self,
         plan: &RehearsalPlan,
@@ -100,7 +104,7 @@ impl RunRecorder {
         self.add_bypasses(plan, index, deadline).await
     }
 
-    /// Completes each exchange of a request that another plugin has answered.
+    /// Adds the missing bypasses to the exchanges of the request at `index` in the plan.
     pub async fn add_bypasses(
         &mut self,
         plan: &RehearsalPlan,
@@ -109,14 +113,13 @@ impl RunRecorder {
     ) -> Result<(), EarlyEnd> {
         let kong = self.kong.as_deref_mut().ok_or(EarlyEnd::HangOrCrash)?;
         let request = &plan.requests[index];
-        // A series counts its requests.
-        let (None, Some(exchanges)) = (request.series(), self.run.exchanges.get_mut(&index)) else {
+        // A series tests a plugin that counts requests, and a retry would change that count. A
+        // request that is also sent with credentials gets past Kong's authentication that way.
+        if request.series().is_some() || plan.is_also_sent_with_credentials(index) {
             return Ok(());
-        };
-        for exchange in exchanges {
-            if exchange.lacks_bypass(request.plugin.as_str())
-                && !plan.is_also_sent_with_credentials(index)
-            {
+        }
+        for exchange in self.run.exchanges.get_mut(&index).into_iter().flatten() {
+            if exchange.lacks_bypass(request.plugin.as_str()) {
                 add_bypass(kong, plan, request, exchange, deadline).await?;
             }
         }

@@ -1,9 +1,13 @@
 //! Decides in which order a rehearsal sends its requests to one Kong.
 //!
-//! 1. Every request of the planner, once in each round.
-//! 2. Those that another plugin than the tested one has answered, again with that plugin turned off.
-//! 3. For each [`Stage`], its variants. Then, many times, the requests that the two sides seem to
-//!    treat differently. That shows whether the former side's own answers vary.
+//! 1. Every planned request, once in each round.
+//! 2. The bypasses: a request that another plugin has answered goes again without that plugin.
+//! 3. The variants, which are planned requests with edited inputs. Then, many times, the suspects:
+//!    the requests whose results differ before and after the change. That shows whether they also
+//!    vary without it.
+//!
+//! Step 3 runs once for each [`Stage`]: the stub for the plugins' services first refuses, and
+//! approves last. Plugins cache answers, and a cached approval must not meet a denied request.
 //!
 //! A hang, a crash or the time limit ends the run early.
 
@@ -18,10 +22,10 @@ use super::recorder::{Deadline, RunRecorder};
 
 /// The time in which the requests of rounds and bypasses may begin.
 const ROUNDS_LIMIT: Duration = Duration::from_secs(15);
-/// Twice the limit of the exploration, so that a replay reaches every finding that it must confirm.
+/// Twice the time in which the variants were first sent, so that a replay reaches all of them.
 const VARIANTS_LIMIT: Duration = super::exploration::TIME_LIMIT.saturating_mul(2);
 const MAX_REPEATS: usize = 100;
-/// For a change of configurations, which nearly always has suspects.
+/// Fewer repeats for a change of configurations, which nearly always has suspects.
 const QUICK_REPEATS: usize = 40;
 /// The repeats of each stage get this much time.
 const REPEATS_LIMIT: Duration = Duration::from_secs(1);
@@ -31,19 +35,19 @@ const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 pub struct SendSchedule<'a> {
     plan: &'a RehearsalPlan,
     rounds: usize,
-    bases: Vec<usize>,
+    planned: Vec<usize>,
     variants: Vec<usize>,
     repeats: Vec<usize>,
 }
 
 impl<'a> SendSchedule<'a> {
     pub fn new(plan: &'a RehearsalPlan, rounds: usize) -> Self {
-        let (bases, variants): (Vec<usize>, Vec<usize>) =
+        let (planned, variants): (Vec<usize>, Vec<usize>) =
             (0..plan.requests.len()).partition(|index| plan.requests[*index].variant.is_none());
         Self {
             plan,
             rounds,
-            bases,
+            planned,
             variants,
             repeats: Vec::new(),
         }
@@ -54,7 +58,7 @@ impl<'a> SendSchedule<'a> {
         Self {
             plan,
             rounds: 0,
-            bases: Vec::new(),
+            planned: Vec::new(),
             variants: Vec::new(),
             repeats: list_repeats(plan, suspects, QUICK_REPEATS),
         }
@@ -81,7 +85,7 @@ impl<'a> SendSchedule<'a> {
         for index in self.order_rounds() {
             recorder.send(self.plan, index, deadline).await?;
         }
-        for index in &self.bases {
+        for index in &self.planned {
             recorder.add_bypasses(self.plan, *index, deadline).await?;
         }
 
@@ -100,7 +104,7 @@ impl<'a> SendSchedule<'a> {
     /// come last: a difference in them only warns, so they matter least if time runs out.
     fn order_rounds(&self) -> Vec<usize> {
         let (anonymous, of_consumers): (Vec<usize>, Vec<usize>) = self
-            .bases
+            .planned
             .iter()
             .copied()
             .partition(|index| self.plan.requests[*index].consumer_id().is_none());
@@ -130,7 +134,8 @@ impl<'a> SendSchedule<'a> {
     }
 }
 
-/// A request of a series means nothing without the others.
+/// Cycles through `suspects` for `count` requests. Skips those of a series, which is a sequence
+/// for a plugin that keeps state: one of its requests means nothing without the others.
 fn list_repeats(plan: &RehearsalPlan, suspects: &BTreeSet<usize>, count: usize) -> Vec<usize> {
     let single = suspects
         .iter()

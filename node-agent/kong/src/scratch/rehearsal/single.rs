@@ -1,20 +1,22 @@
-//! Runs a plan in a single Kong, which has no other to compare with.
+//! Sends the planned requests of a rehearsal to a single Kong, and records the results without a
+//! comparison.
 
 use kctl_rehearsal::explore::Explorer;
 use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::run::{EarlyEnd, Run};
 
-use super::exploration::{DELAY, TIME_LIMIT, is_intact};
+use super::exploration::{SLOW_REQUEST, TIME_LIMIT, is_intact};
 use super::recorder::{Deadline, RunRecorder};
 use super::rounds::SendSchedule;
 use super::{Confinement, Rehearser, Setup, StartError};
 
-/// Without the seal, each request may reach real services.
+/// Each request is sent once. Unless the Kong is sealed off from the network, it may reach real
+/// services.
 const ROUNDS: usize = 1;
 
 impl Rehearser<'_> {
-    /// Sends each request of `plan` once and, in a sealed Kong, variants of them. Returns the plan
-    /// with the variants appended. A variant that hangs or crashes is the last.
+    /// Sends each request of `plan` once. A sealed Kong also gets variants with edited inputs,
+    /// until one hangs or crashes. Returns the plan with the variants appended.
     pub async fn explore(
         &self,
         setup: &Setup,
@@ -30,6 +32,7 @@ impl Rehearser<'_> {
             recorder.update_background().await;
         }
         recorder.stop().await;
+        // The plan notes which inputs the plugins have read. There is no former run to add.
         explored.note_inputs([&Run::default(), &recorder.run]);
         Ok((explored, recorder.run))
     }
@@ -41,6 +44,7 @@ impl Rehearser<'_> {
     }
 }
 
+/// Lets the explorer append one variant at a time to `plan`, and sends it.
 async fn send_variants(
     recorder: &mut RunRecorder,
     plan: &mut RehearsalPlan,
@@ -49,12 +53,12 @@ async fn send_variants(
     let mut explorer = Explorer::new(plan, &no_former_run, &recorder.run);
     let deadline = Deadline::after(TIME_LIMIT);
     while let Some(index) = explorer.extend(plan, &no_former_run, &recorder.run) {
-        let usual_end = Deadline::after(DELAY);
+        let slow_after = Deadline::after(SLOW_REQUEST);
         recorder.send_with_bypass(plan, index, deadline).await?;
         if recorder.has_broken_down() {
             return Err(EarlyEnd::HangOrCrash);
         }
-        if usual_end.has_passed() {
+        if slow_after.has_passed() {
             explorer.note_delay(&plan.requests[index]);
         }
     }

@@ -75,6 +75,7 @@ impl Stub {
 async fn serve(listener: UnixListener, role: StubRole, state: SharedState) {
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
+        // Free the tasks of closed connections.
         while connections.try_join_next().is_some() {}
         connections.spawn(serve_connection(stream, role, Arc::clone(&state)));
     }
@@ -87,7 +88,7 @@ async fn serve_connection(stream: UnixStream, role: StubRole, state: SharedState
     // A plugin may send several requests on its connection.
     server.http1().keep_alive(role == StubRole::Service);
     let connection = server.serve_connection(TokioIo::new(stream), service);
-    // Kong's answer to the client shows a broken request.
+    // Errors are ignored here, because they show in Kong's answer to the client.
     match role {
         StubRole::Upstream => {
             let _broken = connection.await;

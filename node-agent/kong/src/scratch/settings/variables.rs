@@ -12,7 +12,8 @@ use crate::scratch::launcher::Launcher;
 /// because a scratch Kong runs in another directory.
 pub fn collect(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
     let mut variables = launcher.cli.variables.clone();
-    // Kong's commands have its whole environment only if the agent has started Kong.
+    // In Kong's container, `cli.variables` is Kong's whole environment. Elsewhere it lacks the
+    // `KONG_*` variables, some of which plugins read.
     if !supervised::is_supervised() {
         variables.extend(keep_for_plugins(launcher.cli.identity.likely_variables()));
     }
@@ -21,12 +22,14 @@ pub fn collect(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
     resolve::with_absolute_lua_path(&variables, conf, grammar, launcher.working_dir)
 }
 
+/// Drops Kong's own settings, and the variables that belong to its running processes.
 pub fn keep_for_plugins(mut variables: Environment) -> Environment {
     variables.retain(|name, _| is_for_plugins(name));
     variables
 }
 
-/// The names of the node's settings that a scratch Kong lacks, or has with other values.
+/// The names of the variables `on_node` that are settings of Kong, and that the scratch Kong's
+/// `inherited` variables lack or have with other values.
 pub fn list_withheld(on_node: Environment, inherited: &Environment) -> BTreeSet<String> {
     on_node
         .into_iter()

@@ -1,7 +1,7 @@
 //! Starts the Kong of a rehearsal.
 //!
 //! 1. Create the seal, which denies Kong the network and counts its attempts.
-//! 2. Write the declarative file and the observer.
+//! 2. Write the declarative file, and the observer: a Lua module that traces the calls of plugins.
 //! 3. Start the stubs for upstreams and services, and the servers of plugins in Go.
 //! 4. Start Kong, and wait until the observer answers.
 //!
@@ -39,6 +39,7 @@ use crate::scratch::{Scratch, scratch_failure};
 const WORKERS_DIR: &str = "w";
 const UPSTREAM_SOCKET: &str = "upstream";
 const SERVICE_SOCKET: &str = "service";
+/// A file that grows whenever the seal denies Kong the network.
 const REFUSALS_FILE: &str = "refusals";
 /// nginx logs a crash only after the connections of its worker have broken.
 const CRASH_LOG_LIMIT: Duration = Duration::from_millis(500);
@@ -94,7 +95,7 @@ impl Launch<'_> {
         let launcher = &self.rehearser.launcher;
         let mut settings = Settings::new(launcher, &self.setup.conf)?;
         if self.seal.is_some() {
-            // A sealed Kong verifies no certificate.
+            // A sealed Kong has no network, and so verifies no certificate.
             settings = settings.without_system_authorities();
         }
         let unserved_plugins = settings
@@ -157,7 +158,8 @@ impl Launch<'_> {
             .collect()
     }
 
-    /// Tracing lines is slow, and no report counts those of Kong's own plugins.
+    /// The tested plugins whose executed lines are recorded. That is slow, so it leaves out Kong's
+    /// own: the plugins with a bundled name and no modules of a release.
     fn list_measured_plugins(&self) -> BTreeSet<String> {
         let dialect = &self.rehearser.launcher.dialect;
         self.setup
@@ -217,6 +219,7 @@ impl Launch<'_> {
     ) -> Result<Worker, Failure> {
         let ask = async {
             let trace = observer.ask_after_start().await;
+            // A crash may have broken the connection. Give `wait_for_crash` the time to see it.
             if matches!(trace, Err(ClientResponse::Broken)) {
                 tokio::time::sleep(CRASH_LOG_LIMIT).await;
             }

@@ -78,7 +78,7 @@ pub struct AdminApi {
     timeout: Duration,
     credentials: AdminCredentials,
     token_header: String,
-    /// The header value that a scratch Kong demands.
+    /// The header value that a scratch Kong, a temporary one for a test, demands of its clients.
     secret: Option<Secret>,
     /// Set if `GET /` may fail on this node because of a bug in Kong.
     root_workaround: Option<root::RootWorkaround>,
@@ -90,7 +90,8 @@ pub struct AdminApi {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfMissing {
     Fail,
-    /// Its parent is gone, or Kong has not loaded the plugin that defines it.
+    /// It is empty: the service or consumer in its path is gone, or Kong has not loaded the plugin
+    /// that defines it.
     NoRows,
 }
 
@@ -139,7 +140,7 @@ impl AdminApi {
         self
     }
 
-    /// The Admin API of a Kong, if it has one that the agent can use.
+    /// The Admin API of the Kong whose `.kong_env` is `prepared`, if the agent can use it.
     pub fn admin(
         prepared: &KongEnv,
         credentials: &AdminCredentials,
@@ -217,8 +218,8 @@ impl AdminApi {
         })
     }
 
-    /// How many plugin configurations and routes were created since `since`. Each of Kong's workers
-    /// keeps these in its own memory.
+    /// How many plugin configurations and routes were created since `since`. Only these two kinds
+    /// count, because each of Kong's workers keeps them in its own memory.
     ///
     /// # Errors
     /// As [`Self::root`].

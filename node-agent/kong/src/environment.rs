@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 /// The variables of a process, by name.
 pub type Variables = BTreeMap<String, String>;
 
-/// Environment of Kong's commands beyond PATH and HOME.
-pub type Environment = BTreeMap<String, String>;
+/// Another name for [`Variables`], used for those that kctl passes to one of Kong's commands.
+pub type Environment = Variables;
 
 /// The variable that overrides the setting `key`.
 pub fn variable(key: &str) -> String {

@@ -156,9 +156,9 @@ impl KongIdentity {
         }
     }
 
-    /// Whether this process's variables stand in for those of Kong that are unknown.
+    /// Whether this process's variables stand in for those of Kong that are unknown. They never do
+    /// if this process is root and Kong is not, because Kong's user must not see them.
     pub(crate) fn borrows_own_variables(&self) -> bool {
-        // Kong's user must not see root's variables.
         self.source != IdentitySource::Master && !self.rights.drops_root()
     }
 

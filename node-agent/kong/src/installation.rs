@@ -36,8 +36,9 @@ const META: &str = "share/lua/5.1/kong/meta.lua";
 const CONSTANTS: &str = "share/lua/5.1/kong/constants.lua";
 /// LuaJIT searches this tree by default.
 const SYSTEM_TREE: &str = "/usr/local";
-/// Limits for the scripts that start Kong.
+/// How much is read of a script that starts Kong.
 const MAX_SCRIPT_BYTES: u64 = 16 << 10;
+/// How many executables are followed from script to script.
 const MAX_EXECUTABLES: usize = 8;
 
 #[derive(Debug)]

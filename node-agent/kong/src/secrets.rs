@@ -1,8 +1,10 @@
-//! The secrets of this node's Kong, and the functions that mask them in its words.
+//! Collects the secret values of this node's Kong, and masks them in Kong's messages.
 //!
-//! One masker serves the whole process, as one log does. A caller that could bring its own could
-//! also bring an empty one. It never forgets a value, because Kong's workers may still
-//! quote a replaced one.
+//! The masker is global, so that no caller can mask with an empty one by mistake. It never forgets
+//! a value, because Kong's workers may still quote a replaced one.
+//!
+//! If the masker may lack a secret that a text quotes, `mask_in_doubt` also masks every word that
+//! looks generated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -20,16 +22,18 @@ use crate::phrases;
 
 /// Longest message that is passed on, in characters.
 const MAX_CHARS: usize = 1000;
-/// Of each kind. A gateway may have millions, and the rest look generated anyway.
+/// The most credentials that are read of each kind. A gateway may have millions.
 const MAX_CREDENTIALS: usize = 1000;
 
 static KNOWN: LazyLock<Mutex<Masker>> = LazyLock::new(|| Mutex::new(Masker::sparing(phrases::ALL)));
 
+/// Lets `add` teach values to the global masker.
 pub fn learn(add: impl FnOnce(&mut Masker)) {
     add(&mut KNOWN.lock());
 }
 
-/// Learns the variables or settings that have the signs of a secret, or end with a `vault_key`.
+/// Learns the values that seem secret by their name or their look. Also learns those whose name
+/// ends with one of `vault_keys`, the keys in references such as `{vault://env/KEY}`.
 pub fn learn_variables(variables: &Variables, vault_keys: &[String]) {
     for (name, value) in variables {
         let is_in_vault = vault_keys.iter().any(|key| name.ends_with(key));
@@ -42,17 +46,20 @@ pub fn learn_variables(variables: &Variables, vault_keys: &[String]) {
     }
 }
 
-/// What one reading of Kong's entities has covered.
+/// One pass over Kong's entities that has taught the masker their values, and what it has missed.
 #[derive(Debug, Default)]
 pub struct Reading {
+    /// How many entities were read.
     pub rows: usize,
     /// The plugins that get values from vaults, which only Kong can resolve.
     with_vaults: BTreeSet<String>,
+    /// Some credentials were unreadable, or beyond [`MAX_CREDENTIALS`].
     lacks_credentials: bool,
 }
 
 impl Reading {
-    /// Learns the values of all configurations, vaults and credentials. `api` tells the schemas.
+    /// Learns the values of all configurations, vaults and credentials. A field is secret if its
+    /// schema from `api` says so, or if its path is in `marked`.
     pub async fn take(
         workspaces: &[impl EntitySource],
         api: Option<&AdminApi>,
@@ -60,7 +67,7 @@ impl Reading {
         variables: &Variables,
     ) -> Result<Self, Failure> {
         let mut reading = Self::default();
-        // As text, they take little memory, and equal ones count once.
+        // The configurations by plugin. As text, they are small, and equal ones count once.
         let mut configs = BTreeMap::<String, BTreeSet<String>>::new();
         for workspace in workspaces {
             let collect = |row: Value| {
@@ -89,7 +96,7 @@ impl Reading {
                     learn_variables(variables, &vault_keys);
                     reading.with_vaults.insert(plugin.clone());
                 }
-                // The agent's only thread also sends the heartbeats.
+                // Yield now and then, because the agent's only thread also sends the heartbeats.
                 tokio::task::coop::consume_budget().await;
             }
         }
@@ -99,21 +106,22 @@ impl Reading {
     async fn learn_credentials(&mut self, workspace: &impl EntitySource) {
         let kinds = EntityKind::ALL.into_iter();
         for kind in kinds.filter(|kind| kind.is_credential() || *kind == EntityKind::Vaults) {
-            let last_row = self.rows + MAX_CREDENTIALS;
+            let row_limit = self.rows + MAX_CREDENTIALS;
             let mut add = |row: Value| {
                 KNOWN.lock().add_entity(&row, &Secrets::NONE);
                 self.rows += 1;
-                stop_if(self.rows == last_row)
+                stop_if(self.rows == row_limit)
             };
             let result = workspace.scan(Query::All(kind), &mut add).await;
-            self.lacks_credentials |= result.is_err() || self.rows == last_row;
+            self.lacks_credentials |= result.is_err() || self.rows == row_limit;
         }
     }
 }
 
 /// Masks the output of a command, or an error of a start or reload.
 pub fn mask(text: &KongText) -> String {
-    // A list of rejected configurations names no plugin.
+    // The masker hides the configured values of the plugins that the text is about. A list of
+    // rejected configurations names no plugin, so it counts as being about all.
     let is_about = |plugin: &str| text.contains(plugin) || text.contains(phrases::IN_CONFIG);
     to_line(&KNOWN.lock().mask(text, is_about), MAX_CHARS)
 }
@@ -124,8 +132,8 @@ pub fn mask_answer(text: &KongText) -> String {
     KNOWN.lock().mask_in_doubt(text, is_about)
 }
 
-/// Masks what `plugin` has said at work; an empty name stands for any plugin. Only a `reading` that
-/// began after the plugin said it can have all the values that it quotes.
+/// Masks an error or a log message of `plugin`; an empty name stands for any plugin. Pass `reading`
+/// only if it began after the text was logged. An earlier one may lack the quoted values.
 pub fn mask_words_of(plugin: &str, text: &KongText, reading: Option<&Reading>) -> String {
     let is_about = |other: &str| plugin.is_empty() || other == plugin;
     let is_complete = |reading: &Reading| {

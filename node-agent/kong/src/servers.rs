@@ -130,7 +130,8 @@ impl ReleaseServer {
         }
     }
 
-    /// Another server of the same release, which does not exist yet.
+    /// A further server of the same release, for the workers of the next reload. It has an unused
+    /// name, and is not set up yet.
     #[must_use]
     pub fn successor(&self) -> Self {
         loop {
@@ -201,7 +202,8 @@ impl ReleaseServer {
         self.lua_dir.join(HOMES_DIR).join(&self.id)
     }
 
-    /// The directory that the server and its keeper may write.
+    /// The directory that the server and its keeper may write. Its name is short, because the path
+    /// of the socket is limited.
     fn work_dir(&self) -> PathBuf {
         self.home().join("s")
     }
@@ -257,8 +259,9 @@ impl ReleaseServer {
         read_json::<Record>(&self.home().join(RECORD_FILE))?.prefix
     }
 
-    /// Takes a lock that tells other processes that a successor is being set up. It lasts until the
-    /// result is dropped. The lock is on `variables.json`, because other users cannot open that.
+    /// Takes a lock that tells other processes that a [`Self::successor`] is being set up. It lasts
+    /// until the result is dropped. It is on `variables.json`, which other users cannot open, so
+    /// they cannot hold it.
     pub fn lock_for_renewal(&self) -> Option<File> {
         let file = guarded::open(&self.home().join(VARIABLES_FILE)).ok()?;
         let has_lock = lock_with_timeout(&file);

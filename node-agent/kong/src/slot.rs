@@ -1,15 +1,15 @@
-//! Slots: the directory that the agent keeps for each placement (a release with its install
-//! method).
+//! Names and lists the directories in which the agent keeps releases. There is one directory, a
+//! slot, for each [`Placement`]: a release together with the method that installs it.
 //!
 //! | Slot below `lua_dir` | Content |
 //! |---|---|
 //! | `store/<plugin>/<sha256>` | The release's files, in `kong/plugins/<plugin>` |
 //! | `luarocks/<plugin>/<sha256>` | A separate LuaRocks tree for the release |
 //! | `luarocks/<plugin>/<sha256>.<hash of options>` | The sources for a shared tree, laid out as for `store` |
-//! | `path/<plugin>/<sha256>.<hash of options>` | Only the note |
+//! | `path/<plugin>/<sha256>.<hash of options>` | Only `release.json`, no plugin files |
 //!
-//! The file `release.json`, a [`SlotNote`], has what the slot's name does not tell. It is left out if
-//! there is nothing.
+//! The file `release.json`, a [`SlotNote`], has the method's options and the release's extra
+//! modules. A slot with neither has no such file.
 //!
 //! A slot is made in the staging directory and then renamed, together with its note. So an existing
 //! slot is always complete.
@@ -29,7 +29,7 @@ use sha2::{Digest as _, Sha256};
 const NOTE_FILE: &str = "release.json";
 /// Length of the hash over a method in a slot's name, in hexadecimal digits. It only has to
 /// distinguish a few methods.
-const TAG_DIGITS: usize = 16;
+const OPTIONS_HASH_DIGITS: usize = 16;
 
 /// The directory of Lua modules in a LuaRocks tree.
 pub const TREE_LUA_DIR: &str = "share/lua/5.1";
@@ -71,7 +71,7 @@ pub fn read_extras(slot: &Path) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Whether the path of the slot alone identifies the method.
+/// Whether the method has only default options. The path of its slot then identifies it.
 fn has_no_options(method: &Method) -> bool {
     matches!(
         method,
@@ -89,7 +89,7 @@ pub fn slot_path(plugin: &PluginName, placement: &Placement) -> PathBuf {
     if !has_no_options(&placement.method) {
         let text = serde_json::to_vec(&placement.method).unwrap_or_default();
         name.push('.');
-        name.push_str(&hex::encode(Sha256::digest(text))[..TAG_DIGITS]);
+        name.push_str(&hex::encode(Sha256::digest(text))[..OPTIONS_HASH_DIGITS]);
     }
     [placement.method.name(), plugin.as_str(), &name]
         .iter()
@@ -142,10 +142,10 @@ pub fn list_placements(lua_dir: &Path) -> BTreeMap<PluginName, BTreeSet<Placemen
 /// The inverse of [`slot_path`]. `None` for a directory that is no slot.
 fn read_placement(method_name: &str, plugin_dir: &Path, slot_name: &str) -> Option<Placement> {
     let digest = slot_name.split('.').next()?;
-    let has_tag = slot_name.contains('.');
+    let has_options_hash = slot_name.contains('.');
     let method = match method_name {
-        "store" if !has_tag => Method::Store,
-        "luarocks" if !has_tag => Method::Luarocks {
+        "store" if !has_options_hash => Method::Store,
+        "luarocks" if !has_options_hash => Method::Luarocks {
             tree: None,
             make: false,
         },

@@ -1,5 +1,5 @@
-//! Reads the snapshot with which kctl compares the plugin configurations that a user wants, and
-//! asks Kong's validator.
+//! Reads a snapshot of Kong's plugin entities, which kctl compares with those that a user wants.
+//! Also asks Kong's validator about a single entity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,16 @@ use super::{
 };
 
 impl AdminApi {
-    /// All plugin entities of the default workspace, the schemas of the needed and the configured
-    /// plugins, and the objects that plugins can be limited to. A plugin that is not enabled has no
-    /// schema.
+    /// Reads the default workspace: all plugin entities, their schemas, and the services, routes
+    /// and consumer groups that they can apply to. `required` names further schemas and consumers
+    /// to read. A plugin that Kong has not loaded has no schema.
     ///
     /// # Errors
     /// As [`Self::root`].
-    pub async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure> {
+    pub async fn configuration(&self, required: &RequiredData) -> Result<KongSnapshot, Failure> {
         let workspace = self.open_default_workspace().await?;
         let mut snapshot = KongSnapshot::default();
-        add_schemas(&workspace, &mut snapshot, needs.plugins.clone()).await?;
+        add_schemas(&workspace, &mut snapshot, required.plugins.clone()).await?;
 
         // Read the collections concurrently, so that Kong's workers and its database share the
         // work.
@@ -44,24 +44,25 @@ impl AdminApi {
         snapshot.objects = ScopeObjects {
             services,
             routes,
-            // `complete` looks them up.
+            // There may be millions, so only the required ones are looked up below.
             consumers: Vec::new(),
             consumer_groups,
         };
-        complete(&workspace, &mut snapshot, needs).await?;
+        add_consumers_and_schemas(&workspace, &mut snapshot, required).await?;
         Ok(snapshot)
     }
 
-    /// Adds the schemas and consumers that `needs` names to a snapshot from an earlier comparison.
+    /// Adds the `required` schemas and consumers to a snapshot from an earlier comparison.
     ///
     /// # Errors
     /// As [`Self::root`].
     pub async fn complete(
         &self,
         snapshot: &mut KongSnapshot,
-        needs: &RequiredData,
+        required: &RequiredData,
     ) -> Result<(), Failure> {
-        complete(&self.open_default_workspace().await?, snapshot, needs).await
+        let workspace = self.open_default_workspace().await?;
+        add_consumers_and_schemas(&workspace, snapshot, required).await
     }
 
     /// The service, route and consumer that a plugin entity applies to, by name where they have
@@ -78,7 +79,8 @@ impl AdminApi {
         scope
     }
 
-    /// A sum over the hashes of all plugin entities of the default workspace.
+    /// A digest of all plugin entities of the default workspace. It adds up their hashes, so their
+    /// order does not matter.
     ///
     /// # Errors
     /// As [`Self::root`].
@@ -132,28 +134,29 @@ impl AdminApi {
     }
 }
 
-/// Looks up the consumers anew, and adds the schemas that `snapshot` still lacks.
-async fn complete(
+/// Looks up the consumers anew, and adds the schemas that `snapshot` still lacks. If Kong lacks a
+/// required one, also adds the names to suggest instead.
+async fn add_consumers_and_schemas(
     workspace: &Workspace<'_>,
     snapshot: &mut KongSnapshot,
-    needs: &RequiredData,
+    required: &RequiredData,
 ) -> Result<(), Failure> {
     // Of the consumers, look up only those that an entity or the request refers to.
     let attached = snapshot.rows.iter().flat_map(|row| &row.scope.consumer);
-    let references = attached.chain(&needs.consumers).cloned().collect();
+    let references = attached.chain(&required.consumers).cloned().collect();
     snapshot.objects.consumers = consumers::find(workspace, references).await?;
 
     // Only the entities tell which other plugins need a schema.
     let configured = snapshot.rows.iter().map(|row| &row.plugin);
     let other_plugins = configured
-        .chain(&needs.plugins)
+        .chain(&required.plugins)
         .filter(|plugin| !snapshot.schemas.contains_key(*plugin))
         .cloned()
         .collect();
     add_schemas(workspace, snapshot, other_plugins).await?;
 
     // Boxed, because the futures of all callers would grow with it.
-    snapshot.suggestable = Box::pin(suggestable::read(workspace, snapshot, needs)).await;
+    snapshot.suggestable = Box::pin(suggestable::read(workspace, snapshot, required)).await;
     Ok(())
 }
 
@@ -173,17 +176,14 @@ async fn add_schemas(
 /// Like [`read_objects`], but a 403 also counts as no rows. Kong Enterprise answers that without a
 /// licence for consumer groups, or without the right to read them.
 async fn read_consumer_groups(workspace: &Workspace<'_>) -> Result<Vec<Object>, Failure> {
-    match probe_collection(workspace, "consumer_groups").await? {
+    match fetch_status(workspace, "consumer_groups").await? {
         StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Ok(Vec::new()),
         _ => read_objects(workspace, "consumer_groups").await,
     }
 }
 
 /// Asks for a single row, only to learn the status that Kong answers for the collection.
-async fn probe_collection(
-    workspace: &Workspace<'_>,
-    collection: &str,
-) -> Result<StatusCode, Failure> {
+async fn fetch_status(workspace: &Workspace<'_>, collection: &str) -> Result<StatusCode, Failure> {
     let path = workspace.path(&format!("{collection}?size=1"));
     let (status, _) = workspace.api.request(Method::GET, &path).await?;
     Ok(status)
@@ -194,7 +194,7 @@ async fn read_objects<T: DeserializeOwned + Send>(
     workspace: &Workspace<'_>,
     collection: &str,
 ) -> Result<Vec<T>, Failure> {
-    let status = probe_collection(workspace, collection).await?;
+    let status = fetch_status(workspace, collection).await?;
     let mut objects = Vec::new();
     if status == StatusCode::NOT_FOUND {
         return Ok(objects);

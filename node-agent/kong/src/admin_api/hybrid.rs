@@ -25,8 +25,8 @@ pub struct DataPlane {
     pub config_hash: String,
     /// The time since then.
     pub silent_for: Duration,
-    /// Kong's `sync_status`, if the control plane sends it nothing because it could not run the
-    /// configuration.
+    /// Kong's `sync_status`, if this data plane cannot run the configuration. The control plane
+    /// then sends it nothing.
     pub incompatible: Option<String>,
 }
 
@@ -58,8 +58,7 @@ impl AdminApi {
     }
 
     /// A digest of the plugin entities that data planes get: not the disabled ones, nor those of a
-    /// disabled service. Like the hash of a data plane, it is the same again after an entity was
-    /// created and deleted.
+    /// disabled service. It depends only on their content, as the hash of a data plane does.
     ///
     /// # Errors
     /// As [`Self::root`].
@@ -67,9 +66,9 @@ impl AdminApi {
         let mut excluded_ids = BTreeSet::<String>::new();
         let mut hashes = BTreeSet::<[u8; 32]>::new();
         for workspace in self.open_workspaces().await? {
-            // Parents come first, so that their children can be left out with them.
+            // In this order, a service or route is excluded before the entities that refer to it.
             for kind in ["services", "routes", "plugins"] {
-                // A route matters only as the child of a disabled service.
+                // A route is excluded only with its service, so this scan would find nothing.
                 if kind == "routes" && excluded_ids.is_empty() {
                     continue;
                 }

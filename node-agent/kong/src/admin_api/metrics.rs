@@ -13,7 +13,7 @@ use super::{AdminApi, read_body, status_failure};
 /// memory.
 pub(super) const MAX_METRICS: usize = 32 << 20;
 
-/// Clients are made for each use, so the count belongs to the process.
+/// The value of [`requests_sent`]. It is global, because an [`AdminApi`] lives for only one use.
 static SENT: AtomicU64 = AtomicU64::new(0);
 
 pub(super) fn count_request() {

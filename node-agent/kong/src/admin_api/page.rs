@@ -12,8 +12,10 @@ use super::bad_response;
 pub(super) struct Page<'a> {
     #[serde(borrow)]
     data: Option<&'a RawValue>,
+    /// The value of the parameter `offset` for the next page.
     #[serde(default)]
     pub offset: Value,
+    /// The URL of the next page; null on the last one.
     #[serde(default)]
     pub next: Value,
 }

@@ -14,7 +14,7 @@ use super::{AdminApi, IfMissing, PAGE_SIZE, bad_response, parse_response, percen
 
 /// A collection with more pages is taken to be endless.
 const MAX_PAGES: usize = 10_000;
-/// The second try of a slow page gets so many times the usual time limit on top of it.
+/// The second try of a slow page gets the usual time limit, plus this multiple of it.
 const EXTRA_TIME_FACTOR: u32 = 3;
 
 impl AdminApi {
@@ -76,7 +76,7 @@ impl AdminApi {
     /// Requests a page. A full one can take a busy machine longer than the time limit, so it gets a
     /// second try with more time, if Kong and its database still answer.
     ///
-    /// A frozen Kong does not get this far: the request for its workspaces precedes every scan.
+    /// A frozen Kong causes no such wait: callers ask for its workspaces first, and fail there.
     async fn fetch_page(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
         let asked_at = Instant::now();
         let failure = match self.request(Method::GET, path).await {

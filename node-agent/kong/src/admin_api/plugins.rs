@@ -27,7 +27,7 @@ impl AdminApi {
         Ok(self.entities_of(&[plugin]).await?.pop().unwrap_or_default())
     }
 
-    /// The entities of each of `plugins`, in one pass over the pages.
+    /// One sorted list of entities for each of `plugins`, in their order. Reads the pages once.
     ///
     /// # Errors
     /// As [`Self::entities`].
@@ -48,7 +48,8 @@ impl AdminApi {
         Ok(entities_by_plugin)
     }
 
-    /// Those of `plugins` that have entities, each with the Kubernetes objects behind them.
+    /// Those of `plugins` that have entities. Each comes with the Kubernetes objects from which the
+    /// ingress controller made its entities, if any.
     ///
     /// # Errors
     /// As [`Self::entities`].
@@ -171,7 +172,7 @@ impl AdminApi {
         Ok(found)
     }
 
-    /// Whether Kong's first plugin entity has the field, even as null.
+    /// Whether this Kong knows the field `ordering`: its first plugin entity has it, even as null.
     ///
     /// # Errors
     /// As [`Self::root`].

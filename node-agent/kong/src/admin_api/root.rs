@@ -30,8 +30,8 @@ pub struct AdminRoot {
 }
 
 impl AdminRoot {
-    /// Whether Kong loads `plugin` without its name in the list, and would still do so with a new
-    /// list. `keeps_bundled` says whether that new list has the keyword `bundled`.
+    /// Whether Kong loads `plugin` without its name in the list `plugins`, and would with a new
+    /// list too. `keeps_bundled` says whether that new list has the keyword `bundled`.
     ///
     /// This holds for plugins that come with Kong, and for those that Enterprise streams or clones.
     pub fn loads_implicitly(&self, plugin: &str, keeps_bundled: bool) -> bool {
@@ -141,12 +141,11 @@ impl AdminApi {
 
     async fn get_root(&self) -> Result<AdminRoot, Failure> {
         let value = self.get_json("/").await?;
-        let object = value
+        if !value.is_object() {
+            return Err(bad_response("GET / is not an object"));
+        }
+        let plugins = value["plugins"]
             .as_object()
-            .ok_or_else(|| bad_response("GET / is not an object"))?;
-        let plugins = object
-            .get("plugins")
-            .and_then(Value::as_object)
             .ok_or_else(|| bad_response("GET / names no plugins"))?;
         let available = plugins
             .get("available_on_server")
@@ -155,19 +154,21 @@ impl AdminApi {
             version: value["version"].as_str().unwrap_or_default().to_owned(),
             available: parse_loaded_plugins(available),
             enabled: strings(&value["plugins"]["enabled_in_cluster"]),
-            configured_plugins: object.get("configuration").map(|settings| {
-                // Before Kong 0.14, the user's list is `custom_plugins`. `plugins` is then an
-                // object, of which `strings` returns nothing.
-                let lists: [Vec<_>; 2] =
-                    ["plugins", "custom_plugins"].map(|key| strings(&settings[key]));
-                lists.concat()
-            }),
+            configured_plugins: value.get("configuration").map(parse_plugins_setting),
             lua_package_path: value["configuration"]["lua_package_path"]
                 .as_str()
                 .map(str::to_owned),
             prepared_plugins: None,
         })
     }
+}
+
+/// Before Kong 0.14, the user's list is `custom_plugins`, and `plugins` is an object, which adds
+/// no names here.
+fn parse_plugins_setting(settings: &Value) -> Vec<String> {
+    let mut names: Vec<String> = strings(&settings["plugins"]);
+    names.extend(strings::<Vec<_>>(&settings["custom_plugins"]));
+    names
 }
 
 /// Parses the loaded plugins. Since Kong 3.0 they map a name to `{version, priority}`, and since

@@ -11,13 +11,15 @@ use super::{IfMissing, PAGE_SIZE, Workspace};
 /// A Kong can have millions of consumers.
 const MAX_CONSUMERS: usize = 5_000;
 
+/// Reads the names of Kong's plugins if `snapshot` lacks a `required` one, and likewise those of
+/// its consumers.
 pub(super) async fn read(
     workspace: &Workspace<'_>,
     snapshot: &KongSnapshot,
-    needs: &RequiredData,
+    required: &RequiredData,
 ) -> SuggestableNames {
     let mut names = SuggestableNames::default();
-    if needs.wants_suggestions && lacks_plugin(snapshot, needs) {
+    if required.wants_suggestions && lacks_plugin(snapshot, required) {
         let loaded = workspace
             .api
             .get_json("/plugins/enabled")
@@ -25,7 +27,7 @@ pub(super) async fn read(
             .unwrap_or_default();
         names.plugins = Vec::deserialize(&loaded["enabled_plugins"]).unwrap_or_default();
     }
-    if needs.wants_suggestions && lacks_consumer(snapshot, needs) {
+    if required.wants_suggestions && lacks_consumer(snapshot, required) {
         names.consumers = read_consumer_names(workspace).await;
     }
     names
@@ -45,19 +47,20 @@ async fn read_consumer_names(workspace: &Workspace<'_>) -> Vec<String> {
     names
 }
 
-fn lacks_plugin(snapshot: &KongSnapshot, needs: &RequiredData) -> bool {
-    needs
+/// The snapshot has a schema for each required plugin that Kong has loaded.
+fn lacks_plugin(snapshot: &KongSnapshot, required: &RequiredData) -> bool {
+    required
         .plugins
         .iter()
         .any(|plugin| !snapshot.schemas.contains_key(plugin))
 }
 
-fn lacks_consumer(snapshot: &KongSnapshot, needs: &RequiredData) -> bool {
-    if needs.consumers.is_empty() {
+fn lacks_consumer(snapshot: &KongSnapshot, required: &RequiredData) -> bool {
+    if required.consumers.is_empty() {
         return false;
     }
     let index = ScopeIndex::new(&snapshot.objects);
-    needs
+    required
         .consumers
         .iter()
         .any(|name| index.find(ScopeKind::Consumer, name).is_err())

@@ -8,7 +8,7 @@
 //! the same: the running setting stays, and the difference is reported.
 //!
 //! [`EnvironmentCache::infer`] finds these settings by running `kong prepare` in a temporary
-//! prefix, and comparing the result with the settings of the real prefix.
+//! prefix, and comparing the result with `prepared`, the `.kong_env` of the real prefix.
 
 mod renderer;
 
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::kong_env::{KongEnv, is_managed_key};
 use super::rendered::NginxFiles;
-use crate::environment::{Environment, Variables, variable};
+use crate::environment::{Environment, variable};
 use crate::installation::cli::KongCli;
 use crate::process::{ProcessId, supervised};
 pub use renderer::Renderer;
@@ -52,10 +52,10 @@ struct InferredEnvironment {
     fingerprint: Option<u64>,
     /// Keys whose value in kong.conf is not the running one.
     overridden: BTreeSet<String>,
-    /// The `variable_keys` of this master's first inference. A key that comes later is no sign of a
-    /// variable at Kong's start: `kong reload` keeps the value of a line that was deleted.
+    /// The `variable_keys` of this master's first inference. Only these suggest a variable at
+    /// Kong's start. A later key may be a deleted line, whose value `kong reload` has kept.
     start_keys: Option<BTreeSet<String>>,
-    /// The settings that may come from Kong's start variables, if the agent can see none of those.
+    /// The result of [`EnvironmentCache::hidden_keys`].
     hidden: Vec<String>,
     /// nginx's files for the settings of `fingerprint`.
     rendered: NginxFiles,
@@ -87,8 +87,9 @@ impl EnvironmentCache {
     }
 
     /// Updates [`Self::hidden_keys`]. `start_variables` is what the agent could read of the
-    /// environment that Kong was started in.
-    pub fn record_visibility(&self, start_variables: &Variables) {
+    /// environment that Kong was started in. If they explain even one inferred setting, the agent
+    /// sees that environment, and nothing is hidden.
+    pub fn record_visibility(&self, start_variables: &Environment) {
         let mut inferred = self.inferred.lock();
         let is_any_visible = inferred
             .variable_keys
@@ -110,8 +111,8 @@ impl EnvironmentCache {
         inferred.hidden = hidden;
     }
 
-    /// The settings that suggest start variables which the agent cannot see. KONG_PLUGINS may be
-    /// another such variable.
+    /// The settings that seem to come from variables at Kong's start which the agent cannot see. If
+    /// there are any, an unseen `KONG_PLUGINS` may override kong.conf too.
     pub fn hidden_keys(&self) -> Vec<String> {
         self.inferred.lock().hidden.clone()
     }
@@ -222,7 +223,7 @@ mod tests {
             let keys = keys.iter().map(|key| (*key).to_owned()).collect();
             cache.inferred.lock().set_variable_keys(keys);
         }
-        cache.record_visibility(&Variables::default());
+        cache.record_visibility(&Environment::default());
         cache.hidden_keys()
     }
 

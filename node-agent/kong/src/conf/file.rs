@@ -43,7 +43,7 @@ const TYPICAL_KEYS: [&str; 8] = [
 pub struct ConfFile {
     /// The file's path, after following symbolic links.
     target: PathBuf,
-    /// Where and what the file was when it was read; `None` if it is new.
+    /// The file's guarded path and its metadata when it was read; `None` if it is new.
     origin: Option<(GuardedPath, fs::Metadata)>,
     pub text: Vec<u8>,
     pub conf: NodeConf,

@@ -176,11 +176,12 @@ fn inherits_variable(name: &str, datastore: Datastore, settings_text: &str) -> b
         return false;
     }
     // This is a plugin's variable, or a setting that kctl does not know.
-    if names_external_resource(&key) {
-        // Keep it only if a setting refers to it, as nginx's `env` and `{vault://env/…}` do.
-        return settings_text.contains(name);
+    if !names_external_resource(&key) {
+        return true;
     }
-    true
+    // It may name a port or file of the running Kong. So keep it only if a setting refers to it, as
+    // nginx's `env` and `{vault://env/…}` do.
+    settings_text.contains(name)
 }
 
 /// The inherited settings as one text, in which to search for names of variables. It is spelled

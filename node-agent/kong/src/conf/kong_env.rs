@@ -255,7 +255,7 @@ impl KongEnv {
         paths
     }
 
-    /// A key whose value is kept in an environment variable; its text is not in the file.
+    /// The first key whose value refers to an environment variable, as `{vault://env/…}`.
     pub fn secret_from_environment(&self) -> Option<&str> {
         self.values
             .iter()
@@ -263,8 +263,8 @@ impl KongEnv {
             .map(|(key, _)| key.as_str())
     }
 
-    /// Whether a value is in a vault. Kong keeps such values beside this file, encrypted with the
-    /// file's hash.
+    /// Whether a setting refers to a vault. Kong keeps the resolved values beside this file,
+    /// encrypted with the file's hash.
     pub fn has_vault_references(&self) -> bool {
         self.values
             .values()

@@ -3,7 +3,7 @@
 //!
 //! Root may link kong.conf to a file of its own, and Kong's package then makes Kong's user the
 //! owner of that link. So the owner does not show who made a link. The agent trusts the first
-//! target that it sees, and accepts another one only if [`GuardedPath::check_writable`] does.
+//! target that it sees. It accepts another one only if the owner of each link may write that file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,14 +33,15 @@ impl KnownTargets {
     /// Records that `path` leads to `place`.
     ///
     /// # Errors
-    /// If it has led elsewhere before, as [`GuardedPath::check_writable`].
+    /// If `path` has led elsewhere before, and the owner of a link on the way may not write the
+    /// new target.
     pub fn check_and_record(&self, path: &Path, place: &GuardedPath) -> io::Result<()> {
         let target = place.real_path();
         let mut targets = self.targets.lock();
         match targets.get(path) {
             Some(known) if *known == target => return Ok(()),
             Some(_) => place.check_writable()?,
-            // No other user can put a link there.
+            // No other user can redirect this path, so it needs no record.
             None if place.exposure().is_none() && !place.has_foreign_link() => return Ok(()),
             None => {}
         }

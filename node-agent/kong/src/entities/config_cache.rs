@@ -28,7 +28,7 @@ pub use workspaces::read_workspaces;
 
 /// The database within the LMDB file that holds Kong's entities.
 const DATABASE: &str = "_default";
-/// The known fields that an entity keeps, besides its references to a service, route and so on.
+/// The fields of a plugin entity that kctl needs, besides its service, route and so on.
 const FIELDS: [&str; 5] = ["id", "name", "config", "protocols", "enabled"];
 /// Kong may write a new configuration while the former one is read.
 const TRIES: usize = 3;
@@ -44,13 +44,14 @@ pub struct ConfigCache {
 impl ConfigCache {
     /// The plugins that have entities; empty if the node is no data plane.
     pub fn names(&self, prefix: &Path, prepared: &KongEnv) -> BTreeSet<String> {
-        let Some(path) = lmdb_path(prefix, prepared) else {
+        let Some(path) = locate_data_plane_lmdb(prefix, prepared) else {
             return BTreeSet::new();
         };
         let version = Snapshot::open(&path).map(|snapshot| snapshot.version);
 
         let mut cache = self.names.lock();
-        if cache.as_ref().map(|(cached, _)| *cached) != version {
+        let cached_version = cache.as_ref().map(|(version, _)| *version);
+        if cached_version != version {
             *cache = read_plugin_names(&path);
         }
         let (_, names) = cache.clone().unwrap_or_default();
@@ -66,7 +67,7 @@ fn read_plugin_names(path: &Path) -> Option<(CacheVersion, BTreeSet<String>)> {
 
 /// The entities of `plugin`; empty if the node is no data plane.
 pub fn entities(prefix: &Path, prepared: &KongEnv, plugin: &str) -> Vec<Entity> {
-    let (_, rows) = lmdb_path(prefix, prepared)
+    let (_, rows) = locate_data_plane_lmdb(prefix, prepared)
         .and_then(|path| read_rows(&path))
         .unwrap_or_default();
     let no_workspace = "";
@@ -88,16 +89,16 @@ pub fn read_stored(prefix: &Path, prepared: &KongEnv) -> Option<BTreeMap<String,
 
 /// `None` if the node is no data plane, or has no readable cache.
 pub fn read_version(prefix: &Path, prepared: &KongEnv) -> Option<CacheVersion> {
-    Some(Snapshot::open(&lmdb_path(prefix, prepared)?)?.version)
+    Some(Snapshot::open(&locate_data_plane_lmdb(prefix, prepared)?)?.version)
 }
 
 /// When the data plane last stored a configuration. This works for an encrypted cache too.
 pub fn read_write_time(prefix: &Path, prepared: &KongEnv) -> Option<SystemTime> {
-    let path = lmdb_path(prefix, prepared).unwrap_or_else(|| prefix.join(LEGACY_FILE));
+    let path = locate_data_plane_lmdb(prefix, prepared).unwrap_or_else(|| prefix.join(LEGACY_FILE));
     path.metadata().ok()?.modified().ok()
 }
 
-fn lmdb_path(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
+fn locate_data_plane_lmdb(prefix: &Path, prepared: &KongEnv) -> Option<PathBuf> {
     if prepared.role() != KongRole::DataPlane {
         return None;
     }
@@ -155,6 +156,7 @@ fn decode_row(value: &[u8]) -> Option<(String, Value)> {
         return None;
     };
     let scopes = ScopeKind::ALL.map(ScopeKind::as_str);
+    // Fields that kctl does not know stay too, because they may change what the plugin does.
     row.retain(|field, _| {
         FIELDS.contains(&field.as_str()) || scopes.contains(&field.as_str()) || is_unknown(field)
     });

@@ -3,8 +3,8 @@
 //! The new text is first written beside the file, and later renamed. In between, the caller can let
 //! Kong load it.
 //!
-//! The agent may run as root in a directory that other users can change. So it writes through paths
-//! that lead through the open directory and cannot be redirected by a link.
+//! The agent may run as root in a directory that other users can change. So it writes through
+//! `pinned()` paths, which lead through the open directory. No link can redirect them.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::fs::Metadata;
@@ -93,8 +93,7 @@ impl DeclarativeFile {
             .map_err(|e| self.not_written(&e.into()))
     }
 
-    /// The file's path for messages, with its target if it is a link. It is only text, unlike a
-    /// [`GuardedPath`], which is a name in an open directory.
+    /// The file's path for messages, with its target if it is a link.
     pub fn place(&self) -> String {
         if self.path.is_symlink() {
             format!(

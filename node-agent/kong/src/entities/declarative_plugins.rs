@@ -19,12 +19,13 @@ use crate::admin_api::format_scope;
 /// Largest declarative configuration that the agent reads, in bytes.
 const MAX_BYTES: u64 = 256 << 20;
 
-/// The plugins in a declarative configuration, by name.
+/// The plugin entities in a declarative configuration.
 #[derive(Debug, Default)]
 pub struct DeclarativePlugins {
     /// Where the configuration is, for messages.
     pub place: String,
     pub text: String,
+    /// Each entity, after the name of its plugin.
     plugins: Vec<(String, Entity)>,
 }
 

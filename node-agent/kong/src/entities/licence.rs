@@ -1,5 +1,5 @@
-//! Finds the licence that Kong Enterprise keeps as an entity, for scratch Kongs. From 3.10, a Kong
-//! without a database does not start without a licence.
+//! Finds the licence that Kong Enterprise keeps as an entity. The scratch Kongs that test a change
+//! need it: they have no database, and from 3.10 such a Kong does not start without a licence.
 //!
 //! A scratch Kong gets it in a variable, because that also reaches Kong's commands.
 
@@ -33,8 +33,9 @@ pub struct LicenceSearch<'a> {
 impl LicenceSearch<'_> {
     /// The variable with the licence. Empty if the node uses no such entity, or it is unreadable.
     pub async fn find_variables(&self) -> Environment {
-        // Kong prefers a variable or a file to its database, but not to a declarative configuration.
-        if self.prepared.home() == ConfigHome::Database && self.has_inherited_licence() {
+        // Kong prefers a variable or a file to an entity in its database, and a scratch Kong gets
+        // those anyway. An entity in a declarative configuration wins over both.
+        if self.prepared.home() == ConfigHome::Database && self.has_licence_variable_or_file() {
             return Environment::new();
         }
         let rows = self.read_rows().await;
@@ -42,7 +43,7 @@ impl LicenceSearch<'_> {
         Environment::from_iter(variable)
     }
 
-    fn has_inherited_licence(&self) -> bool {
+    fn has_licence_variable_or_file(&self) -> bool {
         let variables = self.identity.likely_variables();
         variables.contains_key(DATA_VARIABLE)
             || variables.contains_key(PATH_VARIABLE)

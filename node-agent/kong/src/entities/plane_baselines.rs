@@ -2,8 +2,9 @@
 //! plane.
 //!
 //! A data plane reports a hash of its configuration, but the control plane does not say which hash
-//! is right. So before a write, the agent records on disk which entities each reported hash stands
-//! for. A data plane that still reports that hash after the entities have changed lacks the change.
+//! is right. So before a write, the agent records on disk a baseline for each data plane: its
+//! hash, and the entities that the hash stands for. A data plane that still reports that hash after
+//! the entities have changed lacks the change.
 
 use std::collections::BTreeMap;
 

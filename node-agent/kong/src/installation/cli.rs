@@ -1,8 +1,8 @@
 //! Runs Kong's command line with a known environment, a neutral directory, a time limit and bounded
 //! output. A command that times out or is cancelled is killed with its process group.
 //!
-//! In a container, `kctl node-agent run` starts both Kong and the agent. The agent's own
-//! environment and working directory are also Kong's.
+//! In a container, `kctl node-agent run` starts both Kong and the agent. The agent is then called
+//! supervised, and its own environment and working directory are also Kong's.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -175,6 +175,7 @@ impl KongCli {
     ) -> Result<CommandOutput, Failure> {
         let mut command = self.set_up_command(&self.bin, directory)?;
         command.args(args).envs(environment);
+        // Kong's output may quote these values, so the masker must know the secret ones.
         secrets::learn_variables(&self.variables, &[]);
         secrets::learn_variables(environment, &[]);
         if self.is_expendable {
@@ -196,6 +197,7 @@ impl KongCli {
         if self.is_expendable {
             group.raise_oom_score();
         }
+        // The limit grows if a container has less than a whole processor.
         let limit = cpu::stretch(limit);
         match tokio::time::timeout(limit, wait(child)).await {
             Ok(Ok(output)) => {

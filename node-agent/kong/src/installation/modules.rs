@@ -61,6 +61,7 @@ pub fn list(root: &Path) -> BTreeSet<String> {
     modules
 }
 
+/// Lua loads `a/init.lua` as the module `a`.
 pub fn without_init(module: &str) -> &str {
     module.strip_suffix(".init").unwrap_or(module)
 }

@@ -1,7 +1,8 @@
 //! Finds the files that Lua loads for a plugin. Checks that they are the expected release and that
 //! Kong's workers can read them.
 //!
-//! `link_dir` is the directory on Kong's Lua path in which kctl links the releases.
+//! `link_dir` is the directory on Kong's Lua path in which kctl links the releases. A release may
+//! have extras: modules outside `kong/plugins/NAME`, such as a library that it brings along.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -77,7 +78,8 @@ pub fn with_absolute_lua_path(
     let Some(mut lua_path) = find_effective_lua_path(&environment, conf, grammar) else {
         return environment;
     };
-    // Lua's default path has this entry too.
+    // Lua's default path has `./?.lua`, so the node's Kong finds plugins in its own directory even
+    // if the setting lacks that entry.
     if directory.join("kong/plugins").is_dir() && !lua_path.contains("./?.lua") {
         lua_path += ";./?.lua";
     }
@@ -267,13 +269,12 @@ fn newest_ctime(path: &Path) -> i64 {
         .fold(metadata.ctime(), i64::max)
 }
 
-/// Path in a link directory of the list of modules that come with a plugin but are outside its
-/// directory.
+/// The file that lists a plugin's extras, relative to the link directory.
 pub fn extras_list_path(plugin: &PluginName) -> String {
     format!(".kctl/{plugin}.json")
 }
 
-/// The files of those modules.
+/// The files of a plugin's extras, relative to `link_dir`.
 pub fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
     let list = guarded::read(link_dir.join(extras_list_path(plugin))).ok();
     list.and_then(|bytes| serde_json::from_slice(&bytes).ok())
@@ -283,6 +284,7 @@ pub fn extras_of(link_dir: &Path, plugin: &PluginName) -> Vec<String> {
 /// Checks that `worker` can enter every directory on the way, links followed, and read the file
 /// itself.
 fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
+    let (user, _groups) = worker;
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     for spelling in [path, &real] {
         for ancestor in spelling.ancestors() {
@@ -295,11 +297,10 @@ fn check_readable(path: &Path, worker: &WorkerUser) -> Result<(), Failure> {
             let needed = if metadata.is_dir() { ENTER } else { READ };
             if !permits(&metadata, needed, worker) {
                 let message = format!(
-                    "{} (mode {:o}) is not readable for user {}, who runs Kong's workers; \
+                    "{} (mode {:o}) is not readable for user {user}, who runs Kong's workers; \
                      directories need 0755, files 0644",
                     ancestor.display(),
-                    metadata.permissions().mode() & 0o7777,
-                    worker.0
+                    metadata.permissions().mode() & 0o7777
                 );
                 return Err(Failure::new(Code::FILES_UNREADABLE, message));
             }

@@ -19,6 +19,7 @@ use crate::process;
 
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
+/// The greatest age of the entries that [`recent_entries`] returns.
 const RECENT: Duration = Duration::from_secs(60);
 /// The longest description of a crash that is passed on.
 const MAX_CRASH_CHARS: usize = 60;

@@ -109,25 +109,23 @@ impl LogFile {
         self.ids().any(|id| are_files_hidden || open.contains(&id))
     }
 
-    /// For a log that is not [written by](Self::is_written_by) `master`: whether that is because the
-    /// file was deleted or replaced. Otherwise the settings or the agent's rights are the cause.
+    /// Whether `master` still writes to a former file of this log, which was deleted or replaced.
+    /// Call it only if [`Self::is_written_by`] is false. Its other causes are wrong settings, or
+    /// that the agent may not read the file.
     pub fn is_lost_to(&self, master: i32) -> bool {
         let directory = self.path.parent().and_then(|dir| dir.canonicalize().ok());
         let Some((directory, name)) = directory.zip(self.path.file_name()) else {
             return false;
         };
         let path = directory.join(name);
-        let was_readable = self.current.is_some();
+        let has_opened_log = self.current.is_some();
+        // A deleted file adds " (deleted)" to the path, and a rotated one its suffix.
+        let path_bytes = path.as_os_str().as_bytes();
         list_descriptors(master)
             .filter_map(|descriptor| fs::read_link(descriptor).ok())
-            // The link ends in " (deleted)", or in the suffix of a rotation.
-            .filter(|target| {
-                target
-                    .as_os_str()
-                    .as_bytes()
-                    .starts_with(path.as_os_str().as_bytes())
-            })
-            .any(|target| target != path || was_readable)
+            .filter(|target| target.as_os_str().as_bytes().starts_with(path_bytes))
+            // With the very same path, the master has another file only if the agent has one too.
+            .any(|target| target != path || has_opened_log)
     }
 
     pub fn is_disk_full(&self) -> bool {
@@ -135,6 +133,7 @@ impl LogFile {
             return false;
         };
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        // A file system that is tiny, or reports no size, has little free space without being full.
         let is_mostly_used = disk.f_bavail < disk.f_blocks / 2;
         free_bytes < UNUSABLE_BYTES && is_mostly_used
     }
@@ -165,7 +164,7 @@ impl LogFile {
 
     /// Detects a rotation, and returns the files to read, oldest first.
     fn refresh_cursors(&mut self) -> impl Iterator<Item = &mut Cursor> {
-        // Closing a deleted file frees its disk space.
+        // Close the rotated file once it is deleted and read to its end, to free its disk space.
         self.rotated
             .take_if(|old| old.refresh_unread_bytes() == 0 && old.is_deleted());
 

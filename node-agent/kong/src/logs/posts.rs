@@ -12,8 +12,8 @@ use super::log_file::LogFile;
 const MAX_READ_BYTES: u64 = 1 << 20;
 /// The request's line in the default format of the log.
 const POST: &[u8] = b"] \"POST /config";
-/// Only Kong's own format for the proxy has this, where clients choose the path.
-const OF_PROXY: &str = " kong_request_id: ";
+/// Marks a line in Kong's format for the proxy. There, any client can post to `/config`.
+const PROXY_MARK: &str = " kong_request_id: ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PostOutcome {
@@ -50,7 +50,7 @@ fn find_newest(text: &[u8]) -> Option<PostOutcome> {
 
 /// `line` is the rest after [`POST`], as in `?check_hash=1 HTTP/1.1" 400 93 "-" "curl"`.
 fn parse_outcome(line: &str) -> Option<PostOutcome> {
-    if !line.starts_with(['?', ' ']) || line.contains(OF_PROXY) {
+    if !line.starts_with(['?', ' ']) || line.contains(PROXY_MARK) {
         return None;
     }
     let (_, after_request) = line.split_once("\" ")?;

@@ -29,6 +29,7 @@ pub struct RejectedReload {
     pub missing_plugins: BTreeSet<String>,
     /// Kong had logged it by this time.
     pub logged_by: SystemTime,
+    /// A later entry says that a worker purged its cache, as it does for a new configuration.
     precedes_purge: bool,
 }
 
@@ -36,7 +37,7 @@ impl RejectedReload {
     /// Whether Kong logged this before it stored a configuration at `stored_at`.
     ///
     /// `logged_by` comes from the times of two entries, so it can be two seconds late. Within that
-    /// span, the order of the entries decides: workers purge their caches for a new configuration.
+    /// span, the order of the entries decides.
     pub fn is_older_than(&self, stored_at: SystemTime) -> bool {
         let may_be_older = self.logged_by < stored_at + 2 * SECOND;
         self.logged_by < stored_at || (may_be_older && self.precedes_purge)
@@ -56,11 +57,11 @@ impl RejectionLog {
         self.0.path()
     }
 
-    /// The newest rejection since the last call, by a process that `is_current`.
+    /// The newest rejection since the last call. Only the pids that `is_current` accepts count.
     pub fn poll(&mut self, is_current: impl Fn(i32) -> bool) -> Option<RejectedReload> {
         self.0.skip(CHUNK_BYTES * MAX_CHUNKS);
         let mut newest = None;
-        let mut end_of_log = None;
+        let mut last_entry_time = None;
         let mut precedes_purge = false;
         for _ in 0..=MAX_CHUNKS {
             let bytes = self.0.read(CHUNK_BYTES);
@@ -68,8 +69,9 @@ impl RejectionLog {
                 break;
             }
             newest = find_newest(&bytes, &is_current).or(newest);
+            // These two describe the log after the rejection, so earlier chunks do not matter.
             if newest.is_some() {
-                end_of_log = find_last_time(&bytes).or(end_of_log);
+                last_entry_time = find_last_time(&bytes).or(last_entry_time);
                 precedes_purge = is_purge_last(&bytes).unwrap_or(precedes_purge);
             }
         }
@@ -78,19 +80,20 @@ impl RejectionLog {
             pid,
             reason: kong_messages::extract_message(&text),
             missing_plugins: text.lines().filter_map(parse_missing_plugin).collect(),
-            logged_by: self.convert_time(time, end_of_log?),
+            logged_by: self.convert_time(time, last_entry_time?),
             precedes_purge,
         })
     }
 
-    /// Counts back from the file's last write, because Kong's time zone is unknown.
-    fn convert_time(&self, time: DateTime, end_of_log: DateTime) -> SystemTime {
+    /// The latest moment at which the entry with this `time` can have been written. Counts back
+    /// from the file's last write, because Kong's time zone is unknown.
+    fn convert_time(&self, time: DateTime, last_entry_time: DateTime) -> SystemTime {
         let written_at = self.path().metadata().and_then(|file| file.modified());
         let written_at = written_at.unwrap_or_else(|_| SystemTime::now());
-        let age = Duration::try_from(end_of_log.duration_since(time)).unwrap_or_default();
-        written_at
-            .checked_sub(age.saturating_sub(SECOND))
-            .unwrap_or(written_at)
+        let age = Duration::try_from(last_entry_time.duration_since(time)).unwrap_or_default();
+        // Both times are cut to whole seconds, so the real age may be a second less.
+        let min_age = age.saturating_sub(SECOND);
+        written_at.checked_sub(min_age).unwrap_or(written_at)
     }
 }
 
@@ -113,6 +116,7 @@ fn find_newest(bytes: &[u8], is_current: impl Fn(i32) -> bool) -> Option<(i32, D
 fn is_purge_last(bytes: &[u8]) -> Option<bool> {
     let purge = memchr::memmem::rfind(bytes, phrases::CACHE_PURGED.as_bytes());
     let rejection = memchr::memmem::rfind(bytes, phrases::CONFIG_NOT_UPDATED.as_bytes());
+    // `None` is less than any position.
     (purge.is_some() || rejection.is_some()).then_some(purge > rejection)
 }
 
@@ -123,9 +127,11 @@ fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
         .find_map(|line| ErrorLogEntry::parse(line)?.time())
 }
 
+/// Kong's reason, with values masked, if the entry is a data plane's rejection.
 fn parse_reason(entry: &ErrorLogEntry<'_>) -> Option<String> {
     let message = entry.parse_ngx_log()?;
-    // A long list of errors is cut off before its context, and so looks like a request's entry.
+    // A client could forge the text of a request's entry. `is_about_request` alone would also skip
+    // a long list of errors that nginx has cut off before its context.
     let has_client = entry.is_about_request() && !entry.context.is_empty();
     if has_client || message.file != "data_plane.lua" {
         return None;

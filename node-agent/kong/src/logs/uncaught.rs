@@ -47,7 +47,7 @@ struct LuaError<'a> {
 /// An error or a message of a plugin, before it is masked.
 #[derive(Clone, Debug)]
 pub struct RawError {
-    /// Its `message` is empty.
+    /// The process, plugin, file and line. Its `message` is empty until [`Self::with_message`].
     pub place: UncaughtError,
     pub text: KongText,
     /// The request's target and host.
@@ -74,8 +74,8 @@ impl RawError {
         }
     }
 
-    /// Masks the message as [`secrets::mask_words_of`] does, and removes the parts of the request
-    /// that the entry reveals: path, query and host.
+    /// Masks the secrets in the text, and the request's path, query and host. `reading` tells how
+    /// completely the agent has read Kong's secrets; without it, more words are masked.
     pub fn mask(&self, reading: Option<&Reading>) -> String {
         let mut message = secrets::mask_words_of(&self.place.plugin, &self.text, reading);
         let [target, host] = self.request.each_ref().map(KongText::expose);

@@ -58,7 +58,8 @@ pub fn find_only(pid: i32, port: u16) -> Option<TcpConnection> {
     }
 }
 
-/// The established connections of all processes to `port`.
+/// The established connections of all processes to `port`. The kernel answers with one message for
+/// each, in several datagrams, and then with a message of another type.
 fn list(family: AddressFamily, port: u16) -> io::Result<Vec<TcpConnection>> {
     // The kernel has each answer ready when the previous call returns.
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -90,10 +91,12 @@ fn encode_request(family: AddressFamily, port: u16) -> Vec<u8> {
     let wanted_attributes: u8 = 1 << (INET_DIAG_INFO - 1);
     let any_local_port = [0_u8; 2];
 
+    // The `nlmsghdr`.
     let mut request = REQUEST_BYTES.to_ne_bytes().to_vec();
     request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     request.extend(DUMP_REQUEST.to_ne_bytes());
     request.extend(sequence_and_sender);
+    // The `inet_diag_req_v2`. Its remaining fields, such as the addresses, stay zero.
     request.extend([family.as_raw() as u8, IPPROTO_TCP, wanted_attributes, 0]);
     request.extend((1_u32 << TCP_ESTABLISHED).to_ne_bytes());
     request.extend(any_local_port);
@@ -118,6 +121,7 @@ fn parse_message(messages: &[u8]) -> Option<(TcpConnection, &[u8])> {
     Some((connection, rest))
 }
 
+/// The attribute with the `tcp_info`, including its header. Each attribute begins with its length.
 fn find_info(mut attributes: &[u8]) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(read_field(attributes, 0)?));

@@ -20,7 +20,8 @@ pub struct MoveError {
     pub cause: io::Error,
 }
 
-/// Moves `pid` to `other` in each hierarchy where they differ. Either may have ended.
+/// Moves the process `pid` into the groups of the process `other`. Either may have ended. After a
+/// failure, it still tries the remaining hierarchies.
 ///
 /// # Errors
 /// Only for a hierarchy by which systemd ends processes. The others limit resources.
@@ -28,15 +29,10 @@ pub fn join(pid: i32, other: i32) -> Result<(), MoveError> {
     let targets = groups_of(other);
     let mut outcome = Ok(());
     for group in groups_of(pid) {
-        let Some(target) = targets
-            .iter()
-            .find(|target| target.hierarchy == group.hierarchy)
-        else {
+        let target = targets.iter().find(|it| it.hierarchy == group.hierarchy);
+        let Some(target) = target.filter(|target| target.pathname != group.pathname) else {
             continue;
         };
-        if target.pathname == group.pathname {
-            continue;
-        }
         let Err(why) = move_into(pid, target) else {
             continue;
         };

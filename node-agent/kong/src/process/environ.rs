@@ -33,6 +33,7 @@ pub fn start_variables(pid: i32) -> Option<Vec<(String, String)>> {
     let stack = process.stat().ok()?.startstack;
 
     let argc = read_word(&memory, stack, 0)?;
+    // Skip `argc` itself, the arguments and their NULL.
     let first_envp = argc.checked_add(2)?;
     let variables = (first_envp..)
         .map_while(|index| read_word(&memory, stack, index))

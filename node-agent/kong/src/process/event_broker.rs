@@ -24,6 +24,7 @@ const PRIVILEGED_AGENT_TITLE: &str = "nginx: privileged agent process";
 const SETTLED_AFTER_SECONDS: u64 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
+/// Returns once every client has reached the new broker, or the newest worker is old enough.
 pub async fn wait_until_connected(tree: &ProcessTree) {
     let Some(last_start) = tree.serving().map(|worker| worker.started).max() else {
         return;

@@ -72,6 +72,7 @@ fn named_server(
     prefix: &Path,
     kong: KongVersion,
 ) -> PluginServer {
+    // Kong 3.9 has changed both defaults.
     let (socket_dir, default_query) = if kong.major_minor() >= (3, 9) {
         (prefix, find_program(&name).map(|path| path + " -dump"))
     } else {

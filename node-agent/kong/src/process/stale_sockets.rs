@@ -19,28 +19,26 @@ pub async fn remove_all(prefix: &Path) {
     }
     // Kong 3.8 moved them into a directory of their own.
     for directory in [prefix.to_owned(), prefix.join("sockets")] {
-        for entry in GuardedPath::inside(&directory)
-            .and_then(|place| place.entries())
-            .unwrap_or_default()
-        {
-            if !is_stale(&entry).await {
-                continue;
-            }
-            let socket = entry.real_path();
-            match entry.check_writable().and_then(|()| entry.remove()) {
-                Ok(()) => tracing::info!(socket = %socket.display(), "deleted a stale socket"),
-                Err(error) => {
-                    tracing::warn!(
-                        %error,
-                        socket = %socket.display(),
-                        "cannot delete a stale socket"
-                    )
-                }
+        let entries = GuardedPath::inside(&directory).and_then(|place| place.entries());
+        for entry in entries.unwrap_or_default() {
+            if is_stale(&entry).await {
+                remove(&entry);
             }
         }
     }
 }
 
+fn remove(socket: &GuardedPath) {
+    let path = socket.real_path();
+    match socket.check_writable().and_then(|()| socket.remove()) {
+        Ok(()) => tracing::info!(socket = %path.display(), "deleted a stale socket"),
+        Err(error) => {
+            tracing::warn!(%error, socket = %path.display(), "cannot delete a stale socket")
+        }
+    }
+}
+
+/// Whether `entry` is a socket on which nothing listens.
 async fn is_stale(entry: &GuardedPath) -> bool {
     entry
         .metadata()

@@ -135,11 +135,13 @@ pub fn check_can_restart(
     Err(Failure::new(Code::RESTART_LOSES_ENVIRONMENT, message))
 }
 
-/// Returns an error when a variable would override `wanted` at Kong's next start.
+/// Returns an error when a variable would override, at Kong's next start, a line of kong.conf that
+/// the `wanted` plugins need.
 ///
 /// # Errors
 /// `ENV_OVERRIDES_CONF`.
 pub fn check_no_override(variables: &Variables, wanted: &WantedPlugins) -> Result<(), Failure> {
+    // Without a plugin for the setting `plugins`, kctl needs no line in kong.conf.
     if wanted.listed.is_empty() {
         return Ok(());
     }

@@ -1,8 +1,8 @@
 //! Records which of Kong's workers may use a plugin server, so that it runs as long as one of them.
 //! This cannot be observed: a worker does not show its socket, and connects only when it needs to.
 //!
-//! The record is in the server's home, because the agent, the doctor and commands with `--local`
-//! all reload Kong.
+//! The record is a file in the server's directory, because the agent, the doctor and commands with
+//! `--local` all reload Kong.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -27,8 +27,8 @@ pub enum Clients {
     Except(BTreeSet<ProcessId>),
     /// Only these old workers. Kong forks no more workers with this server.
     Only(BTreeSet<ProcessId>),
-    /// Every worker. A rollback under this master gave the server to new workers too, because the
-    /// server meant for them failed with `why`.
+    /// Every worker. New workers normally get a fresh server, but during a rollback under `master`
+    /// that one failed with `why`. So they share this one with the old workers.
     Shared { master: ProcessId, why: String },
 }
 

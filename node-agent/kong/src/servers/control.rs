@@ -1,8 +1,8 @@
 //! Starts and stops the server of a plugin in Go, on behalf of the agent or a command.
 //!
-//! The server is not a child of this process: its [`keeper`] runs and restarts it. So this file
-//! finds it through its socket, the keeper's lock, and command lines in `/proc`. Every function may
-//! block.
+//! The server is not a child of this process: a small supervisor, its [`keeper`], runs and restarts
+//! it. So this file finds it through its socket, the keeper's lock, and command lines in `/proc`.
+//! Every function may block.
 //!
 //! [`ReleaseServer::user`] is `None` if no server should run, as on Kong's control planes. Starting
 //! such a server does nothing.

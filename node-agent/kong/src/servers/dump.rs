@@ -1,5 +1,5 @@
-//! The query command of a plugin server in a scratch Kong. It prints the stored output of go-pdk's
-//! `-dump`, in which the plugin describes itself, and starts nothing.
+//! Builds a `pluginserver_NAME_query_cmd` that starts nothing, for the temporary Kongs of tests. It
+//! prints the stored output of go-pdk's `-dump`, in which the plugin describes itself.
 //!
 //! Kong's distroless images have neither a shell nor `cat`. There Kong splits the command into words
 //! itself, and kctl's executable prints the file.
@@ -28,6 +28,7 @@ pub fn split_query(query: &str) -> Vec<String> {
     }
 }
 
+/// The command that prints the file `dump`.
 pub(crate) fn build_query(dump: &Path) -> String {
     // `cat` comes first: on a machine, Kong's user may lack the right to run this executable.
     let has_cat = ["/bin/cat", "/usr/bin/cat"]

@@ -170,6 +170,7 @@ pub(super) fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
         let piece = one.fill_buf()?;
         other_piece.resize(piece.len(), 0);
         other.read_exact(&mut other_piece)?;
+        // The lengths are equal, so `other` ends here too.
         if piece.is_empty() {
             return Ok(true);
         }

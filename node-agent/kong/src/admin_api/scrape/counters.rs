@@ -115,7 +115,7 @@ impl Totals {
     }
 
     fn add_responses(&mut self, status: u16, is_from_upstream: bool, count: u64) {
-        // Counting a single response shows the classes that its status belongs to.
+        // The counts for a single response are 1 in each class of its status, and 0 elsewhere.
         let classes = RouteCounts::of(1, status, None);
         let is_server_error = classes.server_errors > 0;
         let is_gateway_error = !is_from_upstream && GATEWAY_ERRORS.contains(&status);

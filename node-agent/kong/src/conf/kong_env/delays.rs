@@ -26,6 +26,7 @@ pub const REBUILD_MARGIN_MS: u64 = 500;
 impl KongEnv {
     /// Milliseconds until this Kong notices a write that another node made to the database.
     pub fn poll_ms(&self) -> u64 {
+        // A control plane serves no clients, so nothing waits for it.
         if self.home() != ConfigHome::Database || self.role() == KongRole::ControlPlane {
             return 0;
         }

@@ -38,7 +38,8 @@ pub struct ChosenLog {
     pub buffering: Buffering,
     /// The value of `if=`.
     pub condition: Option<String>,
-    /// The format has no status, or is unknown and read as `combined`. Lines still show requests.
+    /// Set if the format has no status, or is unknown and read as `combined`. The log is usable all
+    /// the same, because its lines still show requests.
     pub format_problem: Option<NoLog>,
     pub format: LogFormat,
     /// Some servers or locations of the proxy do not write to it.
@@ -49,6 +50,7 @@ pub struct ChosenLog {
     pub foreign_logs: Vec<(String, String)>,
     /// The formats of the stream proxy, which writes to the same file by default.
     pub stream_formats: Vec<LogFormat>,
+    /// The ports of Kong's own APIs, such as the Admin API.
     pub api_ports: Vec<u16>,
     pub proxy_ports: Vec<u16>,
 }

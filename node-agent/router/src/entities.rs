@@ -1,4 +1,4 @@
-//! Reads Kong's entities, wherever a node has them. A *row* is the JSON of one entity, as the Admin
+//! Reads Kong's entities, wherever a node has them. A row is the JSON of one entity, as the Admin
 //! API shows it.
 
 mod partials;

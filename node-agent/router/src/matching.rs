@@ -1,4 +1,4 @@
-//! A model of how Kong's routes match requests. The planner invents requests with it, and the route
+//! A model of how Kong's routes match requests. A rehearsal invents requests with it, and the route
 //! table finds the route of a logged request.
 //!
 //! Kong has three routers, which differ in details. Where they do, the model answers "maybe".

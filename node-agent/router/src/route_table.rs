@@ -5,15 +5,15 @@
 //! these:
 //!
 //! - One route.
-//! - A *cohort*: routes that look the same in a log, such as those that differ only in a header.
-//! - A *combination*: different routes or cohorts that could each have won the same request.
+//! - Lookalikes: routes that always look the same in a log; they may differ only in a header.
+//! - A combination: routes or lookalikes that could each have won one particular request.
 //!
-//! Routes with the same methods, path and rank form a *group*, which is tested once. A request is
-//! attributed in three steps:
+//! Routes with the same methods, path and precedence form a group, which is tested once. A request
+//! is attributed in three steps:
 //!
 //! 1. The index finds the groups that may match its path.
-//! 2. Each group names the routes or cohorts that may match the request.
-//! 3. One of these is dropped if another surely beats it in this Kong's router. The rest give the key.
+//! 2. Each group names its candidates: the routes or lookalikes that may match the request.
+//! 3. A candidate is dropped if another surely beats it in Kong's router. The rest give the key.
 
 mod candidate;
 mod combinations;
@@ -34,10 +34,10 @@ mod selection;
 
 use kctl_protocol::routes::RouteKey;
 
-use candidate::CohortMatch;
+use candidate::RouteCandidate;
 use combinations::Combinations;
-use group::RouteBucket;
-use grouping::Cohorts;
+use group::RuleGroup;
+use grouping::LookalikePositions;
 use index::PathIndex;
 use inventory::Entry;
 use protocols::StreamKeys;
@@ -52,7 +52,7 @@ pub use selection::Selection;
 
 /// Most candidates for one request, because each is compared with all others.
 const MAX_CANDIDATES: usize = 64;
-/// Most routes of a cohort that is split, because each gets a pool in the reports.
+/// Most lookalikes that are split into single routes, because each adds a figure to the reports.
 const MAX_SPLIT_ROUTES: usize = 8;
 
 #[derive(Debug, Default)]
@@ -61,8 +61,8 @@ pub struct RouteTable {
     routes: Vec<Entry>,
     /// Positions in `routes`, sorted by name or id.
     by_label: Vec<usize>,
-    groups: Vec<RouteBucket>,
-    cohorts: Cohorts,
+    groups: Vec<RuleGroup>,
+    lookalikes: LookalikePositions,
     stream_keys: StreamKeys,
     has_grpc_routes: bool,
     index: PathIndex,
@@ -70,12 +70,12 @@ pub struct RouteTable {
     router: Router,
 
     combinations: Combinations,
-    /// For each group, whether a request that it may match went uncounted, because too many routes
-    /// may match it. Empty until that happens.
+    /// For each group, whether it was crowded: a request that it may match went uncounted, because
+    /// too many routes may match it. Empty until that happens.
     crowded: Vec<bool>,
 
     // Kept between requests to save allocations.
-    candidates: Vec<CohortMatch>,
+    candidates: Vec<RouteCandidate>,
     winners: Vec<RouteKey>,
 }
 
@@ -100,8 +100,8 @@ impl RouteTable {
         let has_grpc_routes = inventory.has_grpc_routes();
         let router = inventory.router;
         let routes = inventory.into_routes();
-        let (groups, mut cohorts) = grouping::build_groups(&routes);
-        let stream_keys = StreamKeys::build(&routes, &mut cohorts);
+        let (groups, mut lookalikes) = grouping::build_groups(&routes);
+        let stream_keys = StreamKeys::build(&routes, &mut lookalikes);
         let (index, groups) = PathIndex::build(groups);
         let mut routes: Vec<Entry> = routes.into_iter().map(|route| route.entry).collect();
         routes.shrink_to_fit();
@@ -109,12 +109,12 @@ impl RouteTable {
         by_label.sort_by_key(|position| routes[*position].identity.label());
         Self {
             index,
-            matches_by_host: groups.iter().any(RouteBucket::matches_by_host),
+            matches_by_host: groups.iter().any(RuleGroup::matches_by_host),
             router,
             routes,
             by_label,
             groups,
-            cohorts,
+            lookalikes,
             stream_keys,
             has_grpc_routes,
             ..Self::default()
@@ -127,7 +127,7 @@ impl RouteTable {
         group::inherit_compiled_paths(&mut self.groups, former.groups);
         for combination in former.combinations.as_slice() {
             let mut parts = combination.parts.iter();
-            if parts.all(|key| self.has_route_or_cohort(*key)) {
+            if parts.all(|key| self.has_route_or_lookalikes(*key)) {
                 self.combinations.register(&combination.parts);
             }
         }
@@ -155,9 +155,11 @@ impl RouteTable {
             path: &path,
         };
 
+        // nginx logs the host and the method as plugins have rewritten them. Search again without
+        // these values if the result suggests that an unknown plugin has set them.
         self.collect_candidates(&request);
         let is_guess = self.candidates.is_empty() && logged.has_route();
-        // A catch-all route also fits a host that an unknown plugin has set on another route.
+        // A catch-all route also fits a host that such a plugin has set on another route.
         let doubts_host = request.host.is_some() && self.has_only_catch_alls();
         if is_guess {
             self.collect_candidates(&request.keep_only_original_values());
@@ -167,6 +169,7 @@ impl RouteTable {
                 ..request
             });
             if self.candidates.len() > MAX_CANDIDATES {
+                // Trust the logged host after all, or the request would count for no route.
                 self.collect_candidates(&request);
             }
         }
@@ -181,7 +184,7 @@ impl RouteTable {
         };
         Ok(Attribution {
             key,
-            is_tentative: !self.candidates.iter().any(CohortMatch::surely_matches),
+            is_tentative: !self.candidates.iter().any(RouteCandidate::surely_matches),
             is_guess,
         })
     }
@@ -207,7 +210,7 @@ impl RouteTable {
         }
         self.collect_winners();
         if may_be_rewritten {
-            self.split_small_cohorts();
+            self.split_few_lookalikes();
         }
         // A route with several paths can be a candidate several times.
         self.winners.sort_unstable();
@@ -224,16 +227,19 @@ impl RouteTable {
         for candidate in &self.candidates {
             let mut rivals = self.candidates.iter();
             if !rivals.any(|rival| rival.beats(candidate, self.router)) {
-                self.winners.push(candidate.cohort.key);
+                self.winners.push(candidate.routes.key);
             }
         }
     }
 
-    /// A request that is denied before the rewrite counts for its route alone. Only a combination
-    /// is pooled with its routes, so that such denials can be compared with the former successes.
-    fn split_small_cohorts(&mut self) {
+    /// Replaces lookalikes in `winners` with their routes, which then form a combination.
+    ///
+    /// If a plugin rewrites the host, a route's successes have a shared key, but requests that are
+    /// denied before the rewrite have the route's own. The leader must compare the two, and reports
+    /// add the counts of a shared key to those of its routes only for a combination.
+    fn split_few_lookalikes(&mut self) {
         for key in std::mem::take(&mut self.winners) {
-            match self.cohorts.get(&key) {
+            match self.lookalikes.get(&key) {
                 Some(positions) if positions.len() <= MAX_SPLIT_ROUTES => {
                     let routes = self.keys_at(positions);
                     self.winners.extend(routes);
@@ -275,20 +281,20 @@ impl RouteTable {
         let first = self
             .by_label
             .partition_point(|position| self.routes[*position].identity.label() < label);
-        let mut namesakes = self.by_label[first..]
+        let mut with_label = self.by_label[first..]
             .iter()
             .map(|position| &self.routes[*position])
             .take_while(|route| route.identity.label() == label);
-        match (namesakes.next(), namesakes.next()) {
+        match (with_label.next(), with_label.next()) {
             (Some(only), None) => Some(only.key),
             _ => None,
         }
     }
 
-    /// Lists the key of each HTTP cohort and then of each combination, with the keys of its parts.
+    /// Lists the keys of HTTP lookalikes and then of combinations, each with the keys behind it.
     pub fn list_shared_keys(&self) -> Vec<(RouteKey, Vec<RouteKey>)> {
-        let cohorts = self
-            .cohorts
+        let lookalikes = self
+            .lookalikes
             .iter()
             .filter(|(_, positions)| self.routes[positions[0]].is_http)
             .map(|(key, positions)| (*key, self.keys_at(positions)));
@@ -297,7 +303,7 @@ impl RouteTable {
             .as_slice()
             .iter()
             .map(|combination| (combination.key, combination.parts.to_vec()));
-        cohorts.chain(combinations).collect()
+        lookalikes.chain(combinations).collect()
     }
 
     pub fn matches_by_host(&self) -> bool {
@@ -309,8 +315,8 @@ impl RouteTable {
         keys.eq(other.routes.iter().map(|route| route.key))
     }
 
-    fn has_route_or_cohort(&self, key: RouteKey) -> bool {
-        self.cohorts.contains_key(&key) || self.find_position(key).is_some()
+    fn has_route_or_lookalikes(&self, key: RouteKey) -> bool {
+        self.lookalikes.contains_key(&key) || self.find_position(key).is_some()
     }
 
     fn keys_at(&self, positions: &[usize]) -> Vec<RouteKey> {

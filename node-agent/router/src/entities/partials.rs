@@ -1,5 +1,5 @@
 //! Kong Enterprise's partials: blocks of a plugin's `config` that are stored apart, and that the
-//! plugin links to. A scratch Kong has none, so it gets their values in place of the links.
+//! plugin links to. A temporary Kong has none, so it gets their values in place of the links.
 
 use std::collections::BTreeMap;
 
@@ -46,17 +46,13 @@ impl Partials {
     /// place stay in its field `partials`.
     pub fn merge_into(&self, plugin: &mut Value) {
         let mut links = row::list_rows(plugin, "partials").to_vec();
-        links.extend(
-            self.links
-                .get(row::id(plugin))
-                .into_iter()
-                .flatten()
-                .cloned(),
-        );
+        if let Some(stored_apart) = self.links.get(row::id(plugin)) {
+            links.extend_from_slice(stored_apart);
+        }
         if links.is_empty() {
             return;
         }
-        links.retain(|link| self.merge_link(link, plugin).is_none());
+        links.retain(|link| !self.try_merge_link(link, plugin));
         if links.is_empty() {
             row::remove_fields(plugin, &["partials"]);
         } else {
@@ -64,22 +60,25 @@ impl Partials {
         }
     }
 
-    fn merge_link(&self, link: &Value, plugin: &mut Value) -> Option<()> {
-        let values = self.values.get(read_reference(link))?;
-        let path = link["path"].as_str()?;
+    /// Copies the linked partial to the link's `path` in `plugin`. Returns whether it could.
+    fn try_merge_link(&self, link: &Value, plugin: &mut Value) -> bool {
+        let Some(values) = self.values.get(read_reference(link)) else {
+            return false;
+        };
+        let path = link["path"].as_str().unwrap_or_default();
         // Kong's manual does not say how a partial fills the items of a list.
         if !path.starts_with("config.") || path.contains('[') {
-            return None;
+            return false;
         }
         let mut block = plugin;
         for name in path.split('.') {
             block = &mut block[name];
             if !block.is_object() && !block.is_null() {
-                return None;
+                return false;
             }
         }
         block.clone_from(values);
-        Some(())
+        true
     }
 }
 

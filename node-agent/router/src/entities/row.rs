@@ -1,4 +1,4 @@
-//! Reads the fields that many kinds of Kong's entities share.
+//! Reads the fields that many kinds of Kong's entities share. A row is the JSON of one entity.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ pub fn printable(text: &str) -> String {
         .collect()
 }
 
-/// Kong lists fields in another order each time.
+/// The fields of an object, sorted by name, because Kong lists them in another order each time.
 pub fn sort_fields(value: &Value) -> BTreeMap<&String, &Value> {
     value.as_object().into_iter().flatten().collect()
 }

@@ -1,5 +1,5 @@
-//! The port through which this crate reads the entities of one workspace: from the Admin API, a
-//! declarative file or a data plane's cache.
+//! The trait through which this crate reads the entities of one workspace: from the Admin API, a
+//! declarative file or a data plane's cache. A row is the JSON of one entity.
 
 use std::ops::ControlFlow;
 
@@ -103,7 +103,8 @@ pub trait EntitySource: Sync {
     /// Passes rows to `visit` until it breaks. A kind that this Kong lacks has no rows.
     async fn scan(&self, query: Query<'_>, visit: &mut Visitor<'_>) -> Result<(), Failure>;
 
-    /// Finds a row by its id, its username, or the key of a JWT issuer. Kong may log `key`.
+    /// Finds a row by its id, its username, or the key of a JWT issuer. `key` must be no secret,
+    /// because Kong may log it.
     async fn get(&self, kind: EntityKind, key: &str) -> Result<Option<Value>, Failure>;
 
     /// Whether Kong has yet to hash the passwords in these rows.

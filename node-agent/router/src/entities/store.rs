@@ -1,5 +1,5 @@
-//! A [`EntitySource`] in memory, for the entities of a declarative file or of a data plane's cache. It
-//! keeps each as the JSON that the Admin API would show.
+//! An [`EntitySource`] in memory, for the entities of a declarative file or of a data plane's
+//! cache. It keeps each as the JSON that the Admin API would show.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::row;
 use super::source::{EntityKind, EntitySource, Query, Visitor};
 
+/// The fields in which a declarative file nests other entities in a route.
 const NESTED_IN_ROUTE: [&str; 2] = ["plugins", "filter_chains"];
 
 #[derive(Debug, Default)]
@@ -56,7 +57,7 @@ impl EntityStore {
             }
             store.insert(kind, row);
         }
-        // `DeclaredEntities` skips this key, because in a plugin it holds links.
+        // `DeclaredEntities` skips the key `partials`, because inside a plugin it holds only links.
         for partial in row::list_rows(root, EntityKind::Partials.table()) {
             if let Some(reference) = partial["id"].as_str().or(partial["name"].as_str()) {
                 let mut row = partial.clone();
@@ -105,15 +106,14 @@ fn choose_id(entity: &DeclaredEntity, position: usize) -> String {
 /// Writes the entity with its id, and with a foreign key for each entity that it belongs to.
 fn to_row(entity: &DeclaredEntity, id: &str, ids_by_position: &[String]) -> Value {
     let mut row = Value::Object(match EntityKind::from_table(entity.kind) {
-        // `own_fields` would take an unknown list of records for nested entities.
-        Some(EntityKind::Plugins | EntityKind::Routes) => {
-            let own = entity
-                .fields
-                .iter()
-                .filter(|(name, _)| !NESTED_IN_ROUTE.contains(&name.as_str()));
-            own.map(|(name, value)| (name.clone(), value.clone()))
-                .collect()
-        }
+        // `own_fields` drops every list of records as nested entities. But plugins and routes have
+        // such lists of their own, so drop only the known nestings.
+        Some(EntityKind::Plugins | EntityKind::Routes) => entity
+            .fields
+            .iter()
+            .filter(|(name, _)| !NESTED_IN_ROUTE.contains(&name.as_str()))
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect(),
         _ => entity.own_fields(),
     });
     row["id"] = json!(id);

@@ -1,5 +1,6 @@
 //! The condition under which a route matches a request, for all of Kong's routers. A condition can
-//! test a request, and it can change a request so that it matches.
+//! test a request (a [`Draft`]). It can also change one so that it matches, which is how a
+//! rehearsal invents its test requests.
 
 use super::draft::{Draft, RequestField};
 use super::pattern::Pattern;
@@ -105,24 +106,27 @@ impl Condition {
         fallback.unwrap_or(request)
     }
 
-    /// Its tests of the path that all `requests` surely pass. Of alternatives, Kong evaluates only
-    /// the first that matches.
+    /// Lists the tests of the path that every one of `requests` surely passes. A rehearsal reduces
+    /// a route to these tests, so that it accepts its requests and keeps its regex captures.
     pub fn list_passed_path_tests(&self, requests: &[Draft]) -> Vec<(Case, &Test)> {
         match self {
             Self::All(parts) => parts
                 .iter()
                 .flat_map(|part| part.list_passed_path_tests(requests))
                 .collect(),
-            Self::Any(parts) => parts
+            // Kong stops at the first alternative that matches, so only one contributes: the first
+            // that may match and has a passed test of the path.
+            Self::Any(alternatives) => alternatives
                 .iter()
-                .filter(|part| part.may_match_any(requests))
-                .map(|part| part.list_passed_path_tests(requests))
+                .filter(|alternative| alternative.may_match_any(requests))
+                .map(|alternative| alternative.list_passed_path_tests(requests))
                 .find(|tests| !tests.is_empty())
                 .unwrap_or_default(),
             Self::Test(RequestField::Path, case, test) if self.surely_matches_all(requests) => {
                 vec![(*case, test)]
             }
-            _ => Vec::new(),
+            // Leaving a test out only makes the route accept more requests.
+            Self::Test(..) | Self::Not(_) | Self::Unknown => Vec::new(),
         }
     }
 

@@ -47,8 +47,8 @@ impl Pattern {
 
     /// Turns `^/a|/b` into a pattern in which `/b` must be at the start too.
     pub fn anchor_alternatives(&mut self) {
-        let is_loose = |tree: Hir| !tree.properties().look_set_prefix().contains(Look::Start);
-        if self.text.contains('|') && self.parse().is_some_and(is_loose) {
+        let is_unanchored = |tree: Hir| !tree.properties().look_set_prefix().contains(Look::Start);
+        if self.text.contains('|') && self.parse().is_some_and(is_unanchored) {
             *self = Self::new(format!("^(?:{})", self.text));
         }
     }

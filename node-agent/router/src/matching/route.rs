@@ -1,5 +1,8 @@
 //! One of Kong's routes, and the condition under which it matches a request. A route has either an
-//! expression, or *matchers*: lists of methods, hosts, headers and paths.
+//! expression, or matchers: lists of methods, hosts, headers and paths.
+//!
+//! A rehearsal loads a copy of the route into a temporary Kong. Its planner edits that copy, so
+//! that its test requests reach it.
 
 use kctl_kong_config::Scope;
 use serde_json::{Map, Value, json};
@@ -21,7 +24,7 @@ pub struct MatchableRoute {
     /// Its id on the real gateway.
     pub real_id: String,
     pub label: String,
-    /// The planner has dropped a regular expression from `row`.
+    /// The planner has dropped a regular expression from `row`, so plugins lack its captures.
     pub has_lost_captures: bool,
     /// The TLS server names that it demands on the real gateway.
     snis: Value,

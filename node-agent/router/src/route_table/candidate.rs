@@ -1,4 +1,6 @@
 //! Decides between routes that may match the same logged request.
+//!
+//! A log shows at most the method, the host and the path. A route's other tests are hidden.
 
 use kctl_protocol::routes::RouteKey;
 
@@ -8,17 +10,18 @@ use crate::matching::condition::Match;
 
 /// One route, or several that a log cannot tell apart.
 #[derive(Clone, Copy, Debug)]
-pub struct Cohort {
+pub struct Lookalikes {
     pub key: RouteKey,
     /// The hash of what Kong also tests and the log does not show, such as a header. `None` if one
     /// of the routes has no such test.
     pub hidden_tests: Option<u64>,
 }
 
-/// A cohort that may match a request.
+/// A route, or lookalikes, that may match a request.
 #[derive(Debug)]
-pub struct CohortMatch {
-    pub cohort: Cohort,
+pub struct RouteCandidate {
+    pub routes: Lookalikes,
+    /// Its precedence in Kong's router.
     pub rank: Rank,
     /// The result of the tests that the log can answer.
     pub visible_match: Match,
@@ -30,19 +33,22 @@ pub struct CohortMatch {
     pub is_catch_all: bool,
 }
 
-impl CohortMatch {
+impl RouteCandidate {
     pub fn surely_matches(&self) -> bool {
-        self.visible_match == Match::Yes && self.cohort.hidden_tests.is_none()
+        self.visible_match == Match::Yes && self.routes.hidden_tests.is_none()
     }
 
     /// Whether it matches whenever `rival` does, and then wins.
     pub fn beats(&self, rival: &Self, router: Router) -> bool {
-        let has_same_hidden_tests = self.cohort.hidden_tests == rival.cohort.hidden_tests;
-        // If the rival has rewritten the request, a match of the logged values proves nothing.
-        let matches_by_log = self.cohort.hidden_tests.is_none() && !rival.is_rewritten;
+        if self.visible_match != Match::Yes {
+            return false;
+        }
+        // A request that passes the rival's hidden tests passes equal ones too.
+        let has_same_hidden_tests = self.routes.hidden_tests == rival.routes.hidden_tests;
+        // If the rival's plugin has rewritten the request, Kong has not routed the logged values.
+        let log_proves_match = self.routes.hidden_tests.is_none() && !rival.is_rewritten;
         let has_same_host = has_same_hidden_tests && self.host_id == rival.host_id;
-        self.visible_match == Match::Yes
-            && (matches_by_log || has_same_hidden_tests)
+        (log_proves_match || has_same_hidden_tests)
             && self.rank.surely_exceeds(&rival.rank, router, has_same_host)
     }
 }

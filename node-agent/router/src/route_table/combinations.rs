@@ -12,7 +12,7 @@ const MAX_COMBINATIONS: usize = 10_000;
 #[derive(Debug)]
 pub struct Combination {
     pub key: RouteKey,
-    /// The keys of its routes and cohorts.
+    /// The keys of its routes. One key may stand for several that look the same in a log.
     pub parts: Box<[RouteKey]>,
 }
 

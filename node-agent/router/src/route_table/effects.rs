@@ -1,7 +1,9 @@
 //! Decides which requests of a route a change affects.
 //!
 //! A [`RouteSelector`] lists the routes and services of a change. Or it names a plugin, and then
-//! means those of all its configurations.
+//! means those of all its configurations. A scope is what one configuration applies to: a route, a
+//! service, both, or everything. It is partial if only some requests there are affected, such as
+//! those of one consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +27,7 @@ pub struct PluginScopes {
 #[derive(Debug)]
 struct Config {
     scope: RouteScope,
+    /// The position of its workspace among those that were read.
     workspace: usize,
     is_http: bool,
     is_stream: bool,
@@ -184,6 +187,7 @@ impl<'a> Target<'a> {
         }
     }
 
+    /// All targets that apply to the route: each way to name it, with each way to name its service.
     fn list_covering(entry: &'a Entry) -> impl Iterator<Item = Self> {
         let services = list_references(entry.service.as_deref());
         list_references(Some(&entry.identity))
@@ -200,6 +204,7 @@ impl<'a> Target<'a> {
     }
 }
 
+/// The strongest effect of the scopes with each target.
 #[derive(Default)]
 struct ScopeIndex<'a>(BTreeMap<Target<'a>, Effect>);
 

@@ -1,10 +1,11 @@
-//! Tests a logged request against the routes that have the same methods, path and rank. So the path
-//! is tested once, even if thousands of routes differ only in a host or a header.
+//! Tests a logged request against a group: the routes that have the same methods, path and rank
+//! (their precedence in Kong's router). So the path is tested once, even if thousands of routes
+//! differ only in a host or a header. Those that the log cannot tell apart are [`Lookalikes`].
 
 use kctl_protocol::routes::RouteKey;
 use rustc_hash::FxHashMap;
 
-use super::candidate::{Cohort, CohortMatch};
+use super::candidate::{Lookalikes, RouteCandidate};
 use super::inventory::RankedRule;
 use super::keys::describe;
 use super::rank::Rank;
@@ -17,14 +18,16 @@ use crate::matching::condition::{Match, Test};
 /// fills exactly one cache line, and what few requests need is behind a pointer.
 #[derive(Debug)]
 #[repr(align(64))]
-pub struct RouteBucket {
+pub struct RuleGroup {
     methods: Methods,
     rank: Rank,
+    /// Whether the group expects the host or method that a plugin sets, instead of the client's.
     rewritten: Rewritten,
-    all_routes: Cohort,
+    all_routes: Lookalikes,
     /// Its only test of the URL is a prefix of the path. The index of paths has checked that
     /// already, so `url_tests` need not be read.
     tests_only_prefix: bool,
+    /// It matches every host and path.
     is_catch_all: bool,
     url_tests: Box<UrlTests>,
 }
@@ -38,9 +41,9 @@ struct UrlTests {
     hosts: Hosts,
 }
 
-impl RouteBucket {
+impl RuleGroup {
     /// `ranked` has the methods and the tests of the path that all routes of the group share.
-    pub(super) fn new(id: u64, ranked: &RankedRule, all_routes: Cohort, hosts: Hosts) -> Self {
+    pub(super) fn new(id: u64, ranked: &RankedRule, all_routes: Lookalikes, hosts: Hosts) -> Self {
         let rule = &ranked.rule;
         let has_one_prefix = matches!(rule.path[..], [Test::Prefix(_)]);
         let is_root = |test: &Test| matches!(test, Test::Prefix(text) if text == "/");
@@ -89,21 +92,21 @@ impl RouteBucket {
         !self.url_tests.hosts.is_empty()
     }
 
-    /// Adds the cohorts that may match `request`. The index must have found the group for its path.
-    pub fn add_candidates(&self, request: &RouterRequest, candidates: &mut Vec<CohortMatch>) {
-        // Where the log does not show a plugin's value, the route's original rules match.
-        if (self.rewritten.host && request.host.is_none())
-            || (self.rewritten.method && !request.may_have_new_method)
-        {
+    /// Adds the routes that may match `request`. The index must have found the group for its path.
+    pub fn add_candidates(&self, request: &RouterRequest, candidates: &mut Vec<RouteCandidate>) {
+        // If the log does not show a plugin's value, the group of the original rules matches.
+        let lacks_rewritten_host = self.rewritten.host && request.host.is_none();
+        let lacks_rewritten_method = self.rewritten.method && !request.may_have_new_method;
+        if lacks_rewritten_host || lacks_rewritten_method {
             return;
         }
         let method_and_path = self.evaluate_method_and_path(request);
         if method_and_path == Match::No {
             return;
         }
-        let mut add = |cohort, host_id, host_match| {
-            candidates.push(CohortMatch {
-                cohort,
+        let mut add = |routes, host_id, host_match| {
+            candidates.push(RouteCandidate {
+                routes,
                 rank: self.rank,
                 visible_match: method_and_path.and(host_match),
                 host_id,
@@ -114,7 +117,7 @@ impl RouteBucket {
         match request.host {
             Some(host) if self.has_hosts() => {
                 let visit =
-                    |found: &HostCohort, result| add(found.cohort, Some(found.host_id), result);
+                    |found: &HostRoutes, result| add(found.routes, Some(found.host_id), result);
                 self.url_tests
                     .hosts
                     .visit_matching(host, request.has_capitals, visit);
@@ -140,31 +143,31 @@ impl RouteBucket {
 }
 
 #[derive(Debug)]
-struct HostCohort {
+struct HostRoutes {
     host_id: u64,
-    cohort: Cohort,
+    routes: Lookalikes,
 }
 
-/// The cohort for each host of a group.
+/// The routes for each host of a group.
 #[derive(Debug, Default)]
 pub struct Hosts {
     /// By [`host_name`].
-    named: FxHashMap<String, HostCohort>,
+    named: FxHashMap<String, HostRoutes>,
     /// Whether `named` has a name such as `.example.com`.
     has_wildcards: bool,
     /// Hosts such as `example.*`, which have to be tested one by one.
-    others: Vec<(Test, HostCohort)>,
+    others: Vec<(Test, HostRoutes)>,
 }
 
 impl Hosts {
-    pub fn add(&mut self, test: &Test, host_id: u64, cohort: Cohort) {
-        let cohort = HostCohort { host_id, cohort };
+    pub fn add(&mut self, test: &Test, host_id: u64, routes: Lookalikes) {
+        let routes = HostRoutes { host_id, routes };
         match host_name(test) {
             Some(name) => {
                 self.has_wildcards |= name.starts_with('.');
-                self.named.insert(name, cohort);
+                self.named.insert(name, routes);
             }
-            None => self.others.push((test.clone(), cohort)),
+            None => self.others.push((test.clone(), routes)),
         }
     }
 
@@ -172,35 +175,37 @@ impl Hosts {
         self.named.is_empty() && self.others.is_empty()
     }
 
+    /// Visits the routes that may match `host`, which is in lower case. If the logged host had
+    /// capitals, no match is sure, because Kong tells them from small letters.
     fn visit_matching(
         &self,
         host: &str,
         has_capitals: bool,
-        mut visit: impl FnMut(&HostCohort, Match),
+        mut visit: impl FnMut(&HostRoutes, Match),
     ) {
         let name_match = if has_capitals {
             Match::Maybe
         } else {
             Match::Yes
         };
-        if let Some(cohort) = self.named.get(host) {
-            visit(cohort, name_match);
+        if let Some(routes) = self.named.get(host) {
+            visit(routes, name_match);
         }
         if self.has_wildcards {
             // For `a.example.com`, these are `.example.com` and `.com`.
             let domains = host.match_indices('.').map(|(dot, _)| &host[dot..]);
-            for cohort in domains.filter_map(|domain| self.named.get(domain)) {
-                visit(cohort, name_match);
+            for routes in domains.filter_map(|domain| self.named.get(domain)) {
+                visit(routes, name_match);
             }
         }
-        for (test, cohort) in &self.others {
+        for (test, routes) in &self.others {
             let result = if has_capitals {
                 Match::Maybe
             } else {
                 test.evaluate(host)
             };
             if result != Match::No {
-                visit(cohort, result);
+                visit(routes, result);
             }
         }
     }
@@ -216,8 +221,8 @@ pub fn host_name(test: &Test) -> Option<String> {
     }
 }
 
-/// Replaces tests of paths with the equal ones of `former` groups, whose patterns are compiled.
-pub fn inherit_compiled_paths(groups: &mut [RouteBucket], former: Vec<RouteBucket>) {
+/// Takes over the equal path tests of `former` groups, so that no pattern is compiled twice.
+pub fn inherit_compiled_paths(groups: &mut [RuleGroup], former: Vec<RuleGroup>) {
     let mut former_paths: FxHashMap<_, _> = former
         .into_iter()
         .filter(|group| !group.tests_only_prefix)

@@ -1,22 +1,24 @@
-//! Sorts the [rules](super::rule) of all routes into groups, and those into cohorts: one for each
-//! host, and one for logs without hosts.
+//! Sorts the rules of all routes into groups. A [rule](super::rule) is one way to match a route:
+//! its methods, one host and one path. The rules of a group differ only in the host, and in tests
+//! that no log shows.
 //!
-//! For example, the routes `a.example/pay` and `b.example/pay` are in one group. If the log shows
-//! hosts, each route is its own cohort. If not, both appear as `/pay` and share a cohort.
+//! Within a group, the routes that a log cannot tell apart are [`Lookalikes`], and are counted
+//! under one key. For example, `a.example/pay` and `b.example/pay` are in one group. If the log
+//! shows hosts, each has its own key. If not, both appear as `/pay` and share a key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::routes::RouteKey;
 use serde_json::json;
 
-use super::candidate::Cohort;
-use super::group::{Hosts, RouteBucket, host_name};
+use super::candidate::Lookalikes;
+use super::group::{Hosts, RuleGroup, host_name};
 use super::inventory::{ParsedRoute, RankedRule};
 use super::keys::{combine, describe, hash};
 use crate::matching::condition::Test;
 
-/// For each cohort of several routes, their sorted positions in the table.
-pub type Cohorts = BTreeMap<RouteKey, Vec<usize>>;
+/// For each key that several lookalikes share, their sorted positions in the table.
+pub type LookalikePositions = BTreeMap<RouteKey, Vec<usize>>;
 
 /// One rule of one route.
 struct Member<'a> {
@@ -29,7 +31,7 @@ struct Member<'a> {
     host_id: Option<u64>,
 }
 
-pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<RouteBucket>, Cohorts) {
+pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<RuleGroup>, LookalikePositions) {
     let mut members = Vec::new();
     for (route_position, route) in routes.iter().enumerate() {
         members.extend(route.rules.iter().map(|ranked| Member {
@@ -42,58 +44,58 @@ pub(super) fn build_groups(routes: &[ParsedRoute]) -> (Vec<RouteBucket>, Cohorts
     }
     members.sort_by_key(|member| (member.group_id, member.host_id));
 
-    let mut routes_by_cohort = Cohorts::new();
+    let mut positions_by_key = LookalikePositions::new();
     let groups = members
         .chunk_by(|one, next| one.group_id == next.group_id)
-        .map(|members| build_group(members, &mut routes_by_cohort))
+        .map(|members| build_group(members, &mut positions_by_key))
         .collect();
-    (groups, routes_by_cohort)
+    (groups, positions_by_key)
 }
 
-fn build_group(members: &[Member], routes_by_cohort: &mut Cohorts) -> RouteBucket {
+/// `members` are sorted by host. Builds lookalikes for each host, and for a log without hosts.
+fn build_group(members: &[Member], positions_by_key: &mut LookalikePositions) -> RuleGroup {
     let mut hosts = Hosts::default();
     for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
         if let Some(test) = &same_host[0].ranked.rule.host {
             let host_id = identify_host(test);
-            let cohort = build_cohort(same_host, Some(host_id), routes_by_cohort);
-            hosts.add(test, host_id, cohort);
+            let routes = build_lookalikes(same_host, Some(host_id), positions_by_key);
+            hosts.add(test, host_id, routes);
         }
     }
-    let all_routes = build_cohort(members, None, routes_by_cohort);
-    RouteBucket::new(members[0].group_id, members[0].ranked, all_routes, hosts)
+    let all_routes = build_lookalikes(members, None, positions_by_key);
+    RuleGroup::new(members[0].group_id, members[0].ranked, all_routes, hosts)
 }
 
-/// Builds the cohort of `members`. If it has several routes, `routes_by_cohort` records them.
+/// Gives `members` one key. If they belong to several routes, `positions_by_key` records these.
 /// `logged_host` is the host that they all ask for, or `None` for a log without hosts.
-fn build_cohort(
+fn build_lookalikes(
     members: &[Member],
     logged_host: Option<u64>,
-    routes_by_cohort: &mut Cohorts,
-) -> Cohort {
+    positions_by_key: &mut LookalikePositions,
+) -> Lookalikes {
     let positions: BTreeSet<usize> = members.iter().map(|member| member.route_position).collect();
     let key = if positions.len() == 1 {
         members[0].route_key
     } else {
         // The key derives from what the routes share, so that it stays when a route is added.
         let key = hash(&json!([members[0].group_id, logged_host]).to_string());
-        routes_by_cohort.insert(key, positions.into_iter().collect());
+        positions_by_key.insert(key, positions.into_iter().collect());
         key
     };
 
-    Cohort {
+    Lookalikes {
         key,
         hidden_tests: combine_hidden_tests(members, logged_host),
     }
 }
 
 /// Hashes the members' tests that the log cannot answer, such as a test of a header. Returns `None`
-/// if the log alone shows whether a request matches the cohort.
+/// if the log alone shows whether a request matches one of them.
 fn combine_hidden_tests(members: &[Member], logged_host: Option<u64>) -> Option<u64> {
     let mut hashes = BTreeSet::new();
     for member in members {
-        // One matching member is enough. So if this one has no hidden tests, the cohort has none.
-        let member_hash = hash_hidden_tests(member, logged_host)?;
-        hashes.insert(member_hash);
+        // One matching member is enough. So if this one has no hidden tests, none matter.
+        hashes.insert(hash_hidden_tests(member, logged_host)?);
     }
     Some(combine(&hashes))
 }
@@ -118,13 +120,12 @@ fn identify_host(test: &Test) -> u64 {
     hash(&host_name(test).unwrap_or_else(|| describe(test)))
 }
 
+/// Hashes what the rules of a group share. Keys derive from it, so its input must stay the same in
+/// all versions of the agent.
 fn identify_group(ranked: &RankedRule) -> u64 {
-    let RankedRule {
-        rule,
-        rank,
-        rewritten,
-        ..
-    } = ranked;
+    let rule = &ranked.rule;
+    let rank = ranked.rank;
+    let rewritten = ranked.rewritten;
     let path: Vec<_> = rule.path.iter().map(describe).collect();
     let excluded: Vec<_> = rule.excluded_paths.iter().map(describe).collect();
     let mut shared = json!([rule.methods.0, rule.host.is_some(), path, excluded, rank]);

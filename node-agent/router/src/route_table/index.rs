@@ -1,5 +1,6 @@
-//! Finds the few groups of routes that may match a path, without testing them all. Each group is
-//! filed under one text that a matching path must contain.
+//! Finds the few groups of routes that may match a path, without testing them all. The routes of a
+//! group test the path alike. Each group is filed under one literal: a text that a matching path
+//! must contain.
 //!
 //! That is usually the start of the path. But hundreds of patterns may begin alike, as
 //! `/v\d+/orders` and `/v\d+/users` do. Those are filed under a later text.
@@ -11,7 +12,7 @@ use std::ops::Range;
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 
-use super::group::RouteBucket;
+use super::group::RuleGroup;
 use crate::matching::condition::Test;
 use crate::matching::pattern::Literals;
 
@@ -52,7 +53,7 @@ struct Literal<'a> {
 
 impl PathIndex {
     /// Also returns the groups, in the order that its positions refer to.
-    pub fn build(groups: Vec<RouteBucket>) -> (Self, Vec<RouteBucket>) {
+    pub fn build(groups: Vec<RuleGroup>) -> (Self, Vec<RuleGroup>) {
         let required: Vec<Literals> = groups.iter().map(find_literals).collect();
         let mut index = Self::default();
         let mut ordered = Vec::with_capacity(groups.len());
@@ -143,9 +144,9 @@ fn build_searcher(texts: &[&[u8]]) -> Option<AhoCorasick> {
 
 /// Lists the groups of each literal. `required` has the texts that each group needs in a path.
 fn group_by_literal(
-    groups: Vec<RouteBucket>,
+    groups: Vec<RuleGroup>,
     required: &[Literals],
-) -> BTreeMap<Literal<'_>, Vec<RouteBucket>> {
+) -> BTreeMap<Literal<'_>, Vec<RuleGroup>> {
     let mut frequencies: BTreeMap<Literal, usize> = BTreeMap::new();
     for literals in required {
         for literal in list_inner_literals(literals).chain([start_literal(literals)]) {
@@ -153,7 +154,7 @@ fn group_by_literal(
         }
     }
 
-    let mut by_literal: BTreeMap<_, Vec<RouteBucket>> = BTreeMap::new();
+    let mut by_literal: BTreeMap<_, Vec<RuleGroup>> = BTreeMap::new();
     for (group, literals) in groups.into_iter().zip(required) {
         let literal = choose_literal(literals, &frequencies);
         by_literal.entry(literal).or_default().push(group);
@@ -185,7 +186,7 @@ fn start_literal(literals: &Literals) -> Literal<'_> {
 
 /// Collects the texts that a path needs to pass all tests of `group`. If a path must have two
 /// starts, one begins with the other, as `/a/b` does with `/a`. `max` then keeps the longer.
-fn find_literals(group: &RouteBucket) -> Literals {
+fn find_literals(group: &RuleGroup) -> Literals {
     let mut all = Literals::default();
     for test in group.path_tests() {
         match test {

@@ -1,4 +1,7 @@
 //! Reads Kong's routes one by one, and keeps only what is needed to attribute logged requests.
+//!
+//! Each route becomes a list of rules, one for each way to match it: its methods, one host and one
+//! path. A rule's rank is its precedence in Kong's router.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +63,7 @@ pub(super) struct ParsedRoute {
     /// The ports to which a stream route is limited; `None` if it may match any.
     pub ports: Option<Vec<u16>>,
     pub rules: Vec<RankedRule>,
+    /// Orders routes that have the same key.
     matchers_hash: u64,
 }
 
@@ -69,6 +73,7 @@ pub(super) struct RankedRule {
     pub rank: Rank,
     /// The hash of the tests that no log can answer, such as those of headers; `None` without any.
     pub hidden_tests: Option<u64>,
+    /// Whether the rule expects the host or method that a plugin sets, instead of the client's.
     pub rewritten: Rewritten,
 }
 
@@ -87,8 +92,6 @@ impl Identity {
 }
 
 impl RouteInventory {
-    /// # Errors
-    /// Those of the source.
     pub async fn read(workspaces: &[impl EntitySource], router: Router) -> Result<Self, Failure> {
         let mut inventory = Self {
             router,
@@ -100,7 +103,8 @@ impl RouteInventory {
         if router.is_traditional() {
             traditional::mark_promoted_paths(&mut inventory.routes);
         }
-        // Otherwise no rewrite can mislead, which spares the reading of all plugins.
+        // Plugins can rewrite the host and the method that nginx logs. Reading all plugins is slow,
+        // so do it only if a route tests these values.
         if inventory.tests_host_or_method() {
             for (workspace, source) in workspaces.iter().enumerate() {
                 inventory.add_rewrites(&Rewrites::read(source).await?, workspace);
@@ -160,8 +164,8 @@ impl RouteInventory {
         routes.sort_by_key(|route| (route.entry.key, route.matchers_hash));
         // Workspaces can have the same names, and unnamed routes the same matchers. Such routes are
         // numbered, in an order that is the same on all nodes.
-        for namesakes in routes.chunk_by_mut(|one, next| one.entry.key == next.entry.key) {
-            for (number, route) in namesakes.iter_mut().enumerate().skip(1) {
+        for same_key in routes.chunk_by_mut(|one, next| one.entry.key == next.entry.key) {
+            for (number, route) in same_key.iter_mut().enumerate().skip(1) {
                 route.entry.key = hash(&format!("{} {number}", route.entry.key));
             }
         }
@@ -261,6 +265,7 @@ fn hash_hidden_tests(route: &Value, rule: &MatchRule, router: Router) -> Option<
         all_but_paths.retain(|field| *field != "paths");
         hashes.push(hash_matchers(route, &all_but_paths));
     }
+    // Kong matches by protocol only in the expressions router, and for websocket routes.
     let tests_protocol =
         matches!(router, Router::Expressions(_)) || row::has_protocol(route, &["ws", "wss"]);
     if tests_protocol && !matches_both_schemes(route) {

@@ -1,8 +1,14 @@
-//! Divides the routes of a change into [`Pool`]s: by the configuration that applies to them, and
-//! then by their other plugins.
+//! Divides the routes of a change into [`Pool`]s: routes that run the same code, so that the report
+//! can also sum their responses. Each route is in two pools:
 //!
-//! A pool's key derives from the keys of its routes, so it is the same on every node. It also makes
-//! the two pools of a route one, if they have the same routes.
+//! - That of all routes to which the same configuration of the changed plugin applies.
+//! - Within it, that of the routes that also have the same other plugins.
+//!
+//! A pool's key derives from the keys of its routes, so it is the same on every node. If a route's
+//! two pools have the same routes, they get the same key and are one pool.
+//!
+//! Where a log cannot tell several routes apart, their requests are counted under a shared key.
+//! Such keys are members of pools too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +19,8 @@ use super::inventory::Entry;
 use super::keys::combine;
 use crate::entities::row;
 
-/// The pools of a route that the change does not affect.
+/// Placeholder keys for the pools of a route that the change does not affect. They keep a key that
+/// is shared with such a route out of the affected routes' pools.
 const UNAFFECTED: Membership = Membership {
     by_config: 1,
     by_plugins: 1,
@@ -21,14 +28,15 @@ const UNAFFECTED: Membership = Membership {
 
 #[derive(Debug, Default)]
 pub(super) struct Pools {
-    /// For each affected route, and each key that stands for several routes.
+    /// The pools of each affected route, and of each shared key.
     memberships: BTreeMap<RouteKey, Membership>,
     /// The names of the pools that have all routes of a configuration.
     names: BTreeMap<RouteKey, String>,
-    /// A pool enters the set only with its second member.
+    /// The first member of each pool. It waits here, because a pool needs two to be reported.
     first_members: BTreeMap<RouteKey, RouteKey>,
 }
 
+/// The keys of a member's two pools.
 #[derive(Clone, Copy, Debug)]
 struct Membership {
     by_config: RouteKey,
@@ -41,6 +49,7 @@ struct Config {
     workspace: usize,
     protocol: RouteProtocol,
     effect: Effect,
+    /// What it is attached to, such as `service shop`. This names its pool.
     place: String,
 }
 
@@ -91,68 +100,67 @@ impl Pools {
         pools
     }
 
-    /// Finds the pools of a `key` that counts the requests of several `parts`. If these are in
-    /// different pools, the key proves nothing about any of them, so it gets other pools.
-    pub fn define_shared_key(&mut self, key: RouteKey, parts: &[RouteKey]) {
-        let memberships = parts
+    /// Chooses the pools of the shared `key`: those of `routes`, the keys that it stands for. If
+    /// these are in different pools, its counts prove nothing about any one, so it gets a new pool.
+    pub fn assign_shared_key(&mut self, key: RouteKey, routes: &[RouteKey]) {
+        let memberships = routes
             .iter()
-            .map(|part| self.memberships.get(part).unwrap_or(&UNAFFECTED));
+            .map(|route| self.memberships.get(route).unwrap_or(&UNAFFECTED));
         let (by_config, by_plugins): (BTreeSet<_>, BTreeSet<_>) = memberships
-            .map(|part| (part.by_config, part.by_plugins))
+            .map(|pools| (pools.by_config, pools.by_plugins))
             .unzip();
         let membership = Membership {
-            by_config: mix(&by_config),
-            by_plugins: mix(&by_plugins),
+            by_config: choose_common_pool(&by_config),
+            by_plugins: choose_common_pool(&by_plugins),
         };
         self.memberships.insert(key, membership);
     }
 
-    /// Adds a member of `set` to its pools there.
-    pub fn enrol(&mut self, set: &mut RouteSet, key: RouteKey) {
+    /// Adds `key`, which already has its label in `set.members`, to its pools in `set`.
+    pub fn add_member(&mut self, set: &mut RouteSet, key: RouteKey) {
         let Some(&membership) = self.memberships.get(&key) else {
             return;
         };
-        for pool in BTreeSet::from([membership.by_config, membership.by_plugins]) {
-            let first = *self.first_members.entry(pool).or_insert(key);
+        for pool_key in BTreeSet::from([membership.by_config, membership.by_plugins]) {
+            let first = *self.first_members.entry(pool_key).or_insert(key);
             if first == key {
                 continue;
             }
-            let create = || {
-                let name = match self.names.get(&pool) {
+            let pool = set.pools.entry(pool_key).or_insert_with(|| Pool {
+                name: match self.names.get(&pool_key) {
                     Some(name) => name.clone(),
                     None => format!("routes like {}", set.members[&first].name),
-                };
-                Pool {
-                    name,
-                    members: vec![first],
-                }
-            };
-            let entry = set.pools.entry(pool).or_insert_with(create);
-            entry.members.push(key);
-            if pool == membership.by_plugins {
+                },
+                members: vec![first],
+            });
+            pool.members.push(key);
+            // Only routes with all the same plugins can speak for each other.
+            if pool_key == membership.by_plugins {
                 for member in [first, key] {
-                    set.members
-                        .entry(member)
-                        .and_modify(|label| label.is_pooled = true);
+                    let label = set.members.entry(member);
+                    label.and_modify(|label| label.is_pooled = true);
                 }
             }
         }
     }
 
-    /// Counts the requests of the shared `key` also with each of its `parts` that is in `set`, and
-    /// with the pools of their configurations.
-    pub fn enrol_with_candidates(&self, set: &mut RouteSet, key: RouteKey, parts: &[RouteKey]) {
+    /// Adds the shared `key` to the candidate pool of each of its `routes`, and of their
+    /// configurations. That pool has the requests of its route or configuration, plus those that
+    /// may have been theirs. If only failed requests get the shared key, the leader can thus still
+    /// compare them with the route's past.
+    pub fn add_to_candidate_pools(&self, set: &mut RouteSet, key: RouteKey, routes: &[RouteKey]) {
         let find_config = |member: &RouteKey| Some(self.memberships.get(member)?.by_config);
-        let other_configs: BTreeSet<RouteKey> = parts
+        // `add_member` has already put `key` into the pool of its own configuration.
+        let other_configs: BTreeSet<RouteKey> = routes
             .iter()
             .filter_map(find_config)
             .filter(|config| Some(*config) != find_config(&key))
             .collect();
-        for candidate in parts.iter().chain(&other_configs) {
+        for candidate in routes.iter().chain(&other_configs) {
             let pool_key = Pool::flip_candidate_key(*candidate);
             if let Some(pool) = set.pools.get_mut(&pool_key) {
                 pool.members.push(key);
-            } else if let Some(mut pool) = copy_as_pool(set, *candidate) {
+            } else if let Some(mut pool) = start_candidate_pool(set, *candidate) {
                 pool.members.push(key);
                 set.pools.insert(pool_key, pool);
             }
@@ -160,8 +168,8 @@ impl Pools {
     }
 }
 
-/// `key` is that of a route or a pool.
-fn copy_as_pool(set: &RouteSet, key: RouteKey) -> Option<Pool> {
+/// A pool with the route `key`, or a copy of the pool `key`; `None` if `set` has neither.
+fn start_candidate_pool(set: &RouteSet, key: RouteKey) -> Option<Pool> {
     match set.members.get(&key) {
         Some(label) => Some(Pool {
             name: format!("route {}", label.name),
@@ -172,12 +180,12 @@ fn copy_as_pool(set: &RouteSet, key: RouteKey) -> Option<Pool> {
 }
 
 fn derive_key<'a>(routes: impl IntoIterator<Item = &'a RouteKey>) -> RouteKey {
-    // The plain sum may be the key that counts these routes if a log cannot tell them apart.
+    // Rotate the sum of the keys, because the plain sum may be the shared key of these routes.
     combine(routes).rotate_left(1)
 }
 
 /// The key of the pool for requests that may belong to any of `pools`.
-fn mix(pools: &BTreeSet<RouteKey>) -> RouteKey {
+fn choose_common_pool(pools: &BTreeSet<RouteKey>) -> RouteKey {
     match pools.first() {
         Some(only) if pools.len() == 1 => *only,
         _ => derive_key(pools),

@@ -9,55 +9,55 @@ use kctl_protocol::routes::{RouteKey, RouteProtocol};
 use serde_json::Value;
 
 use super::RouteTable;
-use super::grouping::Cohorts;
+use super::grouping::LookalikePositions;
 use super::inventory::{Identity, ParsedRoute};
 use super::keys::hash;
 use crate::entities::row;
 
 #[derive(Debug, Default)]
 pub(super) struct StreamKeys {
+    /// For each port that a route names.
     by_port: BTreeMap<u16, RouteKey>,
     /// `None` without stream routes.
     of_all_routes: Option<RouteKey>,
 }
 
 impl StreamKeys {
-    /// Adds the keys that stand for several routes to `cohorts`.
-    pub fn build(routes: &[ParsedRoute], cohorts: &mut Cohorts) -> Self {
-        let mut register = |name: &str, positions: Vec<usize>| match positions.len() {
-            0 => None,
-            1 => Some(routes[positions[0]].entry.key),
+    /// Adds the keys that stand for several routes to `lookalikes`.
+    pub fn build(routes: &[ParsedRoute], lookalikes: &mut LookalikePositions) -> Self {
+        let mut assign_key = |name: &str, positions: Vec<usize>| match positions[..] {
+            [] => None,
+            [only] => Some(routes[only].entry.key),
             _ => {
-                cohorts.insert(hash(name), positions);
+                lookalikes.insert(hash(name), positions);
                 Some(hash(name))
             }
         };
-        let streams: Vec<usize> = (0..routes.len())
+        let stream_positions: Vec<usize> = (0..routes.len())
             .filter(|at| !routes[*at].entry.is_http)
             .collect();
-        let ports: BTreeSet<u16> = streams
+        let ports: BTreeSet<u16> = stream_positions
             .iter()
             .flat_map(|at| routes[*at].ports.iter().flatten().copied())
             .collect();
 
         let mut by_port = BTreeMap::new();
         for port in ports {
-            let may_match = |at: &usize| {
-                routes[*at]
-                    .ports
-                    .as_ref()
-                    .is_none_or(|own| own.contains(&port))
-            };
-            let positions = streams.iter().copied().filter(may_match).collect();
-            if let Some(key) = register(&format!("stream port {port}"), positions) {
+            let mut positions = stream_positions.clone();
+            positions.retain(|at| may_match_port(&routes[*at], port));
+            if let Some(key) = assign_key(&format!("stream port {port}"), positions) {
                 by_port.insert(port, key);
             }
         }
         Self {
             by_port,
-            of_all_routes: register("stream routes", streams),
+            of_all_routes: assign_key("stream routes", stream_positions),
         }
     }
+}
+
+fn may_match_port(route: &ParsedRoute, port: u16) -> bool {
+    route.ports.as_ref().is_none_or(|own| own.contains(&port))
 }
 
 impl RouteTable {
@@ -75,7 +75,8 @@ impl RouteTable {
     /// The protocol of the routes at `positions`, which are counted together.
     pub(super) fn find_protocol(&self, positions: impl Iterator<Item = usize>) -> RouteProtocol {
         let mut protocols = positions.map(|at| self.routes[at].protocol);
-        // Only gRPC mixes with another protocol, and a cohort can have thousands of routes.
+        // Only gRPC and HTTP routes can share a key, and then gRPC, the greater, counts. Without
+        // gRPC, the first route tells, which spares reading thousands.
         let protocol = if self.has_grpc_routes {
             protocols.max()
         } else {

@@ -26,7 +26,7 @@ pub const LIST_MATCHERS: [&str; 6] = [
     "sources",
     "destinations",
 ];
-// Their bits in `Matchers::lists`.
+// Their bits in `Matchers::lists`. The first of the six has the highest bit.
 const METHODS_BIT: u8 = 1 << 5;
 const HOSTS_BIT: u8 = 1 << 4;
 const PATHS_BIT: u8 = 1 << 3;
@@ -54,7 +54,8 @@ pub struct Matchers {
     has_empty_hosts: bool,
     #[serde(skip_serializing_if = "Not::not")]
     has_wildcard_with_port: bool,
-    /// See [`traditional::mark_promoted_paths`].
+    /// Another route has a regular expression with the text of this path, which can make Kong
+    /// prefer this route; see [`traditional::mark_promoted_paths`].
     #[serde(skip)]
     has_promoted_path: bool,
 }
@@ -98,6 +99,7 @@ impl Rank {
     pub fn surely_exceeds(&self, rival: &Self, router: Router, has_same_host: bool) -> bool {
         match (router.calculation(), self, rival) {
             (Some(calculation), ..) => priority::surely_exceeds(self, rival, calculation),
+            // The traditional router calculates no priorities, and has no expressions.
             (None, Self::Matchers(matchers), Self::Matchers(other)) => {
                 traditional::surely_exceeds(matchers, other, has_same_host)
             }
@@ -111,6 +113,7 @@ impl PathRank {
         let regex = Self::Regex {
             priority: route.row["regex_priority"].as_i64().unwrap_or_default(),
         };
+        // Before Kong 3.3, every path of a route has the rank of its best path.
         if router.calculation() == Some(Calculation::ByRoute) {
             if route.has_regex_path() {
                 return regex;

@@ -1,8 +1,9 @@
 //! Finds the routes whose requests may be logged with another host or method than the client sent.
 //!
 //! nginx evaluates `$host`, `$http_host` and `$request_method` when it logs, so they show what a
-//! plugin has set for the upstream. A route with such a plugin gets a copy of each rule, which
-//! matches the new value. The original stays, because a request may end before that plugin runs.
+//! plugin has set for the upstream. A route has one rule for each way to match it. With such a
+//! plugin, it gets a copy of each rule, which matches the new value. The original stays, because a
+//! request may end before that plugin runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,7 @@ enum Rewrite {
 /// The rewrites of one workspace.
 #[derive(Default)]
 pub(super) struct Rewrites {
-    /// By the id of the plugin's route, or else of its service; `None` without both.
+    /// By the id of the plugin's route, or else of its service; `None` for global plugins.
     by_owner: BTreeMap<Option<String>, BTreeSet<Rewrite>>,
     pub row_count: usize,
 }
@@ -62,13 +63,13 @@ impl Rewrites {
         Ok(rewrites)
     }
 
+    /// Copies the route's rules for each rewrite that applies to it. Earlier copies are copied too,
+    /// because one request may get both a new host and a new method.
     pub fn add_rules(&self, route: &mut ParsedRoute) {
-        let service = route
-            .entry
-            .service
-            .as_ref()
-            .map(|service| service.id.to_string());
-        let owners = [None, service, Some(route.entry.identity.id.to_string())];
+        let service = route.entry.service.as_ref();
+        let service_id = service.map(|service| service.id.to_string());
+        let route_id = Some(route.entry.identity.id.to_string());
+        let owners = [None, service_id, route_id];
         let rewrites: BTreeSet<_> = owners
             .iter()
             .filter_map(|owner| self.by_owner.get(owner))
@@ -86,7 +87,7 @@ impl Rewrites {
 }
 
 impl Rewrite {
-    /// `None` if the same test of `original` is already rewritten.
+    /// A copy of the rule that expects the new value; `None` if its test is already rewritten.
     fn copy_rule(&self, original: &RankedRule) -> Option<RankedRule> {
         let mut copy = original.clone();
         let replaced_test = match self {
@@ -106,7 +107,8 @@ impl Rewrite {
             }
             _ => return None,
         };
-        // Kong has tested the client's value, which the log no longer shows.
+        // Kong has tested the client's value, which the log no longer shows. So the replaced test
+        // joins the hash of the tests that no log can answer.
         copy.hidden_tests = Some(hash(
             &json!([replaced_test, original.hidden_tests]).to_string(),
         ));
@@ -134,6 +136,7 @@ fn list_rewrites(plugin: &Value) -> Vec<Rewrite> {
     }
 }
 
+/// Reads the `config` of request-transformer. Its headers are `name:value`, or `old:new` to rename.
 fn list_transformations(config: &Value) -> Vec<Rewrite> {
     let mut rewrites = Vec::new();
     if let Some(method) = config["http_method"].as_str() {

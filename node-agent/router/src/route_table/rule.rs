@@ -1,4 +1,4 @@
-//! Reduces a route's condition to *rules*: alternatives that test only what an access log can show,
+//! Reduces a route's condition to rules: alternatives that test only what an access log can show,
 //! which is the method, the host and the path. A route with two hosts and three paths has six
 //! rules.
 //!
@@ -105,7 +105,8 @@ impl MatchRule {
             (RequestField::Method, Case::Original, Test::Equals(method)) => {
                 rule.methods = Methods::named(method.as_bytes());
             }
-            // `$host` is in lower case, so it cannot answer a test with capitals.
+            // `$host` is in lower case, so it cannot answer a test with capitals. The next two arms
+            // keep a looser test, and hide the exact one.
             (RequestField::Host, _, Test::Equals(text)) if has_capitals(text) => {
                 rule.host = Some(Test::Equals(text.to_ascii_lowercase()));
                 rule.has_hidden_tests = true;

@@ -1,5 +1,14 @@
-//! Finds and names the keys under which the requests are counted that a change affects. A key that
-//! stands for several routes is included if one of them is affected.
+//! Selects the routes that a change affects, and names them for the traffic report.
+//!
+//! Requests are counted under a [`RouteKey`]. An access log cannot always tell routes apart, so a
+//! key stands for one of these:
+//!
+//! - One route.
+//! - Lookalikes: routes that always look the same in a log. The table knows them from the start.
+//! - A combination: routes or lookalikes that could each have won one particular request. The table
+//!   discovers combinations as requests come, so [`Selection::update`] adds them later.
+//!
+//! A key for several routes is selected if one of them is affected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +16,7 @@ use std::sync::Arc;
 use kctl_protocol::routes::{RouteKey, RouteLabel, RouteSelector, RouteSet};
 
 use super::RouteTable;
+use super::combinations::Combination;
 use super::effects::{Effect, Effects, PluginScopes};
 use super::pools::Pools;
 use crate::entities::row;
@@ -14,26 +24,27 @@ use crate::entities::row;
 /// The keys of one table that a change affects.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// The result: a label for each affected key.
+    /// The result. Its `members` have a label for each selected key.
     set: Arc<RouteSet>,
-    /// The affected routes and cohorts.
+    /// The selected keys of routes and of lookalikes.
     affected: BTreeMap<RouteKey, Affected>,
+    /// Sorts the keys into `set.pools`: routes that run the same code, whose counts are summed.
     pools: Pools,
-    /// How many of the table's combinations `set` has considered.
+    /// How many of the table's combinations `set` has considered. The table only appends to them.
     seen_combinations: usize,
 }
 
-/// What the label of an affected key needs.
+/// What the label of a selected key needs.
 #[derive(Clone, Copy, Debug)]
 struct Affected {
     /// The position in the table of the affected route after which the key is named.
-    namesake: usize,
+    named_after: usize,
     /// The change affects every request that is counted under the key.
     is_certain: bool,
 }
 
-/// How little a route or cohort says about a request. A large cohort, or a route for a whole host,
-/// is part of many combinations, so it makes a poor name for one.
+/// How little a key says about a request. A key for many routes, or a route for a whole host, is
+/// in many combinations, so it makes a poor name for one.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Vagueness {
     route_count: usize,
@@ -47,25 +58,19 @@ impl Selection {
             pools: Pools::new(&table.routes, &effects),
             ..Self::default()
         };
-        selection.add_routes(table, &effects);
-        // Count now, before the cohorts join the routes in `affected`.
-        let route_count = selection.affected.len() as u32;
-        selection.add_cohorts(table);
+        selection.select_routes(table, &effects);
+        selection.select_lookalikes(table);
 
         let set = Arc::make_mut(&mut selection.set);
-        set.route_count = route_count;
-        set.members = selection
-            .affected
-            .iter()
-            .map(|(key, affected)| (*key, write_label(table, &[*key], *affected)))
-            .collect();
-        for key in selection.affected.keys() {
-            selection.pools.enrol(set, *key);
+        for (&key, &affected) in &selection.affected {
+            let label = write_label(table, &[key], affected);
+            set.members.insert(key, label);
+            selection.pools.add_member(set, key);
         }
         selection
     }
 
-    /// Whether the change affects this route, or a route of this cohort.
+    /// Whether the change affects this route, or one of these lookalikes.
     pub fn affects(&self, key: RouteKey) -> bool {
         self.affected.contains_key(&key)
     }
@@ -73,51 +78,50 @@ impl Selection {
     /// Returns the set, with the combinations that `table` has met by now. The keys in `doubted`
     /// may have counted requests that matched no route, so they are no longer certain.
     pub fn update(&mut self, table: &RouteTable, doubted: &BTreeSet<RouteKey>) -> Arc<RouteSet> {
-        self.add_new_combinations(table);
+        self.select_new_combinations(table);
         for key in doubted {
             self.mark_uncertain(*key);
         }
         self.set.clone()
     }
 
-    fn add_routes(&mut self, table: &RouteTable, effects: &Effects<'_>) {
+    fn select_routes(&mut self, table: &RouteTable, effects: &Effects<'_>) {
+        let set = Arc::make_mut(&mut self.set);
         for (position, route) in table.routes.iter().enumerate() {
             let Some((effect, _)) = effects.on_route(route) else {
                 continue;
             };
             let affected = Affected {
-                namesake: position,
+                named_after: position,
                 is_certain: effect == Effect::AllRequests,
             };
             self.affected.insert(route.key, affected);
-            if !route.is_http {
-                Arc::make_mut(&mut self.set).stream_route_count += 1;
-            }
+            set.stream_route_count += u32::from(!route.is_http);
         }
+        set.route_count = self.affected.len() as u32;
     }
 
-    fn add_cohorts(&mut self, table: &RouteTable) {
-        for (key, positions) in &table.cohorts {
-            let parts = table.keys_at(positions);
-            if let Some(affected) = self.merge_parts(table, &parts) {
-                self.pools.define_shared_key(*key, &parts);
+    fn select_lookalikes(&mut self, table: &RouteTable) {
+        for (key, positions) in &table.lookalikes {
+            let route_keys = table.keys_at(positions);
+            if let Some(affected) = self.judge_together(table, &route_keys) {
+                self.pools.assign_shared_key(*key, &route_keys);
                 self.affected.insert(*key, affected);
             }
         }
     }
 
-    fn add_new_combinations(&mut self, table: &RouteTable) {
+    fn select_new_combinations(&mut self, table: &RouteTable) {
         let combinations = table.combinations.as_slice();
-        for combination in combinations.iter().skip(self.seen_combinations) {
-            if let Some(affected) = self.merge_parts(table, &combination.parts) {
-                let label = write_label(table, &combination.parts, affected);
+        for Combination { key, parts } in combinations.iter().skip(self.seen_combinations) {
+            if let Some(affected) = self.judge_together(table, parts) {
                 let set = Arc::make_mut(&mut self.set);
-                set.members.insert(combination.key, label);
-                self.pools
-                    .define_shared_key(combination.key, &combination.parts);
-                self.pools.enrol(set, combination.key);
-                self.pools
-                    .enrol_with_candidates(set, combination.key, &combination.parts);
+                let label = write_label(table, parts, affected);
+                set.members.insert(*key, label);
+                self.pools.assign_shared_key(*key, parts);
+                self.pools.add_member(set, *key);
+                // Its requests may belong to any of its routes, so also sum them with each route.
+                self.pools.add_to_candidate_pools(set, *key, parts);
             }
         }
         self.seen_combinations = combinations.len();
@@ -132,46 +136,43 @@ impl Selection {
         }
     }
 
-    /// Judges a cohort or a combination by its parts; `None` if no part is affected.
-    fn merge_parts(&self, table: &RouteTable, parts: &[RouteKey]) -> Option<Affected> {
+    /// Judges a key that stands for all of `keys`; `None` if none of them is affected. It takes the
+    /// name of the least vague affected one.
+    fn judge_together(&self, table: &RouteTable, keys: &[RouteKey]) -> Option<Affected> {
+        let affected = keys
+            .iter()
+            .filter_map(|key| self.affected.get_key_value(key));
+        let (_, least_vague) = affected.min_by_key(|(key, affected)| Vagueness {
+            // Any key but that of lookalikes stands for a single route.
+            route_count: table.lookalikes.get(key).map_or(1, Vec::len),
+            matches_any_path: !table.routes[affected.named_after].has_paths,
+        })?;
         Some(Affected {
-            namesake: self.choose_namesake(table, parts)?,
-            is_certain: parts.iter().all(|key| self.is_certain(*key)),
+            named_after: least_vague.named_after,
+            is_certain: keys.iter().all(|key| self.is_certain(*key)),
         })
     }
 
-    /// Chooses the route that gives `parts` their name: that of the least vague affected part.
-    fn choose_namesake(&self, table: &RouteTable, parts: &[RouteKey]) -> Option<usize> {
-        let affected_parts = parts
-            .iter()
-            .filter_map(|key| self.affected.get_key_value(key));
-        let least_vague = affected_parts.min_by_key(|(key, part)| Vagueness {
-            // A key that is no cohort's stands for a single route.
-            route_count: table.cohorts.get(key).map_or(1, Vec::len),
-            matches_any_path: !table.routes[part.namesake].has_paths,
-        });
-        least_vague.map(|(_, part)| part.namesake)
-    }
-
     fn is_certain(&self, key: RouteKey) -> bool {
-        self.affected.get(&key).is_some_and(|part| part.is_certain)
+        let affected = self.affected.get(&key);
+        affected.is_some_and(|affected| affected.is_certain)
     }
 }
 
-/// Names the routes and cohorts in `parts` together: `pay`, `pay or shop`, or `pay or 7 others`.
-fn write_label(table: &RouteTable, parts: &[RouteKey], affected: Affected) -> RouteLabel {
+/// Names all routes behind `keys` together: `pay`, `pay or shop`, or `pay or 7 others`.
+fn write_label(table: &RouteTable, keys: &[RouteKey], affected: Affected) -> RouteLabel {
     let name_of = |position: usize| row::printable(table.routes[position].identity.label());
-    let routes = DistinctRoutes::of(table, parts);
+    let routes = DistinctRoutes::of(table, keys);
     let other_count = routes.count() - 1;
     let other = routes
         .positions()
-        .find(|position| *position != affected.namesake);
+        .find(|position| *position != affected.named_after);
 
-    let namesake = name_of(affected.namesake);
+    let first_name = name_of(affected.named_after);
     let name = match other {
-        None => namesake,
-        Some(other) if other_count == 1 => format!("{namesake} or {}", name_of(other)),
-        Some(_) => format!("{namesake} or {other_count} others"),
+        None => first_name,
+        Some(other) if other_count == 1 => format!("{first_name} or {}", name_of(other)),
+        Some(_) => format!("{first_name} or {other_count} others"),
     };
     RouteLabel {
         name,
@@ -184,36 +185,34 @@ fn write_label(table: &RouteTable, parts: &[RouteKey], affected: Affected) -> Ro
 
 /// The positions of all routes behind some keys, each once.
 struct DistinctRoutes<'a> {
-    /// Borrowed, because the same large cohort can be in thousands of combinations.
-    largest_cohort: &'a [usize],
+    /// The longest list of lookalikes, sorted. It is borrowed, because it can be in thousands of
+    /// combinations.
+    longest_list: &'a [usize],
     rest: BTreeSet<usize>,
 }
 
 impl<'a> DistinctRoutes<'a> {
     fn of(table: &'a RouteTable, keys: &[RouteKey]) -> Self {
-        let mut cohorts: Vec<_> = keys
+        let mut lists: Vec<_> = keys
             .iter()
-            .filter_map(|key| table.cohorts.get(key))
+            .filter_map(|key| table.lookalikes.get(key))
             .collect();
-        cohorts.sort_by_key(|cohort| cohort.len());
-        let largest_cohort = cohorts.pop().map(Vec::as_slice).unwrap_or_default();
+        lists.sort_by_key(|list| list.len());
+        let longest_list = lists.pop().map(Vec::as_slice).unwrap_or_default();
 
         let single_routes = keys.iter().filter_map(|key| table.find_position(*key));
         let rest = single_routes
-            .chain(cohorts.into_iter().flatten().copied())
-            .filter(|position| largest_cohort.binary_search(position).is_err())
+            .chain(lists.into_iter().flatten().copied())
+            .filter(|position| longest_list.binary_search(position).is_err())
             .collect();
-        Self {
-            largest_cohort,
-            rest,
-        }
+        Self { longest_list, rest }
     }
 
     fn count(&self) -> usize {
-        self.rest.len() + self.largest_cohort.len()
+        self.rest.len() + self.longest_list.len()
     }
 
     fn positions(&self) -> impl Iterator<Item = usize> {
-        self.rest.iter().chain(self.largest_cohort).copied()
+        self.rest.iter().chain(self.longest_list).copied()
     }
 }

@@ -1,5 +1,8 @@
 //! The order of the flavors `traditional_compatible` and `expressions`: the highest priority wins.
 //! The source is `get_priority` in Kong's `router/transform.lua`.
+//!
+//! For a route without an expression, Kong packs these into the bits of one number: how many kinds
+//! of matchers it has, whether its hosts lack wildcards, its number of headers, and its path.
 
 use super::{Matchers, PathRank, Rank};
 use crate::route_table::router::Calculation;
@@ -19,7 +22,8 @@ pub fn surely_exceeds(rank: &Rank, rival: &Rank, calculation: Calculation) -> bo
         .is_some_and(|(priority, other)| priority > other);
     match calculation {
         Calculation::ByRoute | Calculation::ByPath => has_higher_priority,
-        // Its source is not public, so a route must win in both orders.
+        // Kong Enterprise's source for this is not public. So a route must win both by the
+        // calculated priority and in the documented order.
         Calculation::Strict => has_higher_priority && exceeds_as_documented(rank, rival),
     }
 }

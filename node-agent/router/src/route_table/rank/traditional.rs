@@ -1,9 +1,12 @@
-//! The order of Kong's `router/traditional.lua`.
+//! Tells which of two matching routes wins in Kong's `router/traditional.lua`. Kong does this:
 //!
-//! Kong puts routes with the same kinds of matchers into one category, and tries the categories
-//! with more kinds first. It sorts the routes of each. But it first reduces them to those that name
-//! one matching host or path, which it takes from any category. So a route surely wins only if it
-//! sorts first, and stays in every reduced list that its rival can be in.
+//! 1. It puts routes with the same kinds of matchers (hosts, paths and so on) into one category,
+//!    and tries the categories with more kinds first.
+//! 2. It sorts the routes of a category by their [`Weight`].
+//! 3. It picks one host or path that matches the request, from a route of any category. The routes
+//!    that name it form a shortlist, which Kong tries first.
+//!
+//! So a route surely wins only if it sorts first, and is on every shortlist that its rival is on.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,7 @@ struct Weight {
     path: PathRank,
 }
 
+/// With `has_same_host`, both routes match by the same item of `hosts`, or have none.
 pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: bool) -> bool {
     let category = rank_category(route);
     let rival_category = rank_category(rival);
@@ -28,6 +32,7 @@ pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: 
         // Without TLS, a route with SNIs matches, but Kong may skip its category.
         return category > rival_category && !route.has(SNIS_BIT);
     }
+    // Whether the route is on the shortlist whenever a host, or a path, puts the rival on it.
     let is_listed_by_host = has_same_host || (route.has_plain_hosts && !rival.has_port);
     let are_both_regexes = weigh(rival).has_regex && weigh(route).has_regex;
     let is_listed_by_path =
@@ -35,6 +40,7 @@ pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: 
     weigh(route) > weigh(rival) && is_listed_by_host && is_listed_by_path
 }
 
+/// A greater category is tried first: by the number of kinds, and then by the kinds in this order.
 fn rank_category(route: &Matchers) -> (u32, [bool; 5]) {
     let kinds = [
         route.has(HOSTS_BIT),
@@ -56,8 +62,9 @@ fn weigh(route: &Matchers) -> Weight {
     }
 }
 
-/// Marks the paths that another route can put into the reduced list. Kong makes that list from the
-/// text of the heaviest regular expression that matches.
+/// Marks the paths that another route can promote to the shortlist. Kong picks the heaviest regular
+/// expression that matches, and shortlists every path with the same text: the same expression in a
+/// lighter route, or an equal prefix.
 pub(in crate::route_table) fn mark_promoted_paths(routes: &mut [ParsedRoute]) {
     let mut heaviest: BTreeMap<String, Weight> = BTreeMap::new();
     for ranked in routes.iter().flat_map(|route| &route.rules) {

@@ -112,7 +112,7 @@ impl Monitor {
             let route_watches = self.recorder.lock().routes.list_wanted();
             gateway.refresh_routes(&route_watches).await;
             self.select_routes(gateway);
-            let has_news = self.recorder.lock().routes.has_news();
+            let has_news = self.recorder.lock().routes.has_changed_beyond_counts();
             if has_news {
                 self.recorder.lock().update_report(Timestamp::now());
                 status.send_modify(|status| self.add_to(status));

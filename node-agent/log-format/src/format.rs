@@ -1,8 +1,8 @@
 //! Reads what a line of the access log says about its request, by the log's `log_format`.
 //!
-//! A *slot* is a fact that kctl takes from a line, such as the status or HTTP's request target, the
-//! path with its query. A [`Pattern`] splits a line into the values of the slots, and leaves a slot
-//! empty if the line can be split in several ways.
+//! A [`Pattern`] splits a line, and puts each value that kctl reads into its [`Slot`]: the status,
+//! the target (the path with its query), and so on. It leaves a slot empty if the line can be split
+//! in ways that disagree on it.
 //!
 //! Each format has two patterns. Take `$status $request_uri $http_user_agent`, and the line
 //! `200 /a my agent`:

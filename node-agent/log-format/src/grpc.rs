@@ -2,8 +2,9 @@
 
 use crate::variables::{Slot, Variable};
 
-/// Whether a format shows the status of every call. That status is a trailer after a message, and
-/// otherwise a header. A plugin's own answer is not in the variables of the upstream.
+/// Whether a log format shows the status of every call. gRPC sends it as a trailer if the response
+/// has a message, and otherwise as a header, so the format needs both. The header must be the one
+/// sent to the client, because the upstream's variable lacks a plugin's own answer.
 pub(crate) fn has_every_status(variables: &[Variable<'_>]) -> bool {
     let is_status = |variable: &Variable<'_>| {
         matches!(variable.slot, Some(Slot::GrpcHeader | Slot::GrpcTrailer))

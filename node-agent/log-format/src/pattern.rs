@@ -6,9 +6,9 @@
 //! all ways agree.
 //!
 //! nginx escapes quotation marks, tabs and line breaks in values. Such a character in a separator
-//! is an *anchor*: it can match at only one place. So usual formats allow only one way.
+//! is an anchor: it can match at only one place. So usual formats allow only one way.
 //!
-//! A field's [`Syntax`] says which values its variable can have. Its *slot*, if it has one, is
+//! A field's [`Syntax`] says which values its variable can have. Its slot, if it has one, is
 //! where the result keeps that value; the other fields are only skipped.
 //!
 //! This file builds the pattern once for each format, and `search` applies it to each line. For

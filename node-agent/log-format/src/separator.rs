@@ -26,6 +26,8 @@ impl Separator {
             .then_some(rest)
     }
 
+    /// The offset of its first occurrence in `text`. The search skips `rare_offset` bytes, so the
+    /// position of a hit is where the separator would start.
     pub fn find_in(&self, text: &[u8]) -> Option<usize> {
         let Some(&rare_byte) = self.text.get(self.rare_offset) else {
             return Some(0);

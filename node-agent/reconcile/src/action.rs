@@ -11,19 +11,19 @@ use kctl_protocol::spec::{Failure, Grant, Placement, ReleaseRef};
 use crate::gateway::Preflight;
 use crate::wanted::WantedPlugins;
 
-/// Plugins that change together. Each has its *grant*: the position in the Raft log that allowed
+/// Plugins that change together. Each has its grant: the position in the Raft log that allowed
 /// the change.
 pub type Grants = BTreeMap<PluginName, Grant>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Fetch, verify and sync a release's files, by its method.
+    /// Put a release's files on the node by its install method, verify them and sync them to disk.
     Fetch {
         plugin: PluginName,
         grant: Grant,
         release: ReleaseRef,
     },
-    /// Test `wanted` in a scratch Kong. All plugins that need a preflight share that Kong.
+    /// Test `wanted` in a temporary Kong. All plugins that need a preflight share that Kong.
     Preflight {
         plugins: Grants,
         wanted: WantedPlugins,
@@ -40,9 +40,9 @@ pub enum Action {
         grant: Grant,
         wanted: WantedPlugins,
     },
-    /// Record that Kong has started with what was arranged.
+    /// Record that Kong has started with the list of an `Arrange`.
     Confirm,
-    /// Take the node out of its load balancer, before a reload or because its hold asks for it.
+    /// Take the node out of its load balancer, before a reload or because a user has asked for it.
     Drain { plugins: Grants },
     /// Bring the node back into its load balancer.
     Undrain,
@@ -60,7 +60,7 @@ pub enum Action {
         plugin: PluginName,
         placement: Placement,
     },
-    /// Delete the directories of links to plugin files (generations) that nothing reads any more,
+    /// Delete the directories of links to plugin files that nothing reads any more,
     /// and end their plugin servers.
     DeleteIdleLinkDirs,
 }

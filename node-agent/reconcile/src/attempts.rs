@@ -1,6 +1,6 @@
 //! The agent's memory of what it has tried for each plugin. It is part of its state file.
 //!
-//! A *grant* is the position in the Raft log that allowed the node to change a plugin. Under one
+//! A grant is the position in the Raft log that allowed the node to change a plugin. Under one
 //! grant, a try ends in one of three ways:
 //!
 //! - It succeeds. After a preflight, the release is kept in `passed`.
@@ -55,7 +55,7 @@ struct Attempt {
     /// Releases that passed the preflight, newest last. `None` stands for a removal: Kong
     /// passed without the plugin.
     passed: Vec<Option<ReleaseRef>>,
-    /// Those of `passed` with which a scratch Kong also started.
+    /// Those of `passed` with which a temporary Kong also started.
     #[serde(default)]
     booted: Vec<Option<ReleaseRef>>,
     /// The last preflight together with other plugins that passed.

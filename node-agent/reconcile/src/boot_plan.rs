@@ -2,7 +2,7 @@
 //! gate*, the command that corrects kong.conf before Kong starts.
 //!
 //! The inputs are the spec (the node's desired state) and the ledger (the agent's state file). The
-//! ledger's `proven` list has the releases that Kong last ran, with any *arranged* changes: those
+//! ledger's `proven` list has the releases that Kong last ran, with any arranged changes: those
 //! written to kong.conf for the next start. `managed` has the names that kctl has added to Kong's
 //! `plugins` setting. In the result, `listed` plugins must be in that setting, and `unlisted` ones
 //! are removed from it.

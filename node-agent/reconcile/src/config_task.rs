@@ -1,7 +1,8 @@
-//! Decides which configurations a node may write for a [`ConfigTask`].
+//! Decides which plugin configurations a node may write to Kong for a [`ConfigTask`].
 //!
-//! The node writes what the task's revision has changed. It overwrites other differences only if
-//! the task says to heal them.
+//! The task names a revision, one numbered version of the configurations that kctl manages. With
+//! `task.write`, the node writes what that revision has changed. It overwrites other differences
+//! (drift) only with `task.heal`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +46,8 @@ pub struct FileProgress {
     pub withdrawn: BTreeSet<String>,
 }
 
-/// Decides what a round may write. `file` is `None` with a database. A passive agent runs for a
-/// command with `--local` that only reads: it finishes what earlier commands began, and repairs
+/// Decides what the node may write now. `file` is `None` with a database. A passive agent runs for
+/// a command with `--local` that only reads: it finishes what earlier commands began, and repairs
 /// nothing.
 pub fn choose_duty(
     task: &ConfigTask,
@@ -58,12 +59,15 @@ pub fn choose_duty(
         _ if is_passive => DriftRepairs::None,
         _ if file.is_some_and(|file| file.is_behind(task, set)) => DriftRepairs::CatchUp,
         (false, _) => DriftRepairs::None,
+        // Restore only the configurations that kctl has created and that the file lacks.
         (true, true) => DriftRepairs::OwnConfigs,
         (true, false) => DriftRepairs::All,
     };
     Duty {
         writes_revision: task.write,
         repairs,
+        // `except` has the plugins that are being removed or are not installed. Withdrawn ones that
+        // are no longer among them get their configurations back.
         suspended: task.except.clone(),
         returning: file
             .map(|file| &file.withdrawn - &task.except)
@@ -76,6 +80,7 @@ pub fn choose_duty(
 impl FileProgress {
     /// Whether the node is new, or was away while the others got a revision.
     pub fn is_behind(&self, task: &ConfigTask, set: &ConfigSet) -> bool {
+        // While a revision is being written, the file needs only the one that was written before.
         let expected = if task.write {
             set.written_revision
         } else {

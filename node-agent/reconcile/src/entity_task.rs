@@ -1,6 +1,6 @@
 //! Decides what a node writes for an [`EntityTask`], and what it reports.
 //!
-//! An *entity* is one configuration of a plugin, as Kong stores it. The task deletes a plugin's
+//! An entity is one configuration of a plugin, as Kong stores it. The task deletes a plugin's
 //! entities for a removal, or re-creates them for an undo (the step `attach`).
 //!
 //! Before the node deletes an entity, it saves a copy, and the leader records the id in the Raft
@@ -17,7 +17,8 @@ use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::{Entity, EntityReport, EntityTask, Failure};
 use serde_json::{Map, Value};
 
-/// The leader takes any target besides a route and a service to select only some requests.
+/// Added to the `target` of an entity that has a `condition`. A target lists what it applies to.
+/// Any item besides a route and a service tells the leader that only some requests are affected.
 const CONDITION_TARGET: &str = "condition=set";
 
 /// Whether the task permits deleting this entity. Only ids that the log recorded may be deleted.

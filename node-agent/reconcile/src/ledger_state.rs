@@ -1,4 +1,4 @@
-//! The content of the *ledger*, the agent's state file: the current spec, the last list of plugins
+//! The content of the ledger, the agent's state file: the current spec, the last list of plugins
 //! that Kong was proven to run, and past attempts.
 //!
 //! The agent never goes back to an older spec, not even after a restart (invariant I8 in
@@ -38,7 +38,7 @@ pub struct LedgerState {
     /// The names that this agent has added to Kong's `plugins`. It leaves all others alone.
     pub managed: BTreeSet<PluginName>,
     pub attempts: Attempts,
-    /// Each change of Kong gets a numbered *link directory*, with links to the releases to load.
+    /// Each change of Kong gets a numbered link directory, with links to the releases to load.
     /// Those up to this number may exist or have existed. The numbers are never reused.
     #[serde(rename = "generation")]
     pub reserved_link_dirs: u64,

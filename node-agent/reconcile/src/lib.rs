@@ -1,4 +1,4 @@
-//! The agent's decisions, as pure functions. They get the node's *spec* (its desired state), what
+//! The agent's decisions, as pure functions. They get the node's spec (its desired state), what
 //! the agent has observed, and the time.
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-conf-editor`.

@@ -10,7 +10,9 @@ use crate::wanted::WantedPlugins;
 /// The release that each plugin had before its last change, if the database has had all its
 /// migrations. A return to that release does not ask the database.
 #[derive(Debug, Default)]
-pub struct MigratedReleases(BTreeMap<PluginName, Digest>);
+pub struct MigratedReleases {
+    former: BTreeMap<PluginName, Digest>,
+}
 
 impl MigratedReleases {
     /// Records a change from `before` to `wanted`, and returns the plugins to migrate for it.
@@ -27,11 +29,12 @@ impl MigratedReleases {
             if running == Some(release.digest) {
                 continue;
             }
-            if self.0.remove(plugin) != Some(release.digest) {
+            let returns_to_migrated = self.former.remove(plugin) == Some(release.digest);
+            if !returns_to_migrated {
                 to_migrate.push(plugin);
             }
             if is_fully_migrated && let Some(digest) = running {
-                self.0.insert(plugin.clone(), digest);
+                self.former.insert(plugin.clone(), digest);
             }
         }
         to_migrate

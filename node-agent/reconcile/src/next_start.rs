@@ -1,6 +1,6 @@
-//! Tracks *arranged* releases: those that the agent put into kong.conf while Kong was down.
+//! Tracks arranged releases: those that the agent put into kong.conf while Kong was down.
 //!
-//! The ledger's *proven* list is the last one that Kong was seen to run, and the target of a
+//! The ledger's proven list is the last one that Kong was seen to run, and the target of a
 //! rollback. An arranged release enters that list at once, because the former release may be why
 //! Kong is down. So this type remembers that the release has not run yet. The agent reports it as
 //! loaded only after Kong has started with it.
@@ -17,7 +17,7 @@ use crate::wanted::WantedPlugins;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NextStart {
-    /// The last release of each plugin that was arranged.
+    /// The last arranged release of each plugin. It stays after Kong's start, for the status.
     arranged: BTreeMap<PluginName, Digest>,
     /// Plugins whose arranged release no Kong was seen to run yet.
     awaited: BTreeSet<PluginName>,
@@ -33,7 +33,7 @@ impl NextStart {
         attempts: &mut Attempts,
     ) {
         // Earlier preflights may have run on another version of Kong.
-        attempts.forget_passes(plugin, grant);
+        attempts.reset(plugin, grant);
         if let Some(release) = wanted.listed.get(plugin) {
             self.arranged.insert(plugin.clone(), release.digest);
             self.awaited.insert(plugin.clone());

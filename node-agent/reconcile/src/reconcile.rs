@@ -3,9 +3,9 @@
 //! Level-triggered: it depends only on the present state, not on how the node got there. The
 //! agent's loop executes the first action, observes, and calls this again.
 //!
-//! The *spec* is the desired state from the leader. A plugin is *listed* if Kong's `plugins`
-//! setting names it. The *proven* list is the last one that Kong was seen to run, plus the changes
-//! of `Arrange` since then. A *link directory* has links to the files of one such list.
+//! The spec is the desired state from the leader. A plugin is listed if Kong's `plugins`
+//! setting names it. The proven list is the last one that Kong was seen to run, plus the changes
+//! of `Arrange` since then. A link directory has links to the files of one such list.
 //!
 //! A change takes these actions, in this order:
 //!
@@ -198,7 +198,7 @@ fn rank(action: &Action, has_rescue: bool) -> u8 {
 }
 
 /// Extends a `Preflight` or an `Arrange` of one plugin to its companions. `Arrange` takes only
-/// their enabled releases. A preflight may also take *staged* ones, which are not enabled yet.
+/// their enabled releases. A preflight may also take staged ones, which are not enabled yet.
 ///
 /// Returns `None` if the action has to wait, because the node lacks the files of a companion.
 fn with_companions(

@@ -3,7 +3,7 @@
 //!
 //! A repair reloads Kong with the plugins that it has run before. Every reload can cost requests,
 //! so after three of them the agent stops and leaves the cause to a person. The count is reset
-//! after five minutes without a fault, and by a new *grant*: the leader's permission for a change.
+//! after five minutes without a fault, and by a new grant: the leader's permission for a change.
 //!
 //! The agent's loop calls [`RepairBudget::update`] after each observation of the node, and
 //! [`RepairBudget::record_action`] before each action.
@@ -29,7 +29,7 @@ pub struct RepairBudget {
     last_fault_at: Timestamp,
     /// Whether Kong lacked its database at the last observation.
     lacked_database: bool,
-    /// The newest grant in the node's desired state (its *spec*). An operation and
+    /// The newest grant in the node's desired state (its spec). An operation and
     /// `kctl node reconcile` bring a newer one.
     grant: Option<Grant>,
 }

@@ -1,4 +1,5 @@
-//! Remembers the plugins that others had listed before an operation took them over.
+//! Remembers the plugins that were already in Kong's `plugins` setting when an operation took them
+//! over, and replaced their owner's files with a release of kctl.
 //!
 //! The rollback of a first install drops the plugin from `plugins`. That of a takeover must not: it
 //! gives the plugin back, and Kong runs the owner's copy again.

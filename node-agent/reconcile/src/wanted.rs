@@ -1,5 +1,5 @@
-//! The plugins that a node's Kong should load. The reconciler chooses them, `packages` links their
-//! files, and `gateway` makes Kong run them.
+//! The plugins that a node's Kong should load. [`crate::reconcile`] chooses them. The agent then
+//! links their files into one directory, edits kong.conf, and proves that Kong runs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -2,9 +2,9 @@
 //!
 //! A pattern is a list of [`Field`]s: a variable, and the literal text after it, its `separator`. A
 //! value may contain its separator. With `$http_a|$status|$http_b`, the line `a|500|200|b` matches
-//! in two ways. A field has a *slot* if the caller wants its value.
+//! in two ways. A field has a slot if the caller wants its value.
 //!
-//! An *anchor* is a character that nginx escapes in values, such as `"`. No value reaches past one.
+//! An anchor is a character that nginx escapes in values, such as `"`. No value reaches past one.
 
 use super::{End, Field, Pattern, Values};
 use crate::variables::Slot;

@@ -1,10 +1,10 @@
-//! Remembers which releases have passed a *preflight*, the test of a list of plugins in a scratch
+//! Remembers which releases have passed a preflight, the test of a list of plugins in a scratch
 //! Kong, so that the agent does not repeat it.
 //! - A preflight tests the change of one plugin alone, or several changes together.
 //! - It is requested at one of two levels: `Parse` loads the plugins, and `Boot` also starts Kong.
 //! - Wherever a tested release is an `Option`, `None` stands for the plugin's removal.
 //!
-//! A *grant* is the position in the Raft log that allowed the node to change a plugin. An
+//! A grant is the position in the Raft log that allowed the node to change a plugin. An
 //! [`Attempt`] is the record of one plugin: `passed` lists the releases that have passed alone, and
 //! `booted` those of them that did so at the level `Boot`.
 
@@ -107,7 +107,7 @@ impl Attempts {
             && self.has_passed(plugin, Some(release), level)
     }
 
-    /// Records that a scratch Kong loaded `wanted`, which changes `plugins`.
+    /// Records that a temporary Kong loaded `wanted`, which changes `plugins`.
     pub fn record_passed_preflight(
         &mut self,
         plugins: &Grants,
@@ -168,16 +168,14 @@ impl Attempts {
         attempt
     }
 
-    /// Resets the plugin's whole record: its passed preflights, and also any failure or pause. It
-    /// is called after a change for Kong's next start, which may be of another version of Kong.
-    pub fn forget_passes(&mut self, plugin: &PluginName, grant: Grant) {
-        self.plugins.insert(
-            plugin.clone(),
-            Attempt {
-                grant,
-                ..Attempt::default()
-            },
-        );
+    /// Forgets the plugin's passed preflights, and any failure or pause. Call it after a change
+    /// while Kong is down, because another version of Kong may start next.
+    pub fn reset(&mut self, plugin: &PluginName, grant: Grant) {
+        let attempt = Attempt {
+            grant,
+            ..Attempt::default()
+        };
+        self.plugins.insert(plugin.clone(), attempt);
     }
 
     /// Records which check a passed preflight of `wanted` really ran, for the node's status. It

@@ -1,11 +1,9 @@
 //! Tests and changes the list of plugins that a node's Kong loads.
 //!
-//! 1. A *preflight* tests the list in a temporary Kong. A rehearsal also sends requests through it,
+//! 1. A preflight tests the list in a temporary Kong. A rehearsal also sends requests through it,
 //!    to compare the new releases with the former ones.
 //! 2. The gateway edits kong.conf, runs `kong prepare`, and sends Kong's master a HUP.
 //! 3. It checks that Kong's workers run the wanted releases. That is the proof.
-//!
-//! A *grant* is the control plane's permission for this node to make one change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,11 +30,11 @@ pub struct Intent {
 /// Why [`PluginListChanges::enact`] could not make the running Kong load the wanted plugins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EnactError {
-    /// The running Kong did not change (no HUP was sent) and the files are as before. Final for
-    /// this grant.
+    /// The running Kong did not change (no HUP was sent) and the files are as before. The agent
+    /// tries again only if the leader asks anew.
     Refused(Failure),
     /// A HUP was sent but the result could not be proven. The former configuration was restored and
-    /// proven. Final for this grant.
+    /// proven. The agent tries again only if the leader asks anew.
     RolledBack(Failure),
     /// A HUP was sent but the result could not be proven, and the rollback has not succeeded yet.
     /// [`PluginListChanges::roll_back`] retries it.

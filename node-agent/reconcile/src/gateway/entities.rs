@@ -1,4 +1,4 @@
-//! Reads and writes Kong's plugin entities. An *entity* is one configuration of a plugin, as Kong
+//! Reads and writes Kong's plugin entities. An entity is one configuration of a plugin, as Kong
 //! stores it: in its database, or in its declarative configuration.
 
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! Observes a node's Kong without changing it.
 //!
-//! Kong's settings exist in three forms: kong.conf, the *prepared* configuration that
+//! Kong's settings exist in three forms: kong.conf, the prepared configuration that
 //! `kong prepare` last wrote into the prefix and that the next SIGHUP loads, and what the workers
 //! run.
 //!
-//! A *link directory* holds links to the releases that one configuration of Kong loads.
+//! A link directory holds links to the releases that one configuration of Kong loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -39,7 +39,7 @@ pub struct TrafficSample {
     pub predecessors: BTreeSet<i32>,
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
-    /// New entities explain its growth so far.
+    /// New entities in Kong explain the growth of `memory` so far, so it is no leak.
     pub is_memory_explained: bool,
     /// The logs from before the agent's start. Only the first sample has them.
     pub history: Option<LogHistory>,
@@ -201,6 +201,6 @@ pub trait Traffic: Send + Sync {
     /// Asks Kong about its database, for [`Self::database_outage`].
     async fn check_database(&self);
 
-    /// Sends the probe through Kong's proxy.
+    /// Sends the probe, a test request that the user has defined, through Kong's proxy.
     async fn probe(&self, probe: &Probe) -> ProbeOutcome;
 }

@@ -12,6 +12,7 @@ use super::NodeObservation;
 use crate::action::Action;
 use crate::attempts::Attempts;
 
+/// Plans the return to the former releases, if the agent has seen such harm (`unattended_harm`).
 pub(super) fn plan(
     spec: &NodeSpec,
     observed: &NodeObservation,
@@ -20,11 +21,12 @@ pub(super) fn plan(
 ) -> Option<Action> {
     let failure = observed.unattended_harm.clone()?;
     let mut plugins = BTreeMap::new();
+    // Start from the list that Kong runs. The new list gets its own directory of links later.
     let mut wanted = observed.proven.clone();
     wanted.link_dir = None;
     for (plugin, plugin_spec) in &spec.plugins {
         let enabled = plugin_spec.enabled.as_ref();
-        // During an upgrade, the node keeps the files of the former release and of the new one.
+        // During an upgrade, `staged` has the former release and the new, enabled one.
         let former = plugin_spec
             .staged
             .iter()

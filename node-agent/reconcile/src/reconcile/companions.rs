@@ -1,11 +1,11 @@
-//! Finds the *companions* of a plugin: those that have to change together with it.
+//! Finds the companions of a plugin: those that have to change together with it.
 //!
 //! Plugins may bring the same Lua module, but Kong can load only one version of it. So if a new
 //! release changes such a module, the other plugins that bring it must change in the same reload.
 //!
 //! A plugin's spec (its desired state) has the `enabled` release, which Kong should run, and
 //! `staged` releases, whose files the node should have. `wanted` is the list of plugins that Kong
-//! will get. A *placement* is a release with the method that installed it.
+//! will get. A placement is a release with the method that installed it.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! What the agent knows about its node when it decides on the next action.
 //!
-//! The *proven* list of plugins is the last one that Kong was seen to run or, after a change while
-//! Kong was down, the one that it will start with. A *link directory* has links to the files of one
+//! The proven list of plugins is the last one that Kong was seen to run or, after a change while
+//! Kong was down, the one that it will start with. A link directory has links to the files of one
 //! such list.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -27,8 +27,9 @@ pub fn find_obstacle(
     // up with its group, and may be a rollback.
     let is_change = !plugin_spec.operation.is_empty()
         && plugin_spec.enabled.as_ref() != observed.proven.listed.get(plugin);
-    // If Kong was prepared with other releases than the last verified ones, the agent may have
-    // crashed in the middle of the change, and Kong may run it already.
+    // Each list of releases has its own directory of links. If `kong prepare` has rendered another
+    // one than that of the last verified list, the agent may have crashed in the middle of the
+    // change, and Kong may run it already.
     let has_begun = kong.prepared_link_dir != observed.proven.link_dir;
     if !is_change || has_begun {
         return None;

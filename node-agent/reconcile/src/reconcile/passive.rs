@@ -1,4 +1,5 @@
-//! Limits an agent that runs for a command with `--local` that must change nothing.
+//! Limits an agent that runs for a command with `--local` that must change nothing. Such an
+//! agent is passive: it repairs nothing, but still finishes operations that earlier commands began.
 
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{NodeSpec, Purpose};
@@ -8,7 +9,7 @@ use super::{NodeObservation, plan_plugin_actions};
 use crate::action::Action;
 use crate::attempts::Attempts;
 
-/// A passive agent changes Kong only for an operation that is no dry run.
+/// Whether the agent is passive, and the spec has no operation other than a dry run.
 pub(super) fn must_leave_kong_alone(spec: &NodeSpec, observed: &NodeObservation) -> bool {
     let has_change = spec.plugins.iter().any(|(name, plugin)| {
         !plugin.operation.is_empty() && spec.purpose(name) != Purpose::DryRun

@@ -3,16 +3,16 @@
 //! 1. Fetch missing or damaged files.
 //! 2. Run the preflight that the spec asks for.
 //! 3. If Kong is down, test the release and put it into kong.conf for the next start. It is then
-//!    *arranged*.
+//!    arranged.
 //! 4. If Kong runs, reload it, after a preflight of the new list.
 //! 5. Delete files that nothing needs any more.
 //!
-//! A plugin is *listed* if Kong's `plugins` setting names it: in kong.conf, or in the *prepared*
-//! configuration that `kong prepare` has rendered from it. The *proven* list is the last one that
+//! A plugin is listed if Kong's `plugins` setting names it: in kong.conf, or in the prepared
+//! configuration that `kong prepare` has rendered from it. The proven list is the last one that
 //! Kong was seen to run, with the releases that were arranged since.
 //!
 //! The plugin's spec names the release to run (`enabled`; `None` removes the plugin), the releases
-//! whose files the node needs (`staged`), and a release to test in a scratch Kong (`preflight`).
+//! whose files the node needs (`staged`), and a release to test in a temporary Kong (`preflight`).
 //! Its `grant` identifies the leader's request, and failed attempts are counted for each grant.
 //!
 //! With `policy.heal`, the agent undoes changes that others make to its files or to kong.conf.

@@ -1,7 +1,7 @@
-//! Merges the preflights of several plugins into one. A *preflight* tests a list of plugins in a
+//! Merges the preflights of several plugins into one. A preflight tests a list of plugins in a
 //! temporary Kong, which takes as long for ten changes as for one.
 //!
-//! Each list is the *proven* one, which Kong was last seen to run, with some changes.
+//! Each list is the proven one, which Kong was last seen to run, with some changes.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,12 @@
 //! Decides which plugins a preflight rehearses, and when a rehearsal has to give way.
 //!
-//! A *preflight* tests a list of plugins in a temporary Kong. A rehearsal extends it: it sends the
+//! A preflight tests a list of plugins in a temporary Kong. A rehearsal extends it: it sends the
 //! same requests through the former and the new release of a plugin, and compares the answers.
 //!
 //! The agent does one thing at a time, and a rehearsal takes seconds. So a rollback of any plugin
 //! cancels it, as does an undo or a downgrade, and it runs again afterwards.
 //!
-//! The *spec* is the node's desired state. A plugin gets a new *grant* in it whenever the leader
+//! The spec is the node's desired state. A plugin gets a new grant in it whenever the leader
 //! asks for another change.
 
 use std::collections::BTreeMap;

@@ -1,11 +1,11 @@
 //! Combines the changes of several plugins into one reload of Kong.
 //!
 //! `awaiting_reload` has the plugins whose change lacks only the reload. The new list of plugins is
-//! the *proven* one, which Kong was last seen to run, with these changes. A *preflight* is the test
+//! the proven one, which Kong was last seen to run, with these changes. A preflight is the test
 //! of such a list in a temporary Kong.
 //!
-//! *Companions* are plugins that ship the same Lua module. If that module changes, they must all
-//! change in one reload. A *grant* identifies the leader's permission for one plugin's change.
+//! Companions are plugins that ship the same Lua module. If that module changes, they must all
+//! change in one reload. A grant identifies the leader's permission for one plugin's change.
 
 use std::collections::BTreeSet;
 

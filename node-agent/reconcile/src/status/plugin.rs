@@ -2,11 +2,11 @@
 //! agent has failed or waits.
 //!
 //! The leader moves an operation forward on this status, so doubt always counts against progress. A
-//! release counts as loaded only once it is *proven*: the agent has checked that Kong runs it. A
-//! plugin counts as removed only once Kong cannot load it any more. An *arranged* release was put
+//! release counts as loaded only once it is proven: the agent has checked that Kong runs it. A
+//! plugin counts as removed only once Kong cannot load it any more. An arranged release was put
 //! into kong.conf while Kong was down, and has not run yet.
 //!
-//! `spec` is the plugin's desired state. Its *grant* identifies the leader's request, and
+//! `spec` is the plugin's desired state. Its grant identifies the leader's request, and
 //! `attempts` has the outcomes of the agent's tries for each grant. `spec.staged` has the releases
 //! whose files the node needs, and the status has those on its disk.
 
@@ -84,11 +84,8 @@ impl PluginReport<'_> {
 
     fn show_held_after_restore(&self, status: &mut PluginStatus) {
         let plugin = self.plugin;
-        let [own, restored] = [
-            self.observed.proven.listed.get(plugin),
-            self.spec.enabled.as_ref(),
-        ]
-        .map(|release| release.map_or("no release", |release| &release.version));
+        let own = name_version(self.observed.proven.listed.get(plugin));
+        let restored = name_version(self.spec.enabled.as_ref());
         let difference = if own == restored {
             format!("this node has other files of {own} than the backup")
         } else {
@@ -159,7 +156,7 @@ impl PluginReport<'_> {
         None
     }
 
-    /// The release that the spec asks to test in a scratch Kong, once it has passed.
+    /// The release that the spec asks to test in a temporary Kong, once it has passed.
     fn preflighted_release(&self) -> Option<&ReleaseRef> {
         let release = self.spec.preflight.as_ref()?;
         let level = reconcile::preflight_level(self.spec);
@@ -221,7 +218,7 @@ impl PluginReport<'_> {
         }
     }
 
-    /// The releases whose files are on the node. The agent stores them by *placement*: a digest
+    /// The releases whose files are on the node. The agent stores them by placement: a digest
     /// with the method that installed it.
     fn releases_on_disk(&self) -> BTreeSet<ReleaseRef> {
         let Some(stored) = self.observed.stored.get(self.plugin) else {
@@ -240,15 +237,11 @@ impl PluginReport<'_> {
 
         // The disk has only digests, so any other release is reported without its version.
         for placement in stored {
-            if on_disk
-                .iter()
-                .all(|release| release.placement() != *placement)
-            {
+            let mut reported = on_disk.iter().map(ReleaseRef::placement);
+            if !reported.any(|other| other == *placement) {
                 let unknown_version = "";
-                on_disk.insert(
-                    ReleaseRef::new(unknown_version, placement.digest)
-                        .with_method(placement.method.clone()),
-                );
+                let release = ReleaseRef::new(unknown_version, placement.digest);
+                on_disk.insert(release.with_method(placement.method.clone()));
             }
         }
         on_disk
@@ -275,4 +268,8 @@ impl PluginReport<'_> {
             _ => StepWord::Pending,
         }
     }
+}
+
+fn name_version(release: Option<&ReleaseRef>) -> &str {
+    release.map_or("no release", |release| &release.version)
 }

@@ -1,4 +1,5 @@
-//! Tells a node with traffic from an idle one. Watching a new release is useful only on the former.
+//! Tells a node with traffic from an idle one. Watching a new release's requests, which takes up
+//! to [`WATCH_MS`], is useful only with traffic.
 //!
 //! Requests that arrive within [`BURST_MS`] count as one burst. If the last three bursts came close
 //! enough together for a watch to see one, the node stays busy until its next burst is overdue. Any
@@ -43,8 +44,8 @@ impl Activity {
         was_clock_set_back || now.since(latest) >= BURST_MS
     }
 
-    /// Whether a watch would probably see a request: the silence is shorter than the last two
-    /// pauses together.
+    /// Whether a watch that began now would probably see a request. With regular bursts, the next
+    /// one is overdue after the last two pauses together, or after the length of a watch.
     pub fn is_busy(&self, now: Timestamp) -> bool {
         let (Some(first), Some(latest)) = (self.bursts.front(), self.bursts.back()) else {
             return false;

@@ -2,7 +2,7 @@
 //!
 //! - a timeline of requests, statuses and crashes,
 //! - the uncaught Lua errors, by plugin and release,
-//! - for each new release, the requests and errors since Kong runs it; see [`watches`],
+//! - for each new release, a watch: the requests and errors since Kong runs it; see [`watches`],
 //! - for each change in progress, the responses of its routes; see [`RouteRecorder`].
 //!
 //! The recorder has three inputs:
@@ -46,7 +46,7 @@ const QUIET_MS: u64 = 15_000;
 #[derive(Debug, Default)]
 pub struct TrafficRecorder {
     // What was counted.
-    /// Still lacks its errors and watches.
+    /// The next report, without its errors and watches, which are added when it is built.
     next_report: TrafficReport,
     workers: Workers,
     activity: Activity,
@@ -56,11 +56,12 @@ pub struct TrafficRecorder {
     logged: Tally,
     pub routes: RouteRecorder,
     /// Kong has not run at some time since the last sample.
-    has_missed_sample: bool,
+    was_kong_down: bool,
 
     // The watches, and what the next one starts with.
     watches: BTreeMap<PluginName, ActiveWatch>,
-    /// Probes that are not in Kong's log yet. They will be subtracted from the traffic.
+    /// The agent's own test requests (probes) that Kong has not logged yet. They will be subtracted
+    /// from the traffic.
     pub uncounted_probes: u64,
     /// Plugins that have just got a new release. Their watches start with that release's errors.
     newly_loaded: BTreeSet<PluginName>,
@@ -72,8 +73,9 @@ pub struct TrafficRecorder {
     was_busy_before_reload: bool,
 
     // When to report.
-    /// The report that the leader has, with its time and without its routes.
-    last_report: Option<(Timestamp, TrafficReport)>,
+    /// The report that the leader has, without its routes.
+    last_report: Option<TrafficReport>,
+    reported_at: Timestamp,
     /// The leader needs the timeline at once.
     is_report_urgent: bool,
     /// The agent has reloaded Kong since its last turn.
@@ -88,7 +90,7 @@ pub struct TrafficRecorder {
     drains_for_changes: bool,
     /// A change restarts Kong.
     restarts_for_changes: bool,
-    lacks_database: bool,
+    is_database_down: bool,
     /// The latest outage of the database; see [`Self::reported_outage`].
     last_outage: Option<Failure>,
 }
@@ -101,10 +103,10 @@ impl TrafficRecorder {
         recorder
     }
 
-    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. If
-    /// Kong was down, the leader must also learn of the missing counts no later than of its return.
+    /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. Also
+    /// if Kong was down, so that the status that shows it running again also shows the gap.
     pub fn needs_sample(&self) -> bool {
-        self.is_first_turn() || self.has_reloaded || self.has_missed_sample
+        self.is_first_turn() || self.has_reloaded || self.was_kong_down
     }
 
     pub fn is_first_turn(&self) -> bool {
@@ -157,8 +159,7 @@ impl TrafficRecorder {
         }
         self.record_and_switch_releases(observed, sample, now);
 
-        self.is_report_urgent |= self.has_reloaded;
-        self.has_reloaded = false;
+        self.is_report_urgent |= std::mem::take(&mut self.has_reloaded);
         let mut plugins = spec.into_iter().flat_map(|spec| spec.plugins.values());
         self.has_operation = plugins.any(|plugin| !plugin.operation.is_empty());
         self.drains_for_changes = observed.policy.drains;

@@ -2,6 +2,9 @@
 //!
 //! For each change, the leader asks for a watch, under a key of its choice. The gateway looks up
 //! which routes the change affects, and passes them to [`RouteRecorder::set_routes`].
+//!
+//! When a change has ended, the leader keeps asking for a while, to find harm that shows only
+//! later. The watch then moves to [`LaterWatches`].
 
 mod backlog;
 mod ignored;
@@ -31,7 +34,7 @@ const MANY_ROUTES: usize = 1_000;
 /// A sample with more entries than this waits in the backlog.
 const LARGE_SAMPLE: usize = MANY_ROUTES;
 /// After ranking many routes, the figures stay unchanged for this long, which skips one report.
-const MANY_ROUTES_PAUSE_MS: u64 = 900;
+const THROTTLE_MS: u64 = 900;
 
 #[derive(Debug, Default)]
 pub struct RouteRecorder {
@@ -40,6 +43,7 @@ pub struct RouteRecorder {
     /// A large sample that waits to enter `ledger` together with the next one, which is cheaper.
     backlog: Backlog,
     now: Timestamp,
+    /// Reloads and outages, whose responses count for no route.
     ignored: IgnoredTimes,
     last_request_at: Option<Timestamp>,
 
@@ -49,12 +53,12 @@ pub struct RouteRecorder {
     watches: BTreeMap<String, RouteWatch>,
     /// The watches of changes that have ended.
     later: LaterWatches,
-    /// Why no request can be attributed to a route. That makes even routes that were found useless.
-    blind_spot: Option<String>,
+    /// Why no request can be attributed to a route, such as a log without paths.
+    attribution_obstacle: Option<String>,
 
     report: RouteReport,
     /// Until then, only an urgent report gets new figures.
-    paused_until: Timestamp,
+    throttled_until: Timestamp,
 }
 
 #[derive(Debug)]
@@ -87,11 +91,12 @@ impl RouteWatch {
 }
 
 impl RouteRecorder {
-    /// Starts and ends watches.
+    /// Starts and ends watches, so that they are those in `selectors`.
     pub fn watch(&mut self, mut selectors: RouteWatches, now: Timestamp) {
         self.advance(now);
-        self.later.replace(&mut selectors, now);
-        // Hand the routes over at once, before the ledger forgets the past of a long change.
+        self.later.take_from(&mut selectors, now);
+        // Pass the routes of changes that have just ended to `later` at once, before the ledger
+        // forgets the past of a long change.
         let found: RouteSets = self
             .watches
             .iter()
@@ -140,7 +145,7 @@ impl RouteRecorder {
     /// The watches whose routes the gateway has to look up.
     pub fn list_wanted(&self) -> RouteWatches {
         // Routes are of no use while no request can be attributed to one.
-        if self.blind_spot.is_some() {
+        if self.attribution_obstacle.is_some() {
             return RouteWatches::new();
         }
         let mut wanted = self.selectors.clone();
@@ -165,8 +170,8 @@ impl RouteRecorder {
         }
     }
 
-    pub fn set_blind_spot(&mut self, cause: Option<String>) {
-        self.blind_spot = cause;
+    pub fn set_attribution_obstacle(&mut self, cause: Option<String>) {
+        self.attribution_obstacle = cause;
     }
 
     /// Sets the time; call it before recording.
@@ -176,7 +181,7 @@ impl RouteRecorder {
             self.later.rewind(self.now.since(now));
             self.ignored = IgnoredTimes::default();
             self.backlog = Backlog::default();
-            self.paused_until = now;
+            self.throttled_until = now;
             self.last_request_at = None;
             for watch in self.watches.values_mut() {
                 watch.started_at = now;
@@ -218,8 +223,8 @@ impl RouteRecorder {
         self.last_request_at = self.last_request_at.max(Some(at));
     }
 
-    /// Adds the responses of a sample. The gateway has already dropped the dated ones that may lie
-    /// on either side of a reload.
+    /// Adds the responses of a sample. Dated ones have the period in which they were sent. The
+    /// gateway has already dropped those whose period includes a reload.
     pub fn record(&mut self, batches: &[ResponseBatch], previous_sample_at: Timestamp) {
         for batch in batches {
             match batch.period {
@@ -266,7 +271,7 @@ impl RouteRecorder {
 
     /// Whether the leader may be waiting for this node's next request: a change is being watched,
     /// and the node has had traffic lately.
-    pub fn is_awaited(&self, now: Timestamp) -> bool {
+    pub fn is_request_awaited(&self, now: Timestamp) -> bool {
         self.has_watches()
             && self
                 .last_request_at
@@ -278,8 +283,8 @@ impl RouteRecorder {
     }
 
     /// Whether the report is out of date in more than its figures.
-    pub fn has_news(&self) -> bool {
-        if self.later.has_news() {
+    pub fn has_changed_beyond_counts(&self) -> bool {
+        if self.later.has_changed() {
             return true;
         }
         if !self.has_watches() {
@@ -287,17 +292,14 @@ impl RouteRecorder {
         }
         let mut reported_keys = self.report.watches.keys();
         let has_ended_watch = reported_keys.any(|key| !self.watches.contains_key(key));
-        has_ended_watch
-            || !self
-                .watches
-                .iter()
-                .all(|(key, watch)| self.is_reported(key, watch))
+        let mut watches = self.watches.iter();
+        has_ended_watch || watches.any(|(key, watch)| !self.is_reported(key, watch))
     }
 
     /// Whether the report has the watch's number of routes, or the reason why they are unknown.
     fn is_reported(&self, key: &str, watch: &RouteWatch) -> bool {
         let reported = self.report.watches.get(key);
-        match (&self.blind_spot, &watch.routes) {
+        match (&self.attribution_obstacle, &watch.routes) {
             (None, Routes::Pending) => reported.is_none(),
             (Some(cause), _) | (None, Routes::Unknown { cause }) => {
                 reported.is_some_and(|routes| routes.unknown.as_ref() == Some(cause))
@@ -309,8 +311,8 @@ impl RouteRecorder {
     }
 
     /// Whether the last report was so costly that only an urgent one should get new figures.
-    pub fn is_paused(&self, now: Timestamp) -> bool {
-        now < self.paused_until
+    pub fn is_throttled(&self, now: Timestamp) -> bool {
+        now < self.throttled_until
     }
 
     /// Builds the report anew from the counts.
@@ -337,7 +339,7 @@ impl RouteRecorder {
             self.report.all = self.ledger.all().clone();
         }
         for (key, watch) in &self.watches {
-            let routes = match (&self.blind_spot, &watch.routes) {
+            let routes = match (&self.attribution_obstacle, &watch.routes) {
                 (None, Routes::Pending) => continue,
                 (Some(cause), _) | (None, Routes::Unknown { cause }) => WatchedRoutes {
                     unknown: Some(cause.clone()),
@@ -347,7 +349,7 @@ impl RouteRecorder {
             };
             let has_ranked_many = routes.omits_routes && routes.route_count as usize > MANY_ROUTES;
             if has_ranked_many {
-                self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);
+                self.throttled_until = now.plus_ms(THROTTLE_MS);
             }
             self.report.watches.insert(key.clone(), routes);
         }

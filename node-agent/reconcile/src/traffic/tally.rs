@@ -77,11 +77,8 @@ impl Tally {
             ..occurrence
         };
 
-        let index = self
-            .errors
-            .iter()
-            .position(|known| key(known) == key(&error));
-        if let Some(index) = index {
+        let is_same_line = |known: &LuaError| key(known) == key(&error);
+        if let Some(index) = self.errors.iter().position(is_same_line) {
             let existing = self.errors.remove(index);
             error.pattern = shared_pattern(&existing, &error);
             error.count += existing.count;
@@ -90,6 +87,7 @@ impl Tally {
             error.paused_at = existing.paused_at;
         }
         if let Some(now) = now {
+            // Note if Kong has served requests without this error since its latest occurrence.
             if let Some((_, latest)) = error.ongoing
                 && self.served_at.since(latest) >= MIN_PAUSE_MS
             {
@@ -186,8 +184,8 @@ fn shared_pattern(existing: &LuaError, new: &LuaError) -> String {
         .collect()
 }
 
-/// Replaces each word that has a digit with `#`, because addresses, ids and the paths of link
-/// directories differ every time. So does a word that is masked, or may be in another error. Names
+/// Replaces the words that may differ between two occurrences of an error with `#`: those with a
+/// digit, such as addresses and ids, and those that are masked as secrets or look generated. Names
 /// in Lua's quotes stay.
 pub fn pattern(message: &str) -> String {
     let varies = |word: &str| {

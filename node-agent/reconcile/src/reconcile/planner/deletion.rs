@@ -1,8 +1,8 @@
 //! Decides when the files of a plugin's former release can be deleted from the node.
 //!
-//! The node keeps the releases that the spec names (`staged`), and the *proven* one, which Kong was
-//! last seen to run. A *placement* is a release with the method that installed its files. The
-//! *spec* is the state that the leader wants. A plugin is *listed* if Kong's setting `plugins`
+//! The node keeps the releases that the spec names (`staged`), and the proven one, which Kong was
+//! last seen to run. A placement is a release with the method that installed its files. The
+//! spec is the state that the leader wants. A plugin is listed if Kong's setting `plugins`
 //! names it.
 
 use std::collections::BTreeSet;

@@ -1,9 +1,9 @@
 //! Compares one plugin on the node with its spec. `spec.enabled` is the release that Kong should
 //! run, or `None` to remove the plugin.
 //!
-//! A plugin is *listed* if Kong's `plugins` setting names it: in kong.conf, or in the *prepared*
-//! configuration that `kong prepare` has rendered from it. The *proven* list is the last one that
-//! Kong was seen to run, and `proof_holds` while Kong still runs it. A release that is *arranged*,
+//! A plugin is listed if Kong's `plugins` setting names it: in kong.conf, or in the prepared
+//! configuration that `kong prepare` has rendered from it. The proven list is the last one that
+//! Kong was seen to run, and `proof_holds` while Kong still runs it. A release that is arranged,
 //! written into kong.conf while Kong is down, enters that list at once.
 
 use std::collections::BTreeSet;
@@ -34,10 +34,8 @@ impl PluginOnNode<'_> {
 
     /// Whether the release to enable is the proven or arranged one.
     pub(super) fn is_enabled_release_proven(&self) -> bool {
-        match (
-            self.observed.proven.listed.get(self.name),
-            &self.spec.enabled,
-        ) {
+        let proven = self.observed.proven.listed.get(self.name);
+        match (proven, &self.spec.enabled) {
             (Some(proven), Some(enabled)) => proven.is_same_as(enabled),
             _ => false,
         }

@@ -1,7 +1,7 @@
 //! Finds the reason that a plugin's status gives for why the node waits.
 //!
 //! `spec.enabled` is the release that Kong should run. `observed.proven` has the one that Kong was
-//! last seen to run, or an *arranged* one: a release that the agent put into kong.conf while Kong
+//! last seen to run, or an arranged one: a release that the agent put into kong.conf while Kong
 //! was down.
 
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
 //! Begins the traffic timeline with what Kong's logs have from before the agent's start, so that a
 //! change right after the start has a baseline.
 //!
-//! The timeline is a row of slices without holes. `push(slice, end)` appends one that lasts from
-//! `timeline.until` to `end`. The first slice after a reload has `is_reload` set.
+//! The timeline has the node's counts in slices of time, without holes.
+//! `push(slice, end)` appends a slice that lasts from `timeline.until` to `end`. The first slice
+//! after a reload has `is_reload` set.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, Slice};
@@ -13,11 +14,8 @@ use crate::gateway::LogHistory;
 impl TrafficRecorder {
     pub(super) fn record_log_history(&mut self, history: &LogHistory, now: Timestamp) {
         let mut pending_reload = history.reloaded_at;
-        for (second, counts) in history
-            .responses
-            .iter()
-            .filter(|(second, _)| *second <= now)
-        {
+        let responses = history.responses.iter();
+        for (second, counts) in responses.filter(|(second, _)| *second <= now) {
             // The slice lasts one second, but ends neither in the future nor before the last one.
             let end = second
                 .plus_ms(1_000)
@@ -49,7 +47,8 @@ impl TrafficRecorder {
         self.routes.note_reload(reloaded_at, reloaded_at);
     }
 
-    /// Appends the responses of one second. An empty slice fills any silence before it.
+    /// Appends the responses of one second. An empty slice fills any silence before it. With
+    /// `follows_reload`, the first of the two is marked.
     fn push_second(
         &mut self,
         start: Timestamp,

@@ -1,4 +1,7 @@
 //! Chooses the [`Pace`] at which the agent samples Kong's traffic.
+//!
+//! The pace is fastest while a new release is watched, for the first [`WATCH_MS`] after its reload.
+//! Other nodes speed up during a change too, because the leader compares them with changed ones.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
@@ -22,8 +25,8 @@ impl TrafficRecorder {
             };
         }
 
-        // A watch of routes may wait for the next request, even on a node that is nearly idle.
-        if self.routes.is_awaited(now) {
+        // The leader may wait for the next request to a changed route, even on a nearly idle node.
+        if self.routes.is_request_awaited(now) {
             return Pace::Compared;
         }
         if !has_recent_traffic {
@@ -77,6 +80,6 @@ impl TrafficRecorder {
         let is_hanging = 2 * recent.waited_ms > recent.ms;
         // During an outage of the database, the timeline has no requests, so ask `activity`, which
         // remembers when the last ones came.
-        has_events || is_hanging || (self.lacks_database && self.activity.is_busy(now))
+        has_events || is_hanging || (self.is_database_down && self.activity.is_busy(now))
     }
 }

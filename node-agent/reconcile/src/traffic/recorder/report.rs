@@ -1,9 +1,11 @@
-//! Builds the traffic report from what the [`TrafficRecorder`] has counted, and decides when the leader
-//! gets a new one.
+//! Builds the traffic report from what the [`TrafficRecorder`] has counted, and decides when the
+//! leader gets a new one.
+//!
+//! A report has the node's counts over time (the timeline), its Lua errors, the counts by route,
+//! and a watch for each new release: its requests, errors and test results since it was loaded.
 //!
 //! Counts change with every request, so they are reported at intervals. Any other change, such as
-//! a new kind of error or a failed probe, is reported at once. With very many routes, the figures
-//! by route are costly, so only every second report updates them.
+//! a new kind of error or a failed test request, is reported at once.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
@@ -12,17 +14,16 @@ use kctl_protocol::traffic::{LuaError, TrafficReport, WATCH_MS, WATCH_REQUESTS};
 use super::TrafficRecorder;
 use crate::gateway::Pace;
 
-/// The time between two reports while no operation needs them.
+/// The time between two reports while no operation needs them. The timeline grows by one slice of
+/// counts every [`SLICE_MS`].
 const SLOW_REPORT_INTERVAL_MS: u64 = 6 * SLICE_MS;
 
 impl TrafficRecorder {
     /// The report that the leader has; `None` before the first one.
     pub fn report(&self) -> Option<TrafficReport> {
-        let (_, report) = self.last_report.as_ref()?;
-        Some(TrafficReport {
-            routes: Some(self.routes.report().clone()),
-            ..report.clone()
-        })
+        let mut report = self.last_report.clone()?;
+        report.routes = Some(self.routes.report().clone());
+        Some(report)
     }
 
     /// Replaces the report if a new one is due. Returns whether it did.
@@ -32,22 +33,22 @@ impl TrafficRecorder {
         // Of the errors that plugins log themselves, keep only those that still occur.
         self.logged.retain(|line| line.ongoing.is_some());
 
-        let have_routes_changed_beyond_counts = self.routes.has_news();
-        self.is_report_urgent |= have_routes_changed_beyond_counts;
+        self.is_report_urgent |= self.routes.has_changed_beyond_counts();
         let report = self.build_report(now);
-        let is_due = self.is_report_due(&report, now);
-        if is_due {
-            if self.is_report_urgent || !self.routes.is_paused(now) {
-                self.routes.update_report(now);
-            }
-            self.last_report = Some((now, report));
-            self.is_report_urgent = false;
+        if !self.is_report_due(&report, now) {
+            return false;
         }
-        is_due
+        // Counts for thousands of routes are costly, so a regular report may repeat the last ones.
+        if self.is_report_urgent || !self.routes.is_throttled(now) {
+            self.routes.update_report(now);
+        }
+        self.last_report = Some(report);
+        self.reported_at = now;
+        self.is_report_urgent = false;
+        true
     }
 
     fn build_report(&self, now: Timestamp) -> TrafficReport {
-        // `busy` is a forecast: a watch that began now would probably see a request.
         let busy = self.activity.is_busy(now);
         // Errors that plugins have logged themselves are reported without their text.
         let logged = self.logged.list().into_iter().map(|line| LuaError {
@@ -69,68 +70,64 @@ impl TrafficRecorder {
         }
     }
 
-    /// Whether the leader needs `report` now. If only counts have changed, it waits for the
-    /// interval.
     fn is_report_due(&self, report: &TrafficReport, now: Timestamp) -> bool {
-        let Some((reported_at, last)) = &self.last_report else {
+        let Some(last) = &self.last_report else {
             return true;
         };
-        if self.is_report_urgent {
-            return true;
-        }
-
-        // With `abs_diff`, reports continue after the clock was set back.
-        let has_interval_passed = now.0.abs_diff(reported_at.0) >= self.report_interval_ms(now);
-        let has_recent_traffic = self.has_recent_traffic(now);
-        let leader_awaits_requests = self.routes.is_awaited(now);
-        let have_counts_changed = last.errors != report.errors || last.watches != report.watches;
-        let needs_regular_reports =
-            has_recent_traffic || leader_awaits_requests || have_counts_changed;
-        if needs_regular_reports && has_interval_passed {
-            return true;
-        }
-        without_counts(last) != without_counts(report)
+        self.is_report_urgent
+            || (self.has_interval_passed(now) && self.needs_regular_reports(last, report, now))
+            || without_counts(last) != without_counts(report)
     }
 
-    /// A node reports after each slice of its timeline if it has just been `Changed`, or may be
-    /// `Compared` with changed nodes. Otherwise it reports less often.
-    fn report_interval_ms(&self, now: Timestamp) -> u64 {
-        match self.pace(now) {
-            // The figures by route would be those of the last report, so skip one interval.
-            Pace::Compared if self.routes.is_paused(now) => 2 * SLICE_MS,
+    /// An idle node sends no regular reports, unless the leader waits for its next request.
+    fn needs_regular_reports(
+        &self,
+        last: &TrafficReport,
+        report: &TrafficReport,
+        now: Timestamp,
+    ) -> bool {
+        let have_counts_changed = last.errors != report.errors || last.watches != report.watches;
+        have_counts_changed || self.has_recent_traffic(now) || self.routes.is_request_awaited(now)
+    }
+
+    /// During a change, a node reports each slice: if it was `Changed` itself, or if it is
+    /// `Compared` with changed nodes.
+    fn has_interval_passed(&self, now: Timestamp) -> bool {
+        let interval_ms = match self.pace(now) {
+            // The next report would only repeat the counts by route, so skip it.
+            Pace::Compared if self.routes.is_throttled(now) => 2 * SLICE_MS,
             Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
             Pace::Serving | Pace::Idle => SLOW_REPORT_INTERVAL_MS,
-        }
+        };
+        // With `abs_diff`, reports continue after the clock was set back.
+        now.0.abs_diff(self.reported_at.0) >= interval_ms
     }
 }
 
-/// The part of a report whose changes the leader needs at once.
+/// A copy for comparisons, with only the parts whose changes the leader needs at once.
 fn without_counts(report: &TrafficReport) -> TrafficReport {
     let mut report = TrafficReport {
         timeline: Default::default(),
         logged: Vec::new(),
         ..report.clone()
     };
-
-    // The leader must learn at once when a watch has reached enough requests or time. So reduce
-    // each of the two to 1 if it is enough, and otherwise to 0.
+    report.errors.iter_mut().for_each(forget_repetitions);
     for watch in report.watches.values_mut() {
+        watch.errors.iter_mut().for_each(forget_repetitions);
+        // A watch is complete after enough requests or time, which the leader must learn at once.
+        // So keep of each number only whether it is enough, as 1 or 0.
         watch.requests = watch
             .requests
             .map(|count| u64::from(count >= WATCH_REQUESTS));
         watch.watched_ms = watch.watched_ms.map(|ms| u64::from(ms >= WATCH_MS));
     }
-
-    // Of an error, drop what changes each time it repeats: its message, count and latest time.
-    let watched_errors = report
-        .watches
-        .values_mut()
-        .flat_map(|watch| &mut watch.errors);
-    for error in watched_errors.chain(&mut report.errors) {
-        error.words.clear();
-        error.count = 0;
-        error.paused_at = None;
-        error.ongoing = error.ongoing.map(|(first, _)| (first, first));
-    }
     report
+}
+
+/// Drops what changes each time an error repeats: its message, its count and its latest times.
+fn forget_repetitions(error: &mut LuaError) {
+    error.words.clear();
+    error.count = 0;
+    error.paused_at = None;
+    error.ongoing = error.ongoing.map(|(first, _latest)| (first, first));
 }

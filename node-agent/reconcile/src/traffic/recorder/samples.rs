@@ -1,5 +1,10 @@
-//! Adds a sample of Kong's traffic to the next report: as a slice of its timeline, to the errors of
-//! each release, and to the watches. The agent's own probes are left out.
+//! Adds a sample, what Kong has logged since the last one, to the next traffic report:
+//!
+//! - as one slice of the timeline, which has the node's counts over time,
+//! - to the errors of each release,
+//! - to the watches, which count the requests and errors of each new release.
+//!
+//! The agent's own test requests (probes) are left out.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::Slice;
@@ -33,6 +38,7 @@ impl TrafficRecorder {
         }
         // The exit of a plugin server counts like an uncaught Lua error.
         counts.lua_errors += self.record_errors_and_exits(&sample, now);
+        // This comes after the errors, which ask whether an earlier sample had requests.
         if counts.requests > 0 {
             self.errors.note_requests(now);
         }
@@ -43,6 +49,7 @@ impl TrafficRecorder {
             self.is_report_urgent = true;
         }
 
+        // New entities in Kong explain the growth of its memory so far.
         if sample.is_memory_explained {
             self.forget_memory();
         }
@@ -75,7 +82,7 @@ impl TrafficRecorder {
     }
 
     fn push_slice(&mut self, mut slice: Slice, now: Timestamp) {
-        if self.lacks_database {
+        if self.is_database_down {
             // Kong's database is down. The outage covers the whole slice, so set its length first.
             slice.counts.ms = now.since(self.next_report.timeline.until);
             mark_as_outage(&mut slice);
@@ -93,7 +100,8 @@ impl TrafficRecorder {
 
     /// Keeps what the sample says about Kong's set-up, such as what cannot be measured there.
     fn note_kong_setup(&mut self, sample: TrafficSample) {
-        self.routes.set_blind_spot(sample.blind_spots.paths.clone());
+        self.routes
+            .set_attribution_obstacle(sample.blind_spots.paths.clone());
 
         self.next_report.unreadable = sample.unreadable;
         self.next_report.blind_spots = sample.blind_spots;
@@ -143,7 +151,7 @@ impl TrafficRecorder {
     /// old worker does not: it only adds to the count of its release.
     pub(super) fn record_error(&mut self, error: &UncaughtError, at: Timestamp) -> bool {
         // Plugins throw errors while Kong's database is down, which is no fault of their release.
-        if self.lacks_database {
+        if self.is_database_down {
             return false;
         }
         let Some(releases) = self.workers.releases_of(error.pid) else {

@@ -2,7 +2,8 @@
 //! it back.
 //!
 //! This is the only harm that an agent judges itself. It has no other nodes to compare with, so it
-//! acts only if the requests have not succeeded since the watch began, and did not fail before.
+//! acts only if nearly all requests have failed since it began to watch the release, and most did
+//! not fail before the reload.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural::count;
@@ -49,19 +50,23 @@ impl TrafficRecorder {
         })
     }
 
-    /// Lists the counts up to `before` and those after `since`: of the whole node, and of the
-    /// routes that the watch `key` selects.
-    fn list_counts(&self, key: &str, before: Timestamp, since: Timestamp) -> Vec<(Counts, Counts)> {
-        let history = self
-            .next_report
-            .timeline
-            .ending_at(self.next_report.timeline.until);
-        let mut counts = vec![(history.up_to(before).last(WATCH_MS), history.since(since))];
+    /// Lists the counts before the reload and those since the watch began: for the whole node, for
+    /// all routes that `operation` affects, and for each of these routes.
+    fn list_counts(
+        &self,
+        operation: &str,
+        loaded_at: Timestamp,
+        started_at: Timestamp,
+    ) -> Vec<(Counts, Counts)> {
+        let timeline = &self.next_report.timeline;
+        let history = timeline.ending_at(timeline.until);
+        let node_before = history.up_to(loaded_at).last(WATCH_MS);
+        let mut counts = vec![(node_before, history.since(started_at))];
         let split = |series: &SpanSeries| {
-            let past = series.between(before.minus_ms(WATCH_MS)..before);
-            (past.into(), series.since(since).into())
+            let before = series.between(loaded_at.minus_ms(WATCH_MS)..loaded_at);
+            (before.into(), series.since(started_at).into())
         };
-        if let Some(routes) = self.routes.report().watches.get(key) {
+        if let Some(routes) = self.routes.report().watches.get(operation) {
             counts.push(split(&routes.total));
             counts.extend(routes.listed.values().map(|route| split(&route.series)));
         }
@@ -69,6 +74,7 @@ impl TrafficRecorder {
     }
 }
 
+/// The number of 5xx `since` the watch began, if they are a new and total failure.
 fn count_errors_if_total(before: Counts, since: Counts) -> Option<u64> {
     let has_failed_before = before.server_errors > before.successes;
     let fails_all =

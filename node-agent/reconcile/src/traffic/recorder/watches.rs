@@ -1,8 +1,9 @@
 //! Starts, updates and ends the watches of new releases.
 //!
-//! A watch counts requests and errors from the moment when Kong was proven to run a new release,
-//! and has the results of the release's probes. The leader asks for it in the node's spec, and
-//! judges the release by it. Each permission to change the plugin (its [`Grant`]) gets a new watch.
+//! A watch counts requests and errors from the moment when the agent has verified that Kong runs a
+//! new release. It also has the results of the probes: test requests that the user has defined.
+//! The leader asks for a watch in the node's spec, and judges the release by it. Each permission to
+//! change the plugin (its [`Grant`]) gets a new watch.
 //!
 //! While Kong cannot reach its database, its responses say nothing about the release. A watch then
 //! counts no requests, and its probes wait.
@@ -97,7 +98,7 @@ impl TrafficRecorder {
         &mut self,
         due_watches: BTreeMap<&'a PluginName, DueWatch<'a>>,
     ) -> Vec<(&'a PluginName, &'a [Probe])> {
-        if self.lacks_database {
+        if self.is_database_down {
             return Vec::new();
         }
         let mut probes_to_send = Vec::new();
@@ -144,8 +145,6 @@ impl TrafficRecorder {
     }
 
     fn start_watch(&self, plugin: &PluginName, grant: Grant, now: Timestamp) -> ActiveWatch {
-        let errors = self.collect_early_errors(plugin);
-
         let watch = Watch {
             grant,
             // `None` means that requests cannot be counted, as opposed to none so far.
@@ -160,10 +159,11 @@ impl TrafficRecorder {
             started_at: now,
             expects_traffic,
             are_probes_due: true,
-            errors,
+            errors: self.collect_early_errors(plugin),
         }
     }
 
+    /// Starts the time and the requests of every watch over. Their errors stay.
     pub(super) fn restart_watches(&mut self, now: Timestamp) {
         for active in self.watches.values_mut() {
             active.started_at = now;
@@ -175,7 +175,7 @@ impl TrafficRecorder {
     /// Adds the requests of a sample to every watch.
     pub(super) fn count_watched_requests(&mut self, requests: u64) {
         for active in self.watches.values_mut() {
-            if !self.lacks_database {
+            if !self.is_database_down {
                 *active.watch.requests.get_or_insert(0) += requests;
             }
             active.expects_traffic |= requests > 0;
@@ -205,7 +205,7 @@ impl TrafficRecorder {
             return;
         };
         // The probes stay due, and are sent again after the outage.
-        if self.lacks_database {
+        if self.is_database_down {
             return;
         }
         active.are_probes_due = false;

@@ -24,7 +24,8 @@ pub struct RequestCounter {
 }
 
 impl RequestCounter {
-    /// The clients' requests in a sample in which the counter rose by `counted`.
+    /// Returns the clients' requests in a sample in which the counter rose by `counted`, and the
+    /// log got `lines`. `delay_ms` is how long a line can wait in the log's buffer.
     pub fn count(&mut self, counted: u64, lines: u64, delay_ms: u64, now: Timestamp) -> u64 {
         let overdue_ms = delay_ms.saturating_add(GRACE_MS);
         if counted > 0 {
@@ -35,7 +36,9 @@ impl RequestCounter {
         }
         if lines > 0 {
             self.last_line_at = now;
-            return counted + std::mem::take(&mut self.withheld).min(lines);
+            // Withheld requests beyond the number of lines were health checks.
+            let confirmed = std::mem::take(&mut self.withheld).min(lines);
+            return counted + confirmed;
         }
 
         // Without lines, the rise counts only if the proxy has had traffic lately, or if it is too

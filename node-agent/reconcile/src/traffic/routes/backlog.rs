@@ -1,11 +1,13 @@
-//! Holds back a sample with thousands of routes, and adds it to the next one.
+//! Holds back a traffic sample with thousands of routes, and adds it to the next one.
 //!
-//! The ledger's cost is per route and sample, so this halves it. So many routes are reported only
-//! after every second sample anyway.
+//! The [`RouteLedger`] stores the counts of each route over time. Each entry into it costs time, so
+//! joining two samples halves the work. No report is delayed, because that many routes are reported
+//! only after every second sample anyway.
 
 use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLedger};
 use kctl_protocol::time::Timestamp;
 
+/// A route, or `None` if it is unknown, and its responses.
 type RouteResponses = (Option<RouteKey>, RouteCounts);
 
 #[derive(Debug, Default)]
@@ -24,8 +26,8 @@ impl Backlog {
         self.sampled_at = now;
     }
 
-    /// Records the held responses and the `newer` ones. Those of one route are joined if both come
-    /// in the order of their routes.
+    /// Records the held responses and the `newer` ones, and joins those of the same route. This
+    /// merges two lists that are sorted by route. Unsorted ones are still recorded, but not joined.
     pub fn record_with(
         &mut self,
         newer: impl Iterator<Item = RouteResponses>,
@@ -48,8 +50,8 @@ impl Backlog {
         }
     }
 
-    /// Call it before a report, and before an event that must keep earlier responses from later
-    /// ones.
+    /// Records the held responses. Call it before a report, and before an event such as a reload,
+    /// whose earlier responses must not be joined with later ones.
     pub fn flush(&mut self, ledger: &mut RouteLedger) {
         self.record_with(std::iter::empty(), self.sampled_at, ledger);
     }

@@ -1,7 +1,8 @@
-//! Keeps the leader's requests to report on the routes of changes that have ended.
+//! Keeps watching the routes of changes that have ended, to find harm that shows only later.
 //!
-//! The leader does not wait for these reports, so the agent samples and reports no faster than
-//! usual. The watches end by the agent's clock.
+//! The leader asks for such a watch under a key, with a selector of routes that has `later_ms`, the
+//! time to watch. It does not wait for these reports, so the agent samples and reports no faster
+//! than usual. The watches end by the agent's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use super::MANY_ROUTES;
 use crate::gateway::RouteSets;
 
 /// A report on many routes is reused for this long, while another change speeds the reports up.
-const MANY_ROUTES_PAUSE_MS: u64 = 2_500;
+const THROTTLE_MS: u64 = 2_500;
 
 #[derive(Debug, Default)]
 pub(super) struct LaterWatches {
@@ -27,23 +28,23 @@ pub(super) struct LaterWatches {
     sets: BTreeMap<String, Arc<RouteSet>>,
     report: Option<LaterReport>,
     /// Until then, `report` is reused.
-    paused_until: Timestamp,
+    throttled_until: Timestamp,
     /// The watches have changed since `report`.
-    has_news: bool,
+    has_changed: bool,
 }
 
 impl LaterWatches {
-    /// Takes `later_ms` out of the selectors. The gateway then sees the same selector as during the
-    /// change, and does not read Kong's routes again.
-    pub fn replace(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
-        self.ends = selectors
-            .iter_mut()
-            .filter_map(|(key, selector)| {
-                Some((key.clone(), now.plus_ms(selector.later_ms.take()?)))
-            })
-            .collect();
+    /// Replaces the watches with the selectors that have `later_ms`, and clears that field. The
+    /// selector then equals that during the change, so Kong's routes are not read again.
+    pub fn take_from(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
+        self.ends.clear();
+        for (key, selector) in selectors {
+            if let Some(later_ms) = selector.later_ms.take() {
+                self.ends.insert(key.clone(), now.plus_ms(later_ms));
+            }
+        }
         // A new leader needs a fresh report to align the clocks, even from an idle node.
-        self.has_news = !self.ends.is_empty() || self.report.is_some();
+        self.has_changed = !self.ends.is_empty() || self.report.is_some();
     }
 
     pub fn contains(&self, key: &str) -> bool {
@@ -69,7 +70,7 @@ impl LaterWatches {
             }
             goes_on
         });
-        self.has_news |= self.ends.is_empty() && self.report.is_some();
+        self.has_changed |= self.ends.is_empty() && self.report.is_some();
     }
 
     /// The clock was set back by `ms`, and the ledger has started over.
@@ -78,29 +79,31 @@ impl LaterWatches {
             *end = end.minus_ms(ms);
         }
         self.sets.clear();
-        self.paused_until = Timestamp::default();
+        self.throttled_until = Timestamp::default();
     }
 
-    /// A watch keeps its former routes if `found` has none for it.
+    /// Stores the routes that were `found` for each watch, and tells the `ledger`, which has the
+    /// counts by route. A watch keeps its former routes if `found` has none for it.
     pub fn set_routes(&mut self, found: &RouteSets, ledger: &mut RouteLedger) {
         let former_count = self.sets.len();
         self.sets.retain(|key, _| self.ends.contains_key(key));
-        let mut has_changed = self.sets.len() != former_count;
+        let mut have_sets_changed = self.sets.len() != former_count;
         for key in self.ends.keys() {
             if let Some(Ok(set)) = found.get(key)
                 && self.may_replace_routes(key, set)
             {
-                has_changed = true;
-                self.has_news |= self.sets.insert(key.clone(), set.clone()).is_none();
+                have_sets_changed = true;
+                let former = self.sets.insert(key.clone(), set.clone());
+                self.has_changed |= former.is_none();
             }
         }
-        if has_changed {
+        if have_sets_changed {
             ledger.follow_later(&self.list_sets());
         }
     }
 
-    /// A watch gains no routes: what a plugin does where it is configured later is not due to its
-    /// release.
+    /// Accepts a watch's first routes, and later only another set that is no larger. If the plugin
+    /// is configured on more routes after the change, harm there is not due to its release.
     fn may_replace_routes(&self, key: &str, new: &Arc<RouteSet>) -> bool {
         let former = self.sets.get(key);
         former
@@ -114,10 +117,12 @@ impl LaterWatches {
             .collect()
     }
 
-    pub fn has_news(&self) -> bool {
-        self.has_news
+    pub fn has_changed(&self) -> bool {
+        self.has_changed
     }
 
+    /// Returns the report, built anew unless it is throttled; `None` without watches. `in_progress`
+    /// has the routes of the changes that still run.
     pub fn update_report(
         &mut self,
         ledger: &RouteLedger,
@@ -127,19 +132,20 @@ impl LaterWatches {
         if self.ends.is_empty() {
             self.report = None;
             self.prolonged.clear();
-        } else if self.has_news || now >= self.paused_until {
+        } else if self.has_changed || now >= self.throttled_until {
             let mut sets = self.list_sets();
             sets.extend(in_progress);
             let report = ledger.report_later(&sets);
-            let worse = report.trails.values().filter(|trail| trail.has_rise());
-            self.prolonged = worse.flat_map(|trail| &trail.watches).cloned().collect();
+            let worse_routes = report.trails.values().filter(|route| route.has_rise());
+            let their_watches = worse_routes.flat_map(|route| &route.watches);
+            self.prolonged = their_watches.cloned().collect();
             self.report = Some(report);
             let mut sets = self.sets.values();
             if sets.any(|set| set.members.len() > MANY_ROUTES) {
-                self.paused_until = now.plus_ms(MANY_ROUTES_PAUSE_MS);
+                self.throttled_until = now.plus_ms(THROTTLE_MS);
             }
         }
-        self.has_news = false;
+        self.has_changed = false;
         self.report.clone()
     }
 }

@@ -170,7 +170,7 @@ fn a_watch_after_a_change_keeps_its_selector_is_not_awaited_and_ends_by_time() {
         .routes
         .watch([(KEY.into(), selector)].into(), Timestamp(2_000));
     assert_eq!(recorder.routes.list_wanted(), wanted);
-    assert!(!recorder.routes.is_awaited(Timestamp(2_000)));
+    assert!(!recorder.routes.is_request_awaited(Timestamp(2_000)));
     let routes = report(&mut recorder, 2_000);
     assert!(routes.watches.is_empty());
     assert!(routes.later.unwrap().trails[&1].watches.contains(KEY));

@@ -1,4 +1,5 @@
-//! Tells the settings that kctl manages in kong.conf from those of the user.
+//! Tells the settings that kctl manages in kong.conf from those of the user. kctl writes two kinds:
+//! the nginx settings that plugins need, and the settings of its servers for Go plugins.
 
 use std::collections::BTreeSet;
 

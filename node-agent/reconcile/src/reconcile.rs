@@ -139,6 +139,7 @@ fn plan_plugin_actions(
     let mut awaiting_reload = Vec::new();
     for plugin in &plugins {
         match plugin.next_action(attempts, now) {
+            // The reload is planned anew below, for several plugins together.
             Some(Action::Enact { .. }) => awaiting_reload.push(plugin),
             Some(action) => actions.extend(with_companions(action, spec, observed)),
             None => {}
@@ -197,8 +198,9 @@ fn rank(action: &Action, has_rescue: bool) -> u8 {
     }
 }
 
-/// Extends a `Preflight` or an `Arrange` of one plugin to its companions. `Arrange` takes only
-/// their enabled releases. A preflight may also take staged ones, which are not enabled yet.
+/// Extends a `Preflight` or an `Arrange` of one plugin to its companions, the plugins that share a
+/// changed Lua module with it. `Arrange` takes only their enabled releases. A preflight may also
+/// take staged ones, which are on the node but not enabled yet.
 ///
 /// Returns `None` if the action has to wait, because the node lacks the files of a companion.
 fn with_companions(

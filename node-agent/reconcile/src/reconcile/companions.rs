@@ -57,17 +57,12 @@ pub(super) fn add(
                 continue;
             };
 
-            let release = choose_release(other_spec, &present, choice);
-            if let Some(release) = release {
+            match choose_release(other_spec, &present, choice) {
                 // The spec offers no other release, so the conflict remains.
-                if release.is_same_as(&present) {
-                    continue;
-                }
-                if !observed.has_stored(&other, release) {
-                    return None;
-                }
+                Some(release) if release.is_same_as(&present) => continue,
+                Some(release) if !observed.has_stored(&other, release) => return None,
+                release => wanted.change(&other, release),
             }
-            wanted.change(&other, release);
             changed.insert(other.clone());
             to_visit.push(other);
         }

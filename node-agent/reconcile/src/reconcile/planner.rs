@@ -108,6 +108,7 @@ impl<'a> PluginOnNode<'a> {
 
     fn must_arrange(&self) -> bool {
         let observed = self.observed;
+        // A foreign plugin is one that the user has listed, so kctl leaves it alone.
         if observed.kong.facts.state != KongState::Down || self.is_foreign() {
             return false;
         }
@@ -168,6 +169,7 @@ impl<'a> PluginOnNode<'a> {
     /// Whether Kong still runs the right files, so that restoring kong.conf repairs the node.
     fn only_conf_differs(&self) -> bool {
         let observed = self.observed;
+        // `tainted` has the plugins whose files were changed while Kong may have loaded them.
         observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
     }
 

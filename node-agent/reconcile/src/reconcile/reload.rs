@@ -71,16 +71,16 @@ pub(super) fn choose_reload_batch<'a>(
     let in_use = plugins
         .iter()
         .filter(|plugin| plugin.is_in_use_but_unlisted(attempts));
-    let first_failed = awaiting_reload
+    let first_to_retry = awaiting_reload
         .iter()
         .find(|plugin| attempts.must_go_alone(plugin.name, plugin.spec.grant));
 
-    let is_plugin_in_use_due = awaiting_reload
+    let awaits_plugin_in_use = awaiting_reload
         .iter()
         .any(|plugin| plugin.is_in_use_but_unlisted(attempts));
-    let batch: Vec<&PluginOnNode<'_>> = match first_failed {
-        // Without them, the lone retry of a sound plugin would fail.
-        Some(_) if is_plugin_in_use_due => in_use.collect(),
+    let batch: Vec<&PluginOnNode<'_>> = match first_to_retry {
+        // While a plugin in use is missing, Kong would reject the retry of any other plugin.
+        Some(_) if awaits_plugin_in_use => in_use.collect(),
         Some(plugin) => vec![*plugin],
         None => awaiting_reload.iter().copied().chain(in_use).collect(),
     };

@@ -136,7 +136,7 @@ impl RouteRecorder {
         self.watch(selectors.collect(), now);
     }
 
-    /// Keeps the responses up to `at` apart from later ones.
+    /// Keeps the responses up to `at` apart from later ones, so that the two can be compared.
     fn mark_change(&mut self, at: Timestamp) {
         self.backlog.flush(&mut self.ledger);
         self.ledger.mark_change(at);
@@ -288,6 +288,7 @@ impl RouteRecorder {
             return true;
         }
         if !self.has_watches() {
+            // The last watch has ended if the report still has anything.
             return !self.report.watches.is_empty() || !self.report.all.spans.is_empty();
         }
         let mut reported_keys = self.report.watches.keys();

@@ -58,8 +58,8 @@ fn build_group(members: &[Member], positions_by_key: &mut LookalikePositions) ->
     for same_host in members.chunk_by(|one, next| one.host_id == next.host_id) {
         if let Some(test) = &same_host[0].ranked.rule.host {
             let host_id = identify_host(test);
-            let routes = build_lookalikes(same_host, Some(host_id), positions_by_key);
-            hosts.add(test, host_id, routes);
+            let of_host = build_lookalikes(same_host, Some(host_id), positions_by_key);
+            hosts.add(test, host_id, of_host);
         }
     }
     let all_routes = build_lookalikes(members, None, positions_by_key);

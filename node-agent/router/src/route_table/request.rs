@@ -81,6 +81,7 @@ impl RouterRequest<'_> {
 pub fn extract_path(target: &[u8]) -> Option<Cow<'_, str>> {
     let url = memchr::memchr(b'?', target).map_or(target, |query| &target[..query]);
     let Ok(url) = str::from_utf8(url) else {
+        // Replace the invalid bytes and start over. The result can then not borrow from `target`.
         let repaired = String::from_utf8_lossy(url);
         return Some(extract_path(repaired.as_bytes())?.into_owned().into());
     };

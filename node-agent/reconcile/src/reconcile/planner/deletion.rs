@@ -48,7 +48,8 @@ impl PluginOnNode<'_> {
             return true;
         }
         if self.spec.enabled.is_some() {
-            return !self.is_as_wanted() && !self.starts_as_wanted();
+            let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
+            return !has_switched_release;
         }
 
         // The spec enables no release. If the user has listed the plugin, Kong loads the user's

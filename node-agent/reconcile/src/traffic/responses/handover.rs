@@ -4,7 +4,7 @@
 //! Such a log shows `a.example/pay` and `b.example/pay` both as `/pay`. So it counts them as one
 //! group, which has a [`RouteKey`] of its own. The metrics tell the two routes apart, but may not
 //! cover them. So the metrics take over a group once they have shown each of its routes, and about
-//! as many responses as the log. All other routes stay with the log.
+//! as many responses as the log: the group is handed over. All other routes stay with the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -146,6 +146,7 @@ impl Handover {
         let movable = self.list_movable_keys(&covered, groups);
 
         let handed_over_before = std::mem::take(&mut self.handed_over);
+        // A group has no count of its own in the metrics, so sum those of its parts.
         let mut scraped_by_key = self.scraped_counts.clone();
         for (key, parts) in groups {
             let logged = self.logged_counts.get(key).copied().unwrap_or_default();

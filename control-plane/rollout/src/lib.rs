@@ -62,7 +62,7 @@ use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 
 use fleet::Fleet;
 use round::{Decision, PlanningRound};
-use traffic::watch::PartWatch;
+use traffic::watch::TrafficWatch;
 use waiting::WaitingReport;
 
 pub use self::limits::NOTHING_LEFT;
@@ -212,7 +212,7 @@ fn decide_node_step(
     if let Some(stop) = on_failure::plan_stop(round, step) {
         return Decision::propose(stop);
     }
-    let watch = traffic::wave::watch(round, step);
+    let watch = traffic::wave::build_watch(round, step);
     let command = watch
         .as_ref()
         .and_then(|watch| traffic::wave::plan_stop(round, watch, step))
@@ -233,7 +233,7 @@ fn decide_node_step(
 fn decide_barrier(
     round: &PlanningRound<'_>,
     step: &OperationStep,
-    watch: Option<&PartWatch<'_>>,
+    watch: Option<&TrafficWatch<'_>>,
 ) -> Option<Decision> {
     let removal_waits = barrier::check_removal_barrier(round, step);
     if !removal_waits.is_empty() {

@@ -1,7 +1,8 @@
 //! Judges a change by what Kong's clients get, and stops a change that harms them.
 //!
 //! Agents only count. The leader judges, because only it can compare nodes. It keeps no history of
-//! its own, so a new leader reaches the same verdict. `docs/reference/traffic.md` has the user's view.
+//! its own, so a new leader reaches the same verdict. `docs/reference/traffic.md` has the user's
+//! view.
 //!
 //! From measurements to findings:
 //!
@@ -47,8 +48,8 @@ use kctl_state::state::operation::{OperationStep, StepKind};
 use super::fleet::Fleet;
 use super::round::PlanningRound;
 
-/// Whether `plugin` throws errors on the node, or the node's clients suffer from a change. Harm on
-/// single routes is a verdict on the whole group; see [`later::routes`].
+/// Whether `plugin` throws errors on the node, or the node's clients suffer from a change. This
+/// omits harm on single routes, which [`later::routes`] finds for a whole group at once.
 pub fn is_harmed(
     state: &ClusterState,
     fleet: &Fleet,
@@ -70,27 +71,33 @@ pub fn is_busy(fleet: &Fleet, node: &NodeId) -> bool {
     traffic_report(fleet, node).is_some_and(|report| report.busy)
 }
 
-/// The fault that hides the node's logs, if any.
+/// Why the node's agent cannot see Kong's logs at the moment, if so.
 pub fn find_log_fault<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a str> {
     traffic_report(fleet, node)?.log_fault.as_deref()
 }
 
-/// Whether the node may reload at once, beyond the limits on parallel reloads, because the step
-/// takes a harmful release away.
+/// Whether the node may reload at once, beyond the limits on parallel reloads. It may if the step
+/// takes a release back while the node's clients are harmed.
 pub(super) fn is_urgent(round: &PlanningRound<'_>, step: &OperationStep, node: &NodeId) -> bool {
     let operation = round.operation;
-    if step.kind != StepKind::Restore && !operation.policy.urgent {
+    let is_rollback = step.kind == StepKind::Restore;
+    // Admission marks an undo or a downgrade as urgent if it has found clients harmed.
+    let is_urgent_undo = operation.policy.urgent;
+    let takes_release_back = is_rollback || is_urgent_undo;
+    if !takes_release_back || may_go_out_of_service(round.fleet, node) {
         return false;
     }
-    // Nodes that are drained or restarted keep to the limits, or the whole group would be out.
-    let stays_in_service =
-        traffic_report(round.fleet, node).is_some_and(|report| !report.interrupts);
-    // The group's verdict on routes has made the operation urgent, so the node's hint is enough.
-    let has_harmed_route =
-        operation.policy.urgent && later::routes::has_suspicion(round.fleet, node);
-    stays_in_service
-        && (has_harmed_route
-            || is_harmed(round.state, round.fleet, node, &operation.plugin, round.now))
+    // Admission has proved harm already, so a mere suspicion on one of the node's routes is enough.
+    if is_urgent_undo && later::routes::has_suspicion(round.fleet, node) {
+        return true;
+    }
+    is_harmed(round.state, round.fleet, node, &operation.plugin, round.now)
+}
+
+/// Whether a change may drain the node or restart its Kong. If all such nodes changed at once, none
+/// would serve clients.
+fn may_go_out_of_service(fleet: &Fleet, node: &NodeId) -> bool {
+    traffic_report(fleet, node).is_none_or(|report| report.interrupts)
 }
 
 fn traffic_report<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a TrafficReport> {

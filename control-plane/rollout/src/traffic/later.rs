@@ -104,9 +104,8 @@ fn find_last_revert(
         .filter(|revision| revision.is_undo())
         .filter_map(|revision| find_served_at(revision, config_delay_ms))
         .max();
-    // An operation that has finished without success was rolled back.
-    let rolled_back_at = reverts::list_operations(state, node)
-        .filter_map(|operation| operation.finished_at)
+    let rolled_back_at = reverts::list_rolled_back_runs(state, node)
+        .map(|run| run.end)
         .max();
     rolled_back_at.max(configs_undone_at)
 }

@@ -16,6 +16,7 @@ use kctl_protocol::routes::WatchedRoutes;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History};
 use kctl_protocol::traffic::TrafficReport;
+use kctl_state::state::configs::Configs;
 use kctl_state::state::model::ClusterState;
 
 use super::reverts;
@@ -96,7 +97,7 @@ impl<'a> NodeTraffic<'a> {
         now.since(self.history.until) < MAX_REPORT_AGE_MS
     }
 
-    /// When the last gap in the counts ended, on the leader's clock.
+    /// Since when the agent has counted without a gap, such as a restart; on the leader's clock.
     pub fn complete_since(&self) -> Timestamp {
         self.leader_time(self.report.complete_since)
     }
@@ -107,9 +108,9 @@ impl<'a> NodeTraffic<'a> {
         is_complete || Mutant::RestartForgetsChange.is_planted()
     }
 
-    /// Sums the answers within `times`: of the whole node, and then of each subject that the report
-    /// has for the change `key`.
-    pub(super) fn count_by_subject(
+    /// Sums the answers within `times` for the whole node, for all routes of the change `key`
+    /// together, and for each of those routes that the report lists.
+    pub(super) fn count_by_place(
         &self,
         key: &str,
         times: Range<Timestamp>,
@@ -118,15 +119,11 @@ impl<'a> NodeTraffic<'a> {
         let mut counts = BTreeMap::from([(TestedRequests::Node, on_node)]);
         if let Some(watched) = self.routes(key) {
             let times = self.node_time(times.start)..self.node_time(times.end);
-            counts.insert(
-                TestedRequests::Total,
-                watched.total.between(times.clone()).into(),
-            );
-            for (key, route) in &watched.listed {
-                counts.insert(
-                    TestedRequests::Route(*key),
-                    route.series.between(times.clone()).into(),
-                );
+            let total = watched.total.between(times.clone());
+            counts.insert(TestedRequests::Total, total.into());
+            for (route_key, route) in &watched.listed {
+                let on_route = route.series.between(times.clone());
+                counts.insert(TestedRequests::Route(*route_key), on_route.into());
             }
         }
         counts
@@ -140,7 +137,8 @@ impl<'a> NodeTraffic<'a> {
             && self.history.between(start..middle).requests > 0
     }
 
-    /// From when all workers of the node use the configurations that `writer` wrote at `written_at`.
+    /// From when all workers of the node use the configurations that `writer` wrote at
+    /// `written_at`.
     pub(super) fn find_served_at(
         &self,
         written_at: Timestamp,
@@ -171,16 +169,25 @@ impl<'a> NodeTraffic<'a> {
         state: &ClusterState,
         changed_at: Timestamp,
     ) -> Vec<Range<Timestamp>> {
-        let mut periods: Vec<_> = reverts::list_operations(state, self.node)
-            .filter_map(|operation| reverts::find_effect_on(operation, self.node))
-            .collect();
-        let revisions = reverts::list_revisions(state, self.node, self.is_hybrid);
+        let mut periods = Vec::from_iter(reverts::list_rolled_back_effects(state, self.node));
+        let configs = self.list_configs(state);
+        let revisions = configs.flat_map(reverts::list_undone_periods);
         // Kong serves a reverted revision of the configurations until it notices the revert.
         let delay_ms = self.report.config_delay_ms;
         periods.extend(revisions.map(|period| period.start..period.end.plus_ms(delay_ms)));
         periods
             .retain(|period| period.start < changed_at && changed_at.since(period.end) < QUIET_MS);
         periods
+    }
+
+    /// The configurations that may reach the node: those of its group or, in a hybrid cluster, of
+    /// any group. Data planes may be in another group than their configurations.
+    fn list_configs<'s>(&self, state: &'s ClusterState) -> impl Iterator<Item = &'s Configs> {
+        let own_group = state.nodes.get(self.node).map(|record| &record.group);
+        let groups = state.groups.iter();
+        groups
+            .filter(move |(name, _)| self.is_hybrid || Some(*name) == own_group)
+            .map(|(_, group)| &group.configs)
     }
 
     /// Converts a time of the node's clock to the leader's, capped at the end of the timeline.

@@ -72,13 +72,8 @@ pub fn is_throwing(
     plugin: &str,
     now: Timestamp,
 ) -> bool {
-    fleet
-        .status(node)
-        .into_iter()
-        .flat_map(list_errors_of_loaded_code)
-        .filter(|(error, _)| error.plugin == plugin)
-        .filter_map(|(error, _)| ErrorSeries::of(fleet, node, error))
-        .any(|series| !series.has_ended(state, fleet, now))
+    let ongoing = list(state, fleet, node, now);
+    ongoing.iter().any(|series| series.error.plugin == plugin)
 }
 
 /// The groups whose configurations the node serves: its own, and that of its Kong control plane.
@@ -100,7 +95,7 @@ pub fn list_configuring_groups<'a>(
     groups
 }
 
-/// From when all requests meet the revision, if that is known.
+/// From when all of Kong's workers use the revision, if that is known.
 pub fn find_served_at(revision: &ConfigRevision, config_delay_ms: u64) -> Option<Timestamp> {
     let written_at = revision.watch.as_ref()?.written_at?;
     Some(written_at.plus_ms(config_delay_ms))
@@ -137,32 +132,44 @@ impl<'a> ErrorSeries<'a> {
         is_ended_by_revision || self.is_ended_by_reload(fleet, now) || self.is_rolled_back(state)
     }
 
+    /// Whether the errors have stopped, and this revision of configurations explains that.
     fn is_ended_by(&self, configs: &Configs, revision: &ConfigRevision, now: Timestamp) -> bool {
         let served_at = find_served_at(revision, self.config_delay_ms);
         let surely_served_at = served_at.map_or(revision.at, |at| at.plus_ms(MAX_LATENESS_MS));
+        // A revision cannot end errors before Kong has it, nor errors that began after it.
         if revision.applied.is_none() || surely_served_at < self.first_at {
             return false;
         }
-        let edits_plugin = configs
-            .list_edited_plugins(revision)
-            .contains(self.error.plugin.as_str());
-        let follows_cause = configs
-            .revision_before(revision)
-            .is_some_and(|former| former.harm().is_some() && former.at <= self.first_at);
-        let is_related = edits_plugin || follows_cause;
-        let is_quiet_since_served = served_at.is_some_and(|at| self.latest_at <= at && at <= now);
+        let is_related = self.is_related_to(configs, revision);
         let has_stayed_quiet = now.since(self.latest_at.max(revision.at)) > REPORT_INTERVAL_MS;
-        let has_ended_late = has_stayed_quiet && self.latest_at <= surely_served_at;
-        if is_related && revision.is_undo() && (is_quiet_since_served || has_ended_late) {
-            return true;
+
+        // A related undo is expected to end the errors, so it counts as soon as Kong serves it.
+        if is_related && revision.is_undo() {
+            let has_ended_on_time = served_at.is_some_and(|at| self.latest_at <= at && at <= now);
+            let has_ended_late = has_stayed_quiet && self.latest_at <= surely_served_at;
+            if has_ended_on_time || has_ended_late {
+                return true;
+            }
         }
 
-        // Another plugin's configuration explains the silence only if errors came right up to it.
+        // Otherwise the errors must be older than the revision, and must have stayed away. An
+        // unrelated revision explains that only if repeated errors came right up to it.
         let has_interrupted_series =
             self.first_at < self.latest_at && revision.at <= self.latest_at;
         self.first_at < revision.at && has_stayed_quiet && (is_related || has_interrupted_series)
     }
 
+    /// Whether the revision edits the plugin that throws, or replaces a harmful revision that may
+    /// have caused the errors.
+    fn is_related_to(&self, configs: &Configs, revision: &ConfigRevision) -> bool {
+        let edited_plugins = configs.list_edited_plugins(revision);
+        let replaces_cause = configs
+            .revision_before(revision)
+            .is_some_and(|former| former.harm().is_some() && former.at <= self.first_at);
+        edited_plugins.contains(self.error.plugin.as_str()) || replaces_cause
+    }
+
+    /// Whether Kong has reloaded since the last error, and its new workers have stayed free of it.
     fn is_ended_by_reload(&self, fleet: &Fleet, now: Timestamp) -> bool {
         let Some(traffic) = NodeTraffic::of(fleet, self.node) else {
             return false;
@@ -181,8 +188,7 @@ impl<'a> ErrorSeries<'a> {
 
     /// Whether the errors came and went with an operation that was rolled back.
     fn is_rolled_back(&self, state: &ClusterState) -> bool {
-        reverts::list_operations(state, self.node).any(|operation| {
-            operation.created_at <= self.first_at && Some(self.latest_at) <= operation.finished_at
-        })
+        reverts::list_rolled_back_runs(state, self.node)
+            .any(|run| run.start <= self.first_at && self.latest_at <= run.end)
     }
 }

@@ -17,14 +17,14 @@ use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
 use super::total_failure;
 use super::verdict::finding::{Certainty, Harm, TrafficFinding, sort_findings};
-use super::watch::{PartWatch, PeerCandidates};
+use super::watch::{PeerCandidates, TrafficWatch};
 use super::wave::{is_enforced, is_plugin_in_use};
 use crate::fleet::Fleet;
 use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
 
 /// The watch of the operation, whose current step is `wave`.
-pub(super) fn watch<'a>(round: &PlanningRound<'a>, wave: &OperationStep) -> PartWatch<'a> {
+pub(super) fn build_watch<'a>(round: &PlanningRound<'a>, wave: &OperationStep) -> TrafficWatch<'a> {
     let operation = round.operation;
     let mut nodes = list_changed_nodes(round.fleet, operation);
     if operation.policy.traffic != TrafficCheck::Off {
@@ -40,14 +40,14 @@ pub(super) fn watch<'a>(round: &PlanningRound<'a>, wave: &OperationStep) -> Part
             node.has_lagging_peer = peers.iter().any(|peer| peer.history.until < watch_end);
         }
     }
-    PartWatch {
+    TrafficWatch {
         state: round.state,
         fleet: round.fleet,
         now: round.now,
         group: &operation.group,
         part: ChangePart::Release(operation),
         is_enforced: is_enforced(operation),
-        has_routes: is_plugin_in_use(round),
+        may_affect_routes: is_plugin_in_use(round),
         nodes,
     }
 }
@@ -106,7 +106,8 @@ fn find_peer_candidates<'a>(
     let unchanged = group
         .filter(|(node, _)| !dispatches.contains_key(node))
         .filter_map(|(node, _)| NodeTraffic::of(round.fleet, node));
-    // An earlier wave has the release too, so its errors excuse nothing.
+    // An earlier wave has the release too, so its errors must not excuse those of this wave. Only
+    // nodes that have served well with it can be peers.
     let wave_start = wave.started_at.unwrap_or(round.now);
     let of_earlier_waves = changed
         .iter()

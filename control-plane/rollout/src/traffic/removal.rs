@@ -18,7 +18,7 @@ use kctl_state::state::operation::{
 
 use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
-use super::watch::{BRIEF_WATCH_MS, PartWatch, WatchNeed};
+use super::watch::{Awaited, BRIEF_WATCH_MS, TrafficWatch};
 use crate::propagation::wait_for_workers;
 use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
@@ -27,7 +27,7 @@ use crate::waiting::WaitingOn;
 
 /// Returns `None` unless the operation is a removal that is watched, has begun to take something
 /// away, and can still be aborted.
-pub(super) fn watch<'a>(round: &PlanningRound<'a>) -> Option<PartWatch<'a>> {
+pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<'a>> {
     let operation = round.operation;
     let group = &operation.group;
     let changed_at = find_start(operation)?;
@@ -40,14 +40,14 @@ pub(super) fn watch<'a>(round: &PlanningRound<'a>) -> Option<PartWatch<'a>> {
         node.findings = changed_node::judge(round.state, group, &node, &[]);
         nodes.push(node);
     }
-    Some(PartWatch {
+    Some(TrafficWatch {
         state: round.state,
         fleet: round.fleet,
         now: round.now,
         group,
         part: ChangePart::Release(operation),
         is_enforced: true,
-        has_routes: true,
+        may_affect_routes: true,
         nodes,
     })
 }
@@ -61,7 +61,8 @@ fn find_start(operation: &Operation) -> Option<Timestamp> {
         return None;
     }
     if operation.entities.is_empty() {
-        // Nothing changes before the first wave disables the plugin.
+        // The plugin had no configurations, so nothing changes before the first wave disables the
+        // plugin.
         operation
             .steps_of(StepKind::Disable)
             .find_map(|wave| wave.started_at)
@@ -76,7 +77,7 @@ pub(crate) fn plan_abort(round: &PlanningRound<'_>) -> Option<Command> {
     if Mutant::HarmfulRemovalGoesOn.is_planted() {
         return None;
     }
-    let failure = watch(round)?.find_first_failure()?;
+    let failure = build_watch(round)?.find_first_failure()?;
 
     // Do not abort if nothing was taken away yet, or if another operation of the same batch can no
     // longer roll back: a batch succeeds or fails as a whole.
@@ -98,7 +99,7 @@ pub(crate) fn check_watch_after_detach(
     if round.operation.entities.is_empty() {
         return None;
     }
-    let mut watch = watch(round)?;
+    let mut watch = build_watch(round)?;
     let writer = round.operation.applier_node();
     for node in &mut watch.nodes {
         // Count only the requests since all workers have dropped the last configuration.
@@ -109,11 +110,9 @@ pub(crate) fn check_watch_after_detach(
     if round.now < served_at {
         return Some(wait_for_workers(deleted_at, delay_ms));
     }
-    let is_open = watch
-        .nodes
-        .iter()
-        .any(|node| needs_requests(node, round.now));
-    watch.check_traffic(served_at, is_open.then_some(WatchNeed::Requests))
+    let mut nodes = watch.nodes.iter();
+    let lacks_requests = nodes.any(|node| needs_requests(node, round.now));
+    watch.check_traffic(served_at, lacks_requests.then_some(Awaited::Requests))
 }
 
 /// Returns the wait for a busy node of the wave that has not served enough requests without the
@@ -122,14 +121,14 @@ pub(super) fn check_watch_after_wave(
     round: &PlanningRound<'_>,
     wave: &OperationStep,
 ) -> Option<WaitingOn> {
-    let watch = watch(round)?;
+    let watch = build_watch(round)?;
     wave.verified_nodes().find_map(|(name, entry)| {
         let traffic = NodeTraffic::of(round.fleet, name)?;
         let key = operation_key(round.operation);
         let node = ChangedNode::new(traffic, key, entry.dispatched_at?, entry.finished_at?);
         let time = watch.time_since(node.served_at);
-        let is_open = needs_requests(&node, round.now) && !time.is_over();
-        is_open.then(|| time.wait_for(&WatchNeed::Requests, Some(name)))
+        let must_wait = needs_requests(&node, round.now) && !time.is_over();
+        must_wait.then(|| time.wait_for(&Awaited::Requests, Some(name)))
     })
 }
 

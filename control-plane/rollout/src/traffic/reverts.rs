@@ -1,5 +1,8 @@
-//! Lists the changes that were rolled back or undone. What they did to a node's clients is not its
-//! normal state, or the second try of a harmful change would pass.
+//! Finds the periods of changes that were later taken back: operations that rolled back, and
+//! revisions of configurations that were undone.
+//!
+//! Callers do not count such a period as a node's normal past. Otherwise the second try of a
+//! harmful change would look no worse than the time before it, and pass.
 
 use std::ops::Range;
 
@@ -9,8 +12,27 @@ use kctl_state::state::configs::Configs;
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
-/// Lists the operations of the node's group that have not succeeded.
-pub(super) fn list_operations<'a>(
+/// Lists when each rolled-back operation of the node's group ran, even if it never reached the
+/// node.
+pub(super) fn list_rolled_back_runs(
+    state: &ClusterState,
+    node: &NodeId,
+) -> impl Iterator<Item = Range<Timestamp>> {
+    list_rolled_back(state, node)
+        .filter_map(|operation| Some(operation.created_at..operation.finished_at?))
+}
+
+/// Lists when each rolled-back operation could affect the clients of this node.
+pub(super) fn list_rolled_back_effects(
+    state: &ClusterState,
+    node: &NodeId,
+) -> impl Iterator<Item = Range<Timestamp>> {
+    list_rolled_back(state, node)
+        .filter_map(|operation| Some(find_arrival(operation, node)?..operation.finished_at?))
+}
+
+/// The operations of the node's group that have ended without success, and so have rolled back.
+fn list_rolled_back<'a>(
     state: &'a ClusterState,
     node: &NodeId,
 ) -> impl Iterator<Item = &'a Operation> {
@@ -18,47 +40,32 @@ pub(super) fn list_operations<'a>(
     state
         .operations
         .values()
-        .filter(move |operation| {
-            operation.phase != Phase::Succeeded && Some(&operation.group) == group
-        })
+        .filter(move |operation| Some(&operation.group) == group)
+        .filter(|operation| operation.finished_at.is_some() && operation.phase != Phase::Succeeded)
+        // A mere rehearsal changes no running Kong.
         .filter(|operation| !operation.policy.rehearsal_only)
 }
 
-/// Finds when a finished operation was in effect on the node, if it reached it.
-pub(super) fn find_effect_on(operation: &Operation, node: &NodeId) -> Option<Range<Timestamp>> {
-    let finished_at = operation.finished_at?;
+/// Finds when the operation began to affect the node. Returns `None` if it never did.
+fn find_arrival(operation: &Operation, node: &NodeId) -> Option<Timestamp> {
+    // A removal begins by deleting the plugin's configurations, which affects all nodes at once.
     if operation.kind == OperationKind::Remove {
-        return Some(operation.created_at..finished_at);
+        return Some(operation.created_at);
     }
-    let dispatched_at = operation
-        .steps_of(StepKind::Enable)
-        .find_map(|wave| wave.nodes.get(node)?.dispatched_at)?;
-    Some(dispatched_at..finished_at)
+    // A release arrives when a wave tells the node to load it.
+    let mut waves = operation.steps_of(StepKind::Enable);
+    waves.find_map(|wave| wave.nodes.get(node)?.dispatched_at)
 }
 
-/// Lists when undone revisions of configurations were in effect. For a node of a hybrid cluster all
-/// groups count, because data planes may be in another group than their configurations.
-pub(super) fn list_revisions(
-    state: &ClusterState,
-    node: &NodeId,
-    is_hybrid: bool,
-) -> impl Iterator<Item = Range<Timestamp>> {
-    let own_group = state.nodes.get(node).map(|record| &record.group);
-    state
-        .groups
-        .iter()
-        .filter(move |(name, _)| is_hybrid || Some(*name) == own_group)
-        .flat_map(|(_, group)| list_undone_periods(&group.configs))
-}
-
-fn list_undone_periods(configs: &Configs) -> impl Iterator<Item = Range<Timestamp>> {
-    let undos = configs
-        .revisions
-        .iter()
-        .filter(|revision| revision.is_undo());
+/// Lists the time from each undone revision to its undo, which is a later revision.
+pub(super) fn list_undone_periods(configs: &Configs) -> impl Iterator<Item = Range<Timestamp>> {
+    let revisions = configs.revisions.iter();
+    let undos = revisions.filter(|revision| revision.is_undo());
     undos.filter_map(move |undo| {
         let undone = match undo.reverts {
+            // The undo inverts the edits of this one revision.
             Some(number) => configs.revision(number),
+            // The undo restores an older revision as a whole, in place of the one that was newest.
             None => configs.revision_before(undo),
         };
         Some(undone?.at..undo.at)

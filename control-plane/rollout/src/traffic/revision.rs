@@ -20,7 +20,7 @@ use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::changes::progress::is_watched_by_next_step;
-use kctl_state::state::configs::{ConfigRevision, WatchOutcome};
+use kctl_state::state::configs::{ConfigRevision, Denials, RevisionWatch, WatchOutcome};
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::TrafficCheck;
 
@@ -29,7 +29,7 @@ use super::node_traffic::NodeTraffic;
 use super::summary::{self, TrafficSummary};
 use super::verdict::change::NodeChangeTraffic;
 use super::verdict::finding::{TrafficFinding, sort_findings};
-use super::watch::PartWatch;
+use super::watch::TrafficWatch;
 use super::{total_failure, verdict};
 use crate::fleet::Fleet;
 use crate::propagation::check_propagation;
@@ -78,14 +78,14 @@ pub(crate) fn evaluate_watch(
         }
         nodes.push(node);
     }
-    let watch = PartWatch {
+    let watch = TrafficWatch {
         state,
         fleet,
         now,
         group,
         part: ChangePart::Configs(revision),
         is_enforced: record.check == TrafficCheck::Enforce,
-        has_routes: !record.scopes.is_empty(),
+        may_affect_routes: !record.scopes.is_empty(),
         nodes,
     };
 
@@ -97,21 +97,16 @@ pub(crate) fn evaluate_watch(
             ..WatchOutcome::default()
         }));
     }
-    let mut denials = watch
-        .nodes
-        .iter()
-        .find_map(|node| denials::find(node, record));
-    if let Some(found) = &mut denials {
-        if superseded_at.is_some() {
-            found.figures += &format!(" ({SUPERSEDED_NOTE})");
-        }
-        if can_undo && configs.undoes_denials {
-            return Some(Progress::Over(WatchOutcome {
-                harm: Some(Failure::new(Code::CONFIG_DENIES, found.figures.clone())),
-                denials,
-                ..WatchOutcome::default()
-            }));
-        }
+    let denials = find_denials(&watch, record, superseded_at.is_some());
+    if can_undo
+        && configs.undoes_denials
+        && let Some(found) = &denials
+    {
+        return Some(Progress::Over(WatchOutcome {
+            harm: Some(Failure::new(Code::CONFIG_DENIES, found.figures.clone())),
+            denials,
+            ..WatchOutcome::default()
+        }));
     }
 
     // Wait until Kong serves the revision, and then for traffic.
@@ -119,6 +114,7 @@ pub(crate) fn evaluate_watch(
         // Idle nodes, too, need time to learn what one node has written to their database.
         .or_else(|| check_propagation(state, fleet, now, group, writer, written_at))
         .or_else(|| waits::check_errors_ended(&watch, configs, revision, written_at));
+    // Denials are a result already. And within an undo, its next step may watch the same routes.
     let needs_traffic =
         denials.is_none() && !is_watched_by_next_step(group_record, revision.number);
     let suspects_harm = watch
@@ -127,7 +123,8 @@ pub(crate) fn evaluate_watch(
     if record.check != TrafficCheck::Off && (needs_traffic || suspects_harm) {
         waiting = waiting.or_else(|| waits::check_traffic(&watch, written_at));
     }
-    if needs_traffic && can_undo && watch.has_routes {
+    // Do not pass a revision only because faults have hidden its traffic.
+    if needs_traffic && can_undo && watch.may_affect_routes {
         waiting = waiting.or_else(|| unseen::check(&watch, changed_at, written_at));
     }
     Some(match waiting {
@@ -137,6 +134,20 @@ pub(crate) fn evaluate_watch(
             ..conclude(&watch, record.check, superseded_at.is_some())
         }),
     })
+}
+
+/// Finds the first node on which 4xx have clearly replaced a route's successes.
+fn find_denials(
+    watch: &TrafficWatch<'_>,
+    record: &RevisionWatch,
+    is_superseded: bool,
+) -> Option<Denials> {
+    let mut nodes = watch.nodes.iter();
+    let mut found = nodes.find_map(|node| denials::find(node, record))?;
+    if is_superseded {
+        found.figures += &format!(" ({SUPERSEDED_NOTE})");
+    }
+    Some(found)
 }
 
 /// Judges the node twice: by all answers since the change, and by only those since every worker has
@@ -159,6 +170,7 @@ fn judge(
     }));
     findings.extend(total_failure::find(node, &[]));
 
+    // Keep a lock-out, 4xx in place of successes, only if this revision answers for it.
     for finding in &mut findings {
         finding.lockout = finding.lockout.filter(|lockout| {
             revision.checks_denials()
@@ -191,7 +203,7 @@ fn find_baseline_end(node: &ChangedNode<'_>) -> Timestamp {
 }
 
 /// Builds the outcome of a watch that found no reason to undo the revision.
-fn conclude(watch: &PartWatch<'_>, check: TrafficCheck, is_superseded: bool) -> WatchOutcome {
+fn conclude(watch: &TrafficWatch<'_>, check: TrafficCheck, is_superseded: bool) -> WatchOutcome {
     let mut description = match check {
         TrafficCheck::Off => TrafficSummary::unchecked(summary::UNCHECKED),
         TrafficCheck::Report | TrafficCheck::Enforce => summary::describe_group_change(watch),

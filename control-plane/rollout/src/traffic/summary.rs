@@ -23,7 +23,7 @@ use kctl_state::state::operation::{Operation, OperationKind, OperationStep, Step
 
 use super::changed_node::ChangedNode;
 use super::verdict::finding::Harm;
-use super::watch::PartWatch;
+use super::watch::TrafficWatch;
 use super::{release, removal};
 use crate::older_releases;
 use crate::round::PlanningRound;
@@ -83,7 +83,7 @@ pub(crate) fn describe_step(
 }
 
 fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
-    match removal::watch(round) {
+    match removal::build_watch(round) {
         Some(watch) => describe_group_change(&watch),
         None if round.operation.policy.purpose.goes_back() => {
             TrafficSummary::unchecked("not checked (the removal is a rescue)")
@@ -98,7 +98,7 @@ fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
 
 /// Describes a change that reached all nodes of the group at once: a removal, or a change of plugin
 /// configurations.
-pub(super) fn describe_group_change(watch: &PartWatch<'_>) -> TrafficSummary {
+pub(super) fn describe_group_change(watch: &TrafficWatch<'_>) -> TrafficSummary {
     let nodes = &watch.nodes;
     let total: Counts = nodes.iter().map(ChangedNode::since_change).sum();
     let routes = RouteCoverage::collect(watch.state, nodes);
@@ -116,17 +116,18 @@ pub(super) fn describe_group_change(watch: &PartWatch<'_>) -> TrafficSummary {
         .any(|node| node.traffic.report.unreadable.is_none());
     let has_busy_node = nodes.iter().any(|node| node.traffic.report.busy);
     let requests = summary.count_all_requests(total.requests);
-    match total.lua_errors {
-        0 if total.requests == 0 && has_busy_node => {
-            summary.add_gaps(["the watch ended before the next request".to_owned()]);
-        }
-        0 if total.requests == 0 => summary.add_gaps([protocols::describe_silence(nodes).into()]),
+    if total.lua_errors > 0 {
+        let errors = count(total.lua_errors, "uncaught error");
+        summary.add_warnings([format!("{requests}, {errors}")]);
+    } else if total.requests == 0 && has_busy_node {
+        summary.add_gaps(["the watch ended before the next request".to_owned()]);
+    } else if total.requests == 0 {
+        summary.add_gaps([protocols::describe_silence(nodes).into()]);
+    } else if has_readable_log {
+        summary.add_absence_of_errors(&requests);
+    } else {
         // Without a readable error log, a count of 0 does not show that there were no errors.
-        0 if !has_readable_log => summary.clauses.push(requests),
-        0 => summary.add_absence_of_errors(&requests),
-        errors => {
-            summary.add_warnings([format!("{requests}, {}", count(errors, "uncaught error"))])
-        }
+        summary.clauses.push(requests);
     }
 
     add_measurements(&mut summary, watch.state, nodes, routes.measure_exposure());

@@ -2,8 +2,9 @@
 //! change, or on one of them.
 //!
 //! The other tests look for a rise over the node's past, which a restart may have lost. This one
-//! needs no past. The failure is the change's if the same requests succeed on the *peers*, the nodes
-//! without the change. It is also the change's if the past is lost and no peer gets such requests.
+//! needs no past. The failure is the change's if the same requests succeed on the *peers*, the
+//! nodes without the change. It is also the change's if the past is lost and no peer gets such
+//! requests.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
     let until = node.traffic.history.until;
     let mut failing = node
         .traffic
-        .count_by_subject(&node.key, node.served_at..until);
+        .count_by_place(&node.key, node.served_at..until);
     failing.retain(|_, since| since.successes == 0 && since.server_errors > 0);
     if failing.is_empty() || Mutant::RestartForgetsChange.is_planted() {
         return Vec::new();
@@ -40,8 +41,8 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
     let mut on_peers = BTreeMap::<TestedRequests, Counts>::new();
     for peer in peers {
         let times = node.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
-        for (subject, counts) in peer.count_by_subject(&node.key, times) {
-            *on_peers.entry(subject).or_default() += counts;
+        for (tested, counts) in peer.count_by_place(&node.key, times) {
+            *on_peers.entry(tested).or_default() += counts;
         }
     }
     // A peer's next report may show the same failure.
@@ -52,33 +53,35 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
     let compared_ms = compared_until.since(node.served_at.max(node.traffic.complete_since()));
 
     // Single routes come first, because they say where the harm is.
-    let findings = failing.into_iter().filter_map(|(subject, since)| {
+    let findings = failing.into_iter().filter_map(|(tested, since)| {
         let evidence = Evidence {
             since,
-            past: past.get(&subject).copied().unwrap_or_default(),
-            on_peers: on_peers.get(&subject).copied().unwrap_or_default(),
+            past: past.get(&tested).copied().unwrap_or_default(),
+            on_peers: on_peers.get(&tested).copied().unwrap_or_default(),
             may_have_lost_past: !node.has_complete_counts(),
             is_lasting: compared_ms >= MIN_DURATION_MS,
         };
-        evidence.judge(&name_place(node, subject))
+        evidence.judge(&name_place(node, tested))
     });
     findings.collect()
 }
 
-/// Whether a node of an earlier wave has served its clients as well as before its change. Its only
-/// new 5xx may be an outage: errors that the logs blame on an upstream, from `wave_start` on.
+/// Whether a node of an earlier wave has served its clients as well as before its change, and so
+/// can be a peer. Errors of upstreams from `wave_start` on do not count against it: they may be the
+/// very outage that a peer should reveal.
 pub(super) fn has_served_well(node: &ChangedNode<'_>, wave_start: Timestamp) -> bool {
-    let count = |times| node.traffic.count_by_subject(&node.key, times);
+    let count = |times| node.traffic.count_by_place(&node.key, times);
     let past = count_past(node);
     let before_wave = count(node.served_at..wave_start);
-    let mut subjects = count(node.served_at..node.traffic.history.until).into_iter();
-    subjects.all(|(subject, mut since)| {
-        let past = past.get(&subject).copied().unwrap_or_default();
-        let before_wave = before_wave.get(&subject).copied().unwrap_or_default();
+    let mut counts = count(node.served_at..node.traffic.history.until).into_iter();
+    counts.all(|(tested, mut since)| {
+        let past = past.get(&tested).copied().unwrap_or_default();
+        let before_wave = before_wave.get(&tested).copied().unwrap_or_default();
         let has_begun_to_fail = since.server_errors > 0 && past.server_errors == 0;
         // Where the release has never succeeded, it may be what keeps the upstream from answering.
         let is_untried =
-            before_wave.successes == 0 && (subject == TestedRequests::Node || has_begun_to_fail);
+            before_wave.successes == 0 && (tested == TestedRequests::Node || has_begun_to_fail);
+        // Leave out the upstreams' errors since `wave_start`.
         let outage = since
             .upstream_errors
             .saturating_sub(before_wave.upstream_errors);
@@ -90,15 +93,16 @@ pub(super) fn has_served_well(node: &ChangedNode<'_>, wave_start: Timestamp) -> 
 fn count_past(node: &ChangedNode<'_>) -> BTreeMap<TestedRequests, Counts> {
     let start = node.changed_at.minus_ms(BASELINE_MS);
     node.traffic
-        .count_by_subject(&node.key, start..node.changed_at)
+        .count_by_place(&node.key, start..node.changed_at)
 }
 
-/// The answers of one subject that has had 5xx and no success.
+/// The answers of a node, a route or a sum of routes that has had 5xx and no success.
 struct Evidence {
     since: Counts,
     past: Counts,
     on_peers: Counts,
     may_have_lost_past: bool,
+    /// The node and all peers have reported on at least [`MIN_DURATION_MS`] of the failure.
     is_lasting: bool,
 }
 
@@ -112,11 +116,12 @@ impl Evidence {
             return None;
         }
         let do_peers_succeed = self.on_peers.successes >= MIN_BASELINE_ANSWERS;
-        let is_unexcused = do_peers_succeed || (self.may_have_lost_past && !has_past);
-        let certainty = if is_unexcused && self.is_lasting && self.since.server_errors >= MIN_ERRORS
-        {
+        let is_past_lost = self.may_have_lost_past && !has_past;
+        let points_at_change = do_peers_succeed || is_past_lost;
+        let has_failed_enough = self.is_lasting && self.since.server_errors >= MIN_ERRORS;
+        let certainty = if points_at_change && has_failed_enough {
             Certainty::Clear
-        } else if is_unexcused || !has_past {
+        } else if points_at_change || !has_past {
             Certainty::Suspected
         } else {
             return None;
@@ -147,8 +152,8 @@ fn error_share(counts: Counts) -> Share {
 }
 
 /// The beginning of a finding's sentence; empty for the whole node.
-fn name_place(node: &ChangedNode<'_>, subject: TestedRequests) -> String {
-    let route = match subject {
+fn name_place(node: &ChangedNode<'_>, tested: TestedRequests) -> String {
+    let route = match tested {
         TestedRequests::Node => return String::new(),
         TestedRequests::Route(route) => node
             .routes

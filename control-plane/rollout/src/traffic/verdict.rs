@@ -23,9 +23,9 @@
 //! A rise of a share or of latency is [`Certainty::Clear`] only if it is large, beyond chance,
 //! absent on the peers, and lasting. So a cold cache or a single hiccup fails no node.
 //!
-//! The thresholds trade false alarms against missed harm. `tests/decisions/verdict.rs` measures both in
-//! seeded rollouts, and `docs/maintainers/verdicts.md` quotes its results: check them when you change a
-//! threshold.
+//! The thresholds trade false alarms against missed harm. `tests/decisions/verdict.rs` measures
+//! both in seeded rollouts, and `docs/maintainers/verdicts.md` quotes its results: check them when
+//! you change a threshold.
 
 pub mod change;
 mod crashes;

@@ -1,5 +1,5 @@
-//! Compares the traffic before and after one part of a change: an operation, or a revision of
-//! plugin configurations.
+//! The leader's watch: compares the traffic before and after an operation, or a revision of plugin
+//! configurations. Each of these is one part of a change.
 //!
 //! | Part | Compares a node with | Stops for | Built by |
 //! |---|---|---|---|
@@ -33,7 +33,7 @@ use crate::fleet::Fleet;
 use crate::waiting::WaitingOn;
 
 pub(super) use forecast::predict_requests;
-pub use need::WatchNeed;
+pub use need::Awaited;
 pub(super) use need::WatchTime;
 pub(crate) use need::choose_limit_ms;
 pub(super) use progress::BRIEF_WATCH_MS;
@@ -41,7 +41,7 @@ pub use progress::{PeerCandidates, WatchLength, WatchProgress};
 pub use routes::RouteWatch;
 pub use sample::WatchedNode;
 
-pub(crate) struct PartWatch<'a> {
+pub(crate) struct TrafficWatch<'a> {
     pub state: &'a ClusterState,
     pub fleet: &'a Fleet,
     pub now: Timestamp,
@@ -49,13 +49,13 @@ pub(crate) struct PartWatch<'a> {
     pub part: ChangePart<'a>,
     /// Harm stops the part. Otherwise it is only reported.
     pub is_enforced: bool,
-    /// The part may apply to some route.
-    pub has_routes: bool,
+    /// Some request may run what has changed. None does if the plugin has no configurations.
+    pub may_affect_routes: bool,
     /// In order of their names.
     pub nodes: Vec<ChangedNode<'a>>,
 }
 
-impl<'a> PartWatch<'a> {
+impl<'a> TrafficWatch<'a> {
     /// Returns `None` if the node lacks the change, or has no measurements.
     pub(super) fn node(&self, name: &NodeId) -> Option<&ChangedNode<'a>> {
         let nodes = &self.nodes;
@@ -96,7 +96,9 @@ impl<'a> PartWatch<'a> {
         }
     }
 
-    /// Whether a sign of this harm on a route extends the watch.
+    /// Whether a sign of this harm on a route extends the watch. Mostly that is harm that stops the
+    /// part. But a revision also records 4xx that lock clients out, and a removal stops only for
+    /// harm that shows on whole nodes.
     fn awaits_proof_of(&self, harm: Harm) -> bool {
         match self.part {
             ChangePart::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
@@ -165,31 +167,32 @@ impl<'a> PartWatch<'a> {
     pub(super) fn check_traffic(
         &self,
         served_at: Timestamp,
-        on_nodes: Option<WatchNeed>,
+        on_nodes: Option<Awaited>,
     ) -> Option<WaitingOn> {
         let time = self.time_since(served_at);
         let nodes = Vec::from_iter(&self.nodes);
-        let on_routes = self.find_need_on_routes(&nodes, &[], WatchLength::Full, time);
-        let need = on_nodes.max(on_routes)?;
-        (!time.is_over()).then(|| time.wait_for(&need, None))
+        let on_routes = self.find_awaited_on_routes(&nodes, &[], WatchLength::Full, time);
+        // The user sees one reason. The greater is the more specific.
+        let awaited = on_nodes.max(on_routes)?;
+        (!time.is_over()).then(|| time.wait_for(&awaited, None))
     }
 
-    /// Returns what the part still waits for on its routes. The arguments are those of
-    /// [`RouteWatch`].
-    pub(super) fn find_need_on_routes(
+    /// Returns what the part still waits for on its routes on `nodes`. Requests on the nodes of
+    /// `earlier` waves count too.
+    pub(super) fn find_awaited_on_routes(
         &self,
         nodes: &[&ChangedNode<'a>],
         earlier: &[&ChangedNode<'a>],
         length: WatchLength,
         time: WatchTime,
-    ) -> Option<WatchNeed> {
-        if !self.is_enforced || !self.has_routes || time.is_over() {
+    ) -> Option<Awaited> {
+        if !self.is_enforced || !self.may_affect_routes || time.is_over() {
             return None;
         }
-        // Later waves add no time for an agent that still looks the routes up.
+        // Wait for an agent that has yet to find the routes, but never extend a brief watch for it.
         let has_time = length == WatchLength::Full || time.watched_ms() < BRIEF_WATCH_MS;
         if has_time && nodes.iter().any(|node| node.is_looking_up_routes(time.now)) {
-            return Some(WatchNeed::Requests);
+            return Some(Awaited::Requests);
         }
         let mut relevant = Harm::ALL.to_vec();
         relevant.retain(|harm| self.awaits_proof_of(*harm));
@@ -202,7 +205,7 @@ impl<'a> PartWatch<'a> {
             watched_ms: time.watched_ms(),
             now: time.now,
         };
-        routes.find_need()
+        routes.find_awaited()
     }
 
     fn list_routes_of(&self, nodes: &[&ChangedNode<'a>]) -> Vec<WatchedNode<'a>> {

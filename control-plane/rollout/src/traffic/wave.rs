@@ -2,10 +2,10 @@
 //!
 //! - [`plan_stop`] fails the nodes on which the release does harm, or a probe has failed.
 //! - [`check_watches`] delays a wave until each of its nodes was watched for long enough.
-//! - [`decide_unseen`] stops a first wave that faults have kept from being watched.
+//! - [`decide_unseen`] stops a first wave whose traffic no agent could see.
 //!
-//! A [`Watch`] is what one agent has counted since its Kong loaded the release. The [`PartWatch`]
-//! compares the nodes' traffic before and after that.
+//! All rest on the leader's [`TrafficWatch`], which compares each node's traffic before and after
+//! its Kong loaded the release. Each agent also reports plain [`AgentCounts`] since that moment.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -16,14 +16,14 @@ mod unseen;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::time::Timestamp;
-use kctl_protocol::traffic::{WATCH_MS, Watch};
+use kctl_protocol::traffic::{WATCH_MS, Watch as AgentCounts};
 use kctl_state::state::batch;
 use kctl_state::state::operation::{
     NodeStep, Operation, OperationStep, Phase, StepKind, StepPhase, TrafficCheck,
 };
 
 use super::node_traffic::NodeTraffic;
-use super::watch::{PartWatch, WatchLength, WatchNeed, WatchProgress, WatchTime};
+use super::watch::{Awaited, TrafficWatch, WatchLength, WatchProgress, WatchTime};
 use super::{find_log_fault, release, removal};
 use crate::batch::waiting_on_batch;
 use crate::round::PlanningRound;
@@ -34,24 +34,28 @@ pub(super) use self::plugin_use::is_plugin_in_use;
 pub(crate) use self::unseen::{decide_unseen, needs_evidence};
 
 /// Returns `None` unless `step` is a watched wave of an install or upgrade.
-pub(crate) fn watch<'a>(round: &PlanningRound<'a>, step: &OperationStep) -> Option<PartWatch<'a>> {
-    is_watched_wave(round.operation, step).then(|| release::watch(round, step))
+pub(crate) fn build_watch<'a>(
+    round: &PlanningRound<'a>,
+    step: &OperationStep,
+) -> Option<TrafficWatch<'a>> {
+    is_watched_wave(round.operation, step).then(|| release::build_watch(round, step))
 }
 
-/// Returns why the end of `step` waits for traffic, if it does.
+/// Returns why the end of `step` waits for traffic, if it does. `watch` is from [`build_watch`].
 pub(crate) fn check_watches(
     round: &PlanningRound<'_>,
-    watch: Option<&PartWatch<'_>>,
+    watch: Option<&TrafficWatch<'_>>,
     step: &OperationStep,
 ) -> Option<WaitingOn> {
+    // A wave of a removal has rules of its own.
     if step.kind == StepKind::Disable {
         return removal::check_watch_after_wave(round, step);
     }
     check_wave(round, watch?, step).or_else(|| check_batch(round))
 }
 
-/// The operations of a batch roll back together, which is impossible once one of them has ended. So
-/// the wave waits while another one is still watched or about to fail.
+/// The operations of one command, a batch, roll back together. That is impossible once one of them
+/// has ended, so the wave waits while another one still waits for traffic or is about to fail.
 fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     batch::siblings(round.state, round.operation).find_map(|other| {
         let other_round = PlanningRound {
@@ -59,7 +63,7 @@ fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
             ..*round
         };
         let wave = other.current_step()?;
-        let watch = watch(&other_round, wave)?;
+        let watch = build_watch(&other_round, wave)?;
         if let Some(waiting) = check_wave(&other_round, &watch, wave) {
             return Some(waiting);
         }
@@ -72,7 +76,7 @@ fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
 /// Returns the wait for a node of the wave, or for requests on the plugin's routes.
 fn check_wave(
     round: &PlanningRound<'_>,
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     wave: &OperationStep,
 ) -> Option<WaitingOn> {
     // A user can end the wait with `kctl operation promote`.
@@ -89,26 +93,28 @@ fn check_wave(
         }
         let started_at = find_watch_start(round, node, entry);
         let time = measure_time(watch, node, started_at);
-        if let Some(need) = find_need_on_node(round, watch, node, entry, length, time) {
-            waits.push((need, node, time));
+        if let Some(awaited) = find_awaited_on_node(round, watch, node, entry, length, time) {
+            waits.push((awaited, node, time));
         }
         nodes.extend(watch.node(node));
         last_start = last_start.max(Some((started_at, node)));
     }
 
+    // The routes are judged on all nodes together, so their time runs from the latest start.
     let (started_at, last_node) = last_start?;
     let time = measure_time(watch, last_node, started_at);
     let mut of_earlier_waves = Vec::from_iter(&watch.nodes);
     of_earlier_waves.retain(|node| !wave.nodes.contains_key(node.traffic.node));
-    if let Some(need) = watch.find_need_on_routes(&nodes, &of_earlier_waves, length, time) {
-        waits.push((need, last_node, time));
+    if let Some(awaited) = watch.find_awaited_on_routes(&nodes, &of_earlier_waves, length, time) {
+        waits.push((awaited, last_node, time));
     }
-    let (need, node, time) = waits.iter().max_by_key(|(need, ..)| need)?;
-    Some(time.wait_for(need, Some(node)))
+    // The user sees one reason. The greatest is the most specific.
+    let (awaited, node, time) = waits.iter().max_by_key(|(awaited, ..)| awaited)?;
+    Some(time.wait_for(awaited, Some(node)))
 }
 
-/// A watch starts when the node is verified. It starts again after an outage of Kong's database, and
-/// after a gap in the node's counts.
+/// The time on a node runs from its verification. It starts again after an outage of Kong's
+/// database, and after a gap in the node's counts, such as a restart of its agent.
 fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) -> Timestamp {
     let verified_at = entry.finished_at.unwrap_or(round.now);
     let Some(report) = round.current_report(node) else {
@@ -122,7 +128,7 @@ fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) 
 }
 
 /// The time in which a node is silent does not count as watched.
-fn measure_time(watch: &PartWatch<'_>, node: &NodeId, started_at: Timestamp) -> WatchTime {
+fn measure_time(watch: &TrafficWatch<'_>, node: &NodeId, started_at: Timestamp) -> WatchTime {
     WatchTime {
         now: watch.now.min(watch.fleet.last_seen(node)),
         ..watch.time_since(started_at)
@@ -132,58 +138,74 @@ fn measure_time(watch: &PartWatch<'_>, node: &NodeId, started_at: Timestamp) -> 
 /// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
 /// The watch is also brief if the policy only reports harm.
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
-    let mut earlier_watches = passed_waves(round.operation)
+    // `requests` is `None` if the agent cannot count them. There may have been some then.
+    let had_traffic = passed_waves(round.operation)
         .flat_map(OperationStep::verified_nodes)
         .filter(|(node, _)| find_log_fault(round.fleet, node).is_none())
-        .filter_map(|(node, entry)| reported_watch(round, node, entry));
-    // `requests` is `None` if the agent cannot count them.
-    let may_have_had_requests = |watch: &Watch| watch.requests != Some(0);
-    if round.operation.policy.traffic == TrafficCheck::Report
-        || earlier_watches.any(may_have_had_requests)
-    {
+        .filter_map(|(node, entry)| find_agent_counts(round, node, entry))
+        .any(|counts| counts.requests != Some(0));
+    if had_traffic || round.operation.policy.traffic == TrafficCheck::Report {
         WatchLength::Brief
     } else {
         WatchLength::Full
     }
 }
 
-fn find_need_on_node(
+/// Returns what the wave still waits for on one node: first its agent's counts, then traffic.
+fn find_awaited_on_node(
     round: &PlanningRound<'_>,
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     name: &NodeId,
     entry: &NodeStep,
     length: WatchLength,
     time: WatchTime,
-) -> Option<WatchNeed> {
+) -> Option<Awaited> {
+    // No node holds up the wave for longer than its deadline plus one full watch.
     if time.watched_ms() > round.operation.policy.node_deadline_ms + WATCH_MS {
         return None;
     }
-    let Some(reported) = reported_watch(round, name, entry) else {
-        // After a restart of the agent or an election, the report is still to come.
-        let is_report_pending = round.answer(name, entry.grant?).is_none();
-        return (watch.has_routes && is_report_pending).then_some(WatchNeed::Requests);
-    };
-    if time.is_over() {
-        return None;
+    match find_agent_counts(round, name, entry) {
+        Some(_) if time.is_over() => None,
+        Some(counts) => find_awaited_traffic(watch, name, counts, length, time),
+        None => {
+            // After a restart of the agent or an election, its report on this wave is still to
+            // come. If the report is there but has no counts, waiting would not help.
+            let is_report_pending = round.answer(name, entry.grant?).is_none();
+            (watch.may_affect_routes && is_report_pending).then_some(Awaited::Requests)
+        }
     }
+}
+
+/// Returns the traffic that is still missing on a node whose agent has reported `counts`.
+fn find_awaited_traffic(
+    watch: &TrafficWatch<'_>,
+    name: &NodeId,
+    counts: &AgentCounts,
+    length: WatchLength,
+    time: WatchTime,
+) -> Option<Awaited> {
     let node = watch.node(name);
-    let is_first_watch = length == WatchLength::Full && watch.has_routes;
-    if is_first_watch && node.is_some_and(|node| node.needs_requests_after_gap(time.watched_ms())) {
-        return Some(WatchNeed::Requests);
+    // After a gap in its counts, a node may only seem idle. So this comes before the idle case.
+    let is_resuming = node.is_some_and(|node| node.needs_requests_after_gap(time.watched_ms()));
+    if is_resuming && length == WatchLength::Full && watch.may_affect_routes {
+        return Some(Awaited::Requests);
     }
+    // The agent reports no time for a node that it knows to be idle. No traffic will come.
+    let watched_ms = counts.watched_ms?;
+
     let progress = WatchProgress {
         length,
         counts_by_route: node.is_some_and(|node| node.counts_by_route()),
-        // The agent reports no time for a node that it knows to be idle. No traffic will come.
-        watched_ms: reported.watched_ms?,
-        requests: reported.requests,
-        is_plugin_in_use: watch.has_routes,
+        watched_ms,
+        requests: counts.requests,
+        is_plugin_in_use: watch.may_affect_routes,
         has_lagging_peer: node.is_some_and(|node| node.has_lagging_peer),
     };
+    // A suspicion extends the wait only if its proof would stop the release.
     let mut findings = node.iter().flat_map(|node| &node.findings);
     let is_harm_suspected =
         findings.any(|finding| finding.awaits_node() && watch.stops_for(finding.harm));
-    progress.find_need(watch.is_enforced && is_harm_suspected)
+    progress.find_awaited(watch.is_enforced && is_harm_suspected)
 }
 
 fn is_watched_wave(operation: &Operation, step: &OperationStep) -> bool {
@@ -202,16 +224,16 @@ pub(super) fn passed_waves(operation: &Operation) -> impl Iterator<Item = &Opera
     waves.filter(|wave| wave.phase == StepPhase::Done)
 }
 
-/// The watch that the node's agent reports for this step. One with another grant belongs to
-/// another change.
-pub(super) fn reported_watch<'a>(
+/// What the node's agent has counted for this wave. Counts that quote another grant (the log
+/// position that let the node act) belong to another change.
+pub(super) fn find_agent_counts<'a>(
     round: &PlanningRound<'a>,
     node: &NodeId,
     entry: &NodeStep,
-) -> Option<&'a Watch> {
+) -> Option<&'a AgentCounts> {
     let traffic = round.current_report(node)?.status.traffic.as_ref()?;
     traffic
         .watches
         .get(&round.operation.plugin)
-        .filter(|watch| Some(watch.grant) == entry.grant)
+        .filter(|counts| Some(counts.grant) == entry.grant)
 }

@@ -1,8 +1,8 @@
 //! Decides which recent change is to blame for a [`Turn`], the moment at which a route's responses
 //! got worse.
 //!
-//! The candidates are operations and revisions of configurations ([`ChangePart`]). Agents name each by
-//! the key of its watch.
+//! The candidates are operations and revisions of configurations, the parts of changes
+//! ([`ChangePart`]). An effect is what one part did to one plugin.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,14 +27,14 @@ const RARE_PAUSE_MS: u64 = 3_500;
 /// A recent operation or revision, and what has become of it.
 pub(super) struct Cause<'a> {
     pub recent: RecentPart<'a>,
-    /// The key of its watch.
+    /// The key under which agents report its routes.
     key: String,
     /// The plugins for which it is in effect.
     plugins: BTreeSet<&'a str>,
     /// The agents say which routes it affects.
     is_watched: bool,
     began_at: Timestamp,
-    /// Since when all requests meet it.
+    /// Since when all of Kong's workers have it.
     served_at: Option<Timestamp>,
     fate: Fate,
 }
@@ -46,10 +46,10 @@ enum Fate {
     Reverted {
         at: Timestamp,
     },
-    /// It takes back the change that began at `of`. A cure has ended a harm.
+    /// It takes an earlier change back.
     Undo {
-        of: Timestamp,
-        is_cure: bool,
+        undone_start: Timestamp,
+        has_ended_harm: bool,
     },
 }
 
@@ -74,8 +74,10 @@ pub(super) fn list<'a>(
             delay_ms,
             now,
         });
+        // Agents watch the first part that has passed a check on traffic, and all parts after it.
         is_watched |= recent.has_passed();
         let own = history.list_own(recent.part);
+        // Taking existing configurations over changes nothing for clients.
         if own.iter().any(PartEffect::only_adopts) {
             continue;
         }
@@ -126,7 +128,7 @@ impl<'a> History<'a> {
             .collect()
     }
 
-    /// Since when all requests meet the part.
+    /// Since when all of Kong's workers have the part.
     fn find_arrival(&self, part: ChangePart<'_>) -> Option<Timestamp> {
         match part {
             ChangePart::Release(operation) => operation.finished_at,
@@ -136,32 +138,28 @@ impl<'a> History<'a> {
 
     /// `own` has the effects of `part`. A part that was rolled back has none.
     fn find_fate(&self, part: ChangePart<'a>, own: &[PartEffect<'a>]) -> Fate {
-        match own.iter().find(|effect| effect.undone_by.is_none()) {
-            Some(undo) if undo.is_undo() => {
-                let oldest = self
-                    .effects
-                    .iter()
-                    .rfind(|effect| effect.undone_by == Some(undo.change.number));
-                Fate::Undo {
-                    of: oldest
-                        .map(|effect| effect.part.began_at())
-                        .unwrap_or_default(),
-                    is_cure: undo.has_ended_harm(self.state, self.group),
-                }
-            }
-            Some(_) => Fate::Lasts,
-            None => {
-                let revert = self.find_revert(part, own);
-                Fate::Reverted {
-                    at: revert
-                        .and_then(|revert| self.find_arrival(revert))
-                        .unwrap_or(self.now),
-                }
-            }
+        let Some(lasting) = own.iter().find(|effect| effect.undone_by.is_none()) else {
+            let revert = self.find_revert(part, own);
+            let arrival = revert.and_then(|revert| self.find_arrival(revert));
+            let at = arrival.unwrap_or(self.now);
+            return Fate::Reverted { at };
+        };
+        if !lasting.is_undo() {
+            return Fate::Lasts;
+        }
+        // Effects are newest first, so this finds the oldest one that the undo took back.
+        let mut effects = self.effects.iter();
+        let undone = effects.rfind(|effect| effect.undone_by == Some(lasting.change.number));
+        Fate::Undo {
+            undone_start: undone
+                .map(|effect| effect.part.began_at())
+                .unwrap_or_default(),
+            has_ended_harm: lasting.has_ended_harm(self.state, self.group),
         }
     }
 
-    /// What has taken `part` back. An operation rolls itself back.
+    /// What has taken `part` back: a later undo, the revision that follows a harmful one, or else
+    /// the part's own rollback.
     fn find_revert(&self, part: ChangePart<'a>, own: &[PartEffect<'a>]) -> Option<ChangePart<'a>> {
         let undo = self.effects.iter().find(|undo| {
             own.iter()
@@ -180,13 +178,14 @@ impl<'a> History<'a> {
 }
 
 impl Cause<'_> {
-    /// Whether it may affect a route that the agents list under these `watches`.
+    /// Whether it may affect a route that the agents report under the keys in `watches`.
     pub fn may_touch(&self, watches: &BTreeSet<&str>) -> bool {
         !self.is_watched || watches.contains(self.key.as_str())
     }
 
-    /// Whether the span is from a time that was taken back, and so says nothing about the present.
-    pub fn voids(&self, span: &Span) -> bool {
+    /// Whether it was reverted, and the span is from its time. Such answers say nothing about the
+    /// present.
+    pub fn invalidates(&self, span: &Span) -> bool {
         let Fate::Reverted { at } = self.fate else {
             return false;
         };
@@ -199,24 +198,27 @@ impl Cause<'_> {
             return false;
         };
         match self.recent.part {
+            // An undo restores the former behaviour, whatever that was.
             _ if self.fate != Fate::Lasts => true,
             ChangePart::Release(operation) => {
                 operation.policy.accept.contains(&option)
                     || matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue)
                     || (operation.kind == OperationKind::Remove && harm != Harm::Slowness)
             }
+            // Opening a route is an ordinary edit. So is closing one, unless its watch checks that.
             ChangePart::Configs(revision) => {
                 harm == Harm::Admissions || (harm == Harm::Rejections && !revision.checks_denials())
             }
         }
     }
 
-    /// Whether the route gave a usual answer with this change.
-    fn is_cleared(&self, turn: &Turn) -> bool {
+    /// Whether the route still gave a usual answer after all workers had this change.
+    fn has_served_well(&self, turn: &Turn) -> bool {
         self.served_at.is_some_and(|at| at < *turn.began.start())
     }
 
-    /// Whether it has changed the plugin of `cause` since the last harm. The next request will tell.
+    /// Whether it has changed the plugin of `cause` since the last harm. The next request will
+    /// tell.
     fn may_have_fixed(&self, cause: &Self, turn: &Turn) -> bool {
         self.began_at > cause.began_at
             && self.shares_plugin_with(cause)
@@ -227,23 +229,23 @@ impl Cause<'_> {
 
     /// Whether it undoes one of the recent `changes`. It then only restores the route's past.
     fn undoes_any(&self, changes: &[&Self]) -> bool {
-        let Fate::Undo { of, .. } = self.fate else {
+        let Fate::Undo { undone_start, .. } = self.fate else {
             return false;
         };
         changes
             .iter()
-            .any(|change| change.recent.part.began_at() == of)
+            .any(|change| change.recent.part.began_at() == undone_start)
     }
 
     /// Whether it is a release that may send a rare route to a wrong upstream. On a busier route,
-    /// the rollout has told that from an outage, by the nodes that did not have the release yet.
+    /// the rollout would have found that, by comparing nodes with and without the release.
     fn may_misdirect(&self, turn: &Turn) -> bool {
         let ChangePart::Release(operation) = self.recent.part else {
             return false;
         };
         let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
         let is_rare = turn.began.end().since(*turn.began.start()) >= RARE_PAUSE_MS;
-        is_new_code && is_rare && !self.is_cleared(turn)
+        is_new_code && is_rare && !self.has_served_well(turn)
     }
 
     fn shares_plugin_with(&self, other: &Self) -> bool {
@@ -262,12 +264,15 @@ impl Cause<'_> {
     }
 }
 
-/// Finds the last of a route's `changes` before the turn, unless the turn is no problem.
+/// Chooses which of a route's `changes` to blame for the turn, normally the last one before it.
+/// Blames none if the turn may be intended, or an outage, or fixed already.
 pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'c Cause<'a>> {
     let mut suspects = list_in_effect(changes, turn);
     let last = *suspects.last()?;
+    // An earlier change stays a suspect unless the route worked with it, or it is only an undo.
     suspects.retain(|other| {
-        other.key == last.key || !(other.is_cleared(turn) || other.undoes_any(changes))
+        let is_ruled_out = other.has_served_well(turn) || other.undoes_any(changes);
+        other.key == last.key || !is_ruled_out
     });
     if suspects.iter().any(|other| other.may_intend(turn.harm)) {
         return None;
@@ -283,16 +288,17 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
     let may_be_fixed = changes
         .iter()
         .any(|later| later.may_have_fixed(cause, turn));
-    let is_cure = matches!(cause.fate, Fate::Undo { is_cure: true, .. });
-    let began_in_time = cause
-        .recent
-        .watched_until
-        .is_some_and(|until| *turn.began.end() < until);
+    // The harm counts only within the minutes after a change has passed its own check. An undo that
+    // has ended harm is never blamed.
+    let is_cure = matches!(cause.fate, Fate::Undo { has_ended_harm, .. } if has_ended_harm);
+    let watched_until = cause.recent.watched_until;
+    let began_in_time = watched_until.is_some_and(|until| *turn.began.end() < until);
     (cause.recent.has_passed() && began_in_time && !is_cure && !may_be_fixed).then_some(cause)
 }
 
-/// Finds when the plugin of the route's last release was configured there, if that is the first of
-/// its `changes`. Denials that began then are the plugin's job, not a lock-out that a release ends.
+/// If a route's `changes` first configured a plugin and later changed its release, finds when Kong
+/// began to serve that configuration. Denials that began then are the plugin's job, so a release
+/// that ends them opens the route.
 pub(super) fn find_first_configuration(changes: &[&Cause<'_>]) -> Option<Timestamp> {
     let mut lasting = changes.to_vec();
     lasting.retain(|cause| cause.is_watched && cause.fate == Fate::Lasts);
@@ -319,8 +325,8 @@ fn list_in_effect<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Vec<&'c Cau
     earlier.retain(|cause| match cause.fate {
         Fate::Lasts => true,
         Fate::Reverted { .. } => false,
-        // A change and its undo cancel out, and leave the change before them.
-        Fate::Undo { of, .. } => last_lasting.is_none_or(|at| of <= at),
+        // A change and its undo cancel out if both came after the last lasting change.
+        Fate::Undo { undone_start, .. } => last_lasting.is_none_or(|at| undone_start <= at),
     });
     earlier
 }

@@ -27,8 +27,8 @@ use crate::traffic::verdict::routes::turn::{OmittedTime, Turn, find_turns};
 
 /// More nodes add nothing to the verdict on a route.
 const MAX_SUMMED_NODES: usize = 16;
-/// One in this many nodes must suspect a route. Healthy nodes do not list it, so the stray errors of
-/// a large group would add up to a total failure.
+/// One in this many nodes must suspect a route. Healthy nodes do not list it, so the stray errors
+/// of a large group would add up to a total failure.
 const SUSPECTING_ONE_IN: usize = 4;
 
 /// One kind of harm that one operation or revision does.
@@ -37,7 +37,7 @@ pub struct RouteHarm<'a> {
     /// The group of the change. For data planes, it may be that of their control plane.
     pub group: &'a GroupName,
     pub part: ChangePart<'a>,
-    /// Of the route on which it began. Its figures name all routes.
+    /// The turn of the route on which the harm began. Its figures name all harmed routes.
     pub turn: Turn,
     /// Such as `route pay` or `service shop`.
     place: String,
@@ -54,8 +54,8 @@ impl RouteHarm<'_> {
     }
 }
 
-/// What the nodes report about one route or pool.
-type Listings<'a> = Vec<(NodeTraffic<'a>, &'a RouteTrail)>;
+/// Each node's trail of one route or pool.
+type NodeTrails<'a> = Vec<(NodeTraffic<'a>, &'a RouteTrail)>;
 
 pub fn find_report<'a>(fleet: &'a Fleet, node: &NodeId) -> Option<&'a LaterReport> {
     traffic_report(fleet, node)?.routes.as_ref()?.later.as_ref()
@@ -81,18 +81,14 @@ pub fn find_in_group<'a>(
         .filter(|(_, traffic)| fleet.is_kong_running(traffic.node, now))
         .collect();
     let routes = list_suspected(&reports);
+    // The nodes of a group get the same changes, so any one of them serves to list those.
     let Some((traffic, _)) = routes.iter().flatten().next() else {
         return Vec::new();
     };
     let suspected: BTreeSet<&str> = routes
         .iter()
-        .flat_map(|listings| {
-            listings
-                .iter()
-                .filter(|(_, trail)| trail.is_suspected())
-                .take(MAX_SUMMED_NODES)
-        })
-        .flat_map(|(_, trail)| &trail.watches)
+        .flat_map(|by_node| select_suspected(by_node))
+        .flat_map(|trail| &trail.watches)
         .map(String::as_str)
         .collect();
     let parts = recent::list_parts(state, fleet, traffic.node, &suspected, now);
@@ -105,8 +101,8 @@ pub fn find_in_group<'a>(
 
     let mut found: Vec<RouteHarm<'a>> = Vec::new();
     let mut has_outage = false;
-    for listings in &routes {
-        let verdict = judge(listings, &causes, usual, now);
+    for by_node in &routes {
+        let verdict = judge(by_node, &causes, usual, now);
         found.extend(verdict.harms);
         has_outage |= verdict.has_outage;
     }
@@ -139,7 +135,7 @@ fn merge_routes<'a>(mut found: Vec<RouteHarm<'a>>) -> Vec<RouteHarm<'a>> {
             }
         }
     }
-    // The start of a harm is an estimate. By name, each look quotes the same route.
+    // Quote the first route by name. The earliest one is an estimate, and may differ between calls.
     for (harm, mut by_place) in harms.iter_mut().zip(figures) {
         if let Some((_, first)) = by_place.pop_first()
             && !by_place.is_empty()
@@ -191,7 +187,7 @@ pub fn find_denials(
 }
 
 /// Collects the trails of each route that enough nodes suspect.
-fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<Listings<'a>> {
+fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<NodeTrails<'a>> {
     let mut suspicions = BTreeMap::<RouteKey, usize>::new();
     for (key, trail) in reports.iter().flat_map(|(report, _)| &report.trails) {
         if trail.is_suspected() {
@@ -201,12 +197,19 @@ fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<Lis
     suspicions.retain(|_, count| *count * SUSPECTING_ONE_IN >= reports.len());
     let mut routes = Vec::new();
     for key in suspicions.keys() {
-        let listings = reports
+        let by_node = reports
             .iter()
             .filter_map(|&(report, traffic)| Some((traffic, report.trails.get(key)?)));
-        routes.push(listings.collect());
+        routes.push(by_node.collect());
     }
     routes
+}
+
+/// The trails in which nodes suspect harm, up to [`MAX_SUMMED_NODES`].
+fn select_suspected<'a>(by_node: &[(NodeTraffic<'_>, &'a RouteTrail)]) -> Vec<&'a RouteTrail> {
+    let trails = by_node.iter().map(|(_, trail)| *trail);
+    let suspected = trails.filter(|trail| trail.is_suspected());
+    suspected.take(MAX_SUMMED_NODES).collect()
 }
 
 /// What the turns on one route mean.
@@ -218,24 +221,22 @@ struct Verdict<'a> {
 }
 
 fn judge<'a>(
-    listings: &[(NodeTraffic<'a>, &'a RouteTrail)],
+    by_node: &[(NodeTraffic<'a>, &'a RouteTrail)],
     causes: &[Cause<'a>],
     usual: RouteCounts,
     now: Timestamp,
 ) -> Verdict<'a> {
-    let suspecting = || listings.iter().filter(|(_, trail)| trail.is_suspected());
-    let trails: Vec<_> = suspecting()
-        .take(MAX_SUMMED_NODES)
-        .map(|(_, trail)| *trail)
-        .collect();
-    let watches = list_agreed_watches(&trails);
+    let trails = select_suspected(by_node);
+    let watches = list_agreed_changes(&trails);
     let changes: Vec<_> = causes
         .iter()
         .filter(|cause| cause.may_touch(&watches))
         .collect();
 
+    // Opening a route that denied everybody may be a fix. It is harm only if other routes of the
+    // same changes admitted clients meanwhile, because the denials were then probably intended.
     let has_open_neighbour = trails.iter().any(|trail| trail.has_open_neighbour);
-    let mut turns = list_turns(listings, &changes, usual, now);
+    let mut turns = list_turns(by_node, &changes, usual, now);
     turns.retain(|turn| has_open_neighbour || !turn.opens_closed_route);
 
     let name = trails.first().map_or("", |trail| trail.name.as_str());
@@ -246,26 +247,28 @@ fn judge<'a>(
             continue;
         };
         turn.figures = format!("on {name}, {}", turn.figures);
+        let suspecting = by_node.iter().filter(|(_, trail)| trail.is_suspected());
         verdict.harms.push(RouteHarm {
             group: cause.recent.group,
             part: cause.recent.part,
             turn,
             place: name.to_owned(),
-            nodes: suspecting().map(|(traffic, _)| traffic.node).collect(),
+            nodes: suspecting.map(|(traffic, _)| traffic.node).collect(),
         });
     }
     verdict
 }
 
 fn list_turns(
-    listings: &[(NodeTraffic<'_>, &RouteTrail)],
+    by_node: &[(NodeTraffic<'_>, &RouteTrail)],
     changes: &[&Cause<'_>],
     usual: RouteCounts,
     now: Timestamp,
 ) -> Vec<Turn> {
-    let (mut spans, gaps) = collect_spans(listings, changes);
+    let (mut spans, gaps) = collect_spans(by_node, changes);
     let mut turns = find_turns(&spans, &gaps, usual, now);
-    // The time before the route had the plugin would hide that its denials have vanished.
+    // Before the route had the plugin, it denied nothing. That time would hide that a release has
+    // ended the denials, so look again without it.
     if let Some(configured_at) = causes::find_first_configuration(changes) {
         spans.retain(|span| span.middle() >= configured_at);
         let opening = find_turns(&spans, &gaps, usual, now)
@@ -278,13 +281,13 @@ fn list_turns(
 
 /// Puts the nodes' spans on the leader's clock. The spans of reverted `changes` become gaps.
 fn collect_spans(
-    listings: &[(NodeTraffic<'_>, &RouteTrail)],
+    by_node: &[(NodeTraffic<'_>, &RouteTrail)],
     changes: &[&Cause<'_>],
 ) -> (Vec<Span>, Vec<OmittedTime>) {
-    let node_count = listings.len().min(MAX_SUMMED_NODES);
+    let node_count = by_node.len().min(MAX_SUMMED_NODES);
     let mut spans = Vec::new();
     let mut gaps = Vec::new();
-    for (traffic, trail) in &listings[..node_count] {
+    for (traffic, trail) in &by_node[..node_count] {
         let mut previous_end: Option<Timestamp> = None;
         for reported in &trail.series.spans {
             let span = Span {
@@ -292,7 +295,7 @@ fn collect_spans(
                 last: traffic.uncapped_leader_time(reported.last),
                 counts: reported.counts,
             };
-            if changes.iter().any(|cause| cause.voids(&span)) {
+            if changes.iter().any(|cause| cause.invalidates(&span)) {
                 let covered_ms = span.last.since(previous_end.unwrap_or(span.first));
                 gaps.push(OmittedTime {
                     end: span.last,
@@ -308,8 +311,9 @@ fn collect_spans(
     (spans, gaps)
 }
 
-/// The watches that most nodes name. For a pool they differ, because each node suspects other routes.
-fn list_agreed_watches<'a>(trails: &[&'a RouteTrail]) -> BTreeSet<&'a str> {
+/// The keys of the changes that affect the route according to most nodes. On a pool, nodes may
+/// disagree, because each suspects other routes of it.
+fn list_agreed_changes<'a>(trails: &[&'a RouteTrail]) -> BTreeSet<&'a str> {
     let mut votes = BTreeMap::<&str, usize>::new();
     for watch in trails.iter().copied().flat_map(|trail| &trail.watches) {
         *votes.entry(watch.as_str()).or_default() += 1;

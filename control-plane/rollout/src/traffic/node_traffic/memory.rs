@@ -16,17 +16,14 @@ const WARM_UP_MS: u64 = 30_000;
 impl NodeTraffic<'_> {
     /// Finds growth since the workers have taken in the last large revision of configurations.
     pub(crate) fn find_memory_growth(&self, state: &ClusterState) -> Option<MemoryGrowth> {
-        let own_group = state.nodes.get(self.node).map(|record| &record.group);
-        let warm_at = state
-            .groups
-            .iter()
-            // Data planes may be in another group than their configurations.
-            .filter(|(name, _)| self.is_hybrid || Some(*name) == own_group)
-            .filter_map(|(_, group)| self.find_end_of_warm_up(&group.configs))
+        let warm_at = self
+            .list_configs(state)
+            .filter_map(|configs| self.find_end_of_warm_up(configs))
             .max();
         self.history.find_memory_growth(warm_at.unwrap_or_default())
     }
 
+    /// Finds when the workers have taken in the last large revision, if there is one.
     fn find_end_of_warm_up(&self, configs: &Configs) -> Option<Timestamp> {
         let mut revisions = configs.revisions.iter();
         let revision =
@@ -34,7 +31,9 @@ impl NodeTraffic<'_> {
         let is_newest = configs.newest()?.number == revision.number;
         let served_at = match find_served_at(revision, self.report.config_delay_ms) {
             Some(at) => at,
+            // Kong has yet to get it, so the warm-up starts after all that was measured.
             None if is_newest && revision.applied.is_none() => self.history.until,
+            // The time of its write is not recorded, so take that of its request.
             None => revision.at,
         };
         Some(served_at.plus_ms(WARM_UP_MS))

@@ -150,9 +150,9 @@ impl NodeTraffic<'_> {
         state: &ClusterState,
         changed_at: Timestamp,
     ) -> impl Iterator<Item = Range<Timestamp>> {
-        reverts::list_operations(state, self.node)
-            .filter_map(|operation| Some(operation.created_at..operation.finished_at?))
-            .chain(reverts::list_revisions(state, self.node, self.is_hybrid))
+        let configs = self.list_configs(state);
+        reverts::list_rolled_back_runs(state, self.node)
+            .chain(configs.flat_map(reverts::list_undone_periods))
             .filter(move |change| change.end <= changed_at)
             .map(|change| change.start..change.end.plus_ms(AFTERMATH_MS))
     }

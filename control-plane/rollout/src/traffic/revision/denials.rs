@@ -1,4 +1,5 @@
-//! Decides whether a [`Lockout`] is due to a revision, and to which of its edits.
+//! Decides whether a [`Lockout`], 4xx in place of most successes, is due to a revision of
+//! configurations, and to which of its edits.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +13,16 @@ use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::finding::Lockout;
 use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS};
 
-/// Whether the lock-out can be due to the revision by which the node was judged.
+/// Whether the lock-out can be due to the revision that changed `node`. The next revision, if there
+/// is one, came at `superseded_at`.
 pub(super) fn may_be_due_to_revision(
     node: &ChangedNode<'_>,
     lockout: Lockout,
     superseded_at: Option<Timestamp>,
 ) -> bool {
     let Some(routes) = node.routes else {
-        // An agent that can count by route is still looking the routes up.
+        // An older agent never reports routes, so the node's figures have to do. A newer one is
+        // still looking the routes up, and will soon tell more.
         return node.traffic.report.routes.is_none();
     };
     let series = match lockout {
@@ -30,6 +33,7 @@ pub(super) fn may_be_due_to_revision(
         Lockout::Node if routes.are_known() => return false,
         Lockout::Node => Some(routes.all),
     };
+    // Only a later revision can take the blame, and only figures over time can show that.
     let Some((series, superseded_at)) = series.zip(superseded_at) else {
         return true;
     };
@@ -44,7 +48,8 @@ pub(super) fn may_be_due_to_revision(
     counts.answers() < MIN_ROUTE_ANSWERS || is_often_denied(counts)
 }
 
-/// Returns the node's clear lock-out, if any.
+/// Returns the node's clear lock-out, if any. It lists the scopes of the revision's edits, such as
+/// "service shop", that cannot have caused it.
 pub(super) fn find(node: &ChangedNode<'_>, watch: &RevisionWatch) -> Option<Denials> {
     let finding = node
         .findings
@@ -57,7 +62,7 @@ pub(super) fn find(node: &ChangedNode<'_>, watch: &RevisionWatch) -> Option<Deni
             unrelated_scopes.insert(scope.clone());
         }
     }
-    // The reports contradict each other, so they rule nothing out.
+    // Some edit has caused the lock-out. If all seem unrelated, the figures rule out none.
     if unrelated_scopes.len() == watch.separate_scopes.len() {
         unrelated_scopes.clear();
     }
@@ -69,6 +74,7 @@ pub(super) fn find(node: &ChangedNode<'_>, watch: &RevisionWatch) -> Option<Deni
 
 /// Whether none of the routes of a scope has the lock-out, or a drastic share of 4xx.
 fn is_unrelated(node: &ChangedNode<'_>, scope: &WatchedRoutes, lockout: Option<Lockout>) -> bool {
+    // Incomplete figures rule nothing out.
     if scope.unknown.is_some() || scope.omits_changes {
         return false;
     }

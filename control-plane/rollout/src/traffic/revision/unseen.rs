@@ -12,31 +12,31 @@ use super::waits::MAX_OUTAGE_MS;
 use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::node_traffic::{MAX_REPORT_AGE_MS, NodeTraffic};
 use crate::traffic::verdict::finding::TrafficFinding;
-use crate::traffic::watch::{PartWatch, WatchNeed};
+use crate::traffic::watch::{Awaited, TrafficWatch};
 use crate::waiting::WaitingOn;
 
+/// Returns the wait for a node whose traffic a fault has hidden: a restart, unreadable logs, or a
+/// downtime. There is none if the traffic of another busy node was seen.
 pub(super) fn check(
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
     written_at: Timestamp,
 ) -> Option<WaitingOn> {
     let mut running = Vec::from_iter(&watch.nodes);
     running.retain(|node| find_downtime_start(watch, node.traffic.node).is_none());
-    if running
-        .iter()
-        .any(|node| node.is_busy(watch.now) && node.has_complete_counts())
-    {
+    let mut busy = running.iter().filter(|node| node.is_busy(watch.now));
+    if busy.any(|node| node.has_complete_counts()) {
         return None;
     }
     let (with_logs, without_logs): (Vec<_>, Vec<_>) = running
         .into_iter()
         .partition(|node| node.traffic.report.log_fault.is_none());
-    if let Some(waiting) = with_logs
-        .iter()
-        .find_map(|node| check_restarted(watch, node))
-    {
-        return Some(waiting);
+    for node in &with_logs {
+        if let Some(waiting) = check_restarted(watch, node) {
+            return Some(waiting);
+        }
     }
+    // A busy node among these has now been watched for long enough since its gap.
     if with_logs.iter().any(|node| node.is_busy(watch.now)) {
         return None;
     }
@@ -47,14 +47,15 @@ pub(super) fn check(
 }
 
 /// Watches a node again after a gap in its counts.
-fn check_restarted(watch: &PartWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
+fn check_restarted(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
     let time = watch.time_since(node.served_at.max(node.traffic.complete_since()));
     let is_harm_suspected = node.findings.iter().any(TrafficFinding::awaits_route);
     let needs_more = node.needs_requests_after_gap(time.watched_ms())
         || (is_harm_suspected && !node.has_complete_counts());
-    (needs_more && !time.is_over()).then(|| time.wait_for(&WatchNeed::Requests, None))
+    (needs_more && !time.is_over()).then(|| time.wait_for(&Awaited::Requests, None))
 }
 
+/// Waits for a node whose logs the agent cannot see, unless the node is known to be idle.
 fn check_log_fault(node: &ChangedNode<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     // If Kong answers the agent, its counter tells that the node is idle.
     let counts = node.since_change();
@@ -74,13 +75,14 @@ fn check_log_fault(node: &ChangedNode<'_>, written_at: Timestamp) -> Option<Wait
 
 /// Waits for a node that may have had traffic, and went down after the change.
 fn check_down(
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
     written_at: Timestamp,
 ) -> Option<WaitingOn> {
     if watch.now.since(written_at) >= MAX_OUTAGE_MS {
         return None;
     }
+    // The watch lacks the group's nodes without measurements, but adds data planes of other groups.
     let own = watch.state.nodes_of(watch.group).map(|(node, _)| node);
     let mut nodes = own.chain(watch.nodes.iter().map(|node| node.traffic.node));
     nodes.find_map(|name| {
@@ -103,8 +105,8 @@ fn check_down(
 }
 
 /// Since when the node's agent is silent, or its Kong does not run.
-fn find_downtime_start(watch: &PartWatch<'_>, node: &NodeId) -> Option<Timestamp> {
-    let PartWatch { fleet, now, .. } = *watch;
+fn find_downtime_start(watch: &TrafficWatch<'_>, node: &NodeId) -> Option<Timestamp> {
+    let TrafficWatch { fleet, now, .. } = *watch;
     let last_seen = fleet.last_seen(node);
     let Some(report) = fleet.reports.get(node) else {
         return Some(last_seen);

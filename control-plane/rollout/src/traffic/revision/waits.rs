@@ -11,7 +11,7 @@ use crate::fleet::Liveness;
 use crate::propagation::wait_for_workers;
 use crate::traffic::ongoing::MAX_LATENESS_MS;
 use crate::traffic::verdict::finding::TrafficFinding;
-use crate::traffic::watch::{BRIEF_WATCH_MS, PartWatch, WatchNeed};
+use crate::traffic::watch::{Awaited, BRIEF_WATCH_MS, TrafficWatch};
 use crate::waiting::WaitingOn;
 
 /// A watch waits at most this long for a node or its database.
@@ -20,7 +20,7 @@ pub(super) const MAX_OUTAGE_MS: u64 = 300_000;
 const ERROR_FREE_MS: u64 = 1_000;
 
 /// Waits until the workers of all busy nodes have the revision.
-pub(super) fn check_served(watch: &PartWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
+pub(super) fn check_served(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     // Without the nodes' first reports, a new leader does not know whether there is traffic.
     let is_new_leader = watch.now.since(watch.fleet.leader_since) < WATCH_MS;
     let mut nodes = watch.state.nodes_of(watch.group);
@@ -41,10 +41,10 @@ pub(super) fn check_served(watch: &PartWatch<'_>, written_at: Timestamp) -> Opti
     is_pending.then(|| wait_for_workers(written_at, watch.measure_delay_ms(written_at)))
 }
 
-/// An overloaded Kong takes longer than its settings say. After an undo that shows, because the
-/// errors of the plugin go on.
+/// After an undo, waits a little longer while an edited plugin still throws errors. They show that
+/// an overloaded Kong needs more time for the revision than its settings say.
 pub(super) fn check_errors_ended(
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     configs: &Configs,
     revision: &ConfigRevision,
     written_at: Timestamp,
@@ -68,22 +68,23 @@ pub(super) fn check_errors_ended(
 }
 
 /// Waits for requests. For the nodes as a whole, that takes at most [`WATCH_MS`].
-pub(super) fn check_traffic(watch: &PartWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
+pub(super) fn check_traffic(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     let served_at = find_served_at(watch, written_at);
     let is_overdue = watch.now >= served_at.plus_ms(WATCH_MS);
     let on_nodes = if is_overdue || watch.busy_nodes().next().is_none() {
         None
     } else if has_seen_enough(watch, written_at, served_at) {
         let is_harm_suspected = watch.findings().any(TrafficFinding::awaits_node);
-        is_harm_suspected.then_some(WatchNeed::Proof)
+        is_harm_suspected.then_some(Awaited::Proof)
     } else {
-        Some(WatchNeed::Requests)
+        Some(Awaited::Requests)
     };
     watch.check_traffic(served_at, on_nodes)
 }
 
 /// Whether the busy nodes have reported on enough requests, or each on enough time.
-fn has_seen_enough(watch: &PartWatch<'_>, written_at: Timestamp, served_at: Timestamp) -> bool {
+fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: Timestamp) -> bool {
+    // With counts by route, a separate rule waits for the requests that matter.
     let length_ms = if watch.busy_nodes().all(|node| node.counts_by_route()) {
         BRIEF_WATCH_MS
     } else {
@@ -102,14 +103,14 @@ fn has_seen_enough(watch: &PartWatch<'_>, written_at: Timestamp, served_at: Time
             .all(|node| node.traffic.history.until >= end)
 }
 
-pub(super) fn find_outage(watch: &PartWatch<'_>) -> Option<WaitingOn> {
+pub(super) fn find_outage(watch: &TrafficWatch<'_>) -> Option<WaitingOn> {
     let mut nodes = watch.busy_nodes();
     nodes.find_map(|node| database::check_outage(watch.fleet, node.traffic.node, watch.now))
 }
 
 /// When all workers of the busy nodes have the revision. The delay starts over after an outage of
 /// the database.
-fn find_served_at(watch: &PartWatch<'_>, written_at: Timestamp) -> Timestamp {
+fn find_served_at(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Timestamp {
     // The later of the write and the last time that a node lost or regained its database.
     let readable_at = watch
         .busy_nodes()

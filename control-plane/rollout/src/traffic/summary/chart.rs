@@ -1,4 +1,5 @@
-//! Sums the answers on a change's routes over time. The agents forget them soon after the watch.
+//! Builds the chart of a traffic summary: the answers on a change's routes, in equal steps of time
+//! before and since the change. It is stored, because agents soon forget these figures.
 
 use kctl_protocol::routes::Span;
 use kctl_protocol::time::Timestamp;
@@ -10,14 +11,16 @@ const STEPS_BEFORE: u32 = 12;
 const MAX_STEPS_SINCE: u64 = 12;
 const MIN_STEP_MS: u64 = 1_000;
 
-/// Nodes get a change at different times. The steps count from each node's own.
+/// Adds the chart to `notes`, unless it is empty. Nodes get a change at different times, so each
+/// node's answers are aligned at its own moment of change.
 pub(super) fn add_steps(notes: &mut TrafficNotes, nodes: &[ChangedNode<'_>]) {
-    let counting = || {
-        nodes
-            .iter()
-            .filter_map(|node| Some((node.changed_at, node.routes?)))
-    };
-    let watched_ms = counting().map(|(changed_at, routes)| routes.measured_at.since(changed_at));
+    let with_routes: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| Some((node.changed_at, node.routes?)))
+        .collect();
+    let watched_ms = with_routes
+        .iter()
+        .map(|(at, routes)| routes.measured_at.since(*at));
     let Some(longest_ms) = watched_ms.max() else {
         return;
     };
@@ -28,18 +31,18 @@ pub(super) fn add_steps(notes: &mut TrafficNotes, nodes: &[ChangedNode<'_>]) {
     let count = u64::from(STEPS_BEFORE) + longest_ms.div_ceil(step_ms).max(1);
 
     let mut steps = vec![AnswerStep::default(); count as usize];
-    for (changed_at, routes) in counting() {
+    for (changed_at, routes) in with_routes {
         let mut start = routes
             .node_time(changed_at)
             .minus_ms(u64::from(STEPS_BEFORE) * step_ms);
         for step in &mut steps {
             let end = start.plus_ms(step_ms);
             for span in &routes.watched.total.spans {
-                let share =
+                let within_step =
                     |count: u64| count_until(span, count, end) - count_until(span, count, start);
-                step.all += share(span.counts.answers());
-                step.client_errors += share(span.counts.client_errors.into());
-                step.server_errors += share(span.counts.server_errors.into());
+                step.all += within_step(span.counts.answers());
+                step.client_errors += within_step(span.counts.client_errors.into());
+                step.server_errors += within_step(span.counts.server_errors.into());
             }
             start = end;
         }

@@ -1,5 +1,6 @@
-//! Collects the clauses of a traffic summary. Its sentence has all of them, and its notes only those
-//! that change what a reader knows or does.
+//! Collects the clauses of a traffic summary, for two forms. The full sentence has every clause.
+//! The shorter notes have the verdict, the warnings (what got worse) and the gaps (what could not
+//! be checked).
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::level::FeatureLevel;
@@ -11,7 +12,8 @@ use kctl_state::state::model::ClusterState;
 pub(crate) struct TrafficSummary {
     pub(super) clauses: Vec<String>,
     pub(super) notes: TrafficNotes,
-    /// Some answers are worse than before, or unknown. The notes then claim only that no Lua error occurred.
+    /// Some answers are worse than before, or unknown. The notes then claim only that no Lua error
+    /// occurred.
     pub(super) has_doubtful_answers: bool,
 }
 
@@ -72,7 +74,8 @@ impl TrafficSummary {
         self.clauses.join("; ")
     }
 
-    /// `None` while a member could not store them.
+    /// Finishes the notes. Without any doubt, "no Lua errors" becomes the stronger "no errors".
+    /// Returns `None` while a member is too old to store notes.
     pub fn into_notes(mut self, state: &ClusterState) -> Option<Box<TrafficNotes>> {
         let has_doubts = self.has_doubtful_answers || !self.notes.warnings.is_empty();
         if self.notes.verdict == TrafficVerdict::NoLuaErrors && !has_doubts {

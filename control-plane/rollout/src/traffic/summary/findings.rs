@@ -71,7 +71,8 @@ fn is_worth_reporting(finding: &TrafficFinding, exposure: Exposure) -> bool {
 }
 
 impl ReportedFinding<'_> {
-    /// The notes leave out what has another cause, and a few more 4xx, which wrong keys give by chance.
+    /// Adds the finding as a warning, or as a plain clause if it has another cause or is minor. A
+    /// suspected rise to a small share of 4xx is minor, because wrong keys cause that by chance.
     pub fn add_to(&self, summary: &mut TrafficSummary, exposure: Exposure) {
         let is_minor = match (self.finding.harm, exposure) {
             (Harm::Rejections, Exposure::Routes(counts)) => {

@@ -15,12 +15,13 @@ use crate::fleet::Fleet;
 use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::change::{self, MIN_BASELINE_ANSWERS};
 use crate::traffic::verdict::finding::Harm;
-use crate::traffic::watch::PartWatch;
+use crate::traffic::watch::TrafficWatch;
 use crate::traffic::{later, traffic_report};
 
 const NO_FIGURES: &str = "no figures from the agent";
 
-/// Adds findings, other 5xx, growing memory and gaps in the measurements, in this order, and the chart.
+/// Adds findings, other 5xx, growing memory and gaps in the measurements, in this order, and the
+/// chart.
 pub(super) fn add_measurements(
     summary: &mut TrafficSummary,
     state: &ClusterState,
@@ -154,7 +155,7 @@ pub(super) fn add_unknown_routes(summary: &mut TrafficSummary, nodes: &[ChangedN
 /// Names those of `nodes` whose agents sent no timeline, as older ones do.
 pub(super) fn add_unmeasured<'a>(
     summary: &mut TrafficSummary,
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     nodes: impl Iterator<Item = &'a NodeId>,
 ) {
     let unmeasured = nodes.filter(|node| watch.node(node).is_none());

@@ -141,11 +141,7 @@ impl<'a> RouteCoverage<'a> {
             return Exposure::Unknown;
         }
         let mut counts = self.certain_total;
-        for route in self
-            .visited
-            .values()
-            .filter(|route| !route.label.is_certain)
-        {
+        for route in self.uncertain_routes() {
             counts += route.since;
         }
         Exposure::Routes(counts)
@@ -208,28 +204,23 @@ impl<'a> RouteCoverage<'a> {
             summary.notes.visited_routes = self.count_visited_routes();
             let requests = count(self.certain_total.answers(), self.name_unit());
             let mut clause = format!("{requests} on {}", self.name_visited_routes());
-            if let Some(outcome) = self.judge_outcome(summary, is_rescue) {
+            if let Some(outcome) = self.describe_outcome(summary, is_rescue) {
                 clause += &format!(", {outcome}");
             }
             summary.clauses.push(clause);
         }
-        summary.add_warnings(
-            self.find_silent_route().map(|name| {
-                format!("route {name} had steady requests before, and no answer since")
-            }),
-        );
+        if let Some(name) = self.find_silent_route() {
+            let warning = format!("route {name} had steady requests before, and no answer since");
+            summary.add_warnings([warning]);
+        }
         summary.add_gaps(self.describe_uncertain_requests());
         summary.add_gaps(self.protocol_gaps.describe());
         summary.has_doubtful_answers |= !self.protocol_gaps.is_empty();
     }
 
     fn describe_uncertain_requests(&self) -> Option<String> {
-        let requests: u64 = self
-            .visited
-            .values()
-            .filter(|route| !route.label.is_certain)
-            .map(|route| route.since.answers())
-            .sum();
+        let routes = self.uncertain_routes();
+        let requests: u64 = routes.map(|route| route.since.answers()).sum();
         if requests == 0 {
             return None;
         }
@@ -257,7 +248,13 @@ impl<'a> RouteCoverage<'a> {
         self.visited.values().filter(|route| route.label.is_certain)
     }
 
-    /// A lower bound. With certain requests, at least one route had some, even if none can be named.
+    fn uncertain_routes(&self) -> impl Iterator<Item = &VisitedRoute<'a>> {
+        let routes = self.visited.values();
+        routes.filter(|route| !route.label.is_certain)
+    }
+
+    /// A lower bound. With certain requests, at least one route had some, even if none can be
+    /// named.
     fn count_visited_routes(&self) -> u32 {
         let distinct = self
             .certain_routes()
@@ -276,38 +273,57 @@ impl<'a> RouteCoverage<'a> {
         }
     }
 
-    /// Says how the certain requests were served. `None` if a finding or a silent route says more.
-    /// The notes get the outcomes that are not the usual ones.
-    fn judge_outcome(&self, summary: &mut TrafficSummary, is_rescue: bool) -> Option<String> {
+    /// Says how the certain requests were served, and adds any doubt to the summary's notes.
+    /// Returns `None` if another clause says more.
+    fn describe_outcome(&self, summary: &mut TrafficSummary, is_rescue: bool) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
         }
+        let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
+        if let Some(errors) = self.describe_errors(summary, before) {
+            return Some(errors);
+        }
+        // With gRPC or streams, the logged successes may hide failures.
+        let are_successes_real = self.protocol_gaps.is_empty();
+        are_successes_real.then(|| self.describe_successes(summary, before, is_rescue))
+    }
+
+    /// Counts the 4xx and 5xx, if they have risen or have no past to compare with.
+    fn describe_errors(&self, summary: &mut TrafficSummary, before: RouteCounts) -> Option<String> {
         let since = self.certain_total;
         let errors = u64::from(since.client_errors) + u64::from(since.server_errors);
-        let before: RouteCounts = self.certain_routes().map(|route| route.before).sum();
-        let has_new_errors = self
-            .certain_routes()
-            .any(|route| route.has_new_errors(before));
         let failures = format!("{} with 4xx or 5xx", count(errors, "answer"));
-        Some(if before.answers() == 0 {
+        if before.answers() == 0 {
             if errors > 0 {
                 summary.has_doubtful_answers = true;
-                summary.notes.gaps.push(format!(
-                    "{failures}, and no requests before to compare with"
-                ));
+                let gap = format!("{failures}, and no requests before to compare with");
+                summary.notes.gaps.push(gap);
             }
-            format!("{errors} with 4xx or 5xx, none before to compare with")
-        } else if has_new_errors || self.have_errors_risen(before) {
-            summary.has_doubtful_answers = true;
-            summary.notes.remarks.extend(
-                has_new_errors.then(|| format!("{failures}, some on a route that had none")),
-            );
-            // There are more errors, but too few for a finding.
-            format!("{errors} with 4xx or 5xx, no clear rise")
-        } else if !self.protocol_gaps.is_empty() {
-            // The logged successes may hide failures.
+            return Some(format!(
+                "{errors} with 4xx or 5xx, none before to compare with"
+            ));
+        }
+        let mut routes = self.certain_routes();
+        if routes.any(|route| route.has_new_errors(before)) {
+            let remark = format!("{failures}, some on a route that had none");
+            summary.notes.remarks.push(remark);
+        } else if !self.have_errors_risen(before) {
             return None;
-        } else if self.certain_routes().any(VisitedRoute::has_improved) {
+        }
+        // There are more errors, but too few for a finding.
+        summary.has_doubtful_answers = true;
+        Some(format!("{errors} with 4xx or 5xx, no clear rise"))
+    }
+
+    /// Compares the successes with those `before`, given that errors have not risen.
+    fn describe_successes(
+        &self,
+        summary: &mut TrafficSummary,
+        before: RouteCounts,
+        is_rescue: bool,
+    ) -> String {
+        let since = self.certain_total;
+        if self.certain_routes().any(VisitedRoute::has_improved) {
             "with more successes than before".to_owned()
         } else if since.denials == 0 && u64::from(before.denials) >= MIN_ROUTE_ANSWERS {
             // Rare denials (401 and 403) may be missing by chance, or because the release lets
@@ -320,19 +336,17 @@ impl<'a> RouteCoverage<'a> {
         } else if since.successes == 0 {
             // Such requests may have ended before they reached the plugin's work.
             summary.has_doubtful_answers = true;
-            summary
-                .notes
-                .gaps
-                .push("no request succeeded, before or after".to_owned());
+            let gap = "no request succeeded, before or after";
+            summary.notes.gaps.push(gap.to_owned());
             "without a success, as before".to_owned()
         } else if is_rescue {
-            // "As before" would say that the harm goes on.
+            // A rescue undoes a harmful change, so "as before" would say that the harm goes on.
             format!("{} with 5xx", since.server_errors)
         } else if self.lacks_times && u64::from(since.timed) < since.answers() {
             "served as before (by status)".to_owned()
         } else {
             "served as before".to_owned()
-        })
+        }
     }
 
     /// Whether the routes together have more 4xx or 5xx, if only by too little for a finding.
@@ -342,11 +356,8 @@ impl<'a> RouteCoverage<'a> {
         let has_risen = |errors_since: u32, errors_before: u32| {
             let base = Share::new(errors_before.into(), before.answers());
             let min_rise = 0.0;
-            Share::new(errors_since.into(), since.answers()).exceeds(
-                base,
-                min_rise,
-                Significance::Weak,
-            )
+            let share = Share::new(errors_since.into(), since.answers());
+            share.exceeds(base, min_rise, Significance::Weak)
         };
         has_risen(since.client_errors, before.client_errors)
             || has_risen(since.server_errors, before.server_errors)

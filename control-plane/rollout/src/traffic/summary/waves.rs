@@ -1,15 +1,15 @@
 //! Words the traffic summary of an install or upgrade, such as "120 requests, no Lua errors; 2
 //! probes passed".
 //!
-//! Each verified node reports a [`Watch`]: the requests, errors and probes that its agent has
-//! counted since it loaded the release. The [`PartWatch`] adds the comparison with the time before.
+//! Each verified node reports [`AgentCounts`]: its requests, errors and probes since it loaded the
+//! release. The leader's [`TrafficWatch`] adds the comparison with the time before.
 
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural::count;
 use kctl_protocol::spec::KongRole;
 use kctl_protocol::spec::Purpose;
-use kctl_protocol::traffic::{LuaError, Watch};
+use kctl_protocol::traffic::{LuaError, Watch as AgentCounts};
 use kctl_state::state::operation::{Operation, OperationStep, StepKind, TrafficCheck};
 
 use super::findings::Exposure;
@@ -23,8 +23,8 @@ use super::{OLDER_MEMBER, TrafficSummary, UNCHECKED};
 use crate::fleet::Liveness;
 use crate::round::PlanningRound;
 use crate::traffic::changed_node::ChangedNode;
-use crate::traffic::watch::PartWatch;
-use crate::traffic::wave::{is_plugin_in_use, passed_waves, reported_watch};
+use crate::traffic::watch::TrafficWatch;
+use crate::traffic::wave::{find_agent_counts, is_plugin_in_use, passed_waves};
 use crate::traffic::{lua_errors, release};
 
 const UNCOUNTED: &str = "requests not counted (no access log or Status API)";
@@ -40,7 +40,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
             continue;
         }
         let is_lost = round.fleet.liveness(node, round.now) == Liveness::Lost;
-        match reported_watch(round, node, entry) {
+        match find_agent_counts(round, node, entry) {
             Some(report) if !is_lost => reports.push((node, report)),
             _ => silent_nodes.push(node.as_str()),
         }
@@ -53,7 +53,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
         }
         TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
         TrafficCheck::Report | TrafficCheck::Enforce => {
-            describe_traffic(round, &release::watch(round, wave), &reports)
+            describe_traffic(round, &release::build_watch(round, wave), &reports)
         }
     };
     if !policy.probes.is_empty() {
@@ -72,8 +72,8 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
 
 fn describe_traffic(
     round: &PlanningRound<'_>,
-    watch: &PartWatch<'_>,
-    reports: &[(&NodeId, &Watch)],
+    watch: &TrafficWatch<'_>,
+    reports: &[(&NodeId, &AgentCounts)],
 ) -> TrafficSummary {
     let names = reports.iter().map(|(node, _)| *node);
     let nodes: Vec<_> = names
@@ -106,14 +106,14 @@ fn describe_traffic(
     summary.add_warnings(describe_timer_errors(&timer_errors));
     add_unreadable_logs(&mut summary, round.fleet, names.clone());
 
-    let exposure = if watch.has_routes {
+    let exposure = if watch.may_affect_routes {
         routes.measure_exposure()
     } else {
         Exposure::Unused
     };
     add_measurements(&mut summary, round.state, &nodes, exposure);
     add_unmeasured(&mut summary, watch, names);
-    if !watch.has_routes {
+    if !watch.may_affect_routes {
         return summary;
     }
 
@@ -155,25 +155,23 @@ fn could_add_probe(round: &PlanningRound<'_>, nodes: &[ChangedNode<'_>]) -> bool
     operation.policy.probes.is_empty() && is_plain_install && has_proxy
 }
 
-/// Adds all requests of the nodes, and the plugin's `errors`. In the summary, this total follows the
-/// clauses that count only the requests on the plugin's routes.
+/// Adds all requests of the nodes, and the plugin's `errors`. In the summary, this total follows
+/// the clauses that count only the requests on the plugin's routes.
 fn add_whole_nodes(
     summary: &mut TrafficSummary,
     round: &PlanningRound<'_>,
-    watches: &[&Watch],
+    reports: &[&AgentCounts],
     nodes: &[ChangedNode<'_>],
     errors: Option<String>,
 ) {
-    // A watch begins only once the node is verified, whereas routes are counted from the reload.
-    // Take the larger count, so that the total is not below that of the routes.
-    let watched: u64 = watches.iter().filter_map(|watch| watch.requests).sum();
-    let requests = if summary.clauses.is_empty() {
-        watched
-    } else {
-        watched.max(nodes.iter().map(ChangedNode::count_requests).sum())
-    };
+    // An agent counts only once its node is verified, whereas routes are counted from the reload.
+    // After a clause about routes, take the larger count, so that the total is not below theirs.
+    let mut requests: u64 = reports.iter().filter_map(|report| report.requests).sum();
+    if !summary.clauses.is_empty() {
+        requests = requests.max(nodes.iter().map(ChangedNode::count_requests).sum());
+    }
 
-    if let Some(no_traffic) = describe_missing_traffic(round, watches, nodes, requests) {
+    if let Some(no_traffic) = describe_missing_traffic(round, reports, nodes, requests) {
         return match errors {
             Some(errors) => summary.add_warnings([format!("{no_traffic}, {errors}")]),
             // Without traffic, "no Lua errors" would claim a check that did not happen.
@@ -199,7 +197,7 @@ fn add_whole_nodes(
 /// Says that no request has run the release, if that is known.
 fn describe_missing_traffic(
     round: &PlanningRound<'_>,
-    watches: &[&Watch],
+    reports: &[&AgentCounts],
     nodes: &[ChangedNode<'_>],
     requests: u64,
 ) -> Option<&'static str> {
@@ -210,7 +208,7 @@ fn describe_missing_traffic(
         Some("no traffic seen (the configurations came back last); check with kctl status")
     } else if !is_plugin_in_use(round) {
         Some("no traffic seen (the plugin has no configurations)")
-    } else if requests == 0 && watches.iter().all(|watch| watch.requests.is_some()) {
+    } else if requests == 0 && reports.iter().all(|report| report.requests.is_some()) {
         Some(describe_silence(nodes))
     } else {
         None
@@ -245,7 +243,7 @@ fn describe_timer_errors(errors: &[&LuaError]) -> Option<String> {
     ))
 }
 
-fn describe_probes(reports: &[(&NodeId, &Watch)]) -> String {
+fn describe_probes(reports: &[(&NodeId, &AgentCounts)]) -> String {
     let by_node = reports.iter().map(|(_, report)| report.probes_passed);
     let passed: u64 = by_node.clone().map(u64::from).sum();
     let probes = count(passed, "probe");

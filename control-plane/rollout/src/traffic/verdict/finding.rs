@@ -74,7 +74,7 @@ pub enum Certainty {
 /// For how long a suspicion extends a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Patience {
-    /// Not at all. The sequential test of the watch decides about a stray answer.
+    /// Not at all, as for a single stray answer.
     None,
     /// Up to [`kctl_protocol::traffic::WATCH_MS`].
     OfNode,

@@ -7,7 +7,8 @@
 //! - Each route, each pool of routes and their sum is tested for a rise by [`DRASTIC`] or more; see
 //!   [`rise`]. That needs only a handful of requests, however rarely they come.
 //!
-//! Times in a [`RouteChange`] are on the leader's clock, and those in a [`SpanSeries`] on its node's.
+//! Times in a [`RouteChange`] are on the leader's clock, and those in a [`SpanSeries`] on its
+//! node's.
 //!
 //! A `Span` sums a run of answers from the time `first` to `last`. *Peers* are nodes that did not
 //! get the change.
@@ -92,12 +93,8 @@ impl<'a> NodeRoutes<'a> {
             return self.measured_at;
         }
         // Requests after the last span may be counted, but their statuses are not known yet.
-        let last_status_at = self
-            .all
-            .spans
-            .last()
-            .map(|span| span.last)
-            .unwrap_or_default();
+        let last_span = self.all.spans.last();
+        let last_status_at = last_span.map(|span| span.last).unwrap_or_default();
         let delay_ms = self.report.timeline.until.since(last_status_at);
         self.measured_at.minus_ms(delay_ms)
     }
@@ -110,14 +107,14 @@ impl<'a> NodeRoutes<'a> {
         earlier.last().map_or(at, |span| span.last.min(at))
     }
 
-    /// Sums the answers that show how the subject was served when the change came.
+    /// Sums the answers that show how the `tested` requests were served when the change came.
     pub fn measure_past(
         self,
-        subject: TestedRequests,
+        tested: TestedRequests,
         at: Timestamp,
         reverted: &[Range<Timestamp>],
     ) -> RouteCounts {
-        let whole_past = past::collect(self, subject, at, reverted);
+        let whole_past = past::collect(self, tested, at, reverted);
         let mut past = whole_past.as_slice();
         // Keep only the time since the share of errors last rose or fell.
         for symptom in [Symptom::ServerErrors, Symptom::Rejections] {
@@ -131,12 +128,13 @@ impl<'a> NodeRoutes<'a> {
     }
 
     /// Returns `None` for a route or pool that the report does not list.
-    pub fn series(&self, subject: TestedRequests) -> Option<&'a SpanSeries> {
-        match subject {
+    pub fn series(&self, tested: TestedRequests) -> Option<&'a SpanSeries> {
+        match tested {
             TestedRequests::Route(key) => Some(&self.watched.listed.get(&key)?.series),
             TestedRequests::Pool(key) => {
                 let WatchedRoutes { pools, listed, .. } = self.watched;
-                // A node has no candidate pool until it is in doubt about a request.
+                // A flipped key names a route or pool plus the failed requests that may have been
+                // its own. A node without such requests reports only under the original key.
                 let original = Pool::flip_candidate_key(key);
                 let traffic = pools
                     .get(&key)
@@ -149,8 +147,8 @@ impl<'a> NodeRoutes<'a> {
         }
     }
 
-    fn spans(&self, subject: TestedRequests) -> &'a [Span] {
-        self.series(subject).map_or(&[], |series| &series.spans)
+    fn spans(&self, tested: TestedRequests) -> &'a [Span] {
+        self.series(tested).map_or(&[], |series| &series.spans)
     }
 
     /// The node's timeline with only the answers of the change's routes, and none from `reverted`
@@ -233,16 +231,13 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     findings
 }
 
-fn count_former_denials(change: RouteChange<'_>, subject: TestedRequests) -> u64 {
-    change
-        .node
-        .measure_past(subject, change.at, change.reverted)
-        .denials
-        .into()
+fn count_former_denials(change: RouteChange<'_>, tested: TestedRequests) -> u64 {
+    let past = change.node.measure_past(tested, change.at, change.reverted);
+    past.denials.into()
 }
 
-/// A fix for one route makes denials vanish from its pool too. The fixed routes had
-/// `explained_denials` before the change.
+/// Judges each pool. A fix for one route makes denials vanish from its pool too. So that counts as
+/// explained if the fixed routes, which had `explained_denials`, had most of the pool's denials.
 fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<TrafficFinding> {
     let pools = &change.node.watched.pools;
     let mut findings = Vec::new();

@@ -1,8 +1,9 @@
 //! Finds a rise in the share of answers with 5xx or 4xx.
 //!
-//! A [`NodeChangeTraffic`] has the traffic of the changed `node`, and that of its `peers`: the nodes that did
-//! not get the change. The change happened at the time `at`, and answers count as its effect from
-//! the time `from`. A [`Share`] is a number of errors (`hits`) among a `total` of answers.
+//! A [`NodeChangeTraffic`] has the traffic of the changed `node`, and that of its `peers`: the
+//! nodes that did not get the change. The change happened at the time `at`, and answers count as
+//! its effect from the time `from`. A [`Share`] is a number of errors (`hits`) among a `total` of
+//! answers.
 //!
 //! [`find_rise`] takes the same steps for each class of error:
 //!

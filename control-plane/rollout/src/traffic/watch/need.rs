@@ -10,17 +10,18 @@ use kctl_state::state::model::Group;
 use super::BRIEF_WATCH_MS;
 use crate::waiting::WaitingOn;
 
-/// What a watch still waits for, ordered by how much that tells the user.
+/// What a watch still waits for, the least specific first. The user sees the greatest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WatchNeed {
+pub enum Awaited {
     Requests,
-    /// Each place is a route or a pool, such as "service shop".
+    /// Requests on these places, such as "route pay" or "service shop".
     RequestsOn(Vec<String>),
     /// More requests, because some answers were unusual or slow.
     Proof,
 }
 
-/// Chooses the longest time of a watch. The change's `max_watch_ms` takes precedence over the group's.
+/// Chooses the longest time of a watch. The change's `max_watch_ms` takes precedence over the
+/// group's.
 pub(crate) fn choose_limit_ms(max_watch_ms: Option<u64>, group: Option<&Group>) -> u64 {
     let of_group = group.and_then(|group| group.max_watch_ms);
     max_watch_ms.or(of_group).unwrap_or(ROUTE_WATCH_MS)
@@ -43,17 +44,22 @@ impl WatchTime {
         self.watched_ms() >= self.limit_ms
     }
 
-    pub fn wait_for(self, need: &WatchNeed, node: Option<&NodeId>) -> WaitingOn {
-        // Every watch takes this long, and a node is often slow in its first moments.
+    pub fn wait_for(self, awaited: &Awaited, node: Option<&NodeId>) -> WaitingOn {
+        // A node is often slow in its first moments. So mention unusual answers only once they
+        // have extended the watch beyond its shortest length, and date the wait from then.
         let extended_at = self.started_at.plus_ms(BRIEF_WATCH_MS);
-        let mut since = self.started_at;
-        let evidence = match need {
-            WatchNeed::Proof if self.now >= extended_at => {
-                since = extended_at;
+        let is_extended = *awaited == Awaited::Proof && self.now >= extended_at;
+        let since = if is_extended {
+            extended_at
+        } else {
+            self.started_at
+        };
+        let evidence = match awaited {
+            Awaited::Proof if is_extended => {
                 "more requests, to tell whether some unusual answers are chance".to_owned()
             }
-            WatchNeed::Requests | WatchNeed::Proof => "a few requests".to_owned(),
-            WatchNeed::RequestsOn(places) => format!("requests on {}", join_names(places)),
+            Awaited::Requests | Awaited::Proof => "a few requests".to_owned(),
+            Awaited::RequestsOn(places) => format!("requests on {}", join_names(places)),
         };
         let seconds = self.limit_ms.div_ceil(1000);
         let message = format!("waiting for {evidence}, for at most {seconds} s");

@@ -6,7 +6,7 @@
 
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
-use super::WatchNeed;
+use super::Awaited;
 
 /// The limit of a brief watch: enough to find what fails on one node alone.
 pub(in crate::traffic) const BRIEF_WATCH_MS: u64 = 1_500;
@@ -36,15 +36,16 @@ pub struct WatchProgress {
 
 impl WatchProgress {
     /// Returns what the wave still waits for on this node.
-    pub fn find_need(self, is_harm_suspected: bool) -> Option<WatchNeed> {
+    pub fn find_awaited(self, is_harm_suspected: bool) -> Option<Awaited> {
         if self.needs_more_traffic() {
-            return Some(WatchNeed::Requests);
+            return Some(Awaited::Requests);
         }
-        (is_harm_suspected && self.can_be_extended()).then_some(WatchNeed::Proof)
+        (is_harm_suspected && self.can_be_extended()).then_some(Awaited::Proof)
     }
 
     fn needs_more_traffic(self) -> bool {
-        // Until its load balancer sends requests again, a drained node is idle to a `RouteWatch`.
+        // If a `RouteWatch` waits for the requests that matter, a brief time is enough here. But it
+        // waits for none on a node without requests, which may only have been drained.
         let are_routes_watched = self.counts_by_route && self.requests != Some(0);
         let limit_ms = if self.length == WatchLength::Full && !are_routes_watched {
             WATCH_MS

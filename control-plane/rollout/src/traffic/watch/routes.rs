@@ -2,7 +2,7 @@
 //! soon enough to wait for. A watch goes on while one of these holds:
 //!
 //! 1. The answers are unusual, or the verdict suspects harm.
-//! 2. A *pool*, the routes that run the same code, has yet to show a success, or a denial (401 or
+//! 2. A pool, the routes that run the same code, has yet to show a success, or a denial (401 or
 //!    403). One success refutes a change that fails every request, and one denial refutes a change
 //!    that admits everybody.
 //! 3. In the first seconds only: the node lacks a larger sample, or a single route a few answers.
@@ -17,7 +17,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
 use super::sample::{Sample, WatchedNode};
-use super::{BRIEF_WATCH_MS, WatchLength, WatchNeed};
+use super::{Awaited, BRIEF_WATCH_MS, WatchLength};
 use crate::traffic::verdict::finding::{Certainty, Harm, TrafficFinding};
 use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, TestedRequests, list_likely_harms};
 
@@ -36,7 +36,7 @@ const MAX_SILENCE_MS: u64 = 8_000;
 
 /// Each route and pool is looked up on every node, which would take long in a large fleet. Harm on
 /// further routes still raises a suspicion.
-const MAX_SUBJECTS: usize = 256;
+const MAX_ROUTES_AND_POOLS: usize = 256;
 
 /// The watch of a change's routes. Times are on the leader's clock.
 #[derive(Debug)]
@@ -56,42 +56,45 @@ pub struct RouteWatch<'a> {
 
 impl RouteWatch<'_> {
     /// Returns what the change still waits for. The caller limits the time.
-    pub fn find_need(&self) -> Option<WatchNeed> {
+    pub fn find_awaited(&self) -> Option<Awaited> {
         if !self.nodes.iter().any(|node| node.has_traffic(self.now)) {
             return None;
         }
         let total = self.collect(TestedRequests::Total);
         let mut needs_proof = self.is_harm_suspected() || self.is_unusual(&total, total.before);
-        let mut needs_more = self.nodes.iter().any(|node| self.awaits_statuses(node))
+        let mut needs_requests = self.nodes.iter().any(|node| self.awaits_statuses(node))
             || self.lacks_success(&total)
             || self.lacks_sample(&total, self.choose_total_sample_size())
             || self.lacks_sample(&self.collect(TestedRequests::Node), WATCH_REQUESTS);
         let mut places = BTreeSet::new();
-        for (subject, label) in self.list_routes_and_pools() {
-            let sample = self.collect(subject);
+        for (tested, label) in self.list_routes_and_pools() {
+            let sample = self.collect(tested);
             needs_proof |= self.is_unusual(&sample, total.before);
+            // On a certain route, the change affects every request.
             let lacks_sample = if label.is_certain {
                 self.lacks_sample(&sample, MIN_ROUTE_ANSWERS)
             } else {
                 self.lacks_uncertain_sample(&sample)
             };
-            // A route that shares its code with no other is a pool of its own.
+            // For a route in a pool, rule 2 is left to that pool. A pool, or a route outside of
+            // any, must pass rules 2 and 3 itself, and is named to the user.
             if label.is_pooled {
-                needs_more |= lacks_sample;
+                needs_requests |= lacks_sample;
             } else if lacks_sample || self.lacks_success(&sample) || self.lacks_denial(&sample) {
-                places.insert(match subject {
+                places.insert(match tested {
                     TestedRequests::Route(_) => format!("route {}", label.name),
                     _ => label.name.clone(),
                 });
             }
         }
 
+        // Name a suspicion only once it extends the watch beyond its shortest length.
         if needs_proof && self.watched_ms >= BRIEF_WATCH_MS {
-            Some(WatchNeed::Proof)
+            Some(Awaited::Proof)
         } else if places.is_empty() {
-            (needs_more || needs_proof).then_some(WatchNeed::Requests)
+            (needs_requests || needs_proof).then_some(Awaited::Requests)
         } else {
-            Some(WatchNeed::RequestsOn(places.into_iter().collect()))
+            Some(Awaited::RequestsOn(places.into_iter().collect()))
         }
     }
 
@@ -101,24 +104,24 @@ impl RouteWatch<'_> {
             .any(|finding| finding.awaits_route() && self.relevant.contains(&finding.harm))
     }
 
-    fn collect(&self, subject: TestedRequests) -> Sample {
-        Sample::collect(subject, self.nodes, self.earlier)
+    fn collect(&self, tested: TestedRequests) -> Sample {
+        Sample::collect(tested, self.nodes, self.earlier)
     }
 
     fn list_routes_and_pools(&self) -> BTreeMap<TestedRequests, &RouteLabel> {
-        let mut subjects = BTreeMap::new();
+        let mut labels = BTreeMap::new();
         for node in self.nodes {
             for (key, route) in &node.routes.watched.listed {
-                subjects.insert(TestedRequests::Route(*key), &route.label);
+                labels.insert(TestedRequests::Route(*key), &route.label);
             }
             for (key, pool) in &node.routes.watched.pools {
-                subjects.insert(TestedRequests::Pool(*key), &pool.label);
+                labels.insert(TestedRequests::Pool(*key), &pool.label);
             }
-            if subjects.len() >= MAX_SUBJECTS {
+            if labels.len() >= MAX_ROUTES_AND_POOLS {
                 break;
             }
         }
-        subjects
+        labels
     }
 
     /// Whether requests were counted whose statuses are still in the buffer of a log.
@@ -139,13 +142,11 @@ impl RouteWatch<'_> {
         }
     }
 
-    /// A report with too many routes omits the smallest. Then no total shows that each had answers.
+    /// How many answers on all routes together end rule 3 early. No number does if a report omits
+    /// its smallest routes, because these may still lack answers.
     fn choose_total_sample_size(&self) -> u64 {
-        if self
-            .nodes
-            .iter()
-            .any(|node| node.routes.watched.omits_routes)
-        {
+        let mut nodes = self.nodes.iter();
+        if nodes.any(|node| node.routes.watched.omits_routes) {
             u64::MAX
         } else {
             WATCH_REQUESTS
@@ -155,18 +156,19 @@ impl RouteWatch<'_> {
     fn lacks_sample(&self, sample: &Sample, size: u64) -> bool {
         sample.served_ms < SAMPLE_MS
             && sample.served.answers() < size
-            && self.is_coming(sample, MAX_PAUSE_MS)
+            && self.expects_requests(sample, MAX_PAUSE_MS)
     }
 
     fn lacks_uncertain_sample(&self, sample: &Sample) -> bool {
         sample.served_ms < UNCERTAIN_SAMPLE_MS
             && sample.served.answers() < WATCH_REQUESTS
-            && self.is_coming(sample, MAX_PAUSE_MS)
+            && self.expects_requests(sample, MAX_PAUSE_MS)
     }
 
+    /// Whether to wait for a first success (rule 2).
     fn lacks_success(&self, sample: &Sample) -> bool {
         let served = sample.served;
-        if served.successes > 0 || !self.is_coming(sample, MAX_PAUSE_MS) {
+        if served.successes > 0 || !self.expects_requests(sample, MAX_PAUSE_MS) {
             return false;
         }
         if served.answers() == 0 {
@@ -183,11 +185,12 @@ impl RouteWatch<'_> {
         sample.is_worth_awaiting(sample.before.successes) && self.is_undecided(harm)
     }
 
+    /// Whether to wait for a first denial, on a route that used to deny requests (rule 2).
     fn lacks_denial(&self, sample: &Sample) -> bool {
         sample.served.denials == 0
             && u64::from(sample.before.denials) >= MIN_ROUTE_ANSWERS
             && sample.is_worth_awaiting(sample.before.denials)
-            && self.is_coming(sample, MAX_PAUSE_MS)
+            && self.expects_requests(sample, MAX_PAUSE_MS)
             && self.is_undecided(Harm::Admissions)
     }
 
@@ -202,11 +205,12 @@ impl RouteWatch<'_> {
                 } else {
                     UNUSUAL_PAUSE_MS
                 };
-                self.is_undecided(harm) && self.is_coming(sample, pause_ms)
+                self.is_undecided(harm) && self.expects_requests(sample, pause_ms)
             })
     }
 
-    fn is_coming(&self, sample: &Sample, pause_ms: u64) -> bool {
+    /// Whether more requests are likely: they came at least every `pause_ms`, and have not stopped.
+    fn expects_requests(&self, sample: &Sample, pause_ms: u64) -> bool {
         sample.comes_every(pause_ms) && sample.silent_ms.min(self.watched_ms) < MAX_SILENCE_MS
     }
 

@@ -47,8 +47,8 @@ impl WatchedNode<'_> {
             && count_expected(&routes.all.spans, routes.node_time(now), ROUTE_WATCH_MS) > 0
     }
 
-    pub(super) fn sum_since(&self, subject: TestedRequests, time: Timestamp) -> RouteCounts {
-        let series = self.routes.series(subject);
+    pub(super) fn sum_since(&self, tested: TestedRequests, time: Timestamp) -> RouteCounts {
+        let series = self.routes.series(tested);
         series
             .map(|series| series.since(self.routes.node_time(time)))
             .unwrap_or_default()
@@ -64,6 +64,7 @@ impl WatchedNode<'_> {
         spans.first().map(|span| self.measure_age_ms(span.first))
     }
 
+    /// How long before the end of the node's complete figures `node_time` was.
     fn measure_age_ms(&self, node_time: Timestamp) -> u64 {
         self.routes
             .node_time(self.routes.complete_until())
@@ -71,16 +72,18 @@ impl WatchedNode<'_> {
     }
 }
 
+/// The answers on a route, or a sum of routes, on all changed nodes together.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     pub before: RouteCounts,
     /// The answers that surely met the change. Only these can show that all is well.
     pub served: RouteCounts,
-    /// Also those while the workers took the change up. They can show harm.
+    /// `served`, plus the answers while only some workers had the change. These can show harm too.
     pub since_change: RouteCounts,
-    /// The longest time for which one node of the subject has served the change.
+    /// The longest time for which any of the nodes has served the change.
     pub served_ms: u64,
-    /// The time since the latest answer, or since a node began to serve the change if that is later.
+    /// The time since the latest answer, or since a node began to serve the change if that is
+    /// later.
     pub silent_ms: u64,
     expected_per_minute: u64,
 }
@@ -89,7 +92,7 @@ impl Sample {
     /// Sums the answers of the `nodes` that are waited for. The `earlier` nodes, which have passed
     /// their watch, add only to `served` and `served_ms`.
     pub fn collect(
-        subject: TestedRequests,
+        tested: TestedRequests,
         nodes: &[WatchedNode<'_>],
         earlier: &[WatchedNode<'_>],
     ) -> Self {
@@ -99,13 +102,13 @@ impl Sample {
         };
         let mut past_count = 0;
         for (index, node) in nodes.iter().chain(earlier).enumerate() {
-            let Some(series) = node.routes.series(subject) else {
+            let Some(series) = node.routes.series(tested) else {
                 continue;
             };
             let Some(latest) = series.spans.last() else {
                 continue;
             };
-            sample.served += node.sum_since(subject, node.served_at);
+            sample.served += node.sum_since(tested, node.served_at);
             let served_ms = node.measure_served_ms();
             sample.served_ms = sample.served_ms.max(served_ms.unwrap_or_default());
             let is_earlier = index >= nodes.len();
@@ -113,16 +116,15 @@ impl Sample {
                 continue;
             }
 
-            sample.since_change += node.sum_since(subject, node.changed_at);
-            sample.silent_ms = sample
-                .silent_ms
-                .min(node.measure_age_ms(latest.last))
-                .min(served_ms.unwrap_or(u64::MAX));
+            sample.since_change += node.sum_since(tested, node.changed_at);
+            let since_answer_ms = node.measure_age_ms(latest.last);
+            let silent_ms = served_ms.map_or(since_answer_ms, |ms| ms.min(since_answer_ms));
+            sample.silent_ms = sample.silent_ms.min(silent_ms);
             if past_count < MAX_PASTS {
                 past_count += 1;
                 sample.before += node
                     .routes
-                    .measure_past(subject, node.changed_at, &node.reverted);
+                    .measure_past(tested, node.changed_at, &node.reverted);
                 sample.expected_per_minute +=
                     predict_requests(node.routes, series, node.changed_at, MINUTE_MS);
             }

@@ -8,25 +8,26 @@ use std::collections::BTreeMap;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::Failure;
-use kctl_protocol::traffic::Watch;
+use kctl_protocol::traffic::Watch as AgentCounts;
 use kctl_state::state::command::Command;
 use kctl_state::state::operation::{NodeStep, NodeVerdict, OnFailure, Operation, OperationStep};
 use kctl_state::state::progress::settle_command;
 
-use super::{passed_waves, reported_watch};
+use super::{find_agent_counts, passed_waves};
 use crate::round::PlanningRound;
 use crate::traffic::lua_errors;
-use crate::traffic::watch::PartWatch;
+use crate::traffic::watch::TrafficWatch;
 use crate::{older_releases, on_failure};
 
 /// Plans the reaction to harm and to failed probes, if there are any.
 pub(crate) fn plan_stop(
     round: &PlanningRound<'_>,
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     wave: &OperationStep,
 ) -> Option<Command> {
     if watch.is_enforced {
-        // Do not wait for the proof of a node whose workers crash or hang. It may never come.
+        // Fail a node whose workers crash or hang even before it is verified, because its agent may
+        // never get to verify the release.
         let verdicts = wave.acting_nodes().filter_map(|node| {
             let mut failures = watch.list_failures(watch.node(node)?);
             let failure = failures.find(|failure| {
@@ -47,7 +48,7 @@ pub(crate) fn plan_stop(
 
 /// Fails the operation as a whole if a passed wave now has more failures than the policy allows.
 /// Its nodes cannot fail one by one, because the results of a passed wave are final.
-fn fail_for_earlier_wave(round: &PlanningRound<'_>, watch: &PartWatch<'_>) -> Option<Command> {
+fn fail_for_earlier_wave(round: &PlanningRound<'_>, watch: &TrafficWatch<'_>) -> Option<Command> {
     let policy = &round.operation.policy;
     let (node, failure) = passed_waves(round.operation).find_map(|wave| {
         let mut new_failures = find_failures(round, watch, wave);
@@ -83,7 +84,7 @@ fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
 /// Finds the verified nodes of a wave on which the release does harm, or a probe has failed.
 fn find_failures(
     round: &PlanningRound<'_>,
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     wave: &OperationStep,
 ) -> BTreeMap<NodeId, Failure> {
     wave.verified_nodes()
@@ -93,15 +94,15 @@ fn find_failures(
 
 fn find_failure(
     round: &PlanningRound<'_>,
-    watch: &PartWatch<'_>,
+    watch: &TrafficWatch<'_>,
     node: &NodeId,
     entry: &NodeStep,
 ) -> Option<Failure> {
-    let reported = reported_watch(round, node, entry);
+    let counts = find_agent_counts(round, node, entry);
     if watch.is_enforced {
         // On a verified node, every kind of harm counts.
         let harm = find_own_rollback(round, node, entry)
-            .or_else(|| find_new_error(round, reported?))
+            .or_else(|| find_new_error(round, counts?))
             .or_else(|| watch.list_failures(watch.node(node)?).next());
         if harm.is_some() {
             return harm;
@@ -109,7 +110,7 @@ fn find_failure(
     }
 
     // A failed probe counts even if the policy only reports harm.
-    let probe_failure = reported?.probe_failure.clone()?;
+    let probe_failure = counts?.probe_failure.clone()?;
     Some(Failure::new(Code::PROBE_FAILED, probe_failure))
 }
 
@@ -125,8 +126,8 @@ fn find_own_rollback(
 
 /// Finds the release's most frequent error that the former release did not have. Skips errors that
 /// name no plugin, because they may come from any.
-fn find_new_error(round: &PlanningRound<'_>, watch: &Watch) -> Option<Failure> {
-    let error = watch
+fn find_new_error(round: &PlanningRound<'_>, counts: &AgentCounts) -> Option<Failure> {
+    let error = counts
         .errors
         .iter()
         .filter(|error| {
@@ -134,9 +135,8 @@ fn find_new_error(round: &PlanningRound<'_>, watch: &Watch) -> Option<Failure> {
         })
         .max_by_key(|error| error.count)?;
 
-    let Operation {
-        plugin, version, ..
-    } = round.operation;
+    let plugin = &round.operation.plugin;
+    let version = &round.operation.version;
     let symptom = if error.is_exit {
         "crashes"
     } else {

@@ -11,7 +11,9 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongState};
 use kctl_state::state::operation::{OperationStep, PauseCause};
 
-use super::{choose_watch_length, is_enforced, is_plugin_in_use, is_watched_wave, reported_watch};
+use super::{
+    choose_watch_length, find_agent_counts, is_enforced, is_plugin_in_use, is_watched_wave,
+};
 use crate::fleet::Liveness;
 use crate::gate;
 use crate::round::{Decision, PlanningRound};
@@ -21,7 +23,8 @@ use crate::traffic::watch::WatchLength;
 /// An agent reports the end of a fault within this time.
 const REPORT_DELAY_MS: u64 = 2_000;
 
-/// Returns what keeps a wave from passing although its watches are over.
+/// Returns what keeps a wave from passing after its wait for traffic. One node that was checked, by
+/// requests or by a probe, is enough to pass. Idle nodes count neither way.
 pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<Decision> {
     if !needs_evidence(round, wave) {
         return None;
@@ -29,18 +32,19 @@ pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &OperationStep) -> 
     let mut is_any_down = false;
     let mut first_fault = None;
     for (node, entry) in wave.verified_nodes() {
-        let watch = reported_watch(round, node, entry);
-        let is_idle = watch.is_some_and(|watch| watch.watched_ms.is_none());
+        let counts = find_agent_counts(round, node, entry);
+        // The agent reports no time for a node that it knows to be idle.
+        let is_idle = counts.is_some_and(|counts| counts.watched_ms.is_none());
         if is_down(round, node) {
             is_any_down |= !is_idle;
         } else if let Some(fault) = find_log_fault(round.fleet, node) {
-            if watch.is_some_and(|watch| watch.probes_passed > 0) {
+            if counts.is_some_and(|counts| counts.probes_passed > 0) {
                 return None;
             }
             if !is_idle {
                 first_fault.get_or_insert((node, fault));
             }
-        } else if watch.is_some() && !is_idle {
+        } else if counts.is_some() && !is_idle {
             // The agent has seen the node's requests.
             return None;
         }
@@ -83,11 +87,13 @@ fn pause_for_log_fault(round: &PlanningRound<'_>, node: &NodeId, fault: &str) ->
     }
     let notes = &round.operation.interventions.notes;
     let mut causes = notes.iter().flat_map(|note| &note.failure);
-    if !causes.any(|cause| cause.code == Code::TRAFFIC_UNSEEN) {
+    let has_paused = causes.any(|cause| cause.code == Code::TRAFFIC_UNSEEN);
+    if !has_paused {
         let message = format!("kctl cannot check the release on {node}: {fault}");
         let cause = PauseCause::Failure(Failure::new(Code::TRAFFIC_UNSEEN, message));
         return Some(Decision::propose(round.pause_command(cause, Some(node))));
     }
+    // A person has resumed, perhaps after mending the fault. Give the agent time to report that.
     let resumed_at = notes.last().map(|note| note.at).unwrap_or_default();
     if round.fleet.last_seen(node).since(resumed_at) >= REPORT_DELAY_MS {
         return None;

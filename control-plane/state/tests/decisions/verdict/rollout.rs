@@ -298,7 +298,7 @@ impl Rollout {
             };
             let on_node = self.findings(*node);
             if progress
-                .find_need(on_node.iter().any(TrafficFinding::awaits_node))
+                .find_awaited(on_node.iter().any(TrafficFinding::awaits_node))
                 .is_some()
             {
                 return false;
@@ -314,7 +314,7 @@ impl Rollout {
             watched_ms,
             now: Timestamp(self.now),
         };
-        watched_ms >= ROUTE_WATCH_MS || watch.find_need().is_none()
+        watched_ms >= ROUTE_WATCH_MS || watch.find_awaited().is_none()
     }
 
     pub fn run_first_wave(&mut self) -> Result<(), TrafficFinding> {

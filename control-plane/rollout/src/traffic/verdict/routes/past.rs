@@ -50,11 +50,11 @@ impl Stretch {
 }
 
 /// Lists the stretches before the change at `at`, newest first. Skips the `reverted` periods,
-/// unless that leaves too few answers. `subject` is one route or a sum of routes. `at` and
+/// unless that leaves too few answers. `tested` is one route or a sum of routes. `at` and
 /// `reverted` are on the leader's clock, and spans are on the node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
-    subject: TestedRequests,
+    tested: TestedRequests,
     at: Timestamp,
     reverted: &[Range<Timestamp>],
 ) -> Vec<Stretch> {
@@ -62,7 +62,7 @@ pub(super) fn collect(
     let mut next_span_start = node.last_answer_before(at);
     let mut past = Vec::new();
     let mut total = Stretch::default();
-    for span in node.spans(subject).iter().rev() {
+    for span in node.spans(tested).iter().rev() {
         // A span that contains the change belongs to the side that has most of its time. But an
         // agent that started later has not kept the change's errors apart, so they may be in it.
         let end = if node.report.complete_since > change_on_node_clock {
@@ -91,7 +91,7 @@ pub(super) fn collect(
     // The reverted change may have had nothing to do with this route, and any past is better than
     // none.
     if total.counts.answers() < MIN_ROUTE_ANSWERS && !reverted.is_empty() {
-        return collect(node, subject, at, &[]);
+        return collect(node, tested, at, &[]);
     }
     past
 }

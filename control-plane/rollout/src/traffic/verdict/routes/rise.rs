@@ -39,28 +39,28 @@ const CLEAR_CHANCE: f64 = 5e-4;
 /// About how often the leader judges a route while it watches one change.
 const JUDGEMENTS: f64 = 50.0;
 
-/// Tests `subject` (a route, a sum of routes or the whole node) for each symptom. `comparisons` is
+/// Looks for each symptom in `tested`: a route, a sum of routes or the node. `comparisons` is
 /// the number of such tests, each of which could find a rise by chance.
 pub(super) fn find_rises(
     change: RouteChange<'_>,
-    subject: TestedRequests,
+    tested: TestedRequests,
     comparisons: u64,
 ) -> Vec<TrafficFinding> {
-    let spans = select_spans_since(change, subject);
+    let spans = select_spans_since(change, tested);
     if spans.is_empty() {
         return Vec::new();
     }
     let since = sum(spans);
     // Most routes have only quick successes. That can be harm only where requests were denied.
-    if has_only_quick_successes(since) && !has_any_denial(change.node.spans(subject)) {
+    if has_only_quick_successes(since) && !has_any_denial(change.node.spans(tested)) {
         return Vec::new();
     }
-    let past = past::collect(change.node, subject, change.at, change.reverted);
+    let past = past::collect(change.node, tested, change.at, change.reverted);
 
-    list_symptoms(subject, since, &past)
+    list_symptoms(tested, since, &past)
         .into_iter()
         .filter(|symptom| symptom.share_in(since).hits > 0)
-        .filter_map(|symptom| Evidence::collect(change, subject, symptom, spans, &past))
+        .filter_map(|symptom| Evidence::collect(change, tested, symptom, spans, &past))
         .filter_map(|evidence| evidence.judge(comparisons as f64))
         .collect()
 }
@@ -75,22 +75,22 @@ fn has_any_denial(spans: &[Span]) -> bool {
     spans.iter().any(|span| span.counts.denials > 0)
 }
 
-fn select_spans_since(change: RouteChange<'_>, subject: TestedRequests) -> &[Span] {
+fn select_spans_since(change: RouteChange<'_>, tested: TestedRequests) -> &[Span] {
     let from = change.node.node_time(change.from);
-    let spans = change.node.spans(subject);
+    let spans = change.node.spans(tested);
     &spans[spans.partition_point(|span| span.first <= from)..]
 }
 
-fn list_symptoms(subject: TestedRequests, since: RouteCounts, past: &[Stretch]) -> Vec<Symptom> {
+fn list_symptoms(tested: TestedRequests, since: RouteCounts, past: &[Stretch]) -> Vec<Symptom> {
     let before = Stretch::sum(past).counts;
     let mut symptoms = Vec::new();
     // The statuses of a whole node have their own test.
-    if subject != TestedRequests::Node {
+    if tested != TestedRequests::Node {
         symptoms.extend([Symptom::ServerErrors, Symptom::Rejections]);
     }
     // `Admissions` are requests that pass although they used to be denied. Do not test the total:
     // there, a fix for one configuration would look like denials that vanish.
-    if matches!(subject, TestedRequests::Route(_) | TestedRequests::Pool(_)) && before.denials > 0 {
+    if matches!(tested, TestedRequests::Route(_) | TestedRequests::Pool(_)) && before.denials > 0 {
         symptoms.push(Symptom::Admissions);
     }
     symptoms.extend(Symptom::find_slowness(before, since));
@@ -104,12 +104,12 @@ fn list_symptoms(subject: TestedRequests, since: RouteCounts, past: &[Stretch]) 
 /// route, they would reveal a real one, so the whole past is used then.
 fn select_own_past<'a>(
     change: RouteChange<'_>,
-    subject: TestedRequests,
+    tested: TestedRequests,
     whole_past: &'a [Stretch],
     symptom: Symptom,
 ) -> &'a [Stretch] {
     let past = past::cut_at_last_turn(whole_past, symptom);
-    let serves_route = |peer: &NodeRoutes<'_>| !peer.spans(subject).is_empty();
+    let serves_route = |peer: &NodeRoutes<'_>| !peer.spans(tested).is_empty();
     if past::is_stray(past, symptom) && change.peers.iter().any(serves_route) {
         whole_past
     } else {
@@ -133,7 +133,7 @@ fn is_drastic(share: Share, base: Share) -> bool {
 /// The answers that decide about one symptom. The peers count as one sample.
 struct Evidence<'a> {
     change: RouteChange<'a>,
-    subject: TestedRequests,
+    tested: TestedRequests,
     symptom: Symptom,
     /// The node's answers since the change, and their sum.
     spans: &'a [Span],
@@ -150,13 +150,13 @@ impl<'a> Evidence<'a> {
     /// Returns `None` if the node's own past rules a drastic rise out.
     fn collect(
         change: RouteChange<'a>,
-        subject: TestedRequests,
+        tested: TestedRequests,
         symptom: Symptom,
         spans: &'a [Span],
         whole_past: &'a [Stretch],
     ) -> Option<Self> {
         let since = sum(spans);
-        let past = select_own_past(change, subject, whole_past, symptom);
+        let past = select_own_past(change, tested, whole_past, symptom);
         let before = Stretch::sum(past);
         if !is_drastic(symptom.share_in(since), symptom.share_in(before.counts)) {
             return None;
@@ -164,15 +164,15 @@ impl<'a> Evidence<'a> {
 
         Some(Self {
             change,
-            subject,
+            tested,
             symptom,
             spans,
             since,
             whole_past,
             past,
             before,
-            peers_before: peers::sum_before(change, subject, symptom),
-            peers_since: peers::sum_since(change, subject, symptom),
+            peers_before: peers::sum_before(change, tested, symptom),
+            peers_since: peers::sum_since(change, tested, symptom),
         })
     }
 
@@ -207,7 +207,7 @@ impl<'a> Evidence<'a> {
     }
 
     fn locate_lockout(&self) -> Option<Lockout> {
-        let lockout = match self.subject {
+        let lockout = match self.tested {
             TestedRequests::Route(key) => Lockout::Route(key),
             TestedRequests::Pool(key) => Lockout::Pool(key),
             TestedRequests::Total => Lockout::Total,

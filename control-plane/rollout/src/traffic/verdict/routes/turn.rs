@@ -28,7 +28,8 @@ const MIN_HARMED_ANSWERS: u64 = 5;
 const MIN_DURATION_MS: u64 = 10_000;
 /// A rare route's past alone proves nothing. So this many answers of other routes are added to it.
 const BORROWED_ANSWERS: u64 = 40;
-/// The clients and times of other routes say little about this one, so they lend at most this share.
+/// The clients and times of other routes say little about this one, so they lend at most this
+/// share.
 const MAX_BORROWED_SHARE: f64 = 0.1;
 /// Harm is over without a sign of it for a minute, and for this many of the route's usual pauses.
 const SILENT_PAUSES: u64 = 6;
@@ -76,8 +77,8 @@ fn measure_covered_ms(start: Timestamp, end: Timestamp, gaps: &[OmittedTime]) ->
     end.since(start).saturating_sub(omitted_ms).max(1)
 }
 
-/// Finds at most one turn for each kind of harm. `spans` may overlap, and `usual` has the answers of
-/// other routes.
+/// Finds at most one turn for each kind of harm. `spans` may overlap, and `usual` has the answers
+/// of other routes.
 pub fn find_turns(
     spans: &[Span],
     gaps: &[OmittedTime],
@@ -114,7 +115,7 @@ struct Rise<'a> {
     symptom: Symptom,
     before: Share,
     since: Share,
-    /// See [`Share::g_statistic`].
+    /// The G statistic: the higher, the less likely the two shares differ by chance.
     clarity: f64,
 }
 
@@ -144,6 +145,8 @@ impl<'a> Rise<'a> {
         count_hits(self.harm, self.symptom, counts)
     }
 
+    /// Whether the rise is beyond chance. The base is the route's past plus [`BORROWED_ANSWERS`]
+    /// that have the share of the other routes (`usual`), or the route's own if that is higher.
     fn is_significant(&self, usual: RouteCounts) -> bool {
         let others = self.measure(usual);
         let usual_share = others.hits as f64 / others.total.max(BORROWED_ANSWERS) as f64;
@@ -212,6 +215,7 @@ impl<'a> Rise<'a> {
         }
 
         // Where the symptom is common, its first answers may be chance and precede the cause.
+        // So date the sure start later, by as many answers as it takes to reach `CLEAR_ODDS`.
         let doubtful_answers = CLEAR_ODDS.ln() / (self.since.ratio() / self.before.ratio()).ln();
         let doubt_ms = ((doubtful_answers * pause_ms as f64) as u64).min(duration_ms);
         let earlier = spans.iter().filter(|span| span.first < at);
@@ -242,7 +246,8 @@ impl<'a> Rise<'a> {
         }
     }
 
-    /// Whether the 401s and 403s were a lock-out or a wave of bots. Their end opens nothing.
+    /// Whether the 401s and 403s had themselves risen earlier, as in a lock-out or a wave of bots.
+    /// Their end is then a recovery, and does not mean that the route was opened.
     fn had_denials_risen(&self, splits: &[Split]) -> bool {
         let denials = self.before.invert();
         let mut earlier_splits = splits.iter().filter(|earlier| earlier.at < self.split.at);

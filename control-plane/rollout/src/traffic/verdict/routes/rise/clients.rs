@@ -64,7 +64,7 @@ impl Evidence<'_> {
     /// 5xx and 4xx may have begun at different times before the change. Takes the worse period.
     fn find_lowest_former_success_share(&self) -> Share {
         let share_in_past_of = |symptom| {
-            let past = select_own_past(self.change, self.subject, self.whole_past, symptom);
+            let past = select_own_past(self.change, self.tested, self.whole_past, symptom);
             success_share(Stretch::sum(past).counts)
         };
         std::cmp::min_by(
@@ -98,7 +98,7 @@ impl Evidence<'_> {
         if self.symptom != Symptom::Admissions {
             return false;
         }
-        if self.has_admitted_lately(self.subject) {
+        if self.has_admitted_lately(self.tested) {
             return self.have_denials_replaced_successes();
         }
         // The route denied everybody. That looks intended only if it has always done so, while
@@ -112,7 +112,7 @@ impl Evidence<'_> {
     fn has_ever_admitted(&self) -> bool {
         let node = self.change.node;
         let changed_at = node.node_time(self.change.at);
-        node.spans(self.subject)
+        node.spans(self.tested)
             .iter()
             .filter(|span| !past::was_reverted(node, span, self.change.reverted))
             .any(|span| span.last <= changed_at && span.counts.successes > 0)
@@ -132,11 +132,11 @@ impl Evidence<'_> {
 
     /// Whether the former release let requests through, judged by this node's latest answers before
     /// the change, and checked against what its peers have answered since.
-    fn has_admitted_lately(&self, subject: TestedRequests) -> bool {
+    fn has_admitted_lately(&self, tested: TestedRequests) -> bool {
         let RouteChange {
             node, at, reverted, ..
         } = self.change;
-        let whole_past = past::collect(node, subject, at, reverted);
+        let whole_past = past::collect(node, tested, at, reverted);
         let since_denials_changed = past::cut_at_last_turn(&whole_past, Symptom::Admissions);
         let (latest, _older) = past::split_in_halves(since_denials_changed);
         let are_successes_stray = u64::from(latest.successes) * STRAY_ONE_IN <= latest.answers();
@@ -146,19 +146,19 @@ impl Evidence<'_> {
 
         // The successes were stray after all if the peers have none. Successes of peers prove
         // nothing: in the last wave they have the new release too.
-        let on_peers = self.sum_peer_answers_after_change(subject);
+        let on_peers = self.sum_peer_answers_after_change(tested);
         // The peers need as many answers as this node had, but `STRAY_ONE_IN` are always enough.
         let min_answers = latest.answers().min(STRAY_ONE_IN);
         let do_peers_deny_all = on_peers.answers() >= min_answers && on_peers.successes == 0;
         !do_peers_deny_all
     }
 
-    fn sum_peer_answers_after_change(&self, subject: TestedRequests) -> RouteCounts {
+    fn sum_peer_answers_after_change(&self, tested: TestedRequests) -> RouteCounts {
         let RouteChange { at, peers, .. } = self.change;
         peers
             .iter()
             .flat_map(|peer| {
-                peer.spans(subject)
+                peer.spans(tested)
                     .iter()
                     .filter(move |span| span.first > peer.node_time(at))
             })

@@ -47,8 +47,8 @@ impl Evidence<'_> {
             from: self.change.from.plus_ms(COLD_CACHE_MS),
             ..self.change
         };
-        let spans = select_spans_since(change, self.subject);
-        let Some(warm) = Self::collect(change, self.subject, self.symptom, spans, self.whole_past)
+        let spans = select_spans_since(change, self.tested);
+        let Some(warm) = Self::collect(change, self.tested, self.symptom, spans, self.whole_past)
         else {
             // The later answers show no drastic rise.
             return false;

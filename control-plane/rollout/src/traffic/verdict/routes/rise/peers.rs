@@ -4,8 +4,8 @@
 //! from the time `first` to `last`. An agent with many routes omits the small ones from its report,
 //! unless their answers have changed.
 //!
-//! The [`TestedRequests`] selects the requests, usually those of one route. The [`Evidence`] counts their
-//! answers `before` and `since` the change, on the node and on its peers.
+//! The [`TestedRequests`] selects the requests, usually those of one route. The [`Evidence`] counts
+//! their answers `before` and `since` the change, on the node and on its peers.
 //!
 //! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
 //! may be later, such as when all of Kong's workers have the change.
@@ -35,13 +35,13 @@ const MAX_PEER_LAG_MS: u64 = 11_000;
 /// Sums the peers' answers before the change, back to where the symptom's share last rose or fell.
 pub(super) fn sum_before(
     change: RouteChange<'_>,
-    subject: TestedRequests,
+    tested: TestedRequests,
     symptom: Symptom,
 ) -> RouteCounts {
     let mut total = RouteCounts::default();
     for peer in change.peers {
         let no_excluded_periods = &[];
-        let past = past::collect(*peer, subject, change.at, no_excluded_periods);
+        let past = past::collect(*peer, tested, change.at, no_excluded_periods);
         total += Stretch::sum(past::cut_at_last_turn(&past, symptom)).counts;
     }
     total
@@ -50,14 +50,14 @@ pub(super) fn sum_before(
 /// Sums the peers' answers since the change.
 pub(super) fn sum_since(
     change: RouteChange<'_>,
-    subject: TestedRequests,
+    tested: TestedRequests,
     symptom: Symptom,
 ) -> RouteCounts {
     let mut total = RouteCounts::default();
     for peer in change.peers {
         // Spans are timed by the peer's clock, but the change by the leader's.
         let from = peer.node_time(change.from);
-        for span in peer.spans(subject).iter().filter(|span| span.last > from) {
+        for span in peer.spans(tested).iter().filter(|span| span.last > from) {
             // A span that began before the change counts only if it has hits. Good answers in it
             // could be from before an outage.
             if span.first > from || symptom.share_in(span.counts).hits > 0 {
@@ -96,7 +96,7 @@ impl<'a> Evidence<'a> {
     }
 
     fn is_omitted_by(&self, peer: &NodeRoutes<'_>) -> bool {
-        peer.watched.omits_routes && peer.spans(self.subject).is_empty()
+        peer.watched.omits_routes && peer.spans(self.tested).is_empty()
     }
 
     /// The node's spans up to the time that all peers have reported on. A peer's next report may
@@ -146,7 +146,7 @@ impl<'a> Evidence<'a> {
             from: node.measured_at.minus_ms(age_ms),
             ..self.change
         };
-        let on_peers = self.share(sum_since(meanwhile, self.subject, self.symptom));
+        let on_peers = self.share(sum_since(meanwhile, self.tested, self.symptom));
         let are_peers_as_usual = match self.symptom {
             Symptom::ServerErrors | Symptom::Rejections => self.share(self.peers_since).hits == 0,
             Symptom::Admissions => self.do_peers_deny(),

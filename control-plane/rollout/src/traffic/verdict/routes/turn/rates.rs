@@ -40,14 +40,17 @@ impl Rates {
         // If a good client leaves, the share of the wrong keys rises, but not their number.
         let are_rejections_new = added >= MIN_NEW_PART * f64::from(since.client_errors)
             && added >= NEW_REJECTIONS_DEVIATIONS * self.find_deviation(usual_rejections);
+        // The new 4xx must account for a good part of the loss, unless nothing succeeds any more.
         let explains_loss = since.successes == 0 || MAX_MISMATCH * added >= lost;
         if !are_rejections_new || !explains_loss {
             return false;
         }
 
+        // Far more new 4xx than lost successes would come from new clients.
         let has_same_clients = MAX_MISMATCH * lost >= added;
         let deviations = lost / self.find_deviation(expected);
-        if lost >= (1.0 - REMNANT) * expected {
+        let are_successes_gone = lost >= (1.0 - REMNANT) * expected;
+        if are_successes_gone {
             // Clients that retry look like a bot, so then the loss has to be beyond chance.
             let is_total = since.successes == 0 && (has_same_clients || self.is_success_overdue());
             is_total || deviations >= TOTAL_LOSS_DEVIATIONS

@@ -33,16 +33,12 @@ pub(super) fn choose<'a>(
     candidates: impl Iterator<Item = (&'a NodeId, &'a Node)>,
     is_able: impl Fn(&NodeId) -> bool,
 ) -> Choice<'a> {
-    if let Some(CurrentApplier {
-        node,
-        may_be_writing,
-    }) = current
-    {
-        if is_able(node) {
+    if let Some(applier) = current {
+        if is_able(applier.node) {
             return Choice::Keep;
         }
-        if may_be_writing && now < fleet.busy_until(node) {
-            return Choice::AwaitLease(node);
+        if applier.may_be_writing && now < fleet.busy_until(applier.node) {
+            return Choice::AwaitLease(applier.node);
         }
     }
     let successors = candidates.filter(|(id, node)| node.facts.has_admin_api && is_able(id));

@@ -15,7 +15,7 @@ use kctl_state::state::command::Command;
 use kctl_state::state::model::ClusterState;
 
 use super::data_planes::WaitUntil;
-use super::detach::{applier_report, check_data_planes};
+use super::detach::{check_data_planes, find_current_scan};
 use super::fleet::AgentReport;
 use super::round::{Decision, PlanningRound};
 use super::waiting::WaitingOn;
@@ -29,7 +29,7 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
     let Some(applier) = round.operation.applier_node() else {
         return Decision::default();
     };
-    let Some((scan, _)) = applier_report(round) else {
+    let Some(scan) = find_current_scan(round) else {
         let message = format!("{applier} is about to re-create plugin configurations");
         return round.wait_for(applier, Code::IN_PROGRESS, message);
     };

@@ -80,7 +80,7 @@ pub(crate) fn check_siblings_caught_up(
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
         .filter(|other| can_wait_for(round, other))
-        .chain(list_returning_together(round))
+        .chain(list_removals_undone_together(round))
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
         "nodes reload once for this operation and the one for {}, \
@@ -92,7 +92,7 @@ pub(crate) fn check_siblings_caught_up(
 
 /// The undos of removals that one command started with this one. They are no batch, because each
 /// succeeds or fails alone. But they too share their preflights and reloads.
-fn list_returning_together<'a>(round: &PlanningRound<'a>) -> Vec<&'a Operation> {
+fn list_removals_undone_together<'a>(round: &PlanningRound<'a>) -> Vec<&'a Operation> {
     let operation = round.operation;
     if !is_undoing_removal(operation) || operation.policy.purpose == Purpose::Rescue {
         return Vec::new();
@@ -106,6 +106,7 @@ fn list_returning_together<'a>(round: &PlanningRound<'a>) -> Vec<&'a Operation> 
         .collect()
 }
 
+/// Only the undo of a removal installs a plugin that has no previous release.
 fn is_undoing_removal(operation: &Operation) -> bool {
     operation.phase == Phase::Progressing
         && operation.undo_to.is_some()

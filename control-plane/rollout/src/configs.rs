@@ -77,6 +77,7 @@ fn plan_heal_record(
         return None;
     }
     let mut healed = healed.clone();
+    // Older members cannot store the names of the plugins.
     if state.feature_level < FeatureLevel::SEVEN {
         healed.plugins.clear();
     }

@@ -20,7 +20,6 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::operation::{EntityWork, Operation, OperationStep, Phase, StepKind};
 
 use super::data_planes::{self, WaitUntil};
-use super::fleet::AgentReport;
 use super::round::{Decision, PlanningRound};
 use super::runbook;
 use super::waiting::WaitingOn;
@@ -53,8 +52,8 @@ fn decide_restart(round: &PlanningRound<'_>, step: &OperationStep) -> Decision {
     if step.kind == StepKind::Detach || operation.entity_work() != Some(EntityWork::Detach) {
         return Decision::default();
     }
-    let entity_count = match applier_report(round) {
-        Some((scan, _)) => scan.entities.len(),
+    let entity_count = match find_current_scan(round) {
+        Some(scan) => scan.entities.len(),
         // Without a scan, it is only known that there is at least one.
         None if is_deadlocked_by_entity(round, step) => 1,
         None => 0,
@@ -113,7 +112,7 @@ fn find_operation_ahead<'a>(round: &PlanningRound<'a>) -> Option<&'a Operation> 
 /// so, and otherwise the reason to wait. The applier got a new grant when that node dropped the
 /// plugin, so any scan under its current grant is late enough.
 pub(crate) fn check_final_scan(round: &PlanningRound<'_>, since: Timestamp) -> Option<WaitingOn> {
-    let scan = applier_report(round).map(|(scan, _)| scan);
+    let scan = find_current_scan(round);
     let is_scan_clean = scan.is_some_and(|scan| scan.entities.is_empty() && scan.waiting.is_none());
     if is_scan_clean || has_only_data_planes(round) {
         return None;
@@ -154,16 +153,14 @@ fn is_data_plane(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     }
 }
 
-/// The applier's scan under its current grant, and the whole report that contains it.
-pub(crate) fn applier_report<'a>(
-    round: &PlanningRound<'a>,
-) -> Option<(&'a EntityReport, &'a AgentReport)> {
+/// The applier's scan under its current grant, once it has a result or an obstacle.
+pub(crate) fn find_current_scan<'a>(round: &PlanningRound<'a>) -> Option<&'a EntityReport> {
     let applier = round.operation.applier.as_ref()?;
     let report = round.current_report(&applier.node)?;
     let scan = report.status.entity_report_of(&round.operation.id)?;
     let is_current = scan.grant == applier.grant;
     let has_result = scan.scans > 0 || scan.waiting.is_some();
-    (is_current && has_result).then_some((scan, report))
+    (is_current && has_result).then_some(scan)
 }
 
 fn wait_for_recreated_entities(round: &PlanningRound<'_>, count: usize) -> Decision {

@@ -38,11 +38,8 @@ pub(super) fn decide(
     let records = &round.state.nodes;
     if records.values().any(|record| record.hold.is_some()) {
         for node in nodes.iter().chain(&new_nodes) {
-            waits.extend(limits::check_node_hold(
-                node,
-                records.get(node),
-                &operation.id,
-            ));
+            let record = records.get(node);
+            waits.extend(limits::check_node_hold(node, record, &operation.id));
         }
         nodes.retain(|node| !round.state.is_held(node));
         new_nodes.retain(|node| !round.state.is_held(node));

@@ -67,22 +67,17 @@ pub fn decide_arrival(
     now: Timestamp,
     newcomer: Newcomer<'_>,
 ) -> Arrival {
-    let Newcomer {
-        node,
-        agent,
-        kong,
-        mismatch,
-        connected,
-    } = newcomer;
+    let node = newcomer.node;
+    let agent = newcomer.agent;
     let record = state.nodes.get(node);
 
-    if let Some(reason) = mismatch {
+    if let Some(reason) = newcomer.mismatch {
         // Another agent asks for the name. Without approval, it may take only the name of an
         // ephemeral node, and only after the former agent has stopped working.
         if !state.is_ephemeral(node) {
             return Arrival::Rejected(reason);
         }
-        if connected {
+        if newcomer.connected {
             return Arrival::Clone(clones::fault(node));
         }
         if may_still_write_to_kong(state, fleet, now, node) {
@@ -96,7 +91,7 @@ pub fn decide_arrival(
 
     // The facts of a former pod with this name say nothing about the new one's Kong.
     let own_record = record.filter(|record| record.nonce == agent.start.nonce);
-    let facts = NodeFacts::from_report(own_record, kong);
+    let facts = NodeFacts::from_report(own_record, newcomer.kong);
     let change = EphemeralChange::Arrive {
         agent,
         facts,
@@ -180,14 +175,14 @@ fn plan_node_expiry(
     }
 
     // Identifies the run of the agent that has gone silent.
-    let start = || AgentStart {
+    let start = AgentStart {
         nonce: record.nonce.clone(),
         boot: record.boot,
     };
     let is_excused = ephemeral.silent_since.is_some();
     let change = if silent_ms >= ephemeral.forget_after_ms {
         EphemeralChange::Forget {
-            start: start(),
+            start,
             cause: Departure::Silent,
         }
     } else if is_excused {
@@ -195,10 +190,8 @@ fn plan_node_expiry(
     } else {
         // If the node has probably ended, an operation that skips it still counts as complete.
         // Members below feature level 4 cannot store that.
-        EphemeralChange::Excuse {
-            start: start(),
-            is_absent: state.feature_level >= FeatureLevel::FOUR && fleet.is_absent(node),
-        }
+        let is_absent = state.feature_level >= FeatureLevel::FOUR && fleet.is_absent(node);
+        EphemeralChange::Excuse { start, is_absent }
     };
     Some(Command::ChangeEphemeral {
         node: node.clone(),

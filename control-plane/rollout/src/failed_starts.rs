@@ -31,7 +31,9 @@ pub struct FailedStart {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct FailedStarts(BTreeMap<NodeId, Series>);
+pub struct FailedStarts {
+    by_node: BTreeMap<NodeId, Series>,
+}
 
 /// The failed starts of one container.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,34 +55,38 @@ impl Series {
 impl FailedStarts {
     /// Notes a failed start, and forgets the containers that have stopped reporting.
     pub fn record(&mut self, node: NodeId, latest: FailedStart, now: Timestamp) {
-        self.0
+        self.by_node
             .retain(|_, series| now.since(series.latest_at) < MAX_VALIDITY_MS);
-        let first_at = self.0.get(&node).map_or(now, |series| series.first_at);
-        self.0.insert(
-            node,
-            Series {
-                latest,
-                first_at,
-                latest_at: now,
-            },
-        );
+        let first_at = self
+            .by_node
+            .get(&node)
+            .map_or(now, |series| series.first_at);
+        let series = Series {
+            latest,
+            first_at,
+            latest_at: now,
+        };
+        self.by_node.insert(node, series);
 
-        if self.0.len() <= MAX_CONTAINERS {
+        if self.by_node.len() <= MAX_CONTAINERS {
             return;
         }
-        let oldest = self.0.iter().min_by_key(|(_, series)| series.latest_at);
+        let oldest = self
+            .by_node
+            .iter()
+            .min_by_key(|(_, series)| series.latest_at);
         if let Some(node) = oldest.map(|(node, _)| node.clone()) {
             self.clear(&node);
         }
     }
 
     pub fn clear(&mut self, node: &NodeId) {
-        self.0.remove(node);
+        self.by_node.remove(node);
     }
 
     /// The latest failed start of each container that probably still tries to start.
     pub fn current(&self, now: Timestamp) -> impl Iterator<Item = (&NodeId, &FailedStart)> {
-        self.0
+        self.by_node
             .iter()
             .filter(move |(_, series)| !series.is_next_start_overdue(now))
             .map(|(node, series)| (node, &series.latest))

@@ -121,12 +121,10 @@ pub fn find_need_for_agent(status: &NodeStatus) -> Option<Failure> {
         Code::DRIFT_FILES,
         Code::IN_USE_NOT_ENABLED,
     ];
-    if let Some(condition) = status
-        .conditions
-        .iter()
-        .find(|condition| UNFINISHED_WORK.contains(&condition.code))
-    {
-        return Some(condition.clone());
+    for condition in &status.conditions {
+        if UNFINISHED_WORK.contains(&condition.code) {
+            return Some(condition.clone());
+        }
     }
     status.drained.then(|| {
         Failure::new(

@@ -60,23 +60,20 @@ pub fn has_unfinished_migrations(status: &NodeStatus) -> bool {
     conditions.any(|condition| condition.code == Code::MIGRATIONS_UNFINISHED)
 }
 
-/// Whether the reports show that the teardowns of the successful `install` have not begun: every
-/// node with its release has yet to finish, and may not do so now.
+/// Whether the reports show that `kong migrations finish`, the teardown, has not begun for the
+/// successful `install`: every node with its release has yet to run it, and may not do so now.
 pub fn is_teardown_waiting(
     state: &ClusterState,
     fleet: &Fleet,
     install: &Operation,
     now: Timestamp,
 ) -> bool {
-    // A node does not report which plugin it has to finish.
-    if state
-        .operations
-        .values()
-        .any(|other| has_migrated_after(other, install))
-    {
+    // A node does not report which plugin it has to finish, so its report may be about a later one.
+    let mut operations = state.operations.values();
+    if operations.any(|other| has_migrated_after(other, install)) {
         return false;
     }
-    let mut is_waiting = false;
+    let mut has_waiting_node = false;
     for (node, _) in state.nodes_of(&install.group) {
         let Some(status) = fleet.status(node) else {
             continue;
@@ -87,10 +84,10 @@ pub fn is_teardown_waiting(
             if !has_unfinished_migrations(status) || may_finish(state, fleet, node, now) {
                 return false;
             }
-            is_waiting = true;
+            has_waiting_node = true;
         }
     }
-    is_waiting
+    has_waiting_node
 }
 
 /// Whether `other` brought migrations to the group, and had not ended when `install` did.

@@ -52,6 +52,7 @@ pub(crate) fn is_deferred(
     }
 }
 
+/// Whether the node's Kong went down during the operation, in the first wave that can show harm.
 fn is_needed_as_canary(round: &PlanningRound<'_>, wave: &OperationStep, node: &NodeId) -> bool {
     let operation = round.operation;
     let down_since = round

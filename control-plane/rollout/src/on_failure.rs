@@ -26,12 +26,8 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &OperationStep) -> Opti
     // There is a reaction only if the step has failures that the operation does not tolerate.
     if let Some(reaction) = operation.reaction_to_failures(step) {
         let (node, failure) = choose_failure_to_report(step)?;
-        return Some(pause_or_roll_back(
-            round,
-            reaction,
-            reword_failure(round, failure),
-            Some(node),
-        ));
+        let failure = reword_failure(round, failure);
+        return Some(pause_or_roll_back(round, reaction, failure, Some(node)));
     }
 
     let reaction = operation.policy.on_failure;

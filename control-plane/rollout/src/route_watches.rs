@@ -41,7 +41,8 @@ pub fn part_key(group: &GroupName, part: ChangePart<'_>) -> String {
     }
 }
 
-/// The key under which agents report one of a revision's separate scopes.
+/// The key under which agents report the routes of one scope of a revision, such as one service.
+/// Separate figures tell which of the revision's edits has caused harm.
 pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
     format!("{revision_key}/{index}")
 }
@@ -51,7 +52,7 @@ pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
 pub struct WatchedChange<'a> {
     pub key: String,
     subject: Subject<'a>,
-    /// See [`RouteSelector::later_ms`].
+    /// For how long to go on reporting after the change has ended; `None` while it is in progress.
     later_ms: Option<u64>,
 }
 

@@ -53,11 +53,8 @@ pub fn install_after(
 ) -> Result<Vec<OperationStep>, Fault> {
     let mut enable_steps = Vec::new();
     if !first.is_empty() {
-        enable_steps.push(OperationStep::new(
-            StepKind::Enable,
-            1,
-            first.iter().cloned(),
-        ));
+        let first_wave = OperationStep::new(StepKind::Enable, 1, first.iter().cloned());
+        enable_steps.push(first_wave);
     }
     let mut order = others.to_vec();
     order.sort_by_key(|node| has_admin_api(&state.nodes, node));
@@ -208,17 +205,13 @@ pub fn detach_again(state: &ClusterState, operation: &Operation) -> Vec<Operatio
     let mut nodes: BTreeSet<_> = operation.nodes();
     // Include nodes that have joined since, unless they are leaving or silent.
     if operation.target == Target::AllNodes {
-        nodes.extend(
-            state
-                .staying_nodes_of(&operation.group)
-                .map(|(id, _)| id.clone()),
-        );
+        let staying = state.staying_nodes_of(&operation.group);
+        nodes.extend(staying.map(|(id, _)| id.clone()));
     }
     let nodes: Vec<_> = nodes.into_iter().collect();
-    let waves = operation.policy.waves.clone();
     // `remove` fails only for invalid sizes of waves, and these were checked when the operation
     // began. Should it fail anyway, disable all nodes in one wave.
-    remove(state, &nodes, &waves).unwrap_or_else(|_| {
+    remove(state, &nodes, &operation.policy.waves).unwrap_or_else(|_| {
         vec![
             OperationStep::new(StepKind::Detach, NO_WAVE, []),
             OperationStep::new(StepKind::Disable, 1, nodes.iter().cloned()),

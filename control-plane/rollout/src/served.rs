@@ -60,6 +60,7 @@ pub(super) fn decide_finish(round: &PlanningRound<'_>) -> Decision {
                     let wait = WaitingOn::new(Some(node), obstacle.code, obstacle.message, since);
                     return Decision::wait([wait]);
                 }
+                // Give up on this node, and record why.
                 unserved.insert(UNKNOWN_CONFIGS.to_owned(), obstacle);
             } else if let Some(report) = report {
                 unserved.extend(find_refused_configs(round, report));

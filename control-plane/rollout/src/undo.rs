@@ -1,11 +1,14 @@
-//! Decides which parts of a change can be taken back, and what stands in the way of the others.
+//! Decides what an undo of a change can take back, and what stands in the way of the rest.
+//!
+//! It judges each effect of the change on its own: what one operation, or one revision of
+//! configurations, did to one plugin.
 //!
 //! Admission makes the steps of an undo from these verdicts. The status and the dashboard read the
 //! same verdicts, and offer only an undo that is certain to pass.
 
 mod releases;
 
-use kctl_protocol::configs::Drift;
+use kctl_protocol::configs::{ConfigReport, Drift};
 use kctl_protocol::name::GroupName;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::changes::ChangeRecord;
@@ -24,8 +27,8 @@ pub enum UndoVerdict<'a> {
     Nothing,
     /// The configurations have gone with their plugin.
     PluginRemoved,
-    /// Another writer may have changed the same fields. The state has no values, so only a comparison
-    /// with Kong can tell.
+    /// Another writer may have changed the same fields. The state has no values, so only a
+    /// comparison with Kong can tell.
     MayConflict,
     /// The dry run of the step will reject it, unless the user forces it or waits.
     Hindered,
@@ -34,7 +37,7 @@ pub enum UndoVerdict<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub enum UndoObstacle<'a> {
-    /// The effect has ended harm to clients.
+    /// The effect has ended harm to clients, which its undo would bring back.
     ReturnsToHarm,
     /// kctl no longer keeps the former state.
     Forgotten,
@@ -93,6 +96,7 @@ impl<'a> UndoPlanner<'a> {
             _ if effect.has_ended_harm(self.state, self.group) => {
                 UndoVerdict::Refused(UndoObstacle::ReturnsToHarm)
             }
+            // kctl has only taken existing configurations over, which changes nothing for clients.
             _ if effect.only_adopts() => UndoVerdict::Nothing,
             ChangePart::Release(operation) => self.judge_release(effect, operation),
             ChangePart::Configs(revision) => self.judge_configs(effect, revision),
@@ -102,6 +106,7 @@ impl<'a> UndoPlanner<'a> {
     /// Whether `kctl undo` will accept the change, as far as the leader knows. With `plugins`, it
     /// takes back only these.
     pub fn is_certain(&self, change: &ChangeRecord, plugins: &[String]) -> bool {
+        // For an unfinished change, an undo has something to do even without effects.
         let mut has_work = change.next_step().is_some();
         for effect in self.list_effects(change.number) {
             if !plugins.is_empty() && !plugins.iter().any(|name| name == effect.plugin) {
@@ -115,6 +120,7 @@ impl<'a> UndoPlanner<'a> {
                 }
             }
         }
+        // A rescue is an undo that began during harm. Taking it back would bring the harm back.
         has_work && !change.is_rescue
     }
 
@@ -139,71 +145,88 @@ impl<'a> UndoPlanner<'a> {
             return UndoVerdict::Refused(UndoObstacle::Forgotten);
         }
 
-        if self.is_edited_later(effect, revision) || self.is_edited_by_others(effect, revision) {
+        let mut reports = list_reports(self.state, self.fleet, self.name, configs);
+        if self.is_edited_later(effect, revision)
+            || self.has_uncancelled_edits(effect, revision)
+            || self.has_refused_configs(revision)
+            || reports.any(|report| shows_conflict(report, effect))
+        {
             UndoVerdict::MayConflict
         } else {
             UndoVerdict::TakeBack
         }
     }
 
+    /// Whether a later revision that is still in effect may have edited the same fields.
     fn is_edited_later(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
-        let plugin = effect.plugin;
-        let overlaps = |later: Option<&PluginEdits>| {
-            let both = effect.edits().zip(later);
-            both.is_none_or(|(own, later)| own.may_overlap(later))
-        };
-        let mut lasting = self.list_later_revisions(revision.number);
-        if lasting.any(|later| later.plugin == plugin && overlaps(later.edits())) {
-            return true;
-        }
+        self.list_later_revisions(revision.number)
+            .filter(|later| later.plugin == effect.plugin)
+            .any(|later| may_overlap(effect.edits(), later.edits()))
+    }
 
-        // A change and its undo cancel out only if both came later, and met no other writer.
+    /// A later change and its undo normally cancel out. They do not if one of them overwrote the
+    /// values of another tool (drift), or if the undone change is older than `revision`.
+    fn has_uncancelled_edits(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
         let revisions = self.group.configs.revisions.iter();
-        let mut later_revisions = revisions.filter(|later| later.number > revision.number);
-        later_revisions.any(|later| {
-            let mut targets = later.reverts.iter().chain(&later.undo_to);
-            let reaches_back = targets.any(|target| *target < revision.number);
-            let edits = later.edits_of(plugin);
-            let is_own = effect.change.revisions().any(|own| own == later.number);
+        let mut of_later_changes = revisions
+            .filter(|later| later.number > revision.number)
+            .filter(|later| effect.change.revisions().all(|own| own != later.number));
+        of_later_changes.any(|later| {
             let all_edits = later.edits.as_ref();
-            let met_drift = all_edits.is_some_and(|all| all.meets_drift.contains(plugin));
-            !is_own && (met_drift || (reaches_back && edits.is_some() && overlaps(edits)))
+            let met_drift = all_edits.is_some_and(|all| all.meets_drift.contains(effect.plugin));
+            let mut undo_targets = later.reverts.iter().chain(&later.undo_to);
+            let undoes_older = undo_targets.any(|target| *target < revision.number);
+            let edits = later.edits_of(effect.plugin);
+            met_drift || (undoes_older && edits.is_some() && may_overlap(effect.edits(), edits))
         })
     }
 
-    fn is_edited_by_others(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
-        let plugin = effect.plugin;
-        let configs = &self.group.configs;
-        let own = effect.edits();
-        let has_whole_edit = own
-            .is_none_or(|own| own.more > 0 || own.first.iter().any(|edit| edit.fields.is_empty()));
-        // A revision that was superseded before Kong had it is concluded with a later one.
-        let revisions = configs.revisions.iter();
+    /// Whether Kong rejected configurations when it got the revision. No drift shows those.
+    fn has_refused_configs(&self, revision: &ConfigRevision) -> bool {
+        // If the revision was superseded before Kong had it, a later one has the result.
+        let revisions = self.group.configs.revisions.iter();
         let refused = revisions
             .filter(|later| later.number >= revision.number)
             .find_map(|later| later.applied.as_ref());
-
-        // A configuration that Kong has refused is not among the drift.
         refused.is_some_and(|refused| !refused.is_empty())
-            || list_reports(self.state, self.fleet, self.name, configs).any(|report| {
-                let drift = report.drift.iter().chain(&report.other_edits);
-                let mut drift = drift.filter(|drift| drift.plugin == plugin);
-                !report.refused.is_empty()
-                    || (has_whole_edit && report.untagged.contains(plugin))
-                    || drift.any(|drift| own.is_none_or(|own| may_touch(own, drift)))
-            })
     }
 }
 
+/// Whether two revisions may edit the same field. Unknown edits may be any.
+fn may_overlap(own: Option<&PluginEdits>, later: Option<&PluginEdits>) -> bool {
+    own.zip(later)
+        .is_none_or(|(own, later)| own.may_overlap(later))
+}
+
+/// Whether an agent's comparison with Kong shows that others may have changed what the effect did.
+fn shows_conflict(report: &ConfigReport, effect: &PartEffect<'_>) -> bool {
+    let edits = effect.edits();
+    // An undo does not delete a configuration that another tool has written without kctl's tag.
+    let is_untagged = report.untagged.contains(effect.plugin);
+    let mut differences = report
+        .drift
+        .iter()
+        .chain(&report.other_edits)
+        .filter(|drift| drift.plugin == effect.plugin);
+    !report.refused.is_empty()
+        || (is_untagged && edits.is_none_or(may_edit_whole_config))
+        || differences.any(|drift| edits.is_none_or(|edits| may_touch(edits, drift)))
+}
+
+/// An edit without `fields` is about a whole configuration. `more` counts the unlisted edits.
+fn may_edit_whole_config(edits: &PluginEdits) -> bool {
+    edits.more > 0 || edits.first.iter().any(|edit| edit.fields.is_empty())
+}
+
+/// Whether the edits may be to a field that has drifted. An empty scope or list of fields may stand
+/// for any.
 fn may_touch(edits: &PluginEdits, drift: &Drift) -> bool {
     let has_drifted_field = |edit: &EditSummary| {
-        let mut fields = drift.fields.iter();
+        let paths = drift.fields.iter();
+        let mut fields = paths.map(|path| path.strip_prefix("config.").unwrap_or(path));
         edit.fields.is_empty()
             || drift.fields.is_empty()
-            || fields.any(|path| {
-                edit.fields
-                    .contains(path.strip_prefix("config.").unwrap_or(path))
-            })
+            || fields.any(|field| edit.fields.contains(field))
     };
     let mut named = edits.first.iter();
     edits.more > 0

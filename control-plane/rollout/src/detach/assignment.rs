@@ -50,9 +50,8 @@ pub(super) fn decide(round: &PlanningRound<'_>, appliers: &mut BTreeSet<NodeId>)
         may_be_writing: !is_reachable(round, &applier.node),
     });
     let candidates = round.state.nodes_of(&operation.group);
-    let successors = match applier::choose(round.fleet, round.now, current, candidates, |node| {
-        can_be_applier(round, node)
-    }) {
+    let is_able = |node: &NodeId| can_be_applier(round, node);
+    let successors = match applier::choose(round.fleet, round.now, current, candidates, is_able) {
         Choice::Keep => return Decision::default(),
         Choice::AwaitLease(node) => {
             let message =

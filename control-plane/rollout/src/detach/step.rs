@@ -18,7 +18,7 @@ use kctl_state::state::command::Command;
 use kctl_state::state::operation::Operation;
 
 use super::{
-    applier_report, check_data_planes, find_operation_ahead, has_only_data_planes,
+    check_data_planes, find_current_scan, find_operation_ahead, has_only_data_planes,
     wait_for_recreated_entities,
 };
 use crate::data_planes::WaitUntil;
@@ -44,7 +44,7 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
         return Decision::default();
     };
     // Wait for a scan for the applier's current task. An older scan may have missed entities.
-    let Some((scan, agent_report)) = applier_report(round) else {
+    let Some(scan) = find_current_scan(round) else {
         return wait_for_scan(round, applier);
     };
     if let Some(obstacle) = &scan.waiting {
@@ -56,10 +56,10 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
     if let Some(waiting) = check_data_planes(round, scan, WaitUntil::Gone) {
         return Decision::wait([waiting]);
     }
-    let declaring_nodes = find_other_declaring_nodes(round, applier);
-    if !declaring_nodes.is_empty() {
-        return Decision::wait(declaring_nodes.into_iter().map(|node| {
-            let message = describe_declaration(round, node);
+    let with_plugin_in_file = find_nodes_with_plugin_in_file(round, applier);
+    if !with_plugin_in_file.is_empty() {
+        return Decision::wait(with_plugin_in_file.into_iter().map(|node| {
+            let message = describe_file_entry(round, node);
             round.waiting_on(node, Code::DECLARED_IN_FILE, message)
         }));
     }
@@ -70,7 +70,8 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
     }
 
     // All entities found are recorded. Wait until consecutive scans find none.
-    match agent_report.empty_since.get(&round.operation.id) {
+    let report = round.current_report(applier);
+    match report.and_then(|report| report.empty_since.get(&operation.id)) {
         Some(empty_since) => decide_end(round, *empty_since),
         None => {
             let configurations = plural::count(scan.entities.len(), "plugin configuration");
@@ -112,7 +113,10 @@ fn wait_for_obstacle(round: &PlanningRound<'_>, applier: &NodeId, obstacle: &Fai
 
 /// Finds the nodes besides the applier whose declarative configuration still has the plugin. Nodes
 /// that are leaving the cluster or have probably gone do not count.
-fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -> Vec<&'a NodeId> {
+fn find_nodes_with_plugin_in_file<'a>(
+    round: &PlanningRound<'a>,
+    applier: &NodeId,
+) -> Vec<&'a NodeId> {
     let plugin = round.operation.plugin.as_str();
     round
         .state
@@ -130,7 +134,7 @@ fn find_other_declaring_nodes<'a>(round: &PlanningRound<'a>, applier: &NodeId) -
         .collect()
 }
 
-fn describe_declaration(round: &PlanningRound<'_>, node: &NodeId) -> String {
+fn describe_file_entry(round: &PlanningRound<'_>, node: &NodeId) -> String {
     let plugin = round.operation.plugin.as_str();
     let usual_advice = if round.state.has_configs_in_files(&round.operation.group) {
         "kctl deletes its own entries there, and waits for you to remove any other"

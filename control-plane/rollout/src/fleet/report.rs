@@ -138,7 +138,9 @@ fn traffic_measured_until(status: &NodeStatus) -> Option<Timestamp> {
 
 /// Keeps one copy of equal reports: in a large fleet, most nodes report the same at any time.
 #[derive(Debug, Default)]
-pub struct ReportInterner<T = PluginStatuses>(VecDeque<Weak<T>>);
+pub struct ReportInterner<T = PluginStatuses> {
+    recent: VecDeque<Weak<T>>,
+}
 
 type PluginStatuses = BTreeMap<PluginName, PluginStatus>;
 
@@ -149,17 +151,17 @@ const MAX_INTERNED_REPORTS: usize = 16;
 impl<T: PartialEq> ReportInterner<T> {
     /// The shared copy of an equal recent report if there is one, else the given report.
     pub fn share(&mut self, report: Arc<T>) -> Arc<T> {
-        for index in 0..self.0.len() {
-            if let Some(existing) = self.0[index].upgrade()
+        for index in 0..self.recent.len() {
+            if let Some(existing) = self.recent[index].upgrade()
                 && existing == report
             {
                 // The latest report is the most likely one to come again.
-                self.0.swap(0, index);
+                self.recent.swap(0, index);
                 return existing;
             }
         }
-        self.0.push_front(Arc::downgrade(&report));
-        self.0.truncate(MAX_INTERNED_REPORTS);
+        self.recent.push_front(Arc::downgrade(&report));
+        self.recent.truncate(MAX_INTERNED_REPORTS);
         report
     }
 }

@@ -1,5 +1,5 @@
-//! Keeps the routes of an operation or revision (a [`ChangePart`] of a change) watched for ten minutes
-//! after its end.
+//! Keeps the routes of an operation or revision (a [`ChangePart`] of a change) watched for ten
+//! minutes after its end.
 //!
 //! A problem must not vanish while its route is broken. So an agent extends a watch while one of
 //! its routes is worse than before, and the leader does while the agent reports that.
@@ -26,12 +26,12 @@ use crate::traffic::watch::choose_limit_ms;
 pub(crate) struct RecentPart<'a> {
     pub group: &'a GroupName,
     pub part: ChangePart<'a>,
-    /// When its later watch ends, unless it is extended; `None` while it is in progress.
+    /// Ten minutes after its end; `None` while it is in progress.
     pub watched_until: Option<Timestamp>,
 }
 
 impl RecentPart<'_> {
-    /// Whether it has passed a check on traffic.
+    /// Whether it has ended, and passed a check on traffic.
     pub fn has_passed(&self) -> bool {
         let is_checked = match self.part {
             ChangePart::Release(operation) => {
@@ -47,7 +47,8 @@ impl RecentPart<'_> {
     }
 }
 
-/// Lists the later watches of `node`. Only an agent of feature level 6 understands them.
+/// Lists the ended changes whose routes `node` still reports. Only an agent of feature level 6
+/// understands them.
 pub fn list_watches<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
@@ -60,7 +61,8 @@ pub fn list_watches<'a>(
         .flat_map(|trail| &trail.watches)
         .map(String::as_str)
         .collect();
-    // An unchecked or failed change is watched only so that an earlier one is not blamed for it.
+    // Only a change that has passed its check can be blamed later. Others are watched only if they
+    // follow such a change, so that it is not blamed for their harm.
     let parts = list_parts(state, fleet, node, &suspected, now)
         .into_iter()
         .skip_while(|recent| !recent.has_passed());
@@ -81,8 +83,8 @@ pub fn list_watches<'a>(
     watches.collect()
 }
 
-/// Lists the parts that are in progress or ended lately, oldest first. The watches with the
-/// `suspected` keys may be extended.
+/// Lists the parts that are in progress or ended lately, oldest first. A part stays for up to
+/// [`MAX_OVERTIME_MS`] longer if its key is in `suspected`, because its routes are still worse.
 pub(crate) fn list_parts<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,

@@ -1,4 +1,5 @@
-//! Judges the undo of an install, an upgrade or a removal.
+//! Judges the undo of an install, an upgrade or a removal. Its `effect` is what that operation did
+//! to its plugin, as one part of a change.
 
 use std::cmp::Ordering;
 
@@ -23,57 +24,76 @@ impl<'a> UndoPlanner<'a> {
         operation: &Operation,
     ) -> UndoVerdict<'a> {
         let record = self.group.plugins.get(&operation.plugin);
-        let has_ended = operation.phase.has_ended();
-        let is_removal = operation.kind == OperationKind::Remove;
-        let installed = record.and_then(Plugin::installed);
-        if has_ended && !is_removal && installed == operation.former_release() {
+        let is_back_already = operation.phase.has_ended()
+            && operation.kind != OperationKind::Remove
+            && record.and_then(Plugin::installed) == operation.former_release();
+        if is_back_already {
             return UndoVerdict::Nothing;
         }
-
-        let is_first_install = operation.former_release().is_none();
-        let former = self.find_former_revision(operation);
-        if is_first_install && operation.adopt && has_ended {
-            return UndoVerdict::Refused(UndoObstacle::Adopted);
-        }
-        if !is_first_install && former.is_none() {
-            return UndoVerdict::Refused(UndoObstacle::Forgotten);
-        }
-        let later = self
-            .list_later(effect, operation)
-            .find(|later| matches!(later.part, ChangePart::Release(_)));
-        let is_replaced = if is_removal {
-            // A later removal has replaced the configurations that this one saved.
-            installed.is_some() || later.is_some()
-        } else {
-            installed != Some(operation.subject_release())
-        };
-        if has_ended && is_replaced {
-            return UndoVerdict::Refused(UndoObstacle::Replaced(later.map(|later| later.change)));
-        }
-        if is_first_install && let Some(change) = self.find_later_configuration(effect, operation) {
-            return UndoVerdict::Refused(UndoObstacle::Configured(change));
+        if let Some(obstacle) = self.find_obstacle(effect, operation) {
+            return UndoVerdict::Refused(obstacle);
         }
 
         let running = record.and_then(|record| self.state.running_change(record));
-        let is_busy =
+        let is_locked_by_other_change =
             running.is_some_and(|running| effect.change.operations().all(|own| *own != running.id));
-        let can_return = is_first_install
-            || !has_ended
+        // A running operation is aborted, and a first install is removed. Neither installs a
+        // release.
+        let needs_former_release =
+            operation.phase.has_ended() && operation.former_release().is_some();
+        let former = self.find_former_revision(operation);
+        let can_return = !needs_former_release
             || former.is_some_and(|former| self.can_return_to(&operation.plugin, former));
-        if is_busy || !can_return {
+        if is_locked_by_other_change || !can_return {
             UndoVerdict::Hindered
         } else {
             UndoVerdict::TakeBack
         }
     }
 
-    /// The revision of the plugin that was the newest when the operation began.
+    /// Finds what rules out an undo of the operation.
+    fn find_obstacle(
+        &self,
+        effect: &PartEffect<'_>,
+        operation: &Operation,
+    ) -> Option<UndoObstacle<'a>> {
+        let has_ended = operation.phase.has_ended();
+        let is_first_install = operation.former_release().is_none();
+        if is_first_install && operation.adopt && has_ended {
+            return Some(UndoObstacle::Adopted);
+        }
+        if !is_first_install && self.find_former_revision(operation).is_none() {
+            return Some(UndoObstacle::Forgotten);
+        }
+
+        let record = self.group.plugins.get(&operation.plugin);
+        let installed = record.and_then(Plugin::installed);
+        let later = self
+            .list_later(effect, operation)
+            .find(|later| matches!(later.part, ChangePart::Release(_)));
+        let is_replaced = if operation.kind == OperationKind::Remove {
+            // The plugin is back, or a later removal has replaced the configurations that this
+            // saved.
+            installed.is_some() || later.is_some()
+        } else {
+            installed != Some(operation.subject_release())
+        };
+        if has_ended && is_replaced {
+            return Some(UndoObstacle::Replaced(later.map(|later| later.change)));
+        }
+        if is_first_install && let Some(change) = self.find_later_configuration(effect, operation) {
+            return Some(UndoObstacle::Configured(change));
+        }
+        None
+    }
+
+    /// The entry of the plugin's history that was the newest when the operation began.
     pub fn find_former_revision(&self, operation: &Operation) -> Option<&'a HistoryEntry> {
         let history = history_of(self.group, &operation.plugin);
         let end = if operation.phase.has_ended() {
             history
                 .iter()
-                .position(|revision| revision.operation == operation.id)?
+                .position(|entry| entry.operation == operation.id)?
         } else {
             history.len()
         };
@@ -107,26 +127,27 @@ impl<'a> UndoPlanner<'a> {
             .filter(|later| !later.is_undo() && !later.only_adopts() && !later.is_repair())
     }
 
-    /// Whether admission will accept the revision's release.
-    pub fn can_return_to(&self, plugin: &PluginName, revision: &HistoryEntry) -> bool {
-        self.state.releases.contains_key(&revision.release)
-            && ensure_not_pinned(self.state, self.name, plugin, &revision.version).is_ok()
-            && find_rescue(self.state, self.group, plugin, revision.release).is_none()
-            && !self.lacks_finished_teardown(plugin, revision)
+    /// Whether admission will accept the entry's release.
+    pub fn can_return_to(&self, plugin: &PluginName, entry: &HistoryEntry) -> bool {
+        self.state.releases.contains_key(&entry.release)
+            && ensure_not_pinned(self.state, self.name, plugin, &entry.version).is_ok()
+            && find_rescue(self.state, self.group, plugin, entry.release).is_none()
+            && !self.lacks_finished_teardown(plugin, entry)
     }
 
-    /// Whether a teardown has run that the revision's release lacks, as far as the state tells.
-    fn lacks_finished_teardown(&self, plugin: &PluginName, revision: &HistoryEntry) -> bool {
-        let operation = self.state.operations.get(&revision.operation);
+    /// Whether the teardown of a migration has run that the entry's release does not know. A
+    /// teardown deletes data that such a release may still read.
+    fn lacks_finished_teardown(&self, plugin: &PluginName, entry: &HistoryEntry) -> bool {
+        let operation = self.state.operations.get(&entry.operation);
         let plan = operation.and_then(|operation| operation.migrations.as_ref());
         let applied = self.group.migrations.get(plugin).into_iter().flatten();
         applied
             .filter(|applied| self.is_torn_down(applied))
             .any(|applied| match plan {
                 Some(plan) => plan.find_in_release(applied.name()).is_none(),
-                None => {
-                    version::compare(&revision.version, &applied.version) == Some(Ordering::Less)
-                }
+                // Without a list of the release's migrations, assume that an older version lacks
+                // it.
+                None => version::compare(&entry.version, &applied.version) == Some(Ordering::Less),
             })
     }
 
@@ -134,6 +155,7 @@ impl<'a> UndoPlanner<'a> {
         match &applied.progress {
             _ if !applied.migration.has_teardown => false,
             MigrationProgress::Finished => true,
+            // A due teardown counts as run, unless the nodes' reports show that it still waits.
             MigrationProgress::Due(id) => self.state.operations.get(id).is_none_or(|install| {
                 !is_teardown_waiting(self.state, self.fleet, install, self.now)
             }),

@@ -23,8 +23,13 @@ use crate::fleet::Fleet;
 use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
 
-/// The watch of the operation, whose current step is `wave`.
-pub(super) fn build_watch<'a>(round: &PlanningRound<'a>, wave: &OperationStep) -> TrafficWatch<'a> {
+/// The watch of the operation, whose current step is `wave`. Judging all nodes is costly, so they
+/// get findings only if the caller `needs_findings`.
+pub(super) fn build_watch<'a>(
+    round: &PlanningRound<'a>,
+    wave: &OperationStep,
+    needs_findings: bool,
+) -> TrafficWatch<'a> {
     let operation = round.operation;
     let mut nodes = list_changed_nodes(round.fleet, operation);
     if operation.policy.traffic != TrafficCheck::Off {
@@ -35,7 +40,9 @@ pub(super) fn build_watch<'a>(round: &PlanningRound<'a>, wave: &OperationStep) -
             if Mutant::PeersIgnored.is_planted() {
                 peers = &[];
             }
-            node.findings = judge(round, node, peers, is_in_wave);
+            if needs_findings {
+                node.findings = judge(round, node, peers, is_in_wave);
+            }
             let watch_end = node.served_at.plus_ms(WATCH_MS);
             node.has_lagging_peer = peers.iter().any(|peer| peer.history.until < watch_end);
         }

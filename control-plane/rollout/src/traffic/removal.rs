@@ -18,7 +18,7 @@ use kctl_state::state::operation::{
 
 use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
-use super::watch::{Awaited, BRIEF_WATCH_MS, TrafficWatch};
+use super::watch::{Awaited, BRIEF_WATCH_MS, TrafficWatch, WatchTime, choose_limit_ms};
 use crate::propagation::wait_for_workers;
 use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
@@ -121,12 +121,19 @@ pub(super) fn check_watch_after_wave(
     round: &PlanningRound<'_>,
     wave: &OperationStep,
 ) -> Option<WaitingOn> {
-    let watch = build_watch(round)?;
+    // Only a removal that is watched has a start.
+    find_start(round.operation)?;
+    let group = round.state.groups.get(&round.operation.group);
+    let limit_ms = choose_limit_ms(round.operation.policy.max_watch_ms, group);
     wave.verified_nodes().find_map(|(name, entry)| {
         let traffic = NodeTraffic::of(round.fleet, name)?;
         let key = operation_key(round.operation);
         let node = ChangedNode::new(traffic, key, entry.dispatched_at?, entry.finished_at?);
-        let time = watch.time_since(node.served_at);
+        let time = WatchTime {
+            started_at: node.served_at,
+            now: round.now,
+            limit_ms,
+        };
         let must_wait = needs_requests(&node, round.now) && !time.is_over();
         must_wait.then(|| time.wait_for(&Awaited::Requests, Some(name)))
     })

@@ -18,6 +18,8 @@ mod progress;
 mod routes;
 mod sample;
 
+use std::ops::Range;
+
 use kctl_protocol::attention::join_names;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::Failure;
@@ -196,10 +198,17 @@ impl<'a> TrafficWatch<'a> {
         }
         let mut relevant = Harm::ALL.to_vec();
         relevant.retain(|harm| self.awaits_proof_of(*harm));
+        let current = nodes
+            .iter()
+            .filter_map(|node| read_routes(node, node.list_reverted_effects(self.state)));
+        // The past of earlier waves is not compared, so nothing needs to be left out of it.
+        let earlier = earlier
+            .iter()
+            .filter_map(|node| read_routes(node, Vec::new()));
         let routes = RouteWatch {
-            nodes: &self.list_routes_of(nodes),
+            nodes: &Vec::from_iter(current),
             findings: nodes.iter().flat_map(|node| &node.findings).collect(),
-            earlier: &self.list_routes_of(earlier),
+            earlier: &Vec::from_iter(earlier),
             relevant: &relevant,
             length,
             watched_ms: time.watched_ms(),
@@ -207,16 +216,17 @@ impl<'a> TrafficWatch<'a> {
         };
         routes.find_awaited()
     }
+}
 
-    fn list_routes_of(&self, nodes: &[&ChangedNode<'a>]) -> Vec<WatchedNode<'a>> {
-        let watched = nodes.iter().filter_map(|node| {
-            Some(WatchedNode {
-                routes: node.routes?,
-                changed_at: node.changed_at,
-                served_at: node.served_at,
-                reverted: node.list_reverted_effects(self.state),
-            })
-        });
-        watched.collect()
-    }
+/// `reverted` has the times in which the node ran a change that was taken back since.
+fn read_routes<'a>(
+    node: &ChangedNode<'a>,
+    reverted: Vec<Range<Timestamp>>,
+) -> Option<WatchedNode<'a>> {
+    Some(WatchedNode {
+        routes: node.routes?,
+        changed_at: node.changed_at,
+        served_at: node.served_at,
+        reverted,
+    })
 }

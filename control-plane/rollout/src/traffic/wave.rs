@@ -38,7 +38,9 @@ pub(crate) fn build_watch<'a>(
     round: &PlanningRound<'a>,
     step: &OperationStep,
 ) -> Option<TrafficWatch<'a>> {
-    is_watched_wave(round.operation, step).then(|| release::build_watch(round, step))
+    let needs_findings = is_enforced(round.operation);
+    is_watched_wave(round.operation, step)
+        .then(|| release::build_watch(round, step, needs_findings))
 }
 
 /// Returns why the end of `step` waits for traffic, if it does. `watch` is from [`build_watch`].

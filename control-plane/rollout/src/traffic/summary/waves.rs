@@ -53,7 +53,9 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
         }
         TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
         TrafficCheck::Report | TrafficCheck::Enforce => {
-            describe_traffic(round, &release::build_watch(round, wave), &reports)
+            let needs_findings = true;
+            let watch = release::build_watch(round, wave, needs_findings);
+            describe_traffic(round, &watch, &reports)
         }
     };
     if !policy.probes.is_empty() {

@@ -24,7 +24,7 @@ pub struct ConfigEdit {
     /// The ids of the objects in the entry's scope, which outlast a rename.
     #[serde(default, skip_serializing_if = "Scope::is_global")]
     pub parents: Scope,
-    /// The edit was planned for the declarative file of one node. Other nodes skip it.
+    /// The edit was planned for one node's declarative file. A node where it conflicts skips it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_optional: bool,
 }
@@ -52,7 +52,7 @@ pub struct FieldEdit {
     pub after: Option<Value>,
 }
 
-/// A null switches a default off, so it differs from a missing value.
+/// Reads `null` as `Some(Null)`. It switches a default off, so it differs from a missing value.
 fn keep_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(deserializer).map(Some)
 }
@@ -65,7 +65,7 @@ pub struct Conflict {
     pub scope: Scope,
     /// Such as "config.minute"; empty for the whole configuration.
     pub field: String,
-    /// A later revision has made the difference, and no other tool.
+    /// A later revision of kctl has caused the conflict, not another tool.
     pub is_from_kctl: bool,
 }
 
@@ -75,7 +75,7 @@ impl Conflict {
             id: entry.id.clone().unwrap_or_default(),
             plugin: entry.name.clone(),
             scope: entry.scope.clone(),
-            // Deeper parts of a path can be keys of a map, which are values.
+            // Keep only `config.FIELD`. Deeper parts can be keys of a map, which may be secret.
             field: path[..path.len().min(2)].join("."),
             is_from_kctl: false,
         }
@@ -121,7 +121,7 @@ impl ConfigEdit {
     }
 
     /// For two edits of one configuration: names a field to which both give the same value, or the
-    /// configuration if both create or delete it alike.
+    /// configuration if both create or delete it alike. [`Conflict`] only serves to name that.
     pub(crate) fn find_common_result(&self, other: &Self) -> Option<Conflict> {
         let path = match (&self.kind, &other.kind) {
             (EditKind::Delete, EditKind::Delete) => &[][..],

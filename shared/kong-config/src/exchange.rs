@@ -1,15 +1,16 @@
 //! The messages with which the control plane asks an agent to compare plugin configurations with
 //! its Kong.
 //!
-//! The control plane stores a [`ConfigSet`] for each group. A [`ConfigRequest`] changes it. Only the
-//! agent knows the objects that names refer to and the schemas, so the agent combines the two and
-//! compares the result with Kong.
+//! The control plane stores a [`ConfigSet`] for each group. A [`ConfigRequest`] changes it. Only
+//! the agent knows the objects that names refer to and the schemas, so the agent combines the two
+//! and compares the result with Kong.
 //!
 //! An *entry* is one plugin configuration that kctl stores or a user requests. An *entity* or *row*
 //! is one that Kong has. *Objects* are the services, routes and consumers that they are limited to.
 //!
-//! This file has the two messages, [`Question`] and [`ConfigAnswer`], and the agent's [`KongSnapshot`].
-//! [`answer`] computes the changes, and [`listing`] the list of all configurations.
+//! This file has the two messages, [`Question`] and [`ConfigAnswer`], and the agent's
+//! [`KongSnapshot`]. [`answer`] computes the changes, and [`listing`] the list of all
+//! configurations.
 
 mod answer;
 mod forecast;
@@ -97,9 +98,9 @@ impl KongSnapshot {
         self.rows.extend(self.shorten_row(row));
     }
 
-    /// Whether Kong's present `entity` is still `row` of this snapshot.
+    /// Whether `entity`, freshly read from Kong, still equals `row` of this snapshot.
     pub fn has_row(&self, row: &Row, entity: &Value) -> bool {
-        // A row that was added before its plugin's schema still has its defaults.
+        // Shorten `row` again: it still has its defaults if it was added before the schema.
         let former = self.shorten_row(&row.fields.to_value());
         self.shorten_row(entity).map(|now| now.fields) == former.map(|former| former.fields)
     }
@@ -198,8 +199,9 @@ impl ConfigRequest {
                 && patch.enabled.is_none()
                 && patch.instance_name.is_none()
         };
-        let has_more = !self.entries.is_empty() || !self.delete.is_empty() || self.prune.is_some();
-        !self.patches.is_empty() && self.patches.iter().all(is_restore) && !has_more
+        let has_only_patches =
+            self.entries.is_empty() && self.delete.is_empty() && self.prune.is_none();
+        has_only_patches && !self.patches.is_empty() && self.patches.iter().all(is_restore)
     }
 
     /// The plugins of which it creates or changes configurations.
@@ -223,7 +225,8 @@ impl ConfigRequest {
             .collect()
     }
 
-    /// The configurations that the request names. That of a patch has only the patch's values.
+    /// Every configuration that the request's entries, patches and revert mention. For a patch, it
+    /// has only the patched values.
     pub fn list_named(&self) -> impl Iterator<Item = Cow<'_, ConfigEntry>> {
         let patched = self.patches.iter().map(|patch| {
             let empty = patch.build_empty_entry();
@@ -304,13 +307,13 @@ pub struct ConfigAnswer {
     /// older. A change without an effect on requests has the default report.
     #[serde(default)]
     pub rehearsal: Option<RehearsalReport>,
-    /// Where the request's revert meets the values of other writers.
+    /// The fields that the request's revert would change, and that others have changed since.
     #[serde(default)]
     pub conflicts: Vec<Conflict>,
-    /// The plugins of the configurations that the request changes, and that others have changed too.
+    /// The plugins with a configuration that both the request and another writer change.
     #[serde(default)]
     pub meets_drift: BTreeSet<String>,
-    /// An earlier revision is not concluded yet, and conflicts with another writer. The request
+    /// Kong still lacks an earlier revision, which conflicts with another writer. The request
     /// cannot build on it.
     #[serde(default)]
     pub follows_conflict: bool,
@@ -368,7 +371,7 @@ impl Question {
         let named: Vec<_> = self.request.list_named().collect();
         let entries = self.stored.list_named();
         let mut needs: RequiredData = entries.chain(named.iter().map(Cow::as_ref)).collect();
-        // A viewer gets no suggestion of a consumer that no configuration refers to.
+        // Suggestions would reveal the names of other consumers to a viewer.
         needs.wants_suggestions = !named.is_empty() && !self.blind;
         needs.plugins.extend(self.secrets.keys().cloned());
         needs
@@ -395,7 +398,7 @@ impl Question {
         if !self.blind {
             return None;
         }
-        // A patch may be for a plugin with a field named `config`, which keeps that prefix.
+        // Unlike `list_named`, pass the schema: it decides whether a path's `config.` is a field.
         let patched = self.request.patches.iter().filter_map(|patch| {
             let schema = kong.schemas.get(&patch.plugin);
             patch.apply_to(&patch.build_empty_entry(), schema).ok()

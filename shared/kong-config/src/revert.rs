@@ -1,7 +1,7 @@
 //! Builds the requests that take revisions back.
 //!
-//! [`take_back`] inverts the edits of one revision, as `git revert` does. [`return_to`] asks for the
-//! whole set of an earlier revision. An agent then fits either request to what Kong has.
+//! [`take_back`] inverts the edits of one revision, as `git revert` does. [`return_to`] asks for
+//! the whole set of an earlier revision. An agent then fits either request to what Kong has.
 
 mod older_releases;
 
@@ -16,7 +16,7 @@ use crate::review::overlap;
 
 pub use older_releases::{derive_edits, expand_without_agent, list_secret_fields};
 
-/// What the revisions around an undo have done.
+/// The revision to take back, and what has happened since.
 #[derive(Clone, Copy, Debug)]
 pub struct Undone<'a> {
     /// The edits of the revision to take back, and its set.
@@ -38,24 +38,25 @@ pub fn take_back(
         .iter()
         .rev()
         .filter(|edit| plugins.contains(&edit.entry.name))
-        // kctl keeps managing a configuration that it has adopted.
+        // An update without fields is an adoption. kctl keeps managing that configuration.
         .filter(|edit| edit.kind != EditKind::Update(Vec::new()))
         .map(|edit| edit.clone().invert())
         .collect();
 
-    let replacements = undone.later.iter();
-    let replacements = replacements.filter(|change| change.action != Action::Update);
+    // Find the configurations that a later revision has deleted or created anew.
     let mut later_ids = BTreeSet::new();
-    let mut later_places = BTreeSet::new();
-    for change in replacements {
-        later_ids.insert(change.id.as_str());
-        later_places.insert((&change.plugin, change.scope.clone()));
+    let mut later_scopes = BTreeSet::new();
+    for change in undone.later {
+        if change.action != Action::Update {
+            later_ids.insert(change.id.as_str());
+            later_scopes.insert((&change.plugin, change.scope.clone()));
+        }
     }
     let replaced_ids = edits
         .iter()
         .filter(|edit| {
             later_ids.contains(edit.id())
-                || later_places.contains(&(&edit.entry.name, edit.entry.scope.describe()))
+                || later_scopes.contains(&(&edit.entry.name, edit.entry.scope.describe()))
         })
         .map(|edit| edit.id().to_owned())
         .collect();
@@ -71,7 +72,7 @@ pub fn take_back(
     }
 }
 
-/// Shows the undo of `edit` where no Kong can compare it yet.
+/// Inverts a displayed change, to preview its undo without asking an agent.
 pub fn invert_view(mut edit: ConfigChange) -> ConfigChange {
     if edit.action == Action::Create {
         edit.action = Action::Delete.into();
@@ -87,31 +88,30 @@ pub fn invert_view(mut edit: ConfigChange) -> ConfigChange {
 
 /// Whether `change` has edited what `conflict` is about.
 pub fn explains(change: &ConfigChange, conflict: &Conflict) -> bool {
-    let is_same_place = change.id == conflict.id
+    let is_same_config = change.id == conflict.id
         || (change.plugin == conflict.plugin && change.scope == conflict.scope.describe());
-    let mut fields = change.fields.iter();
-    is_same_place
-        && (change.action != Action::Update
-            || conflict.field.is_empty()
-            || fields.any(|field| overlap(&field.path, &conflict.field)))
+    let is_about_whole_config = change.action != Action::Update || conflict.field.is_empty();
+    let mut paths = change.fields.iter().map(|field| &field.path);
+    is_same_config && (is_about_whole_config || paths.any(|path| overlap(path, &conflict.field)))
 }
 
-/// Names the fields and configurations to which the `planned` edits do what `earlier` ones did.
+/// Finds the `planned` edits that repeat an `earlier` one. Each result names the repeated field.
 pub fn list_repeated(planned: &[ConfigEdit], earlier: &[ConfigEdit]) -> BTreeSet<Conflict> {
-    let by_place: HashMap<_, _> = earlier
+    let by_scope: HashMap<_, _> = earlier
         .iter()
         .map(|edit| ((&edit.entry.name, &edit.entry.scope), edit))
         .collect();
     planned
         .iter()
         .filter_map(|edit| {
-            edit.find_common_result(by_place.get(&(&edit.entry.name, &edit.entry.scope))?)
+            edit.find_common_result(by_scope.get(&(&edit.entry.name, &edit.entry.scope))?)
         })
         .collect()
 }
 
 /// Builds the request that turns the `current` set into the earlier set `target`, except for the
-/// `suspended` plugins. `target_ids` are the ids that kctl managed at that time.
+/// `suspended` plugins, which are not installed or are being removed. `target_ids` are the ids that
+/// kctl managed at that time; the caller may have dropped outdated entries from `target`.
 pub fn return_to(
     mut target: ConfigSet,
     target_ids: &BTreeSet<String>,
@@ -122,6 +122,7 @@ pub fn return_to(
     // the target revision, it gets its original values instead of being deleted.
     let managed_ids = current.ids();
     for (id, before_adoption) in current.adopted {
+        // If the target has the same saved original, the adoption was before it.
         let is_adopted_later =
             !target_ids.contains(&id) && target.adopted.get(&id) != Some(&before_adoption);
         if is_adopted_later && managed_ids.contains(&id) {
@@ -136,7 +137,7 @@ pub fn return_to(
         entries: target.entries,
         // Delete all other managed configurations. The empty set means: whatever their tags.
         prune: Some(BTreeSet::new()),
-        // For an entry in both sets, the target's parents win.
+        // The ids of each entry's service, route and consumer. Those of the target win.
         parents: Some(current.parents.into_iter().chain(target.parents).collect()),
         defaults: target.defaults,
         ..ConfigRequest::default()

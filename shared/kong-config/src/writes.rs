@@ -1,4 +1,4 @@
-//! Decides what an agent writes to Kong in one round, and what it only reports.
+//! Decides which plugin configurations an agent writes to Kong now, and what it only reports.
 //!
 //! It writes the pending edits of the revision. Every other difference from kctl's configurations
 //! is drift, which stays unless the agent's [`Duty`] says to repair it.
@@ -35,6 +35,7 @@ pub enum DriftRepairs {
     CatchUp,
 }
 
+/// What the node's spec and the agent's earlier attempts say about writing.
 #[derive(Clone, Debug, Default)]
 pub struct Duty {
     /// Kong may still lack the revision.
@@ -66,19 +67,23 @@ pub struct Writes {
     pub untagged: BTreeSet<String>,
     /// The configurations that kctl has deleted, and another tool has created again.
     pub recreated: Vec<Drift>,
-    /// The edit of the declarative file, if Kong has no database and there is anything to put there.
+    /// The edit of the declarative file, if Kong has no database and the file has to change.
     pub file_edit: Option<DeclarativeEdit>,
 }
 
 /// Why an agent makes a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {
+    /// Kong has yet to get what a user asked for, in this revision or an earlier one.
     Requested,
+    /// Another writer has changed what Kong had.
     Repair,
 }
 
-/// Compares `set` with Kong, whose rows must lack the suspended plugins.
+/// Compares `set` with Kong, and sorts each difference into one field of [`Writes`]. The caller has
+/// removed the suspended plugins from Kong's rows, so that they are not deleted here.
 pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
+    // Read before aligning, which disowns the ids that another tool has taken.
     let deleted_ids = &set.owned - &set.ids();
     let mut set = set.align_with_kong(kong);
     let live = LiveConfigs::new(kong);
@@ -96,39 +101,36 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
         let entry = &set.entries[position];
         let id = entry.id.clone().unwrap_or_default();
         let message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
-        if duty.writes_change_of(&id, &set) || duty.repairs_all() || duty.refused.contains_key(&id)
-        {
-            writes
-                .refused
-                .insert(id, Failure::new(problem.code, message));
+        let is_due = duty.writes_change_of(&id, &set) || duty.repairs_all();
         // Kong deletes a plugin entity together with its route, which is no drift.
-        } else if problem.code != Code::CONFIG_REFERENCE_UNKNOWN {
+        let has_lost_scope = problem.code == Code::CONFIG_REFERENCE_UNKNOWN;
+        if is_due || duty.refused.contains_key(&id) {
+            let failure = Failure::new(problem.code, message);
+            writes.refused.insert(id, failure);
+        } else if !has_lost_scope {
             findings.add_unusable(entry, &problem.code, message);
         }
     }
 
     for change in comparison.changes {
         let id = &change.id;
-        let is_requested = set.changed.contains(id) || Mutant::DriftOverwritten.is_planted();
-        let reason = if is_requested && duty.writes_revision {
-            Some(Reason::Requested)
-        } else {
-            duty.find_reason(&change, &set, &live)
-        };
+        let reason = duty.find_reason(&change, &set, &live);
+        // A recent refusal only delays a retry, so it matters only if there is a reason to write.
         let recent_refusal = reason.and(duty.recently_refused.get(id));
         if let Some(why) = recent_refusal.or(duty.refused.get(id)) {
             writes.refused.entry(id.clone()).or_insert(why.clone());
         }
+        if writes.refused.contains_key(id) {
+            continue;
+        }
         match reason {
-            _ if writes.refused.contains_key(id) => {}
+            Some(Reason::Requested) => writes.due.push(change),
             // decK drops kctl's tag whenever it writes the same configuration.
-            _ if change.only_adds_tag() && reason != Some(Reason::Requested) => {
+            _ if change.only_adds_tag() => {
                 writes.untagged.insert(change.plugin);
             }
-            Some(reason) => {
-                if reason == Reason::Repair {
-                    writes.repaired_ids.insert(id.clone());
-                }
+            Some(Reason::Repair) => {
+                writes.repaired_ids.insert(id.clone());
                 writes.due.push(change);
             }
             None => findings.add_change(&change),
@@ -170,8 +172,8 @@ fn plan_file_edit(
     (!is_empty).then_some(edit)
 }
 
-/// Fits the pending edits to Kong. A configuration with a conflict is not written at all, because
-/// nobody has checked a part of its edits alone.
+/// Rebases the set's pending edits onto Kong, and returns a failure for each id with a conflict.
+/// Such a configuration is not written at all, because its edits were only validated together.
 fn refuse_conflicts(
     set: &mut ConfigSet,
     deleted_ids: &BTreeSet<String>,
@@ -206,14 +208,20 @@ impl Duty {
         matches!(self.repairs, DriftRepairs::All | DriftRepairs::CatchUp)
     }
 
-    /// Decides on a change that the revision does not ask for.
+    /// `None` if the agent does not make the change, and only reports the difference.
     fn find_reason(
         &self,
         change: &EntityChange,
         set: &ConfigSet,
         live: &LiveConfigs<'_>,
     ) -> Option<Reason> {
+        let is_in_revision =
+            set.changed.contains(&change.id) || Mutant::DriftOverwritten.is_planted();
+        if is_in_revision && self.writes_revision {
+            return Some(Reason::Requested);
+        }
         let is_missing = change.action == Action::Create && live.by_id(&change.id).is_none();
+        // In these cases, Kong had no chance to get what an earlier revision asked for.
         if self.repairs == DriftRepairs::CatchUp
             || (is_missing && self.returning.contains(&change.plugin))
             || self.only_sets_new_fields(change)

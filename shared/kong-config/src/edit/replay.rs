@@ -1,7 +1,7 @@
 //! Makes edits in the version of a configuration that Kong has now, and finds their conflicts.
 //!
-//! Every write and every undo passes through [`replay`]. Its rule: a field gets the edit's new value
-//! if it has the edit's former value. A third value is a conflict, and stays.
+//! Every write and every undo passes through [`replay`]. Its rule: a field gets the edit's new
+//! value if it has the edit's former value. A third value is a conflict, and stays.
 
 use super::settings::set_field;
 use super::{ConfigEdit, ConfigSettings, Conflict, EditKind, FieldEdit};
@@ -22,31 +22,26 @@ pub fn replay(
     live: Option<&ConfigEntry>,
     schema: Option<&Schema>,
 ) -> ReplayedEdits {
-    // Kong may have the first edits already. Their former values would then look like conflicts.
-    let done = (1..edits.len() + 1)
-        .rev()
-        .find(|count| edits.len() > 1 && has_result(&edits[..*count], live, schema))
-        .unwrap_or(0);
     let mut replay = ReplayedEdits {
         result: live.cloned(),
         conflicts: Vec::new(),
     };
-    for edit in &edits[done..] {
-        let conflicts = find_conflicts(edit, replay.result.as_ref(), schema);
-        if conflicts.is_empty() {
+    for edit in &edits[count_made_edits(edits, live, schema)..] {
+        let paths = find_conflicts(edit, replay.result.as_ref(), schema);
+        if paths.is_empty() {
             replay.result = force(&[edit], replay.result.as_ref(), schema);
-        } else if !edit.is_optional {
-            if let (EditKind::Update(fields), Some(entry)) = (&edit.kind, &replay.result) {
-                let fitting = fields
-                    .iter()
-                    .filter(|field| !conflicts.contains(&field.path));
-                replay.result = Some(update(entry, fitting, schema));
-            }
-            let conflicts = conflicts
-                .iter()
-                .map(|path| Conflict::new(&edit.entry, path));
-            replay.conflicts.extend(conflicts);
+            continue;
         }
+        // An optional edit was planned for another node's file, so it need not fit here.
+        if edit.is_optional {
+            continue;
+        }
+        if let (EditKind::Update(fields), Some(entry)) = (&edit.kind, &replay.result) {
+            let fitting = fields.iter().filter(|field| !paths.contains(&field.path));
+            replay.result = Some(update(entry, fitting, schema));
+        }
+        let conflicts = paths.iter().map(|path| Conflict::new(&edit.entry, path));
+        replay.conflicts.extend(conflicts);
     }
     replay.conflicts.dedup();
     replay
@@ -58,19 +53,36 @@ pub fn force(
     live: Option<&ConfigEntry>,
     schema: Option<&Schema>,
 ) -> Option<ConfigEntry> {
-    edits
-        .iter()
-        .fold(live.cloned(), |entry, edit| match &edit.kind {
+    let mut entry = live.cloned();
+    for edit in edits {
+        entry = match &edit.kind {
             EditKind::Create => Some(edit.entry.clone()),
             EditKind::Delete => None,
-            EditKind::Update(fields) => Some(update(
-                entry.as_ref().unwrap_or(&edit.entry),
-                fields.iter(),
-                schema,
-            )),
-        })
+            EditKind::Update(fields) => {
+                let base = entry.as_ref().unwrap_or(&edit.entry);
+                Some(update(base, fields.iter(), schema))
+            }
+        };
+    }
+    entry
 }
 
+/// How many of the first edits Kong has already. If one of them were replayed, the values of a
+/// later one would look like conflicts. A single edit has no later one, so it is always replayed.
+fn count_made_edits(
+    edits: &[&ConfigEdit],
+    live: Option<&ConfigEntry>,
+    schema: Option<&Schema>,
+) -> usize {
+    if edits.len() <= 1 {
+        return 0;
+    }
+    (1..=edits.len())
+        .rfind(|count| has_result(&edits[..*count], live, schema))
+        .unwrap_or(0)
+}
+
+/// Whether `live` is already as the edits would leave it.
 fn has_result(edits: &[&ConfigEdit], live: Option<&ConfigEntry>, schema: Option<&Schema>) -> bool {
     match (force(edits, live, schema), live) {
         (Some(result), Some(live)) => compare_whole(&result, live, schema).is_empty(),
@@ -107,6 +119,7 @@ fn find_conflicts(
     }
 }
 
+/// The paths that differ. Another scope makes it another configuration, so the whole differs.
 fn compare_whole(
     expected: &ConfigEntry,
     live: &ConfigEntry,
@@ -118,6 +131,7 @@ fn compare_whole(
     ConfigSettings::of(live, schema).list_differences(&ConfigSettings::of(expected, schema))
 }
 
+/// Whether the field has neither the edit's former value nor its new one.
 fn has_third_value(live: &ConfigSettings<'_>, field: &FieldEdit) -> bool {
     let FieldEdit {
         path,
@@ -126,7 +140,7 @@ fn has_third_value(live: &ConfigSettings<'_>, field: &FieldEdit) -> bool {
     } = field;
     // kctl itself writes an entity without its name while two entities swap theirs.
     let is_between_names = path == &["instance_name"] && live.has(path, None);
-    live.is_certain(path)
+    live.is_comparable(path)
         && !is_between_names
         && !live.has(path, before.as_ref())
         && !live.has(path, after.as_ref())
@@ -141,11 +155,11 @@ fn update<'a>(
     let mut config = entry.config.unpack();
     for FieldEdit { path, after, .. } in fields {
         settings = settings.with(path, after.as_ref());
-        // Settings drop two kinds of values that the entry must get: one for a field that only
-        // another release has, and a given value in place of a generated one.
+        // `write_into` ignores a field that the schema lacks, or whose value Kong generates. So
+        // those are set in `config` directly.
         if let [first, rest @ ..] = &path[..]
             && first == "config"
-            && (settings.get(path).is_none() || !settings.is_certain(path))
+            && (settings.get(path).is_none() || !settings.is_comparable(path))
         {
             set_field(&mut config, rest, after.as_ref());
         }

@@ -1,4 +1,5 @@
-//! The values of a configuration as fields that can be compared and set one by one.
+//! A plugin configuration in a normal form, whose fields can be compared and set one by one. A
+//! field has a path, such as `["config", "redis", "port"]` or `["enabled"]`.
 
 use std::collections::BTreeSet;
 
@@ -49,15 +50,16 @@ impl<'a> ConfigSettings<'a> {
         edits
     }
 
-    /// The fields in which `other` differs because a writer has made it so.
+    /// The paths in which `other` differs, as far as they are [comparable](Self::is_comparable).
     pub fn list_differences(&self, other: &Self) -> Vec<Vec<String>> {
         let paths = self.diff(other).into_iter().map(|edit| edit.path);
-        paths.filter(|path| self.is_certain(path)).collect()
+        paths.filter(|path| self.is_comparable(path)).collect()
     }
 
-    /// Whether the field's value says what a writer wanted. Without a database, Kong generates
-    /// values anew at each load. Without a schema, a missing value stands for an unknown default.
-    pub(super) fn is_certain(&self, path: &[String]) -> bool {
+    /// Whether a difference in this field proves that a writer has changed it. It does not for a
+    /// generated value, which a Kong without a database chooses anew at each load. Nor does it for
+    /// a missing value without a schema, which stands for an unknown default.
+    pub(super) fn is_comparable(&self, path: &[String]) -> bool {
         match (self.schema, path.split_first()) {
             (Some(schema), Some((first, rest))) if first == "config" => {
                 let field = schema.config.field_at(rest);
@@ -87,9 +89,9 @@ impl<'a> ConfigSettings<'a> {
     /// Gives `entry` these settings. A field that has its value already keeps its spelling, and a
     /// value stays if the schema lacks its field.
     pub fn write_into(&self, entry: &ConfigEntry) -> ConfigEntry {
-        let own = Self::of(entry, self.schema);
+        let old = Self::of(entry, self.schema);
         let mut result = entry.clone();
-        let is_different = |name: &str| own.values[name] != self.values[name];
+        let is_different = |name: &str| old.values[name] != self.values[name];
         let read_set =
             |name: &str| serde_json::from_value::<BTreeSet<String>>(self.values[name].clone()).ok();
 
@@ -106,34 +108,36 @@ impl<'a> ConfigSettings<'a> {
             result.ordering = Some(self.values["ordering"].clone()).filter(Value::is_object);
         }
         if is_different("config") {
-            result.config = self.build_config(&own, entry.config.unpack()).into();
+            result.config = self.build_config(&old, entry.config.unpack()).into();
         }
         result
     }
 
-    /// `own` are the settings of the configuration `given`.
-    fn build_config(&self, own: &Self, given: Map<String, Value>) -> Map<String, Value> {
+    /// Changes the `config` of an entry, `given`, from the settings `old` to these. It rewrites
+    /// only the top-level fields that differ.
+    fn build_config(&self, old: &Self, given: Map<String, Value>) -> Map<String, Value> {
         let wanted = self.values["config"].as_object();
         let wanted = wanted.cloned().unwrap_or_default();
         let Some(schema) = self.schema else {
             return wanted;
         };
-        // A value that the entry leaves to Kong to generate must not end up in a file.
-        let edited_fields: BTreeSet<String> = own
-            .diff(self)
-            .into_iter()
-            .filter(|edit| self.is_certain(&edit.path) || edit.before != Some(Value::Null))
-            .filter_map(|edit| match &edit.path[..] {
-                [first, name, ..] if first == "config" => Some(name.clone()),
-                _ => None,
-            })
-            .collect();
+        let mut edited_fields = BTreeSet::new();
+        for FieldEdit { path, before, .. } in old.diff(self) {
+            // A value that the entry leaves to Kong to generate must not end up in a file.
+            let is_left_to_kong = !self.is_comparable(&path) && before == Some(Value::Null);
+            if let [first, name, ..] = &path[..]
+                && first == "config"
+                && !is_left_to_kong
+            {
+                edited_fields.insert(name.clone());
+            }
+        }
         if edited_fields.is_empty() {
             return given;
         }
 
         let mut minimal = minimize(schema, &wanted);
-        // Kong rejects a field that has different values under its old and its new name.
+        // Replace deprecated names: Kong rejects different values under a field's two names.
         let mut config = build_writable(schema, &given, None).unwrap_or_else(|_| given.clone());
         for name in edited_fields {
             match minimal.shift_remove(&name) {
@@ -141,6 +145,7 @@ impl<'a> ConfigSettings<'a> {
                 None => config.shift_remove(&name),
             };
         }
+        // Keep the values whose fields the schema lacks.
         carry_over(schema, &given, &mut config);
         config
     }

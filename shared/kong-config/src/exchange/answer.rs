@@ -41,6 +41,7 @@ impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> ConfigAnswer {
         let index = ScopeIndex::new(&kong.objects);
+        // Read before step 1, which disowns the ids that another tool has taken.
         let unwritten_ids = &self.stored.changed & &self.stored.owned;
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
@@ -54,8 +55,7 @@ impl Question {
         }
 
         let (unwritten, has_conflict) = self.find_unwritten(kong);
-        // The set no longer owns the ids that another tool has taken.
-        let follows_conflict = has_conflict || !unwritten_ids.is_subset(&self.stored.owned);
+        let has_lost_id = !unwritten_ids.is_subset(&self.stored.owned);
         let kong_after_writes = match &unwritten[..] {
             [] => Cow::Borrowed(kong),
             changes => Cow::Owned(kong.with_changes(changes)),
@@ -68,12 +68,12 @@ impl Question {
         let mut entries: Vec<&ConfigEntry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
         // A stored entry that Kong cannot accept now must not block a request about other entries.
-        let first_stored_number = self.request.entries.len();
+        let first_skippable = self.request.entries.len();
         // A comparison that is only displayed also covers the entities that kctl does not own.
         let adopts_all = self.only_shown;
         let (mut comparison, skipped) = compare_usable(
             entries.iter().copied().enumerate().collect(),
-            first_stored_number,
+            first_skippable,
             &self.list_writable_ids(&live),
             &kong_after_writes,
             adopts_all,
@@ -86,15 +86,16 @@ impl Question {
         }
         self.retain_requested_changes(&mut comparison, &entries, &index);
 
-        for (position, stored_version) in &expansion.stored_versions {
-            entries[*position] = stored_version;
+        // Kong gets patched entries with the values of other writers; the set gets them without.
+        for (position, for_set) in &expansion.for_set {
+            entries[*position] = for_set;
         }
         let mut set = self.build_set(&entries, &comparison, &live);
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, &live);
         set.record_edits(&comparison.changes, &live);
         if !unwritten_ids.is_empty() || !set.created.is_empty() {
-            set.expect_rows_of(kong);
+            set.tolerate_existing_entities(kong);
         }
         let mut meets_drift = if self.only_shown {
             BTreeSet::new()
@@ -112,7 +113,7 @@ impl Question {
             unknown_secrets: self.find_unknown_secrets(kong),
             conflicts: expansion.conflicts,
             meets_drift,
-            follows_conflict,
+            follows_conflict: has_conflict || has_lost_id,
             subjects: if has_derived_entries {
                 self.request.list_subjects()
             } else {
@@ -139,7 +140,7 @@ impl Question {
     }
 
     /// The writes of earlier revisions that an agent is about to make, and whether it will refuse
-    /// one for a conflict.
+    /// one because another tool has changed that entity or taken its plugin and scope.
     fn find_unwritten(&mut self, kong: &KongSnapshot) -> (Vec<EntityChange>, bool) {
         if self.stored.changed.is_empty() {
             return (Vec::new(), false);
@@ -148,7 +149,7 @@ impl Question {
         let conflicts = rebased.rebase(kong);
         let (ConfigComparison { mut changes, .. }, unusable) =
             rebased.compare_with(kong, &BTreeSet::new());
-        let is_place_taken = unusable.iter().any(|(position, problem)| {
+        let is_scope_taken = unusable.iter().any(|(position, problem)| {
             let id = rebased.entries[*position].id.as_ref();
             problem.code == Code::CONFIG_NOT_OURS
                 && id.is_some_and(|id| rebased.changed.contains(id))
@@ -161,30 +162,32 @@ impl Question {
         if self.stored.edits.is_none() {
             self.stored.record_edits(&changes, &LiveConfigs::new(kong));
         }
-        (changes, is_place_taken || !conflicts.is_empty())
+        (changes, is_scope_taken || !conflicts.is_empty())
     }
 
-    /// A request that repeats an unwritten revision has no edits of its own. But Kong still differs
-    /// from it, so it shows those changes, and waits for them.
+    /// Adds the `unwritten` changes that the request asks for again. The comparison misses them,
+    /// because it ran as if Kong had them. The user must still see them and wait for them.
     fn show_repeated_changes(
         &self,
         comparison: &mut ConfigComparison,
         unwritten: Vec<EntityChange>,
     ) {
         let requested_ids = comparison.ids.range(..self.request.entries.len());
-        let mut requested_ids: BTreeSet<_> = requested_ids.map(|(_, id)| id.clone()).collect();
+        let mut unchanged_ids: BTreeSet<_> = requested_ids.map(|(_, id)| id.clone()).collect();
         for change in &comparison.changes {
-            requested_ids.remove(&change.id);
+            unchanged_ids.remove(&change.id);
         }
         for change in unwritten {
-            let is_entry = change.action != Action::Delete;
-            let repeated_ids = if is_entry {
-                &requested_ids
+            let is_repeated = if change.action == Action::Delete {
+                self.request.delete.contains(&change.id)
             } else {
-                &self.request.delete
+                unchanged_ids.contains(&change.id)
             };
-            if repeated_ids.contains(&change.id) {
-                comparison.unchanged = comparison.unchanged.saturating_sub(is_entry.into());
+            if is_repeated {
+                if change.action != Action::Delete {
+                    comparison.unchanged = comparison.unchanged.saturating_sub(1);
+                }
+                // Its entry number belongs to another comparison.
                 comparison.changes.push(EntityChange {
                     entry: None,
                     ..change
@@ -213,6 +216,7 @@ impl Question {
                 self.stored.recall_unknown_fields(entry);
             }
         }
+        // Write out the defaults of that revision which a release has changed since.
         let edits = self
             .request
             .revert
@@ -284,7 +288,7 @@ impl Question {
             .filter_map(|entry| entry.id.as_deref())
             .collect();
         // Without a database, an adopted entity can get another id at each load.
-        let remaining_places: BTreeSet<_> = entries[requested_count..]
+        let remaining_scopes: BTreeSet<_> = entries[requested_count..]
             .iter()
             .map(|entry| (&entry.name, index.resolve_ids(&entry.scope)))
             .collect();
@@ -292,7 +296,7 @@ impl Question {
             let Some(entry_number) = change.entry else {
                 // Only a deletion has no entry. It is requested unless the set still has the entity.
                 return !remaining_ids.contains(change.id.as_str())
-                    && !remaining_places.contains(&(&change.plugin, change.scope.clone()));
+                    && !remaining_scopes.contains(&(&change.plugin, change.scope.clone()));
             };
             // decK drops kctl's tag when it rewrites an entity. kctl still knows the entity by its
             // id, so that alone needs no change.
@@ -326,16 +330,17 @@ impl Question {
 }
 
 impl ConfigAnswer {
-    /// Adds what another node needs for the same request, because its declarative file differs.
+    /// Adds the edits that only another node needs for the same request, because its declarative
+    /// file differs. They become optional, so a node where they conflict skips them.
     pub fn add_other_node(&mut self, other: Self) {
         let set = &mut self.set;
         for mut edit in other.set.edits.into_iter().flatten() {
             let other_id = edit.id().to_owned();
             // An adopted entity can have another id on each node.
-            let is_in_place = |entry: &&ConfigEntry| {
+            let has_same_scope = |entry: &&ConfigEntry| {
                 entry.name == edit.entry.name && entry.scope == edit.entry.scope
             };
-            if let Some(entry) = set.entries.iter().find(is_in_place)
+            if let Some(entry) = set.entries.iter().find(has_same_scope)
                 && edit.action() != Action::Delete
             {
                 edit.entry.id.clone_from(&entry.id);
@@ -344,23 +349,21 @@ impl ConfigAnswer {
             if set.list_pending().any(is_same) {
                 continue;
             }
-            let shown = other.comparison.changes.iter();
-            let shown =
-                shown.filter(|change| change.id == other_id && change.action == edit.action());
-            self.comparison.changes.extend(shown.cloned());
+            for change in &other.comparison.changes {
+                if change.id == other_id && change.action == edit.action() {
+                    self.comparison.changes.push(change.clone());
+                }
+            }
             set.changed.insert(edit.id().to_owned());
             set.owned.insert(edit.id().to_owned());
+            edit.is_optional = true;
+            // If both nodes edit a configuration, an agent must make this node's edit last.
             let own_edits = set.edits.get_or_insert_default();
-            let is_only_edit = own_edits.iter().all(|own| own.id() != edit.id());
-            let list = if is_only_edit {
-                own_edits
+            if own_edits.iter().any(|own| own.id() == edit.id()) {
+                set.earlier_edits.push(edit);
             } else {
-                &mut set.earlier_edits
-            };
-            list.push(ConfigEdit {
-                is_optional: true,
-                ..edit
-            });
+                own_edits.push(edit);
+            }
         }
         self.meets_drift.extend(other.meets_drift);
         self.follows_conflict |= other.follows_conflict;

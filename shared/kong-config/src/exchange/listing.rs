@@ -129,12 +129,9 @@ impl Listing {
         let live_ids: BTreeSet<&str> = kong.rows.iter().map(|row| row.id.as_str()).collect();
 
         let mut configs = Vec::new();
-        for entry in stored
-            .entries
-            .iter()
-            .filter(|entry| selection.has_entry(entry))
-        {
-            if entry.id.as_deref().is_some_and(|id| live_ids.contains(id)) {
+        for entry in &stored.entries {
+            let is_in_kong = entry.id.as_deref().is_some_and(|id| live_ids.contains(id));
+            if is_in_kong || !selection.has_entry(entry) {
                 continue;
             }
             let secrets = self.fields_to_mask(kong.schemas.get(&entry.name));

@@ -1,4 +1,5 @@
-//! Fits the edits that Kong still lacks to what Kong has now.
+//! Looks up plugin configurations in a snapshot of Kong ([`LiveConfigs`]), and rebases the pending
+//! edits, which kctl has stored but not yet written, onto them.
 //!
 //! Others may have written since the edits were planned. Their values must stay, so an agent
 //! writes Kong's present version of a configuration with only the edited fields replaced.
@@ -40,8 +41,8 @@ impl<'a> LiveConfigs<'a> {
         self.kong.schemas.get(plugin)
     }
 
-    /// The entity with the id of `edit`, or else the one in its place. An entity that one of the
-    /// `edited_ids` has is left to its own edit.
+    /// The entity with the id of `edit`, or else the one with its plugin and scope. That one does
+    /// not count if it is among the `edited_ids`, because it has an edit of its own.
     pub fn find(&self, edit: &ConfigEdit, edited_ids: &BTreeSet<&str>) -> Option<&'a Row> {
         let ConfigEntry { name, scope, .. } = &edit.entry;
         let own = self.by_id(edit.id()).filter(|row| row.plugin == *name);
@@ -62,6 +63,7 @@ impl<'a> LiveConfigs<'a> {
     }
 
     /// The edit that `change` makes. `entry` is kctl's version of the configuration afterwards.
+    /// `None` if the entity or the entry that the action needs is missing.
     pub fn record(&self, change: &EntityChange, entry: Option<&ConfigEntry>) -> Option<ConfigEdit> {
         let row = self.by_id(&change.id);
         let (kind, mut entry) = match change.action {
@@ -74,6 +76,7 @@ impl<'a> LiveConfigs<'a> {
                 (EditKind::Update(before.diff(&after)), entry?.clone())
             }
         };
+        // kctl tags all that it writes. A deletion keeps the tags that Kong has.
         if change.action != Action::Delete {
             entry.tags.insert(TAG.to_owned());
         }
@@ -86,7 +89,8 @@ impl<'a> LiveConfigs<'a> {
         })
     }
 
-    /// Names the edit's objects as [`Self::export`] does, also if they were renamed.
+    /// Gives the edit's service, route and consumer their present names, as [`Self::export`]
+    /// spells them, so that the two scopes can be compared.
     pub fn follow_renames(&self, edit: &mut ConfigEdit) {
         let entry = &mut edit.entry;
         super::set::follow_rename(entry, Some(&edit.parents), None, &self.index);
@@ -100,11 +104,11 @@ impl<'a> LiveConfigs<'a> {
 pub(crate) fn group_by_id<'a>(
     edits: impl IntoIterator<Item = &'a ConfigEdit>,
 ) -> BTreeMap<&'a str, Vec<&'a ConfigEdit>> {
-    let mut chains = BTreeMap::<_, Vec<_>>::new();
+    let mut edits_by_id = BTreeMap::<_, Vec<_>>::new();
     for edit in edits {
-        chains.entry(edit.id()).or_default().push(edit);
+        edits_by_id.entry(edit.id()).or_default().push(edit);
     }
-    chains
+    edits_by_id
 }
 
 impl ConfigSet {
@@ -114,7 +118,7 @@ impl ConfigSet {
     }
 
     /// Gives each entry with pending edits the values that Kong is to get. Returns the conflicts.
-    /// An older agent's revision has no edits, so its entries are written whole.
+    /// A revision that an older agent planned has no edits, so its entries are written whole.
     pub(crate) fn rebase(&mut self, kong: &KongSnapshot) -> Vec<Conflict> {
         let mut edits: Vec<_> = self.list_pending().cloned().collect();
         if edits.is_empty() {
@@ -122,23 +126,27 @@ impl ConfigSet {
         }
         let live = LiveConfigs::new(kong);
         edits.iter_mut().for_each(|edit| live.follow_renames(edit));
-        let chains = group_by_id(&edits);
-        let edited_ids = chains.keys().copied().collect();
+        let edits_by_id = group_by_id(&edits);
+        let edited_ids = edits_by_id.keys().copied().collect();
 
         let mut conflicts = Vec::new();
         let mut results = BTreeMap::new();
-        for (id, chain) in chains.iter().filter(|(id, _)| self.owned.contains(**id)) {
-            let plugin = &chain[0].entry.name;
+        for (id, own_edits) in edits_by_id
+            .iter()
+            .filter(|(id, _)| self.owned.contains(**id))
+        {
+            let plugin = &own_edits[0].entry.name;
+            // Kong has not loaded the plugin, so nothing can be written for it.
             let Some(schema) = kong.schemas.get(plugin) else {
                 continue;
             };
-            let row = live.find(chain[0], &edited_ids);
+            let row = live.find(own_edits[0], &edited_ids);
             let row = row.filter(|row| self.owned.contains(&row.id));
-            let present = row.and_then(|row| live.export(row));
-            let outcome = replay(chain, present.as_ref(), Some(schema));
+            let in_kong = row.and_then(|row| live.export(row));
+            let outcome = replay(own_edits, in_kong.as_ref(), Some(schema));
             conflicts.extend(outcome.conflicts);
             // Without an entity, there are no values to keep.
-            if present.is_some()
+            if in_kong.is_some()
                 && let Some(result) = outcome.result
             {
                 results.insert(*id, (result, schema));

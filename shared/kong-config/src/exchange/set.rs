@@ -77,7 +77,7 @@ pub struct ConfigSet {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeletedConfig {
     pub plugin: String,
-    /// Its objects by name, and by id.
+    /// Its scope, once with names and once with ids.
     pub names: Scope,
     pub ids: Scope,
 }
@@ -122,6 +122,7 @@ impl ConfigSet {
         for entry in &mut set.entries {
             self.recall_unknown_fields(entry);
         }
+        // Write out the defaults that a release has changed since the set was stored.
         let edits = set.earlier_edits.iter_mut();
         let edits = edits.chain(set.edits.iter_mut().flatten());
         let entries = set.entries.iter_mut();
@@ -134,13 +135,15 @@ impl ConfigSet {
         set
     }
 
+    /// Gives `entry` the saved unknown fields, in case its entity has to be created again.
     pub(super) fn recall_unknown_fields(&self, entry: &mut ConfigEntry) {
         let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
         entry.unknown_fields = saved.cloned();
     }
 
-    /// Compares the entries with Kong, except those of the `suspended` plugins. Also returns the
-    /// problems of the entries that Kong cannot have, by their positions.
+    /// Compares the entries with Kong, except those of the `suspended` plugins, which are not
+    /// installed or are being removed. Also returns the problems of the entries that Kong cannot
+    /// have, by their positions.
     pub(crate) fn compare_with(
         &self,
         kong: &KongSnapshot,
@@ -187,13 +190,11 @@ impl ConfigSet {
     /// writes them. Another id alone is no drift.
     pub(crate) fn follow_adopted_ids(&mut self, live: &LiveConfigs<'_>) {
         for position in 0..self.entries.len() {
-            let ConfigEntry {
-                id, name, scope, ..
-            } = &self.entries[position];
-            if let Some(id) = id.clone()
+            let entry = &self.entries[position];
+            if let Some(id) = entry.id.clone()
                 && self.is_adopted(&id)
                 && !self.changed.contains(&id)
-                && let Some(row) = live.by_scope(name, scope)
+                && let Some(row) = live.by_scope(&entry.name, &entry.scope)
             {
                 self.owned.remove(&id);
                 self.owned.insert(row.id.clone());
@@ -252,8 +253,8 @@ impl ConfigSet {
                 .all(|entry| by_id.get(&entry.id) == Some(&entry))
     }
 
-    /// Before a comparison, [`ConfigEntry::fit`] removes the values for which a plugin's running release
-    /// has no field. This puts them back from `configs_before_fit`, which is keyed by id.
+    /// Before a comparison, [`ConfigEntry::fit`] removes the values that the running release has no
+    /// field for. This puts them back from `configs_before_fit`, which is keyed by id.
     pub(super) fn carry_over(
         &mut self,
         configs_before_fit: &BTreeMap<String, PackedJson>,

@@ -1,4 +1,8 @@
-//! Undoes with revisions and agents from before feature level 7, which know only whole entries.
+//! Supports an undo across versions. Before feature level 7, kctl knew only whole configurations
+//! (entries), and no edits of single fields:
+//!
+//! - Such a revision has no edits to invert, so [`derive_edits`] reconstructs them.
+//! - Such an agent cannot revert edits, so [`expand_without_agent`] turns them into entries.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +17,17 @@ use crate::exchange::{ConfigRequest, ConfigSet, ListedConfig, Revert, SyncState}
 use crate::review::overlap;
 use crate::secret::{Secrets, contains_mask};
 
-/// Derives the edits of the revision that turned the set `before` into `after`. Both must be as they
-/// were stored, with their pending writes. `written` is what the history shows of the revision; it
-/// is empty below feature level 6.
+/// Derives the edits of the revision that turned the set `before` into `after`. Both must be as
+/// they were stored, with `changed` and `created`. `history` has the changes that were shown for
+/// the revision; it is empty below feature level 6.
 pub fn derive_edits(
     before: &ConfigSet,
     after: &ConfigSet,
-    written: &[ConfigChange],
+    history: &[ConfigChange],
 ) -> Vec<ConfigEdit> {
     let old_entries = before.index_by_id();
     let new_entries = after.index_by_id();
-    let written: BTreeMap<_, _> = written
+    let shown_by_id: BTreeMap<_, _> = history
         .iter()
         .map(|change| (&change.id, &change.fields[..]))
         .collect();
@@ -38,18 +42,20 @@ pub fn derive_edits(
             });
         };
         let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
-        let old = match old_entries.get(id.as_str()) {
-            _ if is_new_to_kong => None,
-            None => find_adopted(before, after, id),
-            old => old.copied(),
+        let old = if is_new_to_kong {
+            None
+        } else {
+            let stored = old_entries.get(id.as_str()).copied();
+            stored.or_else(|| find_adopted(before, after, id))
         };
         match (old, new_entries.get(id.as_str())) {
             (Some(old), Some(new)) if is_same_scope(id, old, new, before, after) => {
-                let fields = derive_fields(old, new, written.get(id).copied());
+                let fields = derive_fields(old, new, shown_by_id.get(id).copied());
                 if !fields.is_empty() {
                     add(EditKind::Update(fields), new, after);
                 }
             }
+            // A creation, a deletion, or both for a move to another scope.
             (old, new) => {
                 if let Some(old) = old {
                     add(EditKind::Delete, old, before);
@@ -63,7 +69,8 @@ pub fn derive_edits(
     edits
 }
 
-/// One scope has several spellings, with names or with ids.
+/// A scope can be spelt with names or with ids, so the ids in `parents` count too. An adoption has
+/// no earlier ids, but it never moves an entity.
 fn is_same_scope(
     id: &str,
     old: &ConfigEntry,
@@ -83,27 +90,30 @@ fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Optio
     (!was_managed && !after.created.contains(id)).then_some(original)
 }
 
-/// The entries have all values, but neither defaults nor what other writers had set. The `written`
-/// fields have those, but mask secrets, and their paths are ambiguous within maps and lists.
+/// Finds the edited fields from two sources. The entries have the secrets, but lack defaults and
+/// the values of other writers. The fields that the history has `shown` have those, but mask the
+/// secrets. So the history tells which fields changed, and supplies the values where it can.
 fn derive_fields(
     old: &ConfigEntry,
     new: &ConfigEntry,
-    written: Option<&[ConfigFieldChange]>,
+    shown: Option<&[ConfigFieldChange]>,
 ) -> Vec<FieldEdit> {
     let of_entries = ConfigSettings::of(old, None).diff(&ConfigSettings::of(new, None));
-    let Some(written) = written else {
+    let Some(shown) = shown else {
         return of_entries;
     };
     let mut fields = Vec::new();
-    for field in written {
-        let overlapping = of_entries.iter();
-        let overlapping = overlapping.filter(|own| overlap(&own.path.join("."), &field.path));
-        let mut edits: Vec<_> = overlapping.cloned().collect();
-        if let Some(exact) = parse_unmasked(field)
+    for field in shown {
+        let mut edits = of_entries.clone();
+        edits.retain(|edit| overlap(&edit.path.join("."), &field.path));
+        // Below `config.FIELD`, a shown path is ambiguous: it may have an index or a dotted key.
+        let is_ambiguous = field.path.split('.').count() > 2;
+        // The shown tags include kctl's own, which no edit may have.
+        if let Some(of_history) = parse_unmasked(field)
             && field.path != "tags"
-            && (exact.path.len() <= 2 || edits.is_empty())
+            && (!is_ambiguous || edits.is_empty())
         {
-            edits = vec![exact];
+            edits = vec![of_history];
         }
         edits.retain(|edit| !fields.contains(edit));
         fields.append(&mut edits);
@@ -124,7 +134,7 @@ fn parse_unmasked(field: &ConfigFieldChange) -> Option<FieldEdit> {
     })
 }
 
-/// The fields of a derived edit. A set has no schemas, so every value counts as secret.
+/// The fields of a derived edit, for display. Without a schema, all of `config` counts as secret.
 pub fn list_secret_fields(edit: &ConfigEdit) -> Vec<FieldChange> {
     let mut values = serde_json::json!(edit.entry);
     if let Some(fields) = values.as_object_mut() {
@@ -156,18 +166,19 @@ pub fn expand_without_agent(
         .collect();
     let mut request = ConfigRequest::default();
     let mut conflicts = Vec::new();
-    for (id, chain) in group_by_id(&revert.edits) {
-        // A listing has neither kctl's tag nor the spelling of the edit's scope.
-        let present = live.get(id).map(|live| {
+    for (id, edits) in group_by_id(&revert.edits) {
+        // A listing omits kctl's tag and may spell the scope differently. Neither is a conflict.
+        let in_kong = live.get(id).map(|live| {
             let mut entry = ConfigEntry::clone(live);
-            entry.scope.clone_from(&chain[0].entry.scope);
+            entry.scope.clone_from(&edits[0].entry.scope);
             entry.tags.insert(TAG.to_owned());
             entry
         });
-        let mut outcome = replay(&chain, present.as_ref(), None);
-        if revert.replaced_ids.contains(id) && outcome.result != present {
-            outcome.conflicts = vec![Conflict::new(&chain[0].entry, &[])];
-            outcome.result.clone_from(&present);
+        let mut outcome = replay(&edits, in_kong.as_ref(), None);
+        // A later revision has deleted or re-created it, so any change conflicts as a whole.
+        if revert.replaced_ids.contains(id) && outcome.result != in_kong {
+            outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
+            outcome.result.clone_from(&in_kong);
         }
         let has_drifted = listed.iter().any(|listed| {
             listed.entry.id.as_deref() == Some(id) && listed.state != SyncState::InSync
@@ -177,17 +188,16 @@ pub fn expand_without_agent(
             ..conflict
         }));
         if revert.overwrites {
-            outcome.result = force(&chain, present.as_ref(), None);
+            outcome.result = force(&edits, in_kong.as_ref(), None);
+        }
+        if outcome.result == in_kong {
+            continue;
         }
         match outcome.result {
-            result if result == present => {}
             Some(mut entry) => {
                 entry.tags.remove(TAG);
-                let parents = chain[chain.len() - 1].parents.clone();
-                request
-                    .parents
-                    .get_or_insert_default()
-                    .insert(id.to_owned(), parents);
+                let parents = request.parents.get_or_insert_default();
+                parents.insert(id.to_owned(), edits[edits.len() - 1].parents.clone());
                 request.entries.push(entry);
             }
             None => drop(request.delete.insert(id.to_owned())),

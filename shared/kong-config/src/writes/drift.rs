@@ -17,7 +17,7 @@ use crate::{ConfigEntry, Scope};
 /// `openid-connect`.
 const AUTHENTICATION_WORDS: [&str; 6] = ["auth", "jwt", "oidc", "openid", "saml", "keycloak"];
 
-/// More than other messages name, because each open route may need a look at its log.
+/// Higher than in other messages, because the operator may have to check each open route's log.
 const MAX_NAMED_ROUTES: usize = 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ pub fn describe(change: &EntityChange, tense: Tense) -> String {
     }
 }
 
-/// Deeper parts of a path can be keys of a map, which are values.
+/// Cuts each path to `config.FIELD`. Deeper parts can be keys of a map, which may be secret.
 fn list_outer_fields(change: &EntityChange) -> BTreeSet<String> {
     let fields = change.fields.iter().filter(|field| !field.only_adds_tag());
     fields
@@ -53,11 +53,12 @@ fn list_outer_fields(change: &EntityChange) -> BTreeSet<String> {
         .collect()
 }
 
+/// Collects the differences between kctl's `set` and Kong that the agent leaves as they are.
 pub(super) struct Findings<'a> {
     set: &'a ConfigSet,
     live: &'a LiveConfigs<'a>,
     drift: Vec<Drift>,
-    /// The ids of the configurations that have drifted.
+    /// For each element of `drift`, the id of its configuration.
     ids: Vec<Option<String>>,
 }
 
@@ -72,16 +73,14 @@ impl<'a> Findings<'a> {
     }
 
     pub fn add_change(&mut self, change: &EntityChange) {
-        let mut drift = self.build(
-            &change.plugin,
-            &change.names,
-            describe(change, Tense::Present),
-        );
-        match change.action {
-            Action::Update => drift.fields = list_outer_fields(change),
-            Action::Create => {}
-            // The entity has moved to another scope, and the finding of its absence has the fix.
-            Action::Delete => return,
+        // An entity that has moved to another scope is reported once, as missing in its own.
+        if change.action == Action::Delete {
+            return;
+        }
+        let text = describe(change, Tense::Present);
+        let mut drift = self.build(&change.plugin, &change.names, text);
+        if change.action == Action::Update {
+            drift.fields = list_outer_fields(change);
         }
         self.ids.push(Some(change.id.clone()));
         self.drift.push(drift);
@@ -92,6 +91,7 @@ impl<'a> Findings<'a> {
         let index = &self.live.index;
         let names = index.to_portable(&index.resolve_ids(&entry.scope));
         let mut drift = self.build(&entry.name, &names, text);
+        // A restore helps only if another tool's entity is in the way, because it adopts that.
         if *code != Code::CONFIG_NOT_OURS {
             drift.restore.clear();
         }
@@ -99,6 +99,7 @@ impl<'a> Findings<'a> {
         self.drift.push(drift);
     }
 
+    /// [`Drift::restore`] gets the arguments of the command that ends the drift.
     fn build(&self, plugin: &str, names: &Scope, text: String) -> Drift {
         let ids = self.live.index.resolve_ids(names);
         let mut restore = vec![plugin.to_owned()];
@@ -116,41 +117,21 @@ impl<'a> Findings<'a> {
         }
     }
 
+    /// Returns the findings. Those that leave routes without authentication say so, and come first.
     pub fn finish(mut self) -> Vec<Drift> {
-        if !self
-            .drift
-            .iter()
-            .any(|drift| is_authentication(&drift.plugin))
-        {
+        let mut plugins = self.drift.iter().map(|drift| drift.plugin.as_str());
+        if !plugins.any(is_authentication) {
             return self.drift;
         }
         let entries = self.set.index_by_id();
-        let guarded: Vec<&Scope> = (self.live.kong.rows.iter())
-            .filter(|row| is_authentication(&row.plugin))
-            .filter(|row| row.fields.to_value()["enabled"] != false)
-            .map(|row| &row.scope)
-            .collect();
-        let mut open_routes: Vec<&ScopeRoute> = self.live.kong.objects.routes.iter().collect();
-        open_routes.retain(|route| !guarded.iter().any(|scope| covers(scope, route)));
-
+        let open_routes = list_open_routes(self.live);
         for (drift, id) in self.drift.iter_mut().zip(&self.ids) {
-            let entry = id.as_deref().and_then(|id| entries.get(id));
-            let Some(entry) = entry.filter(|entry| entry.enabled && is_authentication(&entry.name))
-            else {
-                continue;
-            };
-            let scope = self.live.index.resolve_ids(&entry.scope);
-            let routes = open_routes.iter().filter(|route| covers(&scope, route));
-            let mut names: Vec<_> = routes
-                .map(|route| route.name.as_deref().unwrap_or(&route.id))
-                .collect();
-            names.sort();
-            if !names.is_empty() {
-                let count = plural::count(names.len(), "route");
-                let verb = plural::verb(names.len(), "are");
-                let names = join_first(&names, MAX_NAMED_ROUTES);
-                drift.text += &format!("; {count} {verb} open to everyone: {names}");
-                drift.opens_routes = true;
+            if let Some(entry) = id.as_deref().and_then(|id| entries.get(id))
+                && entry.enabled
+                && is_authentication(&entry.name)
+            {
+                let scope = self.live.index.resolve_ids(&entry.scope);
+                mention_open_routes(drift, &scope, &open_routes);
             }
         }
         self.drift.sort_by_key(|drift| !drift.opens_routes);
@@ -158,6 +139,34 @@ impl<'a> Findings<'a> {
     }
 }
 
+/// The routes that no enabled authentication plugin covers.
+fn list_open_routes<'a>(live: &LiveConfigs<'a>) -> Vec<&'a ScopeRoute> {
+    let mut routes = Vec::from_iter(&live.kong.objects.routes);
+    for row in &live.kong.rows {
+        if is_authentication(&row.plugin) && row.fields.to_value()["enabled"] != false {
+            routes.retain(|route| !covers(&row.scope, route));
+        }
+    }
+    routes
+}
+
+/// Names the `open_routes` that the drifted configuration with this `scope` should protect.
+fn mention_open_routes(drift: &mut Drift, scope: &Scope, open_routes: &[&ScopeRoute]) {
+    let routes = open_routes.iter().filter(|route| covers(scope, route));
+    let mut names: Vec<_> = routes
+        .map(|route| route.name.as_deref().unwrap_or(&route.id))
+        .collect();
+    names.sort();
+    if !names.is_empty() {
+        let count = plural::count(names.len(), "route");
+        let verb = plural::verb(names.len(), "are");
+        let names = join_first(&names, MAX_NAMED_ROUTES);
+        drift.text += &format!("; {count} {verb} open to everyone: {names}");
+        drift.opens_routes = true;
+    }
+}
+
+/// The configurations that kctl has deleted, and another tool has created again.
 pub(super) fn list_recreated(set: &ConfigSet, live: &LiveConfigs<'_>) -> Vec<Drift> {
     let is_recreated = |deleted: &&DeletedConfig| {
         let scopes = [&deleted.ids, &deleted.names].into_iter();

@@ -1,9 +1,8 @@
 //! Builds the [`ConfigSet`] that the control plane stores if it carries out a request. An agent
 //! does this after it has compared the request with its Kong.
 //!
-//! An *entry* is a plugin configuration in the set; an *entity* or *row* is one in Kong. *Objects*
-//! are the services, routes and consumers that they refer to. `****` in an entry stands for the
-//! secret that Kong has.
+//! The set has an entry for each plugin configuration; Kong has an entity, a row of `GET /plugins`.
+//! `****` in an entry stands for the secret that Kong has.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -17,10 +16,11 @@ use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot, Listing, Question}
 use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
-/// Beyond this many deleted entities with unknown fields, the next deletion forgets the earlier ones.
-const MAX_DELETED_WITH_UNKNOWN_FIELDS: usize = 1_000;
-/// Every revision stores [`ConfigSet::deleted`], so it must stay small.
-const MAX_DELETED: usize = 200;
+/// The set keeps an entity's [`unknown_fields`] after its deletion, so that an undo can restore
+/// them. Beyond this many such leftovers, the next deletion drops them all.
+const MAX_LEFTOVER_UNKNOWN_FIELDS: usize = 1_000;
+/// Limits the history in [`ConfigSet::deleted`], because every revision stores it.
+const MAX_DELETION_HISTORY: usize = 200;
 
 impl Question {
     /// Replaces the entries of the `stored` set by `entries`. Each gets the id that the comparison
@@ -31,8 +31,8 @@ impl Question {
         comparison: &ConfigComparison,
         live: &LiveConfigs<'_>,
     ) -> ConfigSet {
-        let new_bodies: HashMap<&str, &PackedJson> = comparison
-            .changes
+        let changes = &comparison.changes;
+        let new_bodies: HashMap<&str, &PackedJson> = changes
             .iter()
             .filter_map(|change| Some((change.id.as_str(), change.body.as_ref()?)))
             .collect();
@@ -41,8 +41,11 @@ impl Question {
             entries: Vec::with_capacity(entries.len()),
             ..self.stored.clone()
         };
-        set.record_deletions(&comparison.changes);
-        set.record_changes(&comparison.changes, live);
+        if changes.iter().any(|change| change.action == Action::Delete) {
+            set.trim_leftover_unknown_fields();
+        }
+        set.extend_deletion_history(changes);
+        set.record_changes(changes, live);
 
         for (position, entry) in entries.iter().enumerate() {
             let mut entry = ConfigEntry::clone(entry);
@@ -51,9 +54,8 @@ impl Question {
                 set.entries.push(entry);
                 continue;
             };
-            let live_row = live.by_id(id);
             entry.id = Some(id.clone());
-            // The ids find the objects again after a rename.
+            // With these ids, kctl finds the service, route or consumer again after a rename.
             if !entry.scope.is_global() {
                 let ids = live.index.resolve_ids(&entry.scope);
                 set.parents.insert(id.clone(), ids);
@@ -69,9 +71,9 @@ impl Question {
             // The real secrets are in the body of the entry's change, or else in Kong's entity.
             if let Some(body) = new_bodies.get(id.as_str()) {
                 unmask_config(&mut entry, body);
-            } else if let Some(row) = live_row {
+            } else if let Some(row) = live.by_id(id) {
                 unmask_config(&mut entry, &row.fields);
-                // Another tool may have edited them since kctl's last write.
+                // Another tool may have edited the unknown fields since kctl's last write.
                 if set.unknown_fields.contains_key(id) {
                     set.record_unknown_fields(id, &row.fields);
                 }
@@ -90,11 +92,12 @@ impl ConfigSet {
             .iter()
             .filter_map(|change| live.record(change, entries.get(change.id.as_str()).copied()))
             .collect();
-        // A configuration that moves is deleted before its id is used again.
+        // Deletions sort first: a configuration that moves must free its id before it is created.
         edits.sort_by_key(|edit| edit.action());
         let former = self.edits.replace(edits);
         self.earlier_edits.extend(former.into_iter().flatten());
 
+        // Only a database stores defaults. Without one, they follow the running release.
         if live.kong.declarative {
             return;
         }
@@ -106,11 +109,14 @@ impl ConfigSet {
         }
     }
 
-    /// The revision was planned for a Kong with all earlier writes, but its agent may meet the
-    /// entities that `kong` has now. It must not take those for another tool's replacements.
-    pub(super) fn expect_rows_of(&mut self, kong: &KongSnapshot) {
+    /// The revision was planned as if Kong had the writes of all earlier revisions. `kong` is the
+    /// real one, which may lack them. This adjusts two checks of the writing agent, which would
+    /// otherwise take an entity that is still there for the work of another tool.
+    pub(super) fn tolerate_existing_entities(&mut self, kong: &KongSnapshot) {
         let live = LiveConfigs::new(kong);
+        // The agent gives up an id in `created` if Kong has it without kctl's tag.
         self.created.retain(|id| live.by_id(id).is_none());
+        // The agent refuses a deletion if the edit has kctl's tag and the entity lacks it.
         for edit in self.edits.iter_mut().flatten() {
             let row = live.by_id(edit.id());
             if edit.action() == Action::Delete
@@ -131,7 +137,7 @@ impl ConfigSet {
             }
             self.changed.insert(id.clone());
             if change.action == Action::Delete {
-                // The set records a deletion as an id that is in `owned` but has no entry.
+                // An agent deletes the ids that are in `owned` but have no entry.
                 self.owned.insert(id.clone());
             } else if live_fields.is_none() {
                 self.created.insert(id.clone());
@@ -139,29 +145,24 @@ impl ConfigSet {
         }
     }
 
-    fn record_deletions(&mut self, changes: &[EntityChange]) {
-        let mut deletions = changes
-            .iter()
-            .filter(|change| change.action == Action::Delete)
-            .peekable();
-        if deletions.peek().is_some() {
-            self.trim_unknown_fields();
+    fn extend_deletion_history(&mut self, changes: &[EntityChange]) {
+        let is_deletion = |change: &&EntityChange| change.action == Action::Delete;
+        for change in changes.iter().filter(is_deletion) {
+            self.deleted.push(DeletedConfig {
+                plugin: change.plugin.clone(),
+                names: change.names.clone(),
+                ids: change.scope.clone(),
+            });
         }
-        self.deleted.extend(deletions.map(|change| DeletedConfig {
-            plugin: change.plugin.clone(),
-            names: change.names.clone(),
-            ids: change.scope.clone(),
-        }));
-        self.deleted
-            .drain(..self.deleted.len().saturating_sub(MAX_DELETED));
+        let excess = self.deleted.len().saturating_sub(MAX_DELETION_HISTORY);
+        self.deleted.drain(..excess);
     }
 
-    fn trim_unknown_fields(&mut self) {
-        let deleted = self
-            .unknown_fields
-            .keys()
-            .filter(|id| !self.owned.contains(*id));
-        if deleted.count() > MAX_DELETED_WITH_UNKNOWN_FIELDS {
+    /// kctl no longer owns an id once Kong has deleted its entity.
+    fn trim_leftover_unknown_fields(&mut self) {
+        let ids = self.unknown_fields.keys();
+        let leftover_count = ids.filter(|id| !self.owned.contains(*id)).count();
+        if leftover_count > MAX_LEFTOVER_UNKNOWN_FIELDS {
             self.unknown_fields.retain(|id, _| self.owned.contains(id));
         }
     }

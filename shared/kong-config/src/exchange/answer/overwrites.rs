@@ -1,4 +1,5 @@
-//! Finds where a plan meets what another writer has set.
+//! Finds the planned changes that would overwrite drift: values that another writer has set in Kong
+//! since kctl stored the configuration.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +10,11 @@ use crate::exchange::ConfigSet;
 use crate::exchange::pending::LiveConfigs;
 use crate::review::overlap;
 
-/// Fills in [`EntityChange::overwrites`]. `stored` and `new` are kctl's configurations before and after the
-/// `changes`. Returns the plugins for [`crate::exchange::ConfigAnswer::meets_drift`].
+/// The path that stands for a whole configuration.
+const WHOLE_ENTITY: String = String::new();
+
+/// Fills in [`EntityChange::overwrites`]. `stored` and `new` are kctl's configurations before and
+/// after the `changes`. Returns the plugins with a configuration that changes and has drift.
 pub(super) fn mark(
     changes: &mut [EntityChange],
     stored: &ConfigSet,
@@ -41,9 +45,10 @@ pub(super) fn mark(
     drifted_plugins
 }
 
+/// The paths with `drift` that the change writes. A creation or deletion writes all of them.
 fn list_overwritten(change: &EntityChange, drift: &[String]) -> Vec<String> {
     if change.action != Action::Update {
-        return vec![String::new()];
+        return vec![WHOLE_ENTITY];
     }
     let fields = change.fields.iter().filter(|field| !field.only_adds_tag());
     fields
@@ -52,7 +57,7 @@ fn list_overwritten(change: &EntityChange, drift: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// The paths in which Kong's entity differs from kctl's `entry`. The empty path is the whole entity.
+/// The paths in which Kong's entity differs from kctl's `entry`.
 fn list_drift(
     id: &str,
     entry: Option<&ConfigEntry>,
@@ -70,7 +75,8 @@ fn list_drift(
         }
         // All values of an entity that kctl does not manage are another writer's.
         (None, Some(_)) => ["config", "enabled", "protocols"].map(str::to_owned).into(),
-        (Some(_), None) if !stored.created.contains(id) => vec![String::new()],
+        // Another writer has deleted it, unless kctl has yet to create it.
+        (Some(_), None) if !stored.created.contains(id) => vec![WHOLE_ENTITY],
         (_, None) => Vec::new(),
     }
 }

@@ -1,7 +1,12 @@
-//! Turns the patches and the revert of a request into whole configurations.
+//! Turns a request's patches (`kctl config set`) and its revert (an undo) into whole plugin
+//! configurations, which can then be compared with Kong.
 //!
-//! Each has two versions. Kong's version keeps what other writers have set. kctl's version does not
-//! get those values, so they stay visible as drift.
+//! A configuration exists twice: `in_kong`, and `in_set`, the set that kctl stores. The request
+//! changes each on its own, into `for_kong` and `for_set`. So Kong keeps what other writers have
+//! set, and the set does not get those values: they stay visible as drift.
+//!
+//! [`TAG`] marks what kctl has written to Kong. It is removed here because it is no value of the
+//! user; the comparison adds it to every write.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +24,14 @@ use crate::schema::Schema;
 
 #[derive(Default)]
 pub(super) struct Expansion {
-    /// kctl's versions, by the position of Kong's version in the request.
-    pub stored_versions: BTreeMap<usize, ConfigEntry>,
+    /// What the set stores in place of the request's entry at this position.
+    pub for_set: BTreeMap<usize, ConfigEntry>,
     pub problems: Vec<EntryProblem>,
     pub conflicts: Vec<Conflict>,
 }
 
 impl Question {
-    /// Appends Kong's versions to the request's entries, and adds the revert's deletions.
+    /// Adds to the request the entries that Kong is to get, and the revert's deletions.
     pub(super) fn expand_request(&mut self, live: &LiveConfigs<'_>) -> Expansion {
         let mut expansion = Expansion::default();
         for patch in self.request.patches.clone() {
@@ -43,31 +48,31 @@ impl Question {
         let position = self.request.entries.len();
         let scope = live.index.resolve_ids(&patch.scope);
         let row = live.by_scope(&patch.plugin, &patch.scope);
-        let mut entries = self.stored.entries.iter();
-        let stored = entries.find(|entry| {
+        let in_kong = row.and_then(|row| live.export(row));
+        let in_set = self.stored.entries.iter().find(|entry| {
             entry.name == patch.plugin && live.index.resolve_ids(&entry.scope) == scope
         });
 
-        let mut base = match (row, stored) {
+        // A patch starts from Kong's values, unless it restores those of the set.
+        let mut base = match (row, in_set) {
             (_, None) if patch.restores => {
-                let message = format!(
-                    "kctl does not manage {}",
-                    patch.scope.subject(&patch.plugin)
-                );
+                let subject = patch.scope.subject(&patch.plugin);
+                let message = format!("kctl does not manage {subject}");
                 let problem = EntryProblem::new(Code::CONFIG_NOT_FOUND, position, "", message);
                 expansion.problems.push(problem);
-                row.and_then(|row| live.export(row))
+                in_kong
             }
-            (Some(row), Some(stored)) if patch.restores => {
-                // Another tool may have created the configuration anew, under an id of its own.
+            (Some(row), Some(in_set)) if patch.restores => {
+                // Another tool may have created the configuration anew, and kctl must take it over.
+                // Only a whole request can adopt, so this holds for its other entries too.
                 self.request.adopt = true;
                 Some(ConfigEntry {
                     id: Some(row.id.clone()),
-                    ..stored.clone()
+                    ..in_set.clone()
                 })
             }
-            (Some(row), _) => live.export(row),
-            (None, stored) => stored.cloned(),
+            (Some(_), _) => in_kong,
+            (None, _) => in_set.cloned(),
         }
         .unwrap_or_else(|| patch.build_empty_entry());
         base.tags.remove(TAG);
@@ -81,18 +86,19 @@ impl Question {
         if let Some(schema) = schema {
             let misspelt = patch.check_reset_fields(schema, position);
             expansion.problems.extend(misspelt);
-            // An adoption accepts all that Kong has.
+            // Otherwise the set stores `for_kong`: an adoption accepts all that Kong has.
             if !self.request.adopt
-                && let Some(stored) = stored
-                && let Ok(for_set) = patch.apply_to(stored, Some(schema))
+                && let Some(in_set) = in_set
+                && let Ok(for_set) = patch.apply_to(in_set, Some(schema))
                 && check(schema, &for_set.config.unpack()).is_empty()
             {
-                expansion.stored_versions.insert(position, for_set);
+                expansion.for_set.insert(position, for_set);
             }
         }
         self.request.entries.push(for_kong);
     }
 
+    /// Makes the revert's edits, which are already inverted, in each configuration.
     fn expand_revert(
         &mut self,
         mut revert: Revert,
@@ -104,80 +110,122 @@ impl Question {
         }
         let edits_by_id = group_by_id(&revert.edits);
         let edited_ids: BTreeSet<_> = edits_by_id.keys().copied().collect();
-        let stored_by_id: BTreeMap<_, _> = self.stored.index_by_id();
-        let mut entries = Vec::new();
-        let mut taken_ids = Vec::new();
+        let set_by_id = self.stored.index_by_id();
+        let mut adopted_ids = Vec::new();
 
-        for (id, edits) in &edits_by_id {
+        for (edited_id, edits) in &edits_by_id {
             let row = live.find(edits[0], &edited_ids);
             if row.is_none() && is_orphan(edits, live) {
                 continue;
             }
-            let schema = live.schema(&edits[0].entry.name);
-            let present = row.and_then(|row| live.export(row));
-            let present_id = row.map_or(*id, |row| &row.id);
-            let is_foreign = row.is_some() && !self.stored.owned.contains(present_id);
-
-            let mut outcome = replay(edits, present.as_ref(), schema);
-            // Equal values do not make it the same configuration.
-            if is_foreign || revert.replaced_ids.contains(*id) {
-                if outcome.conflicts.is_empty() && outcome.result == present {
-                    continue;
-                }
-                outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
-            }
-            let is_blocked = blocks_whole_config(&outcome.conflicts, edits);
-            let stored = stored_by_id.get(present_id).copied();
-            let is_from_kctl = is_as_stored(present.as_ref(), stored, schema);
-            for mut conflict in outcome.conflicts {
-                conflict.is_from_kctl = is_from_kctl;
-                expansion.conflicts.push(conflict);
-            }
-            if revert.overwrites {
-                outcome.result = force(edits, present.as_ref().or(stored), schema);
-                taken_ids.extend(is_foreign.then(|| present_id.to_owned()));
-            } else if is_blocked {
-                continue;
-            }
-
-            let Some(for_kong) = outcome.result else {
-                self.request.delete.insert(present_id.to_owned());
-                self.request.delete.insert((*id).to_owned());
-                continue;
+            // Kong may have the same plugin and scope under another id by now.
+            let id = row.map_or(*edited_id, |row| &row.id);
+            let is_foreign = row.is_some() && !self.stored.owned.contains(id);
+            let config = RevertedConfig {
+                edits,
+                schema: live.schema(&edits[0].entry.name),
+                in_kong: row.and_then(|row| live.export(row)),
+                in_set: set_by_id.get(id).copied(),
+                is_replaced: is_foreign || revert.replaced_ids.contains(*edited_id),
             };
-            let for_set = force(edits, stored.or(present.as_ref()), schema);
-            entries.push((present_id.to_owned(), for_kong, for_set));
-        }
 
-        self.stored.owned.extend(taken_ids);
-        for (id, mut for_kong, for_set) in entries {
-            for_kong.id = Some(id);
-            for_kong.tags.remove(TAG);
-            // The edit may have been made under another release.
-            for_kong.fit(&live.kong.schemas);
-            self.stored.recall_unknown_fields(&mut for_kong);
-            if let Some(mut for_set) = for_set {
-                for_set.tags.remove(TAG);
-                let position = self.request.entries.len();
-                expansion.stored_versions.insert(position, for_set);
+            match config.decide(revert.overwrites, &mut expansion.conflicts) {
+                RevertAction::Skip => continue,
+                RevertAction::Delete => {
+                    let ids = [id, *edited_id].map(str::to_owned);
+                    self.request.delete.extend(ids);
+                }
+                RevertAction::Write(mut for_kong) => {
+                    for_kong.id = Some(id.to_owned());
+                    for_kong.tags.remove(TAG);
+                    // The edit may have been made under a release with other fields.
+                    for_kong.fit(&live.kong.schemas);
+                    self.stored.recall_unknown_fields(&mut for_kong);
+                    if let Some(for_set) = config.build_for_set() {
+                        let position = self.request.entries.len();
+                        expansion.for_set.insert(position, for_set);
+                    }
+                    self.request.entries.push(*for_kong);
+                }
             }
-            self.request.entries.push(for_kong);
+            // kctl may write only what it owns.
+            if is_foreign && revert.overwrites {
+                adopted_ids.push(id.to_owned());
+            }
         }
+        self.stored.owned.extend(adopted_ids);
     }
 }
 
-/// Whether no other tool has changed the configuration that Kong has at `present`.
-fn is_as_stored(
-    present: Option<&ConfigEntry>,
-    stored: Option<&ConfigEntry>,
+/// One configuration that a revert edits.
+struct RevertedConfig<'a> {
+    edits: &'a [&'a ConfigEdit],
+    schema: Option<&'a Schema>,
+    in_kong: Option<ConfigEntry>,
+    in_set: Option<&'a ConfigEntry>,
+    /// Another tool or a later revision has deleted it, or created it anew.
+    is_replaced: bool,
+}
+
+enum RevertAction {
+    Skip,
+    Delete,
+    Write(Box<ConfigEntry>),
+}
+
+impl RevertedConfig<'_> {
+    /// Decides what happens in Kong, and adds to `conflicts` where others have changed the same
+    /// values since. With `overwrites`, the revert wins there.
+    fn decide(&self, overwrites: bool, conflicts: &mut Vec<Conflict>) -> RevertAction {
+        let in_kong = self.in_kong.as_ref();
+        let mut outcome = replay(self.edits, in_kong, self.schema);
+        if self.is_replaced {
+            if outcome.conflicts.is_empty() && outcome.result == self.in_kong {
+                return RevertAction::Skip;
+            }
+            // A replacement is another configuration even if it has the expected values. So any
+            // change of it conflicts as a whole, which the empty path says.
+            outcome.conflicts = vec![Conflict::new(&self.edits[0].entry, &[])];
+        }
+        let is_blocked = blocks_whole_config(&outcome.conflicts, self.edits);
+        let is_from_kctl = is_in_sync(in_kong, self.in_set, self.schema);
+        for mut conflict in outcome.conflicts {
+            conflict.is_from_kctl = is_from_kctl;
+            conflicts.push(conflict);
+        }
+
+        if overwrites {
+            outcome.result = force(self.edits, in_kong.or(self.in_set), self.schema);
+        } else if is_blocked {
+            return RevertAction::Skip;
+        }
+        match outcome.result {
+            Some(for_kong) => RevertAction::Write(Box::new(for_kong)),
+            None => RevertAction::Delete,
+        }
+    }
+
+    /// The set takes all edits, also those that conflict in Kong.
+    fn build_for_set(&self) -> Option<ConfigEntry> {
+        let base = self.in_set.or(self.in_kong.as_ref());
+        let mut for_set = force(self.edits, base, self.schema)?;
+        for_set.tags.remove(TAG);
+        Some(for_set)
+    }
+}
+
+/// Whether Kong has the configuration as kctl wrote it, so that no other tool has changed it.
+fn is_in_sync(
+    in_kong: Option<&ConfigEntry>,
+    in_set: Option<&ConfigEntry>,
     schema: Option<&Schema>,
 ) -> bool {
-    let (Some(present), Some(stored)) = (present, stored) else {
-        return present.is_none() && stored.is_none();
+    let (Some(in_kong), Some(in_set)) = (in_kong, in_set) else {
+        return in_kong.is_none() && in_set.is_none();
     };
     let drift =
-        ConfigSettings::of(stored, schema).list_differences(&ConfigSettings::of(present, schema));
-    drift.is_empty() && present.tags.contains(TAG)
+        ConfigSettings::of(in_set, schema).list_differences(&ConfigSettings::of(in_kong, schema));
+    drift.is_empty() && in_kong.tags.contains(TAG)
 }
 
 /// Only updates can be taken back in part, by leaving out the fields that conflict.
@@ -188,8 +236,8 @@ fn blocks_whole_config(conflicts: &[Conflict], edits: &[&ConfigEdit]) -> bool {
         .any(|conflict| conflict.field.is_empty() || !has_only_updates)
 }
 
-/// Whether the configuration's route, service or consumer was deleted. No request can meet it, so
-/// it must not keep the rest of an undo from running.
+/// Whether the configuration's route, service or consumer was deleted. It no longer affects any
+/// traffic, so it must not keep the rest of an undo from running.
 fn is_orphan(edits: &[&ConfigEdit], live: &LiveConfigs<'_>) -> bool {
     let mut parts = edits
         .last()

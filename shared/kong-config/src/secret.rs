@@ -1,7 +1,8 @@
 //! Defines what a secret is, and masks secrets in configurations and in texts.
 //!
-//! A value is secret if the schema or the group marks its field ([`Secrets`]), or if it has the
-//! [`signs`] of one. A [`Masker`] removes such values from a [`KongText`].
+//! A value is secret if the schema or the group marks its field ([`Secrets`]), or if its name
+//! or form has the [`signs`] of one, such as `password` or `Bearer …`. A [`Masker`] removes such
+//! values from Kong's messages ([`KongText`]).
 //!
 //! A path starts with `config` and has dots between its parts; `*` stands for every element of a
 //! list and every key of a map: `config.targets.*.key`. Everything below a secret path is secret
@@ -126,6 +127,7 @@ impl Secrets {
                 masker.add_secret(value);
             }
         });
+        // The masker has only secrets, which it masks whichever plugin the text is about.
         masker.mask(text, |_| false)
     }
 
@@ -136,27 +138,27 @@ impl Secrets {
         visit_leaves(&mut split_path("config"), &mut config, &mut |path, leaf| {
             let Some(text) = read_leaf(leaf) else { return };
             visit(&text, self.is_secret(path));
-            for secret in signs::find_embedded(&text)
-                .iter()
-                .chain(self.list_secret_keys(path))
-            {
+            let embedded = signs::find_embedded(&text);
+            for secret in embedded.iter().chain(self.list_secret_keys(path)) {
                 visit(secret, true);
             }
         });
     }
 
-    /// The keys of maps in `path` that are secrets themselves, as in `config.api_keys.a1b2c3`.
-    fn list_secret_keys<'a>(&self, path: &'a [String]) -> impl Iterator<Item = &'a String> {
-        let is_secret_key = move |(depth, key): &(usize, &String)| {
+    /// The keys of maps in `path` that are secrets themselves, as in `config.api_keys.a1b2c3`: they
+    /// look generated, and their map is secret.
+    fn list_secret_keys<'a>(&self, path: &'a [String]) -> Vec<&'a String> {
+        let mut keys = Vec::new();
+        for (depth, key) in path.iter().enumerate() {
             let is_field_name = key.chars().all(|c| c.is_lowercase() || c == '_');
-            !is_field_name && signs::looks_generated(key) && self.is_secret(&path[..*depth])
-        };
-        path.iter()
-            .enumerate()
-            .filter(is_secret_key)
-            .map(|(_, key)| key)
+            if !is_field_name && signs::looks_generated(key) && self.is_secret(&path[..depth]) {
+                keys.push(key);
+            }
+        }
+        keys
     }
 
+    /// Whether the path is marked as secret, or has a name that suggests one.
     fn is_secret(&self, path: &[String]) -> bool {
         self.is_within_secret(path) || signs::leads_to_secret(path)
     }
@@ -180,7 +182,7 @@ impl Secrets {
         self.mask_below(&mut Vec::new(), body);
     }
 
-    /// Like [`Self::mask`], for the `config` of an entity.
+    /// Like [`Self::mask`], for the `config` of an entity alone.
     pub(crate) fn masked_config(&self, config: Map<String, Value>) -> PackedJson {
         let mut config = Value::Object(config);
         self.mask_below(&mut vec!["config".to_owned()], &mut config);
@@ -232,7 +234,7 @@ fn read_leaf(leaf: &Value) -> Option<String> {
 pub fn mask_by_signs(path: &str, value: &mut Value) {
     visit_leaves(&mut split_path(path), value, &mut |path, leaf| {
         let Some(text) = read_leaf(leaf) else { return };
-        // A number such as `max_tokens` has the name of a secret by chance.
+        // A small number is a limit, even under a name such as `max_tokens`.
         let is_limit = leaf.is_number() && text.len() < MIN_DISTINCTIVE_BYTES;
         if signs::leads_to_secret(path) && !is_limit {
             mask(leaf);
@@ -246,6 +248,7 @@ pub fn mask_by_signs(path: &str, value: &mut Value) {
 /// As [`mask_by_signs`], for both values of a field and for its path.
 pub fn mask_field_by_signs(field: &mut ConfigFieldChange) {
     mask_field(field, mask_by_signs);
+    // No field is marked here, so only the names in the path decide.
     for key in Secrets::NONE.list_secret_keys(&split_path(&field.path)) {
         field.path = field.path.replace(key, MASK);
     }
@@ -276,7 +279,7 @@ fn overlap(secret: &[String], path: &[String]) -> bool {
         .all(|(secret, part)| secret == "*" || secret == part)
 }
 
-/// Overlapping ranges share one mask.
+/// Replaces these ranges of `text` by the mask. Overlapping ranges share one.
 pub fn mask_ranges(text: &str, mut ranges: Vec<Range<usize>>) -> String {
     ranges.sort_by_key(|range| range.start);
     let mut masked = String::new();

@@ -1,8 +1,10 @@
 //! Finds the fields that have their values from a decK file's `DECK_` variables.
 //!
-//! Only the writer of a revision knows these values, so the revision records the fields for later
-//! readers. It names outermost fields: deeper parts of a path can be keys of a map, which are values.
-//! If such a key comes from a variable, the field is recorded as `config.FIELD{}`.
+//! Such values may be secret, and only the user who makes the change knows them. So the revision
+//! records the fields, and kctl masks them for later readers.
+//!
+//! A recorded path ends at `config.FIELD`, because deeper parts can be keys of a map, which may be
+//! secret too. If such a key comes from a variable, the field is recorded as `config.FIELD{}`.
 
 use kctl_protocol::configs::SecretFields;
 use serde_json::Value;
@@ -52,8 +54,9 @@ fn occurs_in_scalar(text: &str, value: &Value) -> bool {
     }
 }
 
-/// Adds to `fields` where a request has one of the `texts`. Its `entries` include unchanged values,
-/// and its `changes` have the present names of renamed fields.
+/// Adds to `fields` those in which a request has one of the `texts`, the values of the variables.
+/// Only its `entries` have the unchanged values, and only its `changes` have the present name of a
+/// field that the user wrote under a deprecated one.
 pub fn record_fields(
     fields: &mut SecretFields,
     texts: &[String],
@@ -63,37 +66,30 @@ pub fn record_fields(
     if texts.is_empty() {
         return;
     }
-    record_fields_with_keys(fields, texts, entries);
-    let mut record = |plugin: &str, path: &str, value: &Value| {
-        if texts.iter().any(|text| occurs_in_scalar(text, value)) {
-            let outermost: Vec<_> = path.split('.').take(2).collect();
-            fields
-                .entry(plugin.to_owned())
-                .or_default()
-                .insert(outermost.join("."));
-        }
+    let has_text = |value: &Value| texts.iter().any(|text| occurs_in_scalar(text, value));
+    let mut record = |plugin: &str, path: String| {
+        fields.entry(plugin.to_owned()).or_default().insert(path);
     };
     for entry in entries {
         for (name, value) in entry.config.unpack() {
-            record(&entry.name, &format!("config.{name}"), &value);
+            let path = format!("config.{name}");
+            if has_text(&value) {
+                record(&entry.name, cut_to_outer_field(&path));
+            }
+            if texts.iter().any(|text| occurs_in_key(text, &value)) {
+                record(&entry.name, format!("{path}{KEYS_SUFFIX}"));
+            }
         }
     }
     for change in changes {
-        for field in &change.fields {
-            record(&change.plugin, &field.path, &field.new);
+        for field in change.fields.iter().filter(|field| has_text(&field.new)) {
+            record(&change.plugin, cut_to_outer_field(&field.path));
         }
     }
 }
 
-fn record_fields_with_keys(fields: &mut SecretFields, texts: &[String], entries: &[ConfigEntry]) {
-    for entry in entries {
-        for (name, value) in entry.config.unpack() {
-            if texts.iter().any(|text| occurs_in_key(text, &value)) {
-                let paths = fields.entry(entry.name.clone()).or_default();
-                paths.insert(format!("config.{name}{KEYS_SUFFIX}"));
-            }
-        }
-    }
+fn cut_to_outer_field(path: &str) -> String {
+    Vec::from_iter(path.split('.').take(2)).join(".")
 }
 
 #[cfg(test)]

@@ -17,12 +17,14 @@ use super::mask_ranges;
 
 /// A shorter value counts only as a word of its own, because other words contain it by chance.
 pub const MIN_DISTINCTIVE_BYTES: usize = 6;
-/// Any word can be read as Base64, and then gives a shorter value by chance.
+/// Any word can be read as Base64 or hex, and then matches a value below this length by chance.
 const MIN_ENCODED_BYTES: usize = 4;
+const BASE64_BITS: u32 = 6;
+const HEX_BITS: u32 = 4;
 const BASE64_DIGITS: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 static URL_ESCAPE: LazyLock<Regex> = LazyLock::new(|| compile("%[[:xdigit:]]{2}"));
-/// A character outside the first plane has two `\u`.
+/// The optional first part is for a surrogate pair, which must be decoded as one escape.
 static JSON_ESCAPE: LazyLock<Regex> =
     LazyLock::new(|| compile(r#"(\\u[dD][89abAB]..)?\\u[[:xdigit:]]{4}|\\["\\/bfnrt]"#));
 
@@ -56,6 +58,7 @@ impl FromIterator<String> for Finder {
 impl Finder {
     pub fn add(&mut self, value: &str) {
         if !value.trim().is_empty() && self.values.insert(value.to_owned()) {
+            // The next search builds it anew.
             self.automaton.take();
         }
     }
@@ -77,7 +80,8 @@ impl Finder {
         })
     }
 
-    /// As [`Self::find`]. `is_word` gets the text before and after a short value.
+    /// As [`Self::find`]. A short value counts only if `is_word` accepts the bytes before and after
+    /// it.
     pub fn find_words(&self, text: &str, is_word: fn(&[u8], &[u8]) -> bool) -> Vec<Range<usize>> {
         if self.values.is_empty() {
             return Vec::new();
@@ -94,11 +98,12 @@ impl Finder {
                 }
             }
         };
-        // Two levels cover Base64 in a URL, and JSON in Base64.
-        for outer in Reading::of(text).and_unescaped() {
-            search(&outer, 0);
-            for inner in outer.decode_digits().flat_map(Reading::and_unescaped) {
-                search(&inner, MIN_ENCODED_BYTES);
+        // Unescape before and after decoding, to cover Base64 in a URL, and JSON in Base64.
+        for plain in Reading::of(text).and_unescaped() {
+            let any_length = 0;
+            search(&plain, any_length);
+            for decoded in plain.decode_digits().flat_map(Reading::and_unescaped) {
+                search(&decoded, MIN_ENCODED_BYTES);
             }
         }
         ranges
@@ -131,10 +136,12 @@ impl Reading {
         }
     }
 
+    /// The part of the original text that these bytes come from.
     fn locate(&self, range: Range<usize>) -> Range<usize> {
         self.origins[range.start].start..self.origins[range.end - 1].end
     }
 
+    /// `origins` may be longer than `bytes`, even endless.
     fn push(&mut self, bytes: &[u8], origins: impl IntoIterator<Item = Range<usize>>) {
         self.bytes.extend(bytes);
         self.origins.extend(origins.into_iter().take(bytes.len()));
@@ -150,6 +157,7 @@ impl Reading {
         [Some(self), as_url, as_json].into_iter().flatten()
     }
 
+    /// Decodes each match of `pattern`. `None` if there is none.
     fn unescape(&self, pattern: &Regex, decode: fn(&[u8]) -> Vec<u8>) -> Option<Self> {
         pattern.find(&self.bytes)?;
         let mut reading = Self::default();
@@ -168,31 +176,35 @@ impl Reading {
     /// The readings as Base64 and as hex. Within a longer word, the encoded part may begin at any
     /// digit, so there is one reading for each place in a group of digits.
     fn decode_digits(&self) -> impl Iterator<Item = Self> {
-        let base64 = (0..4).map(|first| self.decode(6, first, read_base64));
-        let hex = (0..2).map(|first| self.decode(4, first, |digit| digit.to_digit(16)));
+        let base64 = (0..4).map(|offset| self.decode(BASE64_BITS, offset, read_base64));
+        let hex = (0..2).map(|offset| self.decode(HEX_BITS, offset, |digit| digit.to_digit(16)));
         base64.chain(hex)
     }
 
-    /// A group of digits gives whole bytes. The first group begins at `first`.
-    fn decode(&self, bits: u32, first: usize, read: fn(char) -> Option<u32>) -> Self {
-        let group = if bits == 6 { 4 } else { 2 };
+    /// Decodes each run of digits. A group begins at `offset`, `offset + group_length`, and so on.
+    fn decode(&self, digit_bits: u32, offset: usize, read: fn(char) -> Option<u32>) -> Self {
+        // A group is the fewest digits that give whole bytes.
+        let group_length = if digit_bits == BASE64_BITS { 4 } else { 2 };
         let mut reading = Self::default();
         let mut buffer = 0_u32;
+        // How many low bits of `buffer` are in no byte yet; `None` until a run's first group.
         let mut held_bits = None;
         for (at, &byte) in self.bytes.iter().enumerate() {
             let Some(digit) = read(byte.into()) else {
                 held_bits = None;
+                // A separator, so that no value is found across two runs.
                 reading.push(b"\0", [self.locate(at..at + 1)]);
                 continue;
             };
-            if at % group == first {
+            if at % group_length == offset {
                 held_bits = Some(0);
             }
             let Some(held) = &mut held_bits else { continue };
-            buffer = buffer << bits | digit;
-            *held += bits;
+            buffer = buffer << digit_bits | digit;
+            *held += digit_bits;
             if *held >= 8 {
                 *held -= 8;
+                // In both encodings, a byte comes from this digit and the previous one.
                 reading.push(&[(buffer >> *held) as u8], [self.locate(at - 1..at + 1)]);
             }
         }
@@ -200,7 +212,7 @@ impl Reading {
     }
 }
 
-/// Accepts both alphabets.
+/// The value of a digit in the standard alphabet, or in the one for URLs.
 fn read_base64(digit: char) -> Option<u32> {
     match digit {
         '-' => Some(62),

@@ -1,7 +1,9 @@
-//! Turns the words of Kong and its plugins into text that anybody may read.
+//! Masks secrets and other configured values in the messages of Kong and its plugins, so that any
+//! user may read them.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use regex::Regex;
@@ -14,14 +16,16 @@ use super::{Finder, MIN_DISTINCTIVE_BYTES, Secrets, mask_ranges};
 /// A shorter value that is no secret, such as `1` or `on`, says nothing about a configuration.
 const MIN_VALUE_BYTES: usize = 3;
 
-/// The place of an error and Lua's own words for its cause. They quote only code.
+/// The place of an error and Lua's own words for its cause. They quote only code, so they are
+/// never masked.
 static CODE_QUOTE: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r"(?x) [[:word:]./-]+ \.(?:lua|go) :[0-9]+ | bad\ argument\ \#[0-9]+\ to\ '[[:word:]]+'
     | attempt\ to\ [a-z\ ]{4,32} (?:'[[:word:]]+'\ \()? a\ [[:word:]]+\ value",
     )
 });
-/// Lua names configured code by its beginning, which matches no whole value.
+/// For an error in Lua code from a configuration, Lua quotes the beginning of that code. No search
+/// for whole values finds that, so it is always masked.
 static CONFIGURED_CODE: LazyLock<Regex> = LazyLock::new(|| compile(r#"\[string ".*?"\]"#));
 
 /// Text from Kong or from a plugin, which may quote any value. It cannot be formatted or
@@ -66,7 +70,7 @@ pub struct Masker {
 }
 
 impl Masker {
-    /// It masks nothing within these `phrases`, as within the name of a plugin.
+    /// A masker that leaves these `phrases` readable, even if a value occurs within one.
     pub fn sparing(phrases: &'static [&'static str]) -> Self {
         Self {
             spared: phrases,
@@ -82,13 +86,15 @@ impl Masker {
         }
     }
 
-    /// Adds the values of a plugin entity or a vault, or the secrets of a credential.
+    /// Adds the values of a plugin entity or a vault, or the secrets of a credential. `marked` has
+    /// the secret fields of its `config`.
     pub fn add_entity(&mut self, entity: &Value, marked: &Secrets) {
         for secret in CREDENTIAL_FIELDS.iter().filter_map(|f| entity[f].as_str()) {
             self.add_secret(secret);
         }
         let plugin = entity["name"].as_str().unwrap_or_default();
         marked.classify(entity, |value, is_secret| {
+            // A short secret occurs in other texts by chance, so it counts only for its plugin.
             if is_secret && value.len() >= MIN_DISTINCTIVE_BYTES {
                 self.add_secret(value);
             } else if is_secret || value.len() >= MIN_VALUE_BYTES {
@@ -113,6 +119,7 @@ impl Masker {
         self.mask_words(&text.0, is_about, |_, _| true)
     }
 
+    /// A word that looks generated is masked if `is_suspect(previous_word, word)`.
     fn mask_words(
         &self,
         text: &str,
@@ -133,16 +140,21 @@ impl Masker {
             }
             previous = word;
         }
-        let plugins = self.values_by_plugin.keys().map(String::as_str);
-        let phrases = plugins.chain(self.spared.iter().copied());
-        let phrases = phrases.flat_map(|phrase| text.match_indices(phrase));
-        let code = CODE_QUOTE
-            .find_iter(text)
-            .map(|code| (code.start(), code.as_str()));
-        for (start, kept) in phrases.chain(code) {
-            ranges.retain(|range| range.start < start || range.end > start + kept.len());
+        for spared in self.find_spared(text) {
+            ranges.retain(|range| range.start < spared.start || range.end > spared.end);
         }
         mask_ranges(text, ranges)
+    }
+
+    /// The names of plugins, spared phrases and quotes of code. Nothing within one is masked.
+    fn find_spared(&self, text: &str) -> Vec<Range<usize>> {
+        let mut ranges = Vec::from_iter(CODE_QUOTE.find_iter(text).map(|code| code.range()));
+        let plugins = self.values_by_plugin.keys().map(String::as_str);
+        for phrase in plugins.chain(self.spared.iter().copied()) {
+            let matches = text.match_indices(phrase);
+            ranges.extend(matches.map(|(start, _)| start..start + phrase.len()));
+        }
+        ranges
     }
 }
 

@@ -10,9 +10,10 @@ use super::MIN_DISTINCTIVE_BYTES;
 
 /// A shorter part of a secret occurs in other texts by chance.
 const MIN_PART_BYTES: usize = 8;
-/// Few words of a language have so many letters.
+/// From this length on, even plain letters look generated: few real words are so long.
 const MIN_OPAQUE_BYTES: usize = 16;
 
+/// Names of fields that suggest a secret. Short words must stand alone: `pin`, but not `mapping`.
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r"(?x) secret | passw | passphrase | passcode | token | credential | private | cookie | session
@@ -20,6 +21,7 @@ static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| {
     | (?:[^a-z]|^) (?:pass|pwd|pin|salt|pepper|sig|dsn) (?:[^a-z]|$)",
     )
 });
+/// Ends of names that overrule [`SECRET_NAME`], as in `token_url`.
 static SETTING_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r"(?x) (?: name | header | param | claim | field | prefix | type | method | mode | algorithm | scheme
@@ -36,7 +38,8 @@ static CREDENTIAL: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// An argument in a query or a form.
 static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([[:word:].-]+)=([^&;\s"]+)"#));
-/// An item of a plugin such as `request-transformer`. A host with its port is no header.
+/// `Name: value`, as `request-transformer` takes it. The value has at least six characters, so that
+/// `host:port` does not match.
 static HEADER: LazyLock<Regex> = LazyLock::new(|| compile(r"^([[:word:]-]+): ?(.{6,})$"));
 static VAULT_KEY: LazyLock<Regex> =
     LazyLock::new(|| compile(r"\{vault://[[:word:]-]+/([[:word:]-]+)"));
@@ -56,12 +59,12 @@ pub fn compile(pattern: &str) -> Regex {
     Regex::new(pattern).expect("the pattern is valid")
 }
 
-/// Whether the names in `path` say that its value is secret. The innermost that says anything
-/// decides, so `auth.user` is secret and `auth.timeout` is not.
+/// Whether the names in `path` say that its value is secret. The last name of a secret or of a
+/// setting decides, so `auth.user` is secret and `auth.timeout` is not.
 pub fn leads_to_secret(path: &[String]) -> bool {
     let mut names = path.iter().rev();
-    let telling = names.find(|name| names_setting(name) || names_secret(name));
-    telling.is_some_and(|name| names_secret(name))
+    let decisive = names.find(|name| names_setting(name) || names_secret(name));
+    decisive.is_some_and(|name| names_secret(name))
 }
 
 /// The words of a message, each with its offset, and without the punctuation after them.
@@ -76,7 +79,9 @@ pub fn split_words(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// Whether `word` is more like a key than like a word, a number or a path.
 pub fn looks_generated(word: &str) -> bool {
+    // Skip the first character, because any word may be capitalized.
     let has = |is_kind: fn(char) -> bool| word.chars().skip(1).any(is_kind);
+    // A digit counts as a symbol; the separators of names and paths do not.
     let has_symbol = has(|sign| !sign.is_alphabetic() && !"-_./:".contains(sign));
     let is_mixed = has_symbol || (has(char::is_lowercase) && has(char::is_uppercase));
     let min_bytes = if is_mixed {
@@ -104,7 +109,7 @@ pub fn split_secret(secret: &str) -> impl Iterator<Item = String> {
         .map(str::to_owned)
 }
 
-/// The secrets inside any text.
+/// Finds the secrets within a longer text, such as a URL or a header, also in decoded form.
 pub fn find_embedded(text: &str) -> Vec<String> {
     let mut secrets = Vec::new();
     for found in CREDENTIAL.captures_iter(text) {
@@ -128,6 +133,7 @@ pub fn decode_url(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
+/// The password in the Base64 of `user:password`, which basic authentication sends.
 fn decode_password(login: &str) -> Option<String> {
     let decoded = String::from_utf8(BASE64_STANDARD.decode(login).ok()?).ok()?;
     decoded
@@ -135,7 +141,8 @@ fn decode_password(login: &str) -> Option<String> {
         .map(|(_, password)| password.to_owned())
 }
 
-/// The ends of the names of the variables that `text` refers to. A vault may add a prefix.
+/// For each `{vault://env/db-pass}` in `text`: `DB_PASS`, the name of its environment variable
+/// without the prefix that the vault may add.
 pub fn list_vault_keys(text: &str) -> Vec<String> {
     let references = VAULT_KEY.captures_iter(text);
     references

@@ -37,7 +37,7 @@ pub fn add_defaults(schema: &Schema, config: &mut Map<String, Value>) {
 }
 
 fn add_missing(given: &mut Map<String, Value>, complete: Map<String, Value>) {
-    // A shorthand may stand for any of the missing fields.
+    // An unknown name may be the deprecated name of a missing field, whose default would clash.
     if given.keys().any(|name| !complete.contains_key(name)) {
         return;
     }

@@ -53,11 +53,8 @@ impl Checker {
                 self.check_alias(record, alias, given, value, &path);
             } else {
                 let hint = suggest_field(record, name);
-                self.report(
-                    Code::CONFIG_FIELD_UNKNOWN,
-                    &path,
-                    format!("the plugin has no field `{path}`{hint}"),
-                );
+                let message = format!("the plugin has no field `{path}`{hint}");
+                self.report(Code::CONFIG_FIELD_UNKNOWN, &path, message);
             }
         }
     }
@@ -112,11 +109,8 @@ impl Checker {
     /// An element of a list or map. Unlike a field, it cannot be unset.
     fn check_element(&mut self, field: &SchemaField, value: &Value, path: &str) {
         if is_unset(field, value) && field.kind != FieldKind::Any {
-            self.report(
-                Code::CONFIG_FIELD_TYPE,
-                path,
-                format!("`{path}` must not be empty"),
-            );
+            let message = format!("`{path}` must not be empty");
+            self.report(Code::CONFIG_FIELD_TYPE, path, message);
         } else {
             self.check_value(field, value, path);
         }

@@ -9,7 +9,7 @@
 //!
 //! 1. [`resolve`] validates each entry, and turns the names in its scope into ids.
 //! 2. [`matching`] pairs entries with live entities, and finds the entities to delete.
-//! 3. [`change`] builds a [`EntityChange`] for each pair that differs.
+//! 3. [`change`] builds an [`EntityChange`] for each pair that differs.
 
 mod change;
 mod diff;

@@ -9,7 +9,7 @@
 //! 1. [`text`] decodes each file, and [`template`] evaluates its `${{ … }}` expressions.
 //! 2. [`yaml`] parses the result into a tree of [`Node`]s that know their lines.
 //! 3. [`header`] reads top-level fields such as `_info`, and [`nested`] finds the plugins.
-//! 4. [`mod@plugin`] turns each plugin into an [`ConfigEntry`].
+//! 4. [`mod@plugin`] turns each plugin into a [`ConfigEntry`].
 //!
 //! All steps share a [`Budget`], which limits the memory that the files may expand to.
 
@@ -140,7 +140,7 @@ pub fn read(
     read_with_roots(files, env, &no_ignored_fields).map(|(contents, _)| contents)
 }
 
-/// Also returns the parsed files. `ignored_fields` are fields at the top.
+/// As [`read`], but also returns the parsed files, and skips the top-level `ignored_fields`.
 fn read_with_roots(
     files: &[DeckSource<'_>],
     env: &dyn Fn(&str) -> Option<String>,

@@ -1,5 +1,6 @@
 //! The declarative configuration of a Kong without a database. The file belongs to its owner; kctl
-//! changes only its own entries in it, unless a former release could not return otherwise.
+//! changes only its own entries in it. The exception is a rollback, which also reverts the owner's
+//! edits that the former release would reject.
 //!
 //! - [`document`] parses the file, and remembers where each value is in the text.
 //! - [`entities`] flattens its nested entities into one list.

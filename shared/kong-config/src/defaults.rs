@@ -1,7 +1,8 @@
 //! Keeps an entry's meaning when a release changes a default.
 //!
-//! Kong's database stores the defaults of the moment of a write, and kctl's entries leave defaults
-//! out. So a set records its plugins' defaults, and writes the former ones out once they change.
+//! Kong's database stores the defaults of the moment of a write, and kctl's entries
+//! (its stored configurations) leave defaults out. So kctl records each plugin's defaults. Once a
+//! release changes one, kctl writes the former value into the entries.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(crate) fn pin<'a>(
     for entry in entries {
         if let Some((schema, values)) = changed.get(&entry.name) {
             let given = entry.config.unpack();
-            // A value under an old name must count as given.
+            // Replace deprecated names first, so that a value under one counts as given.
             let mut config = build_writable(schema, &given, None).unwrap_or(given);
             add_missing(&mut config, values, &schema.config);
             entry.config = config.into();
@@ -44,7 +45,7 @@ pub(crate) fn pin<'a>(
     }
 }
 
-/// A default has changed if the schema reads the former value as another one than its own.
+/// The `former` defaults that differ from those of `schema`, both in canonical form.
 fn select_changed(former: &Map<String, Value>, schema: &Schema) -> Map<String, Value> {
     let present = list_defaults(schema).unpack();
     let mut changed = canonicalize(schema, former);

@@ -34,7 +34,8 @@ pub struct ConfigEntry {
     pub tags: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordering: Option<Value>,
-    /// For an entity that has to be created again. An agent takes them from
+    /// The fields of Kong's entity that kctl only passes on, such as Enterprise's `condition`. They
+    /// are needed if the entity has to be created again. An agent takes them from
     /// [`ConfigSet::unknown_fields`](crate::exchange::ConfigSet::unknown_fields).
     #[serde(skip)]
     pub unknown_fields: Option<PackedJson>,
@@ -56,7 +57,9 @@ impl ConfigEntry {
             unknown_fields: None,
         }
     }
-    /// The unknown fields to write. Other tools manage them, so an `existing` entity decides.
+
+    /// The unknown fields to write. Other tools manage them, so those of Kong's `existing` entity
+    /// win over the saved ones.
     pub(crate) fn choose_unknown_fields(
         &self,
         existing: Option<&Map<String, Value>>,
@@ -69,7 +72,7 @@ impl ConfigEntry {
     }
 
     /// Removes the values whose fields the plugin's schema lacks. If there were any, returns the
-    /// whole configuration.
+    /// configuration as it was before.
     pub fn fit(&mut self, schemas: &BTreeMap<String, Schema>) -> Option<PackedJson> {
         let mut config = self.config.unpack();
         let dropped = fit(schemas.get(&self.name)?, &mut config);

@@ -23,11 +23,13 @@ pub fn find(
     unset_in_record(running, &coming.config, &mut config.clone(), "config")
 }
 
-/// Rewrites `config`, so that parsing it yields the values that reading it from the cache yields.
+/// Sets the late defaults in `config` to what the plugin would read from the cache, mostly null. A
+/// Kong that loads the result from a file then behaves like one that has only reloaded.
 pub fn unset(schema: &Schema, config: &mut Map<String, Value>) {
     unset_in_record(None, &schema.config, config, "config");
 }
 
+/// Writes into `given` what Kong reads in place of each late default, and returns their paths.
 fn unset_in_record(
     running: Option<&RecordSchema>,
     coming: &RecordSchema,
@@ -52,6 +54,7 @@ fn unset_in_record(
     late
 }
 
+/// Descends into the records within `value`. `former` is its field in the running release.
 fn unset_in_value(
     former: Option<&SchemaField>,
     field: &SchemaField,
@@ -86,7 +89,7 @@ fn unset_in_value(
         .collect()
 }
 
-/// What Kong reads for a field that the cache lacks, unless that is the field's default.
+/// What Kong reads for a field that the cache lacks. `None` if it has no default, or gets it.
 fn read_in_place_of_default(field: &SchemaField) -> Option<Value> {
     field.default.as_ref()?;
     if !field.required {

@@ -2,9 +2,9 @@
 //! no IO and no clock.
 //!
 //! ```text
-//! decK file ──▶ deck ──▶ Entry ─┐
-//!                               ├─▶ compare ──▶ Comparison ──▶ order ──▶ writes
-//! Admin API ─▶ schema, rows ────┘
+//! decK file ──▶ deck ──▶ ConfigEntry ─┐
+//!                                     ├─▶ compare ──▶ changes ──▶ order ──▶ requests to Kong
+//! Admin API ─▶ schema, rows ──────────┘
 //! ```
 //!
 //! | Module | Answers |

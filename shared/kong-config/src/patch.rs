@@ -51,12 +51,12 @@ impl Patch {
         if let Some(schema) = schema
             && !self.values.is_empty()
         {
-            // Kong rejects a field that has different values under its old and its new name.
+            // Replace deprecated names: Kong rejects different values under a field's two names.
             config = build_writable(schema, &config, None).unwrap_or(config);
         }
         for (path, value) in &self.values {
             let path = strip_config_prefix(path, schema);
-            // A record or map that is given replaces its whole default.
+            // Kong drops the default of a record or map that is given. So start from that default.
             if let Some((name, _)) = path.split_once('.')
                 && let Some(field) = schema.and_then(|schema| schema.config.fields.get(name))
                 && let Some(default @ Value::Object(_)) = &field.default
@@ -76,16 +76,13 @@ impl Patch {
         })
     }
 
-    /// Finds misspelt names in `FIELD=null`, which the patched entry does not show. `index` is the
-    /// entry's number.
+    /// Finds unknown fields in `FIELD=null`. That removes the field, so a check of the patched
+    /// entry would miss a typo. `index` is the entry's number.
     pub(crate) fn check_reset_fields(&self, schema: &Schema, index: usize) -> Vec<EntryProblem> {
         let mut nulls = Map::new();
         for (path, _) in self.values.iter().filter(|(_, value)| value.is_null()) {
-            let _reported_elsewhere = set_field(
-                &mut nulls,
-                strip_config_prefix(path, Some(schema)),
-                Value::Null,
-            );
+            let path = strip_config_prefix(path, Some(schema));
+            let _reported_elsewhere = set_field(&mut nulls, path, Value::Null);
         }
         check(schema, &nulls)
             .into_iter()

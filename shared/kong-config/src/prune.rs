@@ -1,9 +1,11 @@
-//! Limits a prune to some plugins, by replacing it with a list of deletions.
+//! `--prune` deletes all managed configurations that the user's files lack. To limit it to some
+//! plugins, the caller takes the changes that it would make, and requests deletions by id instead.
 
 use kctl_protocol::proto::v1::ConfigChange;
 
 use crate::compare::Action;
 
+/// The ids that `changes` delete, of the plugins that `includes_plugin` accepts.
 pub fn list_deleted_ids(
     changes: &[ConfigChange],
     includes_plugin: impl Fn(&String) -> bool,
@@ -15,8 +17,9 @@ pub fn list_deleted_ids(
         .collect()
 }
 
-/// Takes the deletions of the `removed` plugins out of `due`, and returns the ids of all others. A
-/// removal must delete the configurations of its plugin itself, so that its undo restores them.
+/// Drops from `due` the deletions of configurations of the `removed` plugins, and returns the ids
+/// of the remaining deletions. The removal of a plugin must delete its configurations itself, so
+/// that its undo restores them.
 pub fn spare_configs_of_removals(due: &mut Vec<ConfigChange>, removed: &[String]) -> Vec<String> {
     due.retain(|change| change.action != Action::Delete || !removed.contains(&change.plugin));
     list_deleted_ids(due, |_| true)

@@ -1,4 +1,5 @@
-//! Decides whether a person has reviewed every change that is due now.
+//! Decides whether the plan that a user approved covers every change of a plugin configuration that
+//! is due now. Kong may have changed in between, and the same `apply` may have installed releases.
 //!
 //! Fewer changes are fine: decK deletes a route's configurations with it, and an interrupted
 //! `apply` has made some already.
@@ -9,7 +10,8 @@ use kctl_protocol::proto::v1::{ConfigChange, ConfigFieldChange, UnplannedField};
 
 use crate::compare::Action;
 
-/// `unplanned` are the fields that installs have changed in a schema since the review.
+/// Whether each `due` change was `reviewed`, or follows from an install. `unplanned` are the fields
+/// that installs have changed in a schema since the review.
 pub fn covers(
     reviewed: &[ConfigChange],
     unplanned: &[UnplannedField],
@@ -26,6 +28,7 @@ pub fn covers(
         .filter(|change| !is_plugin_unplanned(unplanned, &change.plugin));
     planned.all(|change| {
         let shown = shown_fields.get(&identify(change));
+        // Of a creation or deletion, only the plugin and scope must have been shown.
         if change.action != Action::Update {
             return shown.is_some();
         }
@@ -40,6 +43,7 @@ pub fn covers(
 fn is_plugin_unplanned(unplanned: &[UnplannedField], plugin: &str) -> bool {
     unplanned
         .iter()
+        // An empty path stands for the whole schema.
         .any(|field| field.plugin == plugin && field.path.is_empty())
 }
 
@@ -50,7 +54,8 @@ fn identify(change: &ConfigChange) -> [&str; 3] {
 }
 
 /// Whether an install has changed this field in the schema. If a release adds a field again that an
-/// earlier one had, Kong shows its old value. The files reset that, which no review could foresee.
+/// earlier one had, Kong shows its old value. The user's decK files then reset that value, which no
+/// plan could show.
 fn follows_from_release(
     unplanned: &[UnplannedField],
     plugin: &str,

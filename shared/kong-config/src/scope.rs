@@ -1,8 +1,8 @@
 //! A plugin's [`Scope`], and the objects of Kong that it refers to.
 //!
 //! A plugin can be limited to a service, a route, a consumer or a consumer group; these are called
-//! *objects* here. Users refer to them by name or id, and Kong only by id. [`ScopeIndex`] translates in
-//! both directions.
+//! *objects* here. Users refer to them by name or id, and Kong only by id. [`ScopeIndex`]
+//! translates in both directions.
 
 mod index;
 
@@ -93,8 +93,8 @@ impl Scope {
         }
     }
 
-    pub fn get(&self, part: ScopeKind) -> Option<&str> {
-        match part {
+    pub fn get(&self, kind: ScopeKind) -> Option<&str> {
+        match kind {
             ScopeKind::Service => self.service.as_deref(),
             ScopeKind::Route => self.route.as_deref(),
             ScopeKind::Consumer => self.consumer.as_deref(),
@@ -102,11 +102,11 @@ impl Scope {
         }
     }
 
-    /// The parts that are set.
+    /// The references that are set, each with its kind.
     pub fn parts(&self) -> impl Iterator<Item = (ScopeKind, &str)> {
         ScopeKind::ALL
             .into_iter()
-            .filter_map(|part| Some((part, self.get(part)?)))
+            .filter_map(|kind| Some((kind, self.get(kind)?)))
     }
 
     /// For people: `cors for route r-7`, or `global cors`.
@@ -122,7 +122,7 @@ impl Scope {
     pub fn describe(&self) -> String {
         let parts: Vec<_> = self
             .parts()
-            .map(|(part, text)| format!("{} {text}", part.display_name()))
+            .map(|(kind, text)| format!("{} {text}", kind.display_name()))
             .collect();
         if parts.is_empty() {
             "global".to_owned()
@@ -131,8 +131,8 @@ impl Scope {
         }
     }
 
-    pub fn set(&mut self, part: ScopeKind, value: Option<String>) {
-        match part {
+    pub fn set(&mut self, kind: ScopeKind, value: Option<String>) {
+        match kind {
             ScopeKind::Service => self.service = value,
             ScopeKind::Route => self.route = value,
             ScopeKind::Consumer => self.consumer = value,

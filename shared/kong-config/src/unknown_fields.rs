@@ -1,4 +1,4 @@
-//! The fields of a plugin entity that an [`Entry`](crate::ConfigEntry) cannot describe, such as Kong
+//! The fields of a plugin entity that a [`crate::ConfigEntry`] cannot describe, such as Kong
 //! Enterprise's `condition` and `partials`. They may change what the plugin does, so every copy of
 //! an entity takes them along unchanged.
 
@@ -56,8 +56,9 @@ pub fn has_condition(entity: &Map<String, Value>) -> bool {
 
 fn has_value(name: &str, value: &Value) -> bool {
     match name {
+        // An empty list of partials is the same as none.
         "partials" => value.get(0).is_some(),
-        // Here an empty list may switch a default off.
+        // In another field, an empty list may switch a default off, so it counts as a value.
         _ => !value.is_null(),
     }
 }

@@ -7,7 +7,8 @@ use crate::deck::budget::{Budget, Size};
 use crate::deck::problem::FatalError;
 use crate::deck::yaml::{Anchors, NO_ANCHOR, parser, reason};
 
-/// Only serde's parser, which follows YAML 1.1, takes these for line breaks.
+/// Serde's parser follows YAML 1.1, where these are line breaks. They are replaced, so that the
+/// parser here sees the same structure.
 const OLD_LINE_BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 
 #[derive(Debug, thiserror::Error)]
@@ -37,9 +38,9 @@ pub fn check(text: &str) -> Result<(), YamlError> {
     Ok(())
 }
 
-/// Keeps the sizes of values in place of the values.
+/// Measures a document as it is parsed. It keeps only the size of each value.
 struct Meter {
-    /// Each with its anchor, the innermost last.
+    /// The size so far and the anchor id of each unfinished list or map, the innermost last.
     open_collections: Vec<(Size, usize)>,
     anchors: Anchors<Size>,
     budget: Budget,

@@ -13,7 +13,7 @@ pub(super) fn apply_aliases<'a>(
     record: &RecordSchema,
     given: &'a Map<String, Value>,
 ) -> Cow<'a, Map<String, Value>> {
-    if record.aliases.is_empty() || !given.keys().any(|name| record.aliases.contains_key(name)) {
+    if !given.keys().any(|name| record.aliases.contains_key(name)) {
         return Cow::Borrowed(given);
     }
 

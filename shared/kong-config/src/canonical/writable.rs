@@ -19,9 +19,7 @@ pub fn build_writable(
     wanted: &Map<String, Value>,
     live: Option<&Map<String, Value>>,
 ) -> Result<Map<String, Value>, Vec<String>> {
-    let mut builder = ConfigBuilder {
-        unresolved_masks: Vec::new(),
-    };
+    let mut builder = ConfigBuilder::default();
     let config = builder.build_record(&schema.config, wanted, live, "config");
     if builder.unresolved_masks.is_empty() {
         Ok(config)
@@ -30,6 +28,7 @@ pub fn build_writable(
     }
 }
 
+#[derive(Default)]
 struct ConfigBuilder {
     /// The paths of masked values for which Kong has no value.
     unresolved_masks: Vec<String>,

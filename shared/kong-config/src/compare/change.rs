@@ -1,5 +1,5 @@
-//! The last step of a comparison: turns an entry and its live entity into a [`EntityChange`], with the
-//! body to send to Kong and the list of fields that differ.
+//! The last step of a comparison: turns an entry and its live entity into an [`EntityChange`],
+//! with the body to send to Kong and the list of fields that differ.
 //!
 //! An *entry* is a plugin configuration as the user wants it, and its *entity* is the one in Kong.
 //! `****` in place of a secret keeps the value that Kong has.
@@ -67,8 +67,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         let mut fields = diff(&old, &new, self.secrets(&entry.name));
         if action == Action::Create {
             fields.extend(list_unknown_fields(&body));
-        }
-        if action == Action::Update && fields.is_empty() {
+        } else if fields.is_empty() {
             return Ok(None);
         }
 
@@ -121,7 +120,8 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
     }
 }
 
-/// Shows what a re-created entity gets besides its entry. No schema says which values are secret.
+/// Shows the fields that a re-created entity gets although no entry describes them, such as
+/// `condition`. No schema covers them, so all count as secret.
 fn list_unknown_fields(body: &Map<String, Value>) -> Vec<FieldChange> {
     unknown_fields::select(body)
         .into_iter()

@@ -7,6 +7,7 @@
 
 use kctl_protocol::codes::Code;
 use uuid::Uuid;
+use uuid::fmt::Hyphenated;
 
 use super::ComparisonInput;
 use crate::check::check;
@@ -93,20 +94,20 @@ fn resolve_scope(
     report: &mut ProblemCollector,
 ) -> Scope {
     let mut scope = Scope::default();
-    for (part, text) in entry.scope.parts() {
-        match objects.find(part, text) {
-            Ok(id) => scope.set(part, Some(id.to_owned())),
+    for (kind, text) in entry.scope.parts() {
+        match objects.find(kind, text) {
+            Ok(id) => scope.set(kind, Some(id.to_owned())),
             Err(ResolveError::Unknown) => {
-                let message = part.describe_unknown(text);
-                report.add(Code::CONFIG_REFERENCE_UNKNOWN, part.as_str(), message);
+                let message = kind.describe_unknown(text);
+                report.add(Code::CONFIG_REFERENCE_UNKNOWN, kind.as_str(), message);
             }
             Err(ResolveError::Ambiguous(ids)) => {
                 let ids = ids.join(", ");
                 let message = format!(
                     "`{text}` means several {}s ({ids}); use an id",
-                    part.display_name()
+                    kind.display_name()
                 );
-                report.add(Code::CONFIG_REFERENCE_AMBIGUOUS, part.as_str(), message);
+                report.add(Code::CONFIG_REFERENCE_AMBIGUOUS, kind.as_str(), message);
             }
         }
     }
@@ -114,17 +115,14 @@ fn resolve_scope(
 }
 
 fn check_scope_is_allowed(entry: &ConfigEntry, schema: &Schema, report: &mut ProblemCollector) {
-    for (part, _) in entry
-        .scope
-        .parts()
-        .filter(|(part, _)| schema.forbidden_scopes.contains(part))
-    {
+    let kinds = entry.scope.parts().map(|(kind, _)| kind);
+    for kind in kinds.filter(|kind| schema.forbidden_scopes.contains(kind)) {
         let message = format!(
             "the plugin `{}` cannot be limited to a {}",
             entry.name,
-            part.display_name()
+            kind.display_name()
         );
-        report.add(Code::CONFIG_SCOPE_FORBIDDEN, part.as_str(), message);
+        report.add(Code::CONFIG_SCOPE_FORBIDDEN, kind.as_str(), message);
     }
 }
 
@@ -132,15 +130,10 @@ fn parse_id(entry: &ConfigEntry, report: &mut ProblemCollector) -> Option<String
     let text = entry.id.as_ref()?;
     match Uuid::try_parse(text) {
         // `try_parse` also accepts other notations, which differ in length.
-        Ok(id) if text.len() == id.hyphenated().to_string().len() => {
-            Some(id.hyphenated().to_string())
-        }
+        Ok(id) if text.len() == Hyphenated::LENGTH => Some(id.hyphenated().to_string()),
         _ => {
-            report.add(
-                Code::CONFIG_ID_INVALID,
-                "id",
-                format!("`{text}` is not a UUID"),
-            );
+            let message = format!("`{text}` is not a UUID");
+            report.add(Code::CONFIG_ID_INVALID, "id", message);
             None
         }
     }
@@ -166,11 +159,8 @@ fn is_valid_tag_char(c: char) -> bool {
 }
 
 fn check_tags(entry: &ConfigEntry, report: &mut ProblemCollector) {
-    for tag in entry
-        .tags
-        .iter()
-        .filter(|tag| tag.is_empty() || !tag.chars().all(is_valid_tag_char))
-    {
+    let is_valid = |tag: &str| !tag.is_empty() && tag.chars().all(is_valid_tag_char);
+    for tag in entry.tags.iter().filter(|tag| !is_valid(tag)) {
         let message =
             format!("the tag `{tag}` must not be empty or contain `,`, `/` or control characters");
         report.add(Code::CONFIG_TAG_INVALID, "tags", message);
@@ -188,23 +178,17 @@ fn check_protocols(
     let Some(plugin_protocols) = &entry.protocols else {
         return;
     };
-    let Some(route_protocols) = objects
-        .protocols(scope)
-        .filter(|route_protocols| !route_protocols.is_empty())
-    else {
+    let route_protocols = objects.protocols(scope).unwrap_or_default();
+    let is_routed = |protocol: &String| route_protocols.contains(protocol.as_str());
+    if route_protocols.is_empty() || plugin_protocols.iter().any(is_routed) {
         return;
-    };
-    if plugin_protocols
-        .iter()
-        .all(|protocol| !route_protocols.contains(protocol.as_str()))
-    {
-        let part = if scope.route.is_some() {
-            "the route has"
-        } else {
-            "the routes of the service have"
-        };
-        let route_protocols = route_protocols.into_iter().collect::<Vec<_>>().join(", ");
-        let message = format!("none of the protocols fits: {part} only {route_protocols}");
-        report.add(Code::CONFIG_PROTOCOLS_MISMATCH, "protocols", message);
     }
+    let subject = if scope.route.is_some() {
+        "the route has"
+    } else {
+        "the routes of the service have"
+    };
+    let route_protocols = route_protocols.into_iter().collect::<Vec<_>>().join(", ");
+    let message = format!("none of the protocols fits: {subject} only {route_protocols}");
+    report.add(Code::CONFIG_PROTOCOLS_MISMATCH, "protocols", message);
 }

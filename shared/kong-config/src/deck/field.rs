@@ -57,11 +57,6 @@ pub(super) fn report_wrong_type(what: &str, node: &Node, path: &str, problems: &
         ("true or false", Kind::Text(_)) => "remove the quotes",
         _ => "correct the value, or the indentation below it",
     };
-    problems.add(
-        FIELD_TYPE,
-        node.at,
-        path,
-        format!("expected {what}, found {}", node.description()),
-        hint,
-    );
+    let message = format!("expected {what}, found {}", node.description());
+    problems.add(FIELD_TYPE, node.at, path, message, hint);
 }

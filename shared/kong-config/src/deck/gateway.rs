@@ -18,32 +18,35 @@ pub fn read_gateway(
     files: &[DeckSource<'_>],
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Value, Vec<DeckProblem>> {
-    // The result is written to no gateway, so it does not matter for which one the files are.
+    // Ignore `_konnect`: the result is written to no gateway, so files for Konnect are fine too.
     let (contents, roots) = read_with_roots(files, env, &["_konnect"])?;
     let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut gateway = Map::new();
     let mut defaults = Value::Null;
     let mut defaults_at = FileLine::default();
     for (key, node) in roots.iter().flat_map(Node::entries) {
-        let mut converter = Converter {
-            path: key.text.clone(),
-            problems: &mut problems,
+        let mut to_json = |node: &Node| {
+            let path = key.text.clone();
+            let problems = &mut problems;
+            let (value, _lines) = Converter { path, problems }.convert_value(node);
+            value
         };
         match key.text.as_str() {
             "_format_version" => {
                 gateway.insert(key.text.clone(), json!(node.scalar_text()));
             }
             "_transform" => {
-                gateway.insert(key.text.clone(), converter.convert_value(node).0);
+                gateway.insert(key.text.clone(), to_json(node));
             }
             "_info" => {
                 if let Some(node) = node.get("defaults") {
-                    defaults = converter.convert_value(node).0;
+                    defaults = to_json(node);
                     defaults_at = node.at;
                 }
             }
+            // The plugins are in `contents`, and are added below.
             kind if kind == "plugins" || HEADER_FIELDS.contains(&kind) => {}
-            kind => append(&mut gateway, kind, converter.convert_value(node).0),
+            kind => append(&mut gateway, kind, to_json(node)),
         }
     }
     if let Err(error) = complete_children(&mut gateway, &defaults, &mut Budget::new()) {
@@ -77,12 +80,13 @@ fn complete_children(
     budget: &mut Budget,
 ) -> Result<(), FatalError> {
     for (kind, list) in parent {
-        let of_kind = defaults[kind.trim_end_matches('s')].as_object();
+        // `_info.defaults` has singular keys: `route` for the list `routes`.
+        let kind_defaults = defaults[kind.trim_end_matches('s')].as_object();
         let entities = list.as_array_mut().into_iter().flatten();
         for entity in entities.filter_map(Value::as_object_mut) {
             entity.shift_remove("plugins");
             complete_children(entity, defaults, budget)?;
-            for (field, value) in of_kind.into_iter().flatten() {
+            for (field, value) in kind_defaults.into_iter().flatten() {
                 if !entity.contains_key(field) {
                     budget.charge_copies(weight(field.len()) + Size::of_json(value).values)?;
                     entity.insert(field.clone(), value.clone());

@@ -48,13 +48,8 @@ impl<'a> Header<'a> {
             "_kctl" => self.read_extension(node, problems),
             "_konnect" if !node.is_null() => {
                 let message = "the file is for a control plane in Konnect, not for your own nodes";
-                problems.add(
-                    UNSUPPORTED,
-                    node.at,
-                    name,
-                    message,
-                    "remove _konnect if you want to use the file here",
-                );
+                let hint = "remove _konnect if you want to use the file here";
+                problems.add(UNSUPPORTED, node.at, name, message, hint);
             }
             _ => {}
         }
@@ -78,13 +73,8 @@ impl<'a> Header<'a> {
             .is_some_and(|version| VERSIONS.contains(&version) || version == "3");
         if !is_known {
             let hint = "write _format_version: \"3.0\"";
-            problems.add(
-                FILE_INVALID,
-                node.at,
-                "_format_version",
-                "unknown version of the format",
-                hint,
-            );
+            let message = "unknown version of the format";
+            problems.add(FILE_INVALID, node.at, "_format_version", message, hint);
         }
     }
 
@@ -96,13 +86,8 @@ impl<'a> Header<'a> {
                 // tags, so it could then delete the entities of another team.
                 if tags.iter().any(|tag| tag.contains([',', '/'])) {
                     let message = "a tag contains a comma or a slash";
-                    problems.add(
-                        TAG_INVALID,
-                        value.at,
-                        &path,
-                        message,
-                        "use another character",
-                    );
+                    let hint = "use another character";
+                    problems.add(TAG_INVALID, value.at, &path, message, hint);
                 }
                 self.selection.add(tags, value.at);
             }
@@ -119,13 +104,8 @@ impl<'a> Header<'a> {
                     "the workspace is {name} here and {other} in {}",
                     problems.place(*at, NO_PATH)
                 );
-                problems.add(
-                    FILES_CONFLICT,
-                    node.at,
-                    "_workspace",
-                    message,
-                    "use the files of one workspace at a time",
-                );
+                let hint = "use the files of one workspace at a time";
+                problems.add(FILES_CONFLICT, node.at, "_workspace", message, hint);
             }
             _ => self.workspace = Some((name, node.at)),
         }
@@ -145,13 +125,8 @@ impl<'a> Header<'a> {
                     "{} has a configuration of the same name",
                     problems.place(other.node.at, NO_PATH)
                 );
-                problems.add(
-                    FILES_CONFLICT,
-                    value.at,
-                    &path,
-                    message,
-                    "rename one of the two",
-                );
+                let hint = "rename one of the two";
+                problems.add(FILES_CONFLICT, value.at, &path, message, hint);
             }
         }
     }

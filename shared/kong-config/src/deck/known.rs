@@ -80,7 +80,7 @@ pub(super) const PLUGIN_FIELDS: [&str; 13] = [
 pub(super) const IGNORED_FIELDS: [&str; 5] =
     ["created_at", "updated_at", "ws_id", "_comment", "_ignore"];
 
-/// Fields of a plugin that change what it does, but that [`Entry`](crate::ConfigEntry) does not have.
+/// Fields of a plugin that change what it does, but that [`crate::ConfigEntry`] lacks.
 pub(super) const UNSUPPORTED_FIELDS: [&str; 4] = ["partials", "condition", "model", "run_on"];
 
 /// How similar (0 to 1) a known name must be to be suggested.

@@ -1,4 +1,4 @@
-//! Turns one plugin of a decK file into an [`ConfigEntry`], and checks the names and types of its fields.
+//! Turns one plugin of a decK file into a [`ConfigEntry`], and checks its fields' names and types.
 //!
 //! The entry also inherits from its surroundings: the file's `select_tags`, the entity that the
 //! plugin is nested in, and the shared configuration that `_config` names.
@@ -220,13 +220,8 @@ fn read_reference(
         by_custom_id(&field::read_text(value, path, problems)?)
     } else {
         let hint = format!("write {}: NAME", scope_kind.as_str());
-        problems.add(
-            FIELD_INVALID,
-            node.at,
-            path,
-            format!("a reference needs {name} or id"),
-            hint,
-        );
+        let message = format!("a reference needs {name} or id");
+        problems.add(FIELD_INVALID, node.at, path, message, hint);
         return None;
     };
 
@@ -240,13 +235,8 @@ fn read_reference(
             "the plugin is nested in the {} {parent}, but names {reference}",
             scope_kind.display_name()
         );
-        problems.add(
-            FIELD_INVALID,
-            node.at,
-            path,
-            message,
-            "remove the field, or move the plugin to the top",
-        );
+        let hint = "remove the field, or move the plugin to the top";
+        problems.add(FIELD_INVALID, node.at, path, message, hint);
     }
     Some(reference)
 }
@@ -257,17 +247,13 @@ fn report_unless_ignorable(name: &str, node: &Node, path: &str, problems: &mut D
     // Kong 1 wrote this default into every plugin.
     let is_old_default = name == "run_on" && node.scalar_text() == Some("first");
     if UNSUPPORTED_FIELDS.contains(&name) {
-        if !is_empty && !is_old_default {
-            let message = "kctl does not support this field, \
-                and the plugin would do something else without it";
-            problems.add(
-                problem::UNSUPPORTED,
-                node.at,
-                path,
-                message,
-                "leave this plugin to decK",
-            );
+        if is_empty || is_old_default {
+            return;
         }
+        let message = "kctl does not support this field, \
+            and the plugin would do something else without it";
+        let hint = "leave this plugin to decK";
+        problems.add(problem::UNSUPPORTED, node.at, path, message, hint);
     } else if !IGNORED_FIELDS.contains(&name) {
         problems.add_unknown_field(node.at, path, known::suggest_field(name, &PLUGIN_FIELDS));
     }

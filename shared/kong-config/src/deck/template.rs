@@ -83,7 +83,8 @@ struct Renderer<'a> {
     out: Output,
     /// What remains of [`MAX_INSERTED`].
     bytes_left: usize,
-    /// The same for the results of `indent`, which count even if they are not inserted.
+    /// A second such limit, for the template function `indent`. Its results take memory even if
+    /// they only feed another function.
     indented_bytes_left: usize,
     expression_lines: BTreeSet<u32>,
     failed_lines: Vec<FileLine>,

@@ -43,7 +43,7 @@ pub struct DeclarativeEdit {
     pub withdraw: BTreeMap<String, String>,
     /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
     pub schemas: BTreeMap<String, Schema>,
-    /// The entries also replace edits of their rows that Kong has not loaded yet.
+    /// For the caller: the entries also replace edits of their rows that Kong has not loaded yet.
     pub overwrites_file: bool,
 }
 
@@ -268,18 +268,13 @@ fn missing_parent_error(
     let nameless = entities
         .iter()
         .find(|entity| entity.kind == kind && entity.id.is_none());
-    match nameless {
-        Some(nameless) => {
-            let hint = "Kong gives an entity without a name a new id at each load, \
-                        so name it and reload Kong";
-            document.error_at(document.nearest_layout(&nameless.path), message, hint)
-        }
-        None => document.error_at(
-            &document.layout,
-            message,
-            "add it to the file, or reload Kong",
-        ),
-    }
+    let Some(nameless) = nameless else {
+        let hint = "add it to the file, or reload Kong";
+        return document.error_at(&document.layout, message, hint);
+    };
+    let hint = "Kong gives an entity without a name a new id at each load, \
+                so name it and reload Kong";
+    document.error_at(document.nearest_layout(&nameless.path), message, hint)
 }
 
 /// Turns an entry into a row. `nested_in` is the position of the parent in whose `plugins` list

@@ -1,6 +1,8 @@
-//! Finds and reverts *rewrites*: configurations that the file's owner has changed or added, and that
-//! Kong has not loaded. If only a new release accepts them, one reload must change both. The way
-//! back to the former release must then change both too.
+//! Finds and reverts a declarative file's [`Rewrite`]s: plugin configurations that the file's owner
+//! has changed or added, and that Kong has not loaded yet.
+//!
+//! If only a new release of the plugin accepts them, one reload must load both them and that
+//! release. A rollback to the former release must then revert them too.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -16,12 +18,12 @@ use super::running::{DifferenceKind, FileDifference, Schemas, describe_subject, 
 use super::splice::RowChange;
 use crate::compare::has_tag;
 
-/// One configuration in the file. Agents store it.
+/// A configuration in the file that Kong has not loaded. Agents store this on disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rewrite {
-    /// Names its plugin and its parents.
+    /// Identifies it by its plugin, service, route and consumer; see [`describe_place`].
     place: String,
-    /// As in a [`FileDifference`].
+    /// A less exact description, which matches it with a [`FileDifference`].
     subject: String,
     /// Its `config` in the file.
     pub config: Value,
@@ -63,11 +65,12 @@ pub fn find_rewrites(
         let (written, loaded) = match (&rows[..], &loaded_rows[..]) {
             ([written], [loaded]) => (*written, Some(*loaded)),
             ([written], []) => (*written, None),
-            // Their parents look alike, so they cannot be paired.
+            // Several share this place, because their routes look alike. They cannot be paired.
             _ => continue,
         };
         let is_rewrite = match loaded {
             Some(loaded) => find_difference(written, loaded, file.old_format, schemas).is_some(),
+            // A new configuration counts only if Kong has its service, route and consumer already.
             None => list_parents(file, written).all(|parent| known_places.contains(&parent)),
         };
         if is_rewrite && !has_tag(written.fields) {
@@ -102,6 +105,7 @@ pub fn revert_rewrites(text: &str, rewrites: &[Rewrite]) -> Result<String, Decla
         let Some(&rewrite) = by_place.get(&describe_place(&entities, row)) else {
             continue;
         };
+        // The owner has edited it again since.
         if rewrite.config != config_of(row) {
             continue;
         }

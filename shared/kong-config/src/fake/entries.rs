@@ -1,6 +1,6 @@
-//! Generates random plugin configurations ([`ConfigEntry`]) for the property tests. Their values follow
-//! the schemas in `testdata/schemas.json`. Names and values come from small pools, so that two
-//! generated sets often overlap.
+//! Generates random plugin configurations ([`ConfigEntry`]) for the property tests. Their values
+//! follow the schemas in `testdata/schemas.json`. Names and values come from small pools, so that
+//! two generated sets often overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,6 +11,7 @@ use super::{CUSTOM_ID, Object, Scope, ScopeKind, ScopeObjects, ScopeRoute, by_cu
 /// Finds objects by id and name.
 #[derive(Debug)]
 pub struct ScopeIndex<'a> {
+    /// Has every kind.
     names_by_kind: BTreeMap<ScopeKind, NameIndex<'a>>,
     /// Consumers, with their custom ids as names.
     custom_ids: NameIndex<'a>,
@@ -71,9 +72,7 @@ impl<'a> ScopeIndex<'a> {
     /// The id of the object that `text` means: a name or an id; for consumers a username, an id or
     /// a custom id.
     pub fn find(&self, kind: ScopeKind, text: &str) -> Result<&'a str, ResolveError> {
-        let Some(names) = self.names_by_kind.get(&kind) else {
-            return Err(ResolveError::Unknown);
-        };
+        let names = &self.names_by_kind[&kind];
         let mut matches: BTreeSet<&str> = names.ids_of(text).iter().copied().collect();
         matches.extend(names.find_id(text));
         if matches.is_empty() && kind == ScopeKind::Consumer {
@@ -90,8 +89,7 @@ impl<'a> ScopeIndex<'a> {
 
     /// How a user refers to an object: by its name if that means only this object, else by its id.
     pub fn reference(&self, kind: ScopeKind, id: &str) -> String {
-        if let Some(names) = self.names_by_kind.get(&kind)
-            && let Some(name) = names.name_of(id)
+        if let Some(name) = self.names_by_kind[&kind].name_of(id)
             && self.find(kind, name) == Ok(id)
         {
             return name.to_owned();
@@ -169,10 +167,7 @@ impl<'a> NameIndex<'a> {
     }
 
     fn ids_of(&self, name: &str) -> &[&'a str] {
-        match self.ids_by_name.get(name) {
-            Some(ids) => ids,
-            None => &[],
-        }
+        self.ids_by_name.get(name).map_or(&[], Vec::as_slice)
     }
 
     fn name_of(&self, id: &str) -> Option<&'a str> {

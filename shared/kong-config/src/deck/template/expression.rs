@@ -43,7 +43,8 @@ enum Token {
 }
 
 /// Evaluates the expression at the beginning of `text`, which follows a `${{`. Returns its value,
-/// and its length including the closing `}}`.
+/// and its length including the closing `}}`. `indent` charges its results to
+/// `indented_bytes_left`, which limits their memory.
 pub(super) fn evaluate(
     text: &str,
     env: &Env,

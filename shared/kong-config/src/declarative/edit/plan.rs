@@ -176,19 +176,12 @@ fn unsafe_edit_error(document: &Document, path: &Path) -> DeclarativeError {
     if has_alias(&document.layout) {
         let message = "these plugins share an anchor with another place, \
                        so an edit would change other values too";
-        document.error_at(
-            at,
-            message,
-            "write them out here, without `&`, `*` and `<<`",
-        )
-    } else {
-        let message = "an edit of these plugins would change other values too";
-        document.error_at(
-            at,
-            message,
-            "write `plugins` as a list with one entry per line: `- name: cors`",
-        )
+        let hint = "write them out here, without `&`, `*` and `<<`";
+        return document.error_at(at, message, hint);
     }
+    let message = "an edit of these plugins would change other values too";
+    let hint = "write `plugins` as a list with one entry per line: `- name: cors`";
+    document.error_at(at, message, hint)
 }
 
 fn has_alias(layout: &Layout) -> bool {

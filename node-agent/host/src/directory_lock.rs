@@ -2,11 +2,9 @@
 //!
 //! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]).
 //!
-//! kctl before 0.4 locks the directory itself instead, so the agent takes that older lock too. But
+//! kctl before 0.4 locks the directory itself instead, so the agent takes that legacy lock too. But
 //! every user who can read a directory can lock it, and could keep the agent from starting. So the
-//! agent ignores the older lock unless its holder may also write to the directory.
-//!
-//! A [`GuardedPath`] is a name in an open directory, which links of other users cannot redirect.
+//! agent ignores the legacy lock unless its holder may also write to the directory.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -70,9 +68,11 @@ impl DirectoryLock {
 /// deletes the file.
 #[derive(Debug)]
 pub struct DirectoryLockFile {
+    /// The file's name in the open directory, which links of other users cannot redirect.
+    place: GuardedPath,
     /// `None` if this process cannot create the file, as on a full disk.
-    file: Option<(GuardedPath, File)>,
-    /// The open directory, which carries the lock that kctl before 0.4 respects.
+    file: Option<File>,
+    /// The open directory, which carries the legacy lock if that was free.
     directory: File,
 }
 
@@ -101,23 +101,22 @@ impl DirectoryLockFile {
             .map_err(TryLockError::Error)?
             .sibling(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
-        let is_older_lock_taken_elsewhere = !try_lock(&directory);
-        if is_older_lock_taken_elsewhere && is_locked_by_writer(&directory) {
+        let has_legacy_lock = try_lock(&directory);
+        if !has_legacy_lock && is_locked_by_writer(&directory) {
             return Err(TryLockError::WouldBlock);
         }
-        // The agent must also start on a full disk. It then has at most the older lock.
-        let Ok(file) = open_or_create(&place, &directory) else {
-            return Ok(Self {
-                file: None,
-                directory,
-            });
-        };
-        // The previous holder may have deleted the file since it was opened.
-        if !try_lock(&file) || !is_at(&file, &place) {
-            return Err(TryLockError::WouldBlock);
+        // The agent must also start on a full disk. It then has at most the legacy lock.
+        let file = open_or_create(&place, &directory).ok();
+        if let Some(file) = &file {
+            // A lock on a file that the previous holder has just deleted would exclude nobody.
+            let has_lock = try_lock(file) && is_at(file, &place);
+            if !has_lock {
+                return Err(TryLockError::WouldBlock);
+            }
         }
         Ok(Self {
-            file: Some((place, file)),
+            place,
+            file,
             directory,
         })
     }
@@ -127,18 +126,19 @@ impl DirectoryLockFile {
     /// # Errors
     /// Those of `fcntl`.
     pub fn pass_to_children(&self) -> io::Result<()> {
-        let file = self.file.as_ref().map_or(&self.directory, |(_, file)| file);
+        let file = self.file.as_ref().unwrap_or(&self.directory);
+        // Clear close-on-exec.
         Ok(rustix::io::fcntl_setfd(file, rustix::io::FdFlags::empty())?)
     }
 }
 
 impl Drop for DirectoryLockFile {
     fn drop(&mut self) {
-        if let Some((place, file)) = &self.file
-            && is_at(file, place)
+        if let Some(file) = &self.file
+            && is_at(file, &self.place)
         {
             // If this fails, the next holder reuses the file.
-            let _best_effort = place.remove();
+            let _best_effort = self.place.remove();
         }
     }
 }
@@ -191,7 +191,8 @@ fn is_locked_by_writer(directory: &File) -> bool {
         .any(|holder| holder.may_change(&directory))
 }
 
-/// Locks `file`. Returns false if another process keeps the lock for [`LOCK_TIMEOUT`].
+/// Locks any open file, for callers with a lock file of their own. Returns false if another process
+/// keeps the lock for [`LOCK_TIMEOUT`].
 pub fn lock_with_timeout(file: &File) -> bool {
     BlockingPoller::every(POLL_INTERVAL)
         .for_at_most(LOCK_TIMEOUT)

@@ -61,8 +61,8 @@ pub fn write_all_new(files: &[(PathBuf, &[u8])]) -> io::Result<()> {
     durable::write_all_new("store.file", files, 0o644)
 }
 
-/// Syncs the directories below `path`, and `extra_dir`. Their files were synced when they were
-/// written.
+/// Syncs `path` and the directories below it, but not their files, which were synced when they were
+/// written. `extra_dir` is any other directory to sync in the same batch, which saves a wait.
 pub fn sync_dirs(path: &Path, extra_dir: Option<&Path>) -> io::Result<()> {
     fn collect_dirs(path: &Path, dirs: &mut Vec<PathBuf>) -> io::Result<()> {
         for entry in fs::read_dir(path)? {

@@ -1,8 +1,9 @@
 //! Writes files in durable steps: each is on the disk before the next one starts.
 //!
-//! Every step has a name. Between its parts it passes named points ([`faults`]), where a test can
-//! kill the process, let the step fail, or simulate a power cut. [`STEPS`] has the usual ones.
-//! The `faults::record_*` calls tell that simulation which changes a power cut would lose.
+//! For tests, every step has a name, and passes named points ([`fault_point`]). There a test can
+//! kill the process, let the step fail, or simulate a power cut. The `faults::record_*` calls tell
+//! that simulation which changes a power cut would lose. In a release build, all these calls do
+//! nothing.
 
 pub mod faults;
 
@@ -225,9 +226,11 @@ pub fn sync_directories(directories: &[PathBuf]) -> io::Result<()> {
 /// Syncs files in parallel. Syncs that wait at the same time share one write of the file system's
 /// journal.
 fn sync_together(files: &[File]) {
+    // A single file is not worth a thread.
     if let [file] = files {
         return sync(file);
     }
+    // `chunks` panics on 0, which an empty list would give.
     let files_per_thread = files.len().div_ceil(SYNC_THREADS).max(1);
     std::thread::scope(|threads| {
         for part in files.chunks(files_per_thread) {
@@ -338,7 +341,7 @@ pub fn ensure_room(directories: &[&Path], bytes: u64) -> Result<(), Failure> {
     ensure_free(directories, HEADROOM.saturating_add(bytes))
 }
 
-/// Like [`ensure_room`], without the headroom.
+/// Checks that each directory has `bytes` free. Unlike [`ensure_room`], it adds no headroom.
 ///
 /// # Errors
 /// `DISK_FULL` when one of the directories has no room for `bytes`.

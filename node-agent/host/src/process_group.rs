@@ -17,7 +17,10 @@ const NICENESS: i32 = 5;
 const KILL_FIRST: &str = "1000";
 
 /// Lowers the priority of `command` and of all that it starts, without starving them.
-#[expect(unsafe_code, reason = "after the exec, a daemon may leave the group")]
+#[expect(
+    unsafe_code,
+    reason = "only `pre_exec` acts before the command can fork"
+)]
 pub fn lower_priority(command: &mut Command) {
     let apply = || {
         // If this fails, the command runs at the agent's priority.
@@ -30,7 +33,10 @@ pub fn lower_priority(command: &mut Command) {
 
 /// Kills the whole group when it is dropped.
 #[derive(Debug)]
-pub struct ProcessGroup(Option<Pid>);
+pub struct ProcessGroup {
+    /// The command's pid, which is also the group's id. `None` after [`Self::detach`].
+    leader: Option<Pid>,
+}
 
 impl ProcessGroup {
     /// Starts the command without input, and with pipes for its output.
@@ -40,15 +46,15 @@ impl ProcessGroup {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         let child = command.process_group(0).kill_on_drop(true).spawn()?;
-        let group = child
+        let leader = child
             .id()
             .and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        Ok((child, Self(group)))
+        Ok((child, Self { leader }))
     }
 
     /// Makes the kernel kill the command and its later children first, if memory runs out.
     pub fn raise_oom_score(&self) {
-        if let Some(leader) = self.0 {
+        if let Some(leader) = self.leader {
             let path = format!("/proc/{}/oom_score_adj", leader.as_raw_nonzero());
             // If this fails, the kernel chooses by size.
             let _ = std::fs::write(path, KILL_FIRST);
@@ -57,15 +63,15 @@ impl ProcessGroup {
 
     /// Gives up the group without killing it, so that processes which the command started go on.
     pub fn detach(mut self) {
-        self.0 = None;
+        self.leader = None;
     }
 }
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        if let Some(group) = self.0 {
+        if let Some(leader) = self.leader {
             // An error means that the group is already empty.
-            let _ = rustix::process::kill_process_group(group, Signal::KILL);
+            let _ = rustix::process::kill_process_group(leader, Signal::KILL);
         }
     }
 }

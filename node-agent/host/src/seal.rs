@@ -1,5 +1,5 @@
-//! The seal keeps the processes of a rehearsal from touching anything outside their scratch
-//! directory. The kernel enforces it, and it needs no privileges.
+//! A sandbox, the [`Seal`], that keeps the processes of a rehearsal from touching anything outside
+//! their temporary directory. The kernel enforces it, and it needs no privileges.
 //!
 //! | Mechanism | Refuses |
 //! |---|---|
@@ -36,7 +36,8 @@ const LANDLOCK_ABI: ABI = ABI::V9;
 pub struct Seal {
     /// Landlock's rules.
     ruleset: OwnedFd,
-    /// Gets a byte for each refused socket, so that Kong's worker can count them too.
+    /// Gets one byte for each refused socket, so its length is their number. It is a file so that
+    /// code inside the temporary Kong can read the number too.
     refusals: File,
     /// The two ends of a pipe without data. Each thread of [`Self::spawn`] watches the reading end,
     /// and exits when the seal is dropped and the writing end closes.
@@ -44,12 +45,13 @@ pub struct Seal {
     _keep_alive: PipeWriter,
 }
 
-/// When the limit on files begins.
+/// When Landlock begins to limit the writes of a sealed process.
 #[derive(Clone, Copy, Debug)]
 pub enum FileLimit {
     /// Before the program starts.
     AtOnce,
-    /// The process inherits [`Seal::ruleset`], and applies it when it is ready.
+    /// The process only inherits the descriptor [`Seal::ruleset`]. This is for Kong's command line,
+    /// which has to write to /tmp: the rules apply only to the nginx that it starts.
     Deferred,
 }
 
@@ -127,7 +129,6 @@ impl Seal {
 
             filter.refuse_until_closed(&alive, || {
                 was_refused.store(true, Ordering::Relaxed);
-                // The file's length is the number of refusals.
                 if let Err(error) = refusals.write_all(b".") {
                     tracing::warn!(%error, "cannot count a refused socket");
                 }
@@ -167,14 +168,15 @@ fn restrict_thread(ruleset: BorrowedFd<'_>) -> io::Result<()> {
 
 /// Creates the strictest ruleset that the kernel accepts, and tries it together with seccomp.
 fn create_tested_ruleset(directory: &Path) -> io::Result<OwnedFd> {
-    // Some kernels of RHEL 9 report a version of Landlock whose scopes they reject.
+    // Landlock's scopes block signals and abstract Unix sockets that lead out of the sandbox. Some
+    // kernels of RHEL 9 reject scopes that their version should have, so retry with fewer.
     let ruleset = create_ruleset(directory, Scope::from_all(LANDLOCK_ABI))
         .or_else(|_| create_ruleset(directory, Scope::AbstractUnixSocket.into()))
         .or_else(|_| create_ruleset(directory, BitFlags::EMPTY))
         .map_err(io::Error::other)?
         .ok_or_else(|| io::Error::other("the kernel offers no Landlock"))?;
 
-    // Neither limit can be removed, so use a throwaway thread.
+    // A thread can never leave seccomp or Landlock again, so try both in a throwaway thread.
     let trial = std::thread::Builder::new().spawn(move || {
         let explain = |name, error| io::Error::other(format!("{name} fails: {error}"));
         SocketFilter::install().map_err(|error| explain("seccomp", error))?;

@@ -54,7 +54,8 @@ impl Undo {
         }
     }
 
-    fn path(&mut self) -> Option<&mut PathBuf> {
+    /// The path of a written or created file, which has to follow a later rename.
+    fn file_path(&mut self) -> Option<&mut PathBuf> {
         match self {
             Self::Truncate(path) | Self::Remove(path) => Some(path),
             Self::Rename { .. } => None,
@@ -166,6 +167,7 @@ pub fn record_write(path: &Path) {
     edit_undo_list(|unsynced| unsynced.push(Undo::Truncate(path.to_owned())));
 }
 
+/// Records that the file's content is durable now. Its name is not.
 pub fn record_sync(path: &Path) {
     edit_undo_list(|unsynced| unsynced.retain(|u| !matches!(u, Undo::Truncate(p) if p == path)));
 }
@@ -198,7 +200,7 @@ pub fn record_directory_sync(directory: &Path) {
 /// unsynced files below it are now below `to`.
 fn follow_durable_rename(unsynced: &mut Vec<Undo>, from: &Path, to: &Path) {
     unsynced.retain(|undo| !matches!(undo, Undo::Remove(path) if path.as_path() == from));
-    for path in unsynced.iter_mut().filter_map(Undo::path) {
+    for path in unsynced.iter_mut().filter_map(Undo::file_path) {
         // Joining an empty path would add a slash, and a file cannot be opened by such a name.
         if path == from {
             to.clone_into(path);

@@ -3,10 +3,11 @@
 //! The agent often runs as root in directories of other users. Such a user could plant a link, and
 //! so make root read or overwrite any file.
 //!
-//! The result is a [`GuardedPath`]: an open directory and a name in it. For a process of root, the walk
-//! records two kinds of risk:
+//! The result is a [`GuardedPath`]: an open directory and a name in it. If this process is root, it
+//! also lists two kinds of risk on the way:
 //!
-//! - Root may use the target of another user's symbolic link only as far as that user could.
+//! - A [`ForeignLink`] is a symbolic link of another user. Root may use its target only as far as
+//!   that user could.
 //! - An [`Exposure`] is a directory in which other users can replace files.
 //!
 //! `openat2` cannot do this. It can only forbid all links, or those that leave a directory, and
@@ -77,7 +78,7 @@ impl GuardedPath {
         Self::walk(split_names(&std::path::absolute(path)?))
     }
 
-    /// The entry `.` of a directory.
+    /// The entry `.` of a directory. Use [`Self::sibling`] to get from there to any name in it.
     ///
     /// # Errors
     /// Those of `open`.
@@ -96,13 +97,15 @@ impl GuardedPath {
         let path = std::path::absolute(path)?;
         let place = match path.parent().zip(path.file_name()) {
             Some((directory, name)) => Self::inside(directory)?.sibling(name),
+            // The path is `/` or ends with `..`, so it names a directory.
             None => Self::inside(&path)?,
         };
         place.check_writable()?;
         Ok(place)
     }
 
-    /// The file's owner, if that is not root while this process is.
+    /// The file's owner, if that is another user than root. Always `None` unless this process is
+    /// root, because only root needs the protection.
     fn foreign_owner(&self, file: &Metadata) -> Option<Owner> {
         let belongs_to_root = file.uid() == 0 || file.uid() == self.system_owner;
         let is_foreign = !belongs_to_root && rustix::process::geteuid().is_root();
@@ -167,7 +170,8 @@ impl GuardedPath {
             .map(|link| Rights::of_owner(link.owner))
     }
 
-    /// Checks that `reader` can open `file`, which was opened here.
+    /// Checks that `reader` could read `file`, which root has opened at this path. The file's owner
+    /// always could, by changing its mode.
     ///
     /// # Errors
     /// `PermissionDenied`.
@@ -195,12 +199,13 @@ impl GuardedPath {
         for ForeignLink { path, owner } in &self.foreign_links {
             let (user, _) = *owner;
             let owns_file = self.metadata().is_ok_and(|file| file.uid() == user);
-            if !owns_file && !Rights::of_owner(*owner).may_change(&self.directory.metadata()?) {
+            let may_change =
+                owns_file || Rights::of_owner(*owner).may_change(&self.directory.metadata()?);
+            if !may_change {
                 let link = path.to_string_lossy();
                 return Err(denied(format!(
-                    "the link {link} belongs to user {}, who may not change {}; if the link \
+                    "the link {link} belongs to user {user}, who may not change {}; if the link \
                      is right: chown -h root {}",
-                    user,
                     self.real_path().display(),
                     shlex::try_quote(&link).unwrap_or_default()
                 )));
@@ -269,8 +274,9 @@ impl GuardedPath {
         chown(path_of(&handle), Some(owner.user), Some(owner.group))
     }
 
-    /// Opens a handle to the entry, unless it is a symbolic link or a hard link in an exposed
-    /// directory. Mode and owner belong to the file, so their change would reach all its names.
+    /// Opens a handle to the entry. Rejects a symbolic link. Below an [`Exposure`] it also rejects
+    /// a file with several hard links: another user may have linked a private file here, and a new
+    /// mode or owner would apply to that file.
     fn open_unless_link(&self) -> io::Result<(File, Metadata)> {
         let handle = self.open_entry(&self.name)?;
         let metadata = handle.metadata()?;

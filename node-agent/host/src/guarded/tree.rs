@@ -12,7 +12,8 @@ use crate::durable::{make_directories, sync_directory, write_new};
 use crate::regular_file::read_all;
 use crate::rights::Rights;
 
-/// No release is deeper, because its paths have at most 255 bytes.
+/// Limits the recursion in a tree that another user controls. A release's paths have at most 255
+/// bytes, and so 128 levels; the rest is for the directories above the release.
 const MAX_DEPTH: usize = 140;
 
 /// Copies a directory durably to `to`, which other users cannot change.
@@ -28,6 +29,8 @@ pub fn copy(from: &GuardedPath, to: &Path) -> io::Result<()> {
             // Check the open file again, because its owner may have replaced it since the listing.
             let mode = file.metadata()?.mode();
             if mode & libc::S_IROTH != 0 {
+                // The mask drops set-user-ID and others' write access. The string names this write
+                // for tests that inject faults.
                 write_new("store.file", &target, &read_all(&file)?, mode & 0o755)?;
             }
         }

@@ -1,6 +1,6 @@
 //! A seccomp filter under which only Unix sockets can be created.
 //!
-//! The kernel asks this process about each IP or netlink socket, and gets `EACCES`. So kctl
+//! The kernel asks this process about each IP or netlink socket, and it answers `EACCES`. So kctl
 //! knows that a plugin wanted the network, in any language, and even if it logs nothing.
 //! Without an answering process, the call fails too.
 //!

@@ -2,11 +2,10 @@
 //! `store` unpacks a release, `luarocks` installs it as a rock, and `path` uses files that the user
 //! has put on the node.
 //!
-//! - A *placement* is a release with the method that put it on the node.
-//! - Its *slot* is the directory that the agent keeps for it.
-//! - Its *extra modules* (`extras`) are those outside `kong/plugins/<plugin>`.
-//! - Its *staged* files are those that the slot refers to. Kong loads these, or their copies in a
-//!   shared LuaRocks tree.
+//! The agent keeps one directory, a slot, for each [`Placement`]: a release with its method. The
+//! slot has the release's staged files, or with `path` only their location. Kong loads the staged
+//! files, or copies of them in a LuaRocks tree that kctl shares with others. A release may bring
+//! extras: modules outside `kong/plugins/<plugin>`.
 //!
 //! ```text
 //! <lua_dir>/{store,luarocks,path}/<plugin>/…   one slot for each placement
@@ -178,7 +177,7 @@ impl Packages {
             .to_path_buf()
     }
 
-    /// Modules beside the plugin's own directory.
+    /// The paths of the release's modules outside `kong/plugins/<plugin>`.
     fn extras(&self, plugin: &PluginName, placement: &Placement) -> Vec<String> {
         read_extras(&self.slot(plugin, placement))
     }
@@ -203,7 +202,8 @@ impl Packages {
     /// Whether the staged files still match the release.
     pub fn verify(&self, plugin: &PluginName, placement: &Placement) -> bool {
         if self.is_in_go(plugin, placement) {
-            // An executable is large. This check hashes it only if the files' metadata has changed.
+            // An executable is large, so use the check that caches its result until the files'
+            // metadata changes.
             self.is_intact(plugin, placement)
         } else {
             self.has_digest(plugin, placement)
@@ -216,7 +216,8 @@ impl Packages {
         placement.method.is_store() && self.staged_dir(plugin, placement).join(DUMP_FILE).is_file()
     }
 
-    /// Returns the digest of the staged files, those in the plugin's directory, and the extras.
+    /// Hashes the staged files. Returns the digest of them all, the list of those in the plugin's
+    /// directory, and the list of the extras.
     fn hash_staged(
         &self,
         plugin: &PluginName,

@@ -68,8 +68,8 @@ pub(crate) async fn run(
         } else {
             SCAN_INTERVAL
         };
-        let stays_idle = jobs.is_empty() && reports.borrow().is_empty();
-        if !stays_idle {
+        // After the last job has ended, send one empty list to clear the reports.
+        if !jobs.is_empty() || !reports.borrow().is_empty() {
             reports.send_replace(jobs.iter().map(|job| job.report.clone()).collect());
         }
 
@@ -86,15 +86,20 @@ pub(crate) async fn run(
 struct Job {
     task: EntityTask,
     report: EntityReport,
-    /// The entities that were saved last, with their digest, so that the next scan does not send
-    /// them again.
-    saved: Option<(Vec<Entity>, Digest)>,
+    last_saved: Option<SavedCopy>,
     /// The entities to re-create by their ids, with the task that they were fetched for.
     fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
 }
 
+/// Entities that the control plane has a copy of, so that the next round need not send them again.
+struct SavedCopy {
+    entities: Vec<Entity>,
+    digest: Digest,
+}
+
 impl Job {
-    /// Whether only one or two more empty scans are needed to prove that nothing is left.
+    /// Whether a removal has deleted all entities, and only lacks the two empty scans in a row that
+    /// prove it to the leader.
     fn awaits_only_empty_scans(&self) -> bool {
         let has_round_succeeded = self.report.waiting.is_none();
         // `saved` is the copy of the entities that the leader has yet to record, if there are any.
@@ -126,7 +131,7 @@ fn update_jobs(mut former_jobs: Vec<Job>, spec: Option<&NodeSpec>) -> Vec<Job> {
             None => Job {
                 task,
                 report,
-                saved: None,
+                last_saved: None,
                 fetched: None,
             },
         });
@@ -161,6 +166,7 @@ impl Applier {
         let mut rounds = Vec::new();
         for (job, entities) in jobs.iter_mut().zip(scans) {
             rounds.push(async move {
+                // A task with `scan_only` takes the first branch, and only reports.
                 let outcome = if job.task.attach.is_empty() {
                     self.save_and_delete(job, entities, removed).await
                 } else {
@@ -169,6 +175,7 @@ impl Applier {
                 job.report.waiting = outcome.err();
             });
         }
+        // Run the jobs in batches.
         while !rounds.is_empty() {
             let later_rounds = rounds.split_off(rounds.len().min(MAX_CONCURRENT_TASKS));
             join_all(rounds).await;
@@ -176,6 +183,7 @@ impl Applier {
         }
     }
 
+    /// Lists the entities of each job's plugin, in the order of `jobs`.
     async fn scan(&self, jobs: &[Job]) -> Result<Vec<Vec<Entity>>, Failure> {
         ensure_lease_lasts(&self.lease)?;
         let plugins: Vec<_> = jobs.iter().map(|job| &job.task.plugin).collect();
@@ -211,27 +219,40 @@ impl Applier {
             return Err(Failure::new(Code::DECLARED_IN_FILE, message));
         }
 
-        // Save the entities that the task does not name yet. A later round may delete them.
-        let unrecorded = Vec::from_iter(unrecorded_entities(task, &entities).cloned());
-        let saved = match &job.saved {
-            _ if unrecorded.is_empty() => None,
-            Some((saved, digest)) if *saved == unrecorded => Some(*digest),
-            _ => {
-                let digest = self.store.save(task, &unrecorded).await?;
-                job.saved = Some((unrecorded, digest));
-                Some(digest)
-            }
-        };
+        let saved = self.save_unrecorded(job, &entities).await?;
+        let task = &job.task;
         for entity in entities.iter().filter(|entity| may_delete(task, entity)) {
             ensure_lease_lasts(&self.lease)?;
             self.gateway.delete_entity(&entity.id).await?;
-            tracing::info!(%plugin, id = %entity.id, "plugin configuration deleted");
+            tracing::info!(plugin = %task.plugin, id = %entity.id, "plugin configuration deleted");
         }
         record_scan(&mut job.report, entities, saved);
         Ok(())
     }
 
-    /// Kong may reject a whole configuration in which an `ordering` names a plugin that it lacks.
+    /// Saves the entities whose ids the leader has not recorded yet, so that a later round may
+    /// delete them. Returns the digest of the copy, or `None` if there is nothing to save.
+    async fn save_unrecorded(
+        &self,
+        job: &mut Job,
+        entities: &[Entity],
+    ) -> Result<Option<Digest>, Failure> {
+        let entities = Vec::from_iter(unrecorded_entities(&job.task, entities).cloned());
+        if entities.is_empty() {
+            return Ok(None);
+        }
+        if let Some(saved) = &job.last_saved
+            && saved.entities == entities
+        {
+            return Ok(Some(saved.digest));
+        }
+        let digest = self.store.save(&job.task, &entities).await?;
+        job.last_saved = Some(SavedCopy { entities, digest });
+        Ok(Some(digest))
+    }
+
+    /// Fails while the `ordering` of another plugin's entity names this plugin. Kong may reject a
+    /// whole configuration in which an `ordering` names a plugin that it lacks.
     async fn check_orderings(&self, task: &EntityTask, removed: &[String]) -> Result<(), Failure> {
         let mut dependents = self.gateway.find_orderings(&task.plugin).await?;
         // Plugins that are removed together must not wait for each other.
@@ -257,7 +278,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Returns the entities that Kong rejects, by id.
+    /// Re-creates those entities of `task.attach` that are not among Kong's `entities`. Returns
+    /// those that cannot be re-created, by id.
     async fn create_missing(
         &self,
         job: &mut Job,

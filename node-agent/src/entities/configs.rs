@@ -1,12 +1,12 @@
 //! Compares the plugin configurations that kctl manages with Kong's, and writes the differences.
 //!
-//! The leader gives this task to a node in its spec, and the node works on it in rounds. Each round
-//! starts from what Kong has now, so a crash of the agent, of Kong or of the control plane needs no
-//! repair: the next round finds what is left.
+//! The leader gives this task to a node in its spec. The task names a revision, one numbered state
+//! of the group's configurations. The node works on it in rounds. Each round starts from what Kong
+//! has now, so after any crash the next round finds what is left.
 //!
-//! [`kctl_kong_config::writes`] decides what a round writes and what it reports as drift. It writes
-//! only under the lease, and after the leader has confirmed that the node still has the task. On
-//! nodes without a database, every agent writes its own declarative file.
+//! [`kctl_kong_config::writes`] decides what a round writes, and what it only reports as drift. The
+//! node writes only while the leader renews its lease, and has confirmed that the node still has
+//! the task. Without a database, every agent writes its own declarative file.
 
 pub mod exchange;
 mod question;
@@ -41,8 +41,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// entities.
 const FILE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// Works on the configuration task of the accepted spec, until `shutdown`. A passive agent repairs
-/// no drift.
+/// Works on the configuration task of the accepted spec, until `shutdown`. `is_passive` is set if
+/// the agent runs for a command that only reads; it then repairs no drift.
 pub async fn run(
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn LeaderExchange>,
@@ -56,16 +56,16 @@ pub async fn run(
     loop {
         let spec = accepted.borrow_and_update().clone();
         let task = task_of(spec.as_ref());
-        let mut pause = IDLE_PAUSE;
-
-        if let Some(spec) = &spec
+        let pause = if let Some(spec) = &spec
             && let Some(task) = task
         {
-            pause = run_and_report_round(&mut worker, task, spec, &report).await;
+            run_and_report_round(&mut worker, task, spec, &report).await
         } else {
             worker.clear_caches();
             report.send_if_modified(|report| report.take().is_some());
-        }
+            // Unused: without a task, only a new spec ends the sleep.
+            IDLE_PAUSE
+        };
 
         // Sleep until the task changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
@@ -85,7 +85,7 @@ async fn run_and_report_round(
     spec: &NodeSpec,
     report: &watch::Sender<Option<ConfigReport>>,
 ) -> Duration {
-    // Continue the last report if it is about the same task, which the grant identifies.
+    // Continue the last report if the task has the same grant, the log position that assigned it.
     let mut next_report = match &*report.borrow() {
         Some(last) if last.grant == task.grant => last.clone(),
         _ => ConfigReport::for_task(task),
@@ -118,8 +118,9 @@ fn choose_pause(outcome: &Result<RoundOutcome, Failure>, report: &ConfigReport) 
         Ok(RoundOutcome::WroteNothing) if has_late_data_planes => RETRY_PAUSE,
         Ok(RoundOutcome::WroteNothing) => IDLE_PAUSE,
         Err(why) if is_declarative_file_error(&why.code) => FILE_RETRY_PAUSE,
-        // Checking the lease costs no request, and a new agent gets its lease in a moment.
+        // The next try costs no request, and a new agent gets its lease in a moment.
         Err(why) if why.code == Code::LEASE_LOST => SHORT_PAUSE,
+        // Another tool has edited an entity since the comparison, so compare again soon.
         Err(why) if why.code == Code::CONFIG_CHANGED => SHORT_PAUSE,
         Err(_) => RETRY_PAUSE,
     }

@@ -35,6 +35,8 @@ pub(super) fn ensure_lease_lasts(lease: &Lease) -> Result<(), Failure> {
 /// is renewed later: meanwhile, another node can have got the task.
 pub(super) struct UnbrokenLease<'a> {
     lease: &'a Lease,
+    /// The end of the lease as of the last check. If that time has passed, there may have been a
+    /// gap.
     until: Option<Instant>,
 }
 
@@ -45,7 +47,7 @@ impl<'a> UnbrokenLease<'a> {
     }
 
     /// As [`ensure_lease_lasts`], but also fails if the lease may have lapsed since the last call.
-    pub fn extend(&mut self) -> Result<(), Failure> {
+    pub fn ensure_unbroken(&mut self) -> Result<(), Failure> {
         if self.until.is_none_or(|until| until <= Instant::now()) {
             let message = "the connection to the control plane was lost for too long";
             return Err(Failure::new(Code::LEASE_LOST, message));

@@ -30,7 +30,7 @@ const MAX_NAMES: usize = 20;
 /// How many requests run at the same time. Each scans all pages of the Admin API.
 const CONCURRENT_REQUESTS: usize = 1;
 
-/// Answers questions about references; clones share the limits.
+/// Tells the leader what in Kong refers to a plugin. Clones share the limit on requests.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "gateways have none")]
 pub struct References {
@@ -98,7 +98,7 @@ impl References {
         }
     }
 
-    /// Returns the plugin's entities, and the orderings that name it.
+    /// Returns the plugin's entities, and those of other plugins whose `ordering` field names it.
     async fn scan(&self, plugin: &str) -> Result<(Vec<Entity>, Vec<Dependent>), Failure> {
         let plugin = PluginName::parse(plugin)?;
         let _permit = self.permits.acquire().await;

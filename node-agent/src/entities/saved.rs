@@ -22,7 +22,7 @@ pub trait SavedEntities: Send + Sync {
 }
 
 impl LeaderClient {
-    /// Identifies the task to the leader.
+    /// Identifies the task to the leader. Its grant is the log position that assigned it.
     fn entity_request(&self, task: &EntityTask) -> EntityWork {
         EntityWork {
             node: self.node.to_string(),

@@ -89,25 +89,27 @@ impl Packages {
     /// [`build_go_artifact`].
     pub fn build_artifact(&self, found: &FoundPlugin) -> Result<(Package, Blob), Failure> {
         let plugin = &found.plugin;
-        // If kctl has installed the plugin, `placed` has the method, and the agent has its own
-        // copy.
-        let package = if let Some(method) = &found.placed
-            && let Some(digest) = found.digest
-        {
-            let release = ReleaseRef::new(&found.version, digest).with_method(method.clone());
-            if self.is_in_go(plugin, &release.placement()) {
-                let dir = self.staged_dir(plugin, &release.placement());
-                let artifact = build_go_artifact(&dir, plugin, &self.staging_dir())?;
-                let package = Package::outline(artifact.reader())?;
-                return Ok((with_version(package, &found.version), artifact));
-            }
-            self.repack(plugin, &release)?
-        } else {
-            pack_foreign_plugin(found)?
+        // `placed` has the install method if kctl has installed the plugin.
+        let (Some(method), Some(digest)) = (&found.placed, found.digest) else {
+            return pack_foreign_plugin(found).map(with_artifact);
         };
-        let artifact = package.to_artifact().into();
-        Ok((package, artifact))
+        let release = ReleaseRef::new(&found.version, digest).with_method(method.clone());
+        if !self.is_in_go(plugin, &release.placement()) {
+            return self.repack(plugin, &release).map(with_artifact);
+        }
+
+        // Executables are too large for memory. So write the artifact to a file first, and read the
+        // package from it without their content.
+        let dir = self.staged_dir(plugin, &release.placement());
+        let artifact = build_go_artifact(&dir, plugin, &self.staging_dir())?;
+        let package = Package::outline(artifact.reader())?;
+        Ok((with_version(package, &found.version), artifact))
     }
+}
+
+fn with_artifact(package: Package) -> (Package, Blob) {
+    let artifact = package.to_artifact().into();
+    (package, artifact)
 }
 
 fn pack_foreign_plugin(found: &FoundPlugin) -> Result<Package, Failure> {
@@ -166,8 +168,7 @@ fn describe_foreign_plugin(
 ) -> FoundPlugin {
     let is_loaded = kong.has_loaded(plugin.as_str());
     let version = loaded_version(kong, &plugin).unwrap_or_default();
-    let known_dir = None;
-    let dir = path_method::find(&plugin, known_dir, kong.lua_path.as_deref()).ok();
+    let dir = path_method::find_on_lua_path(&plugin, kong.lua_path.as_deref()).ok();
     let digest = dir
         .as_ref()
         .and_then(|dir| cached_digest(cache, &plugin, dir));
@@ -182,6 +183,7 @@ fn describe_foreign_plugin(
         loaded: is_loaded,
         placed: None,
         external: is_external,
+        // kctl has written no nginx settings for it.
         set_nginx: false,
     }
 }
@@ -222,13 +224,11 @@ fn cached_digest(cache: &mut DiscoveryCache, plugin: &PluginName, dir: &Path) ->
     }
 
     let digest = hash_tree(dir, plugin).ok().map(|(digest, _)| digest);
-    cache.insert(
-        plugin.clone(),
-        CachedDigest {
-            dir: dir.to_owned(),
-            metadata_hash,
-            digest,
-        },
-    );
+    let cached = CachedDigest {
+        dir: dir.to_owned(),
+        metadata_hash,
+        digest,
+    };
+    cache.insert(plugin.clone(), cached);
     digest
 }

@@ -33,6 +33,7 @@ impl Packages {
     /// Placements whose files no longer match the release.
     pub fn find_damaged(&self) -> BTreeMap<PluginName, BTreeSet<Placement>> {
         let stored = self.stored();
+        // Forget the placements that are no longer on the node.
         self.integrity_cache
             .lock()
             .retain(|(plugin, placement), _| {
@@ -60,13 +61,11 @@ impl Packages {
             Some(check) if check.metadata_hash == metadata_hash => check.is_intact,
             _ => self.has_digest(plugin, placement) && self.can_run(plugin, placement),
         };
-        self.integrity_cache.lock().insert(
-            key,
-            LastCheck {
-                metadata_hash,
-                is_intact,
-            },
-        );
+        let check = LastCheck {
+            metadata_hash,
+            is_intact,
+        };
+        self.integrity_cache.lock().insert(key, check);
         is_intact
     }
 
@@ -81,6 +80,7 @@ impl Packages {
         metadata.is_none_or(|metadata| metadata.mode() & EXECUTABLE_BITS == EXECUTABLE_BITS)
     }
 
+    /// Hashes the metadata of the plugin's own directory, and of each extra module.
     fn metadata_hash(&self, plugin: &PluginName, placement: &Placement) -> u64 {
         let mut hasher = DefaultHasher::new();
         hash_metadata(&self.staged_dir(plugin, placement), &mut hasher);

@@ -7,11 +7,8 @@
 //! Each change creates a new link directory: changing a link under a running Kong would mix
 //! releases inside its workers.
 //!
-//! A *placement* is a release with the method that installed it. Its *staged* files are the agent's
-//! own copy; the method `path` makes no copy, and uses the files where they were found. Kong loads
-//! these, or their copies in a shared LuaRocks tree.
-//!
-//! A release needs no link if Kong finds it on the user's own Lua path.
+//! The links lead to a release's staged files (the agent's own copy, or with the method `path` the
+//! user's files), or to their copies in a shared LuaRocks tree.
 
 mod extras;
 
@@ -53,11 +50,9 @@ impl Packages {
         wanted: &WantedPlugins,
         target_kind: LinkTargets,
     ) -> Result<Option<PathBuf>, Failure> {
-        if wanted
-            .listed
-            .values()
-            .all(|release| release.method.is_in_place())
-        {
+        // A release is in place, and needs no link, if Kong finds it on the user's own Lua path.
+        let mut releases = wanted.listed.values();
+        if releases.all(|release| release.method.is_in_place()) {
             return Ok(None);
         }
         let no_stubs = BTreeMap::new();
@@ -66,7 +61,8 @@ impl Packages {
     }
 
     /// Makes a link directory in which Lua cannot load the modules of `hidden`, even if other
-    /// copies are on the path. Kong then behaves as if that plugin had been removed.
+    /// copies are on the path. Kong then behaves as if that plugin had been removed. `placement` is
+    /// its installed release, which tells what modules it has.
     ///
     /// # Errors
     /// As [`Self::create_link_dir`].
@@ -117,7 +113,8 @@ impl Packages {
         Ok(targets_by_path)
     }
 
-    /// Creates `gen/<number>`, and returns its path.
+    /// Creates `gen/<number>`, and returns its path. `stubs` are Lua files, by path, that hide a
+    /// module by failing to load.
     pub(super) fn build_link_dir(
         &self,
         number: u64,
@@ -127,9 +124,10 @@ impl Packages {
     ) -> Result<PathBuf, Failure> {
         let link_dir = self.root.join("gen").join(number.to_string());
         let links = self.plan_links(wanted, target_kind)?;
-        // The stubs are Lua files that hide a module. A link with the same path wins.
+        // A module that a wanted plugin brings too must stay visible, so its link wins.
         let mut files = Vec::from_iter(stubs.clone());
         files.retain(|(path, _)| !links.contains_key(path));
+        // Add a list of each plugin's extra modules, for code that inspects the directory later.
         for (plugin, release) in &wanted.listed {
             let extras = self.extras(plugin, &release.placement());
             if !extras.is_empty() {

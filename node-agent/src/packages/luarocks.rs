@@ -36,8 +36,9 @@ pub(super) struct Luarocks {
     pub agent_config: Option<Arc<NodeAgentConfig>>,
 }
 
-/// In a tree, every rock of kctl has revision 1: the release `1.0-2` is the rock `1.0.2-1`. Nodes
-/// have rocks under these names, and a removal must find them.
+/// Replaces the dashes in a release's version, because LuaRocks takes the part after a dash as the
+/// rock's revision. kctl always uses revision 1, so the release `1.0-2` is the rock `1.0.2-1`. This
+/// must not change, or a removal would miss the rocks that nodes already have.
 fn flatten_version(version: &str) -> String {
     version.replace('-', ".")
 }
@@ -106,7 +107,7 @@ fn read_manifest(tree: &Path) -> String {
     guarded::read_to_string(rocks_dir(tree).join("manifest")).unwrap_or_default()
 }
 
-/// Whether the tree has only this version of the rock, and its manifest agrees.
+/// Whether the tree has this version of the rock completely, has no other, and its manifest agrees.
 pub(super) fn is_cleanly_installed(tree: &Path, rock: &Rock) -> bool {
     let manifest = read_manifest(tree);
     let is_only_version = installed_rocks(tree)
@@ -203,6 +204,7 @@ impl Luarocks {
             version: flatten_version(&package.version),
             ..package.clone()
         };
+        // LuaRocks demands that the input file is named NAME-VERSION.
         let stem = rock::stem(&flattened);
         let (command, dir_name, file) = if make {
             ("make", "source", format!("{stem}.rockspec"))

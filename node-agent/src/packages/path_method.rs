@@ -50,7 +50,10 @@ fn find_in_dir(plugin: &PluginName, dir: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// Finds the directory in which Lua would find the plugin's handler.
-fn find_on_lua_path(plugin: &PluginName, lua_path: Option<&str>) -> Result<PathBuf, Failure> {
+pub(super) fn find_on_lua_path(
+    plugin: &PluginName,
+    lua_path: Option<&str>,
+) -> Result<PathBuf, Failure> {
     let lua_path = lua_path
         .ok_or_else(|| not_found("this node's Lua path is unknown; specify a directory".into()))?;
     let module = format!("kong/plugins/{plugin}/handler");

@@ -1,8 +1,10 @@
-//! The node's plugin files as a change would leave them, for its rehearsal.
+//! Builds the node's plugin files as a change would leave them, so that a temporary Kong can
+//! rehearse the change.
 //!
-//! It is a second, temporary Lua directory, so releases get there with the checks of an install.
-//! The slots of the releases that stay are links to the node's own. It lies below `staging`, which
-//! the agent's loop never scans, and which the agent empties when it starts.
+//! The preview is a second, temporary `lua_dir`, with its own [`Packages`]. New releases are
+//! unpacked into it with the checks of a real install. Releases that stay are links to the node's
+//! own directories. It lies in the node's directory for temporary files, which the agent's loop
+//! never scans, and which the agent empties when it starts.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -21,15 +23,20 @@ use tempfile::TempDir;
 use super::link_dir::{build_stubs, list_plugin_files};
 use super::{LinkTargets, Packages};
 
+/// Kong loads a list of plugins through a numbered directory of links. A preview has just one.
 const ONLY_LINK_DIR: u64 = 1;
 
 /// Dropping it deletes its files.
 #[derive(Debug)]
 pub struct Preview<'a> {
+    /// The node's real files, which the preview only reads.
     node: &'a Packages,
+    /// The plugins that the node's Kong was last seen to run.
     proven: &'a ProvenPlugins,
     directory: TempDir,
+    /// The files in `directory`.
     packages: Packages,
+    /// The list of plugins after the change.
     plugins: WantedPlugins,
     /// The files of removed plugins that Lua would still find on the user's own path.
     hidden_files: Vec<String>,
@@ -57,7 +64,8 @@ impl<'a> Preview<'a> {
         })
     }
 
-    /// Unpacks a release. It ignores the release's method, which could touch the user's files.
+    /// Adds a release. Always just unpacks it (`Method::Store`), because its own install method
+    /// could touch the user's files.
     ///
     /// # Errors
     /// As [`Packages::stage`].
@@ -81,11 +89,15 @@ impl<'a> Preview<'a> {
     /// # Errors
     /// `PLACING_FAILED` if its files cannot be read.
     pub fn remove(&mut self, plugin: &PluginName) -> Result<(), Failure> {
+        // Hide a copy of the plugin on the user's own Lua path. That path has only absolute
+        // entries, so the working directory `/` does not matter.
         let handler = find_handler(&self.proven.users_lua_path, Path::new("/"), plugin.as_str());
         if let Some(dir) = handler.as_deref().and_then(Path::parent) {
             self.hidden_files.extend(list_plugin_files(dir, plugin)?);
         }
-        // Other extras go with their links. Kong may have modules of the same names, which stay.
+        // Extras are the release's modules outside its own directory. In a shared LuaRocks tree,
+        // Lua would still find them, so hide them too. With any other method they vanish with their
+        // links, and hiding them could hide Kong's own modules of the same names.
         if let Some(release) = self.proven.plugins.listed.get(plugin)
             && release.method.shared_tree().is_some()
         {
@@ -104,6 +116,7 @@ impl<'a> Preview<'a> {
         for (plugin, release) in &self.plugins.listed {
             self.link_slot_if_missing(plugin, &release.placement())?;
         }
+        // A stub is a Lua file that comes first on the path, and fails like a missing module.
         let stubs = build_stubs(self.hidden_files.clone());
         let link_dir = self.packages.build_link_dir(
             ONLY_LINK_DIR,
@@ -120,6 +133,8 @@ impl<'a> Preview<'a> {
         })
     }
 
+    /// Links the slot, the directory of a release, to the node's own, unless the preview has
+    /// unpacked that release itself.
     fn link_slot_if_missing(
         &self,
         plugin: &PluginName,

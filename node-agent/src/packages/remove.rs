@@ -57,10 +57,12 @@ impl Packages {
                     "left the files in place, because kctl did not install them"
                 );
             }
-            Method::Luarocks { tree, .. } => {
-                let Some(tree) = tree else {
-                    return self.remove_private_tree(plugin, &slot).await;
-                };
+            Method::Luarocks { tree: None, .. } => {
+                return self.remove_private_tree(plugin, &slot).await;
+            }
+            Method::Luarocks {
+                tree: Some(tree), ..
+            } => {
                 if !self.is_needed_by_other_placement(plugin, placement) {
                     self.remove_from_shared_tree(plugin, placement, Path::new(tree))
                         .await?;
@@ -77,13 +79,13 @@ impl Packages {
         placement: &Placement,
         tree: &Path,
     ) -> Result<(), Failure> {
-        // The slot's copy tells which files in the tree belong to the release.
-        let hashes = self.hash_staged(plugin, placement);
-        // If the copy is unreadable, any file that LuaRocks leaves behind counts as foreign, and
-        // stays.
-        let (files, extras) = hashes
-            .map(|(_, files, extras)| (files, extras))
-            .unwrap_or_default();
+        // The slot's copy tells which files in the tree belong to the release: `files` in the
+        // plugin's directory, and `extras` outside it.
+        let (files, extras) = match self.hash_staged(plugin, placement) {
+            Ok((_digest, files, extras)) => (files, extras),
+            // Any file that LuaRocks leaves behind then counts as foreign, and stays.
+            Err(_) => (Vec::new(), Vec::new()),
+        };
 
         let work_dir = self.create_work_dir_for_tree(tree)?;
         let tree = self.tree(plugin, tree);
@@ -107,8 +109,9 @@ impl Packages {
         let tree = trash.path().join("tree");
         move_slot_away(slot, &tree).map_err(|e| io_failure("cannot delete", slot, &e))?;
 
-        // `--method luarocks` promises that LuaRocks removes what it has installed. It cannot if it
-        // runs as another user, because the agent owns this tree. Closing `trash` deletes the rest.
+        // `--method luarocks` promises that LuaRocks removes what it has installed. Skip that if
+        // LuaRocks has to run as another user than the agent, who may not write to this tree.
+        // Closing `trash` deletes whatever is left.
         let work_dir = self.create_private_work_dir()?;
         if !work_dir.rights.drops_root() {
             for rock in luarocks::installed_rocks(&tree) {
@@ -139,7 +142,9 @@ impl Packages {
 
 /// Renames the slot durably, and deletes the directory above it if that is empty then.
 fn move_slot_away(slot: &Path, target: &Path) -> io::Result<()> {
+    // The string names this write for tests that inject faults.
     match durable::rename("store.delete", slot, target) {
+        // An earlier, interrupted removal has moved it already.
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
         other => other?,
     }

@@ -16,8 +16,8 @@
 //! | `Luarocks` with a shared tree | The unpacked files, to deploy later |
 //! | `Path` | Only the location of files that the user has put on the node |
 //!
-//! A [`SlotNote`] has the slot's metadata. *Extra modules* are a release's modules outside the plugin's
-//! own directory. A *placement* is a release's digest and method, which together identify its slot.
+//! A [`SlotNote`] is a file in the slot that records the method, and the release's extras: its
+//! modules outside the plugin's own directory.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
@@ -72,7 +72,8 @@ impl Packages {
         // A warning about files that an earlier removal has left no longer applies.
         self.set_notice(plugin, None);
 
-        // Keep an intact slot, and replace a damaged one.
+        // Keep an intact slot, and replace a damaged one. The placement, which is the release's
+        // digest and method, identifies the slot.
         let placement = release.placement();
         if self.slot(plugin, &placement).exists() && self.verify(plugin, &placement) {
             return Ok(());
@@ -99,8 +100,9 @@ impl Packages {
         let note = self
             .apply_method(&package, release, &draft, lua_path)
             .await?;
-        // A damaged slot stays until here. With the method `path`, it is intact again as soon as
-        // the user puts the files back.
+        // Delete a damaged slot only now that its replacement is ready. With the method `path`, the
+        // step above fails while the user's files differ, and the old slot works again once they
+        // are restored.
         if target.exists() {
             self.delete_slot(&target)?;
         }
@@ -187,7 +189,8 @@ impl Packages {
         make: bool,
     ) -> Result<(), Failure> {
         let work_dir = self.create_private_work_dir()?;
-        if !work_dir.rights.drops_root() {
+        let runs_as_agent = !work_dir.rights.drops_root();
+        if runs_as_agent {
             return self.luarocks.install(&work_dir, tree, package, make).await;
         }
         // LuaRocks runs as another user, who must not write to the slot. So copy its result there.
@@ -271,6 +274,7 @@ fn read_checked_package(
         );
         return Err(Failure::new(Code::DIGEST_MISMATCH, message));
     }
+    // Reject compiled modules for another processor.
     let architecture = Architecture::native_name();
     if let Some(module) = native::find_foreign_module(&package, architecture) {
         return Err(module.mismatch_error("this node", architecture).into());
@@ -327,6 +331,7 @@ fn finish_slot(package: &Package, note: &SlotNote, draft: &Path, target: &Path) 
         note.method,
         Method::Store | Method::Luarocks { tree: Some(_), .. }
     );
+    // `None` if the method has no options and the release has no extras.
     let note_file = note.to_file();
 
     let mut files = if unpacks_files {

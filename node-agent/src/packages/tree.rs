@@ -204,6 +204,7 @@ impl RockTree<'_> {
             self.delete_backups(work_dir, package);
         }
         self.verify_files(package)?;
+        // LuaRocks renames the former version's directories while it installs.
         self.delete_displaced_dirs(work_dir, &interim_claim)?;
 
         // The former releases are gone, so narrow the claim to the new one.
@@ -302,6 +303,7 @@ impl RockTree<'_> {
         self.delete_displaced_dirs(work_dir, &claim)?;
 
         let foreign_files = self.delete_leftover_files(work_dir, files, extras)?;
+        // LuaRocks's exit code is not reliable, so check that its record of the rock is gone.
         if rock.dir(self.tree).is_dir() {
             let message = format!(
                 "{} still lists {} {}",

@@ -64,6 +64,7 @@ impl Packages {
             rights,
             directory: self.create_staging_dir()?,
         };
+        // `drops_root` is true if the agent is root and `rights` are those of another user.
         if work_dir.rights.drops_root() {
             let path = work_dir.path();
             fs::set_permissions(path, Permissions::from_mode(0o755))
@@ -115,17 +116,19 @@ impl WorkDir {
     /// and to its `bin`, which belong to root in /usr/local. So if it runs as another user, it gets
     /// a temporary tree with links to the two directories that a plugin needs.
     pub fn tree_for_luarocks(&self, tree: &Path) -> io::Result<PathBuf> {
-        let is_own_tree = tree.starts_with(self.path());
-        if !self.rights.drops_root() || is_own_tree {
+        // The other user owns this whole temporary directory, and so any tree in it.
+        let is_temporary_tree = tree.starts_with(self.path());
+        if !self.rights.drops_root() || is_temporary_tree {
             return Ok(tree.to_owned());
         }
         let view = self.path().join("view");
-        for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
-            let link = view.join(part);
+        for subdir in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
+            let link = view.join(subdir);
+            // An earlier command in this directory may have made the link.
             if !link.is_symlink() {
                 self.rights.act(|| {
                     link.parent().map_or(Ok(()), durable::make_directories)?;
-                    symlink(tree.join(part), &link)
+                    symlink(tree.join(subdir), &link)
                 })?;
             }
         }

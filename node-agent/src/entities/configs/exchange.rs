@@ -42,6 +42,7 @@ pub trait LeaderExchange: Send + Sync {
 }
 
 impl LeaderClient {
+    /// Identifies the task by its grant, the log position that assigned it to this node.
     fn config_request(&self, task: &ConfigTask) -> ConfigWork {
         ConfigWork {
             node: self.node.to_string(),
@@ -76,6 +77,7 @@ impl LeaderExchange for LeaderClient {
     }
 
     async fn confirm(&self, task: &ConfigTask) -> Result<(), Failure> {
+        // With `confirm`, the same call only checks the task, and sends no configurations.
         let request = ConfigWork {
             confirm: true,
             ..self.config_request(task)

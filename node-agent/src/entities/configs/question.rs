@@ -3,6 +3,9 @@
 //!
 //! A question may assume the schemas of coming releases, and objects such as routes that will exist
 //! by the time of the change. The comparison pretends that Kong has them already.
+//!
+//! It may also ask for a rehearsal, which sends the same requests through two temporary Kongs, with
+//! and without the change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +55,8 @@ impl Questions {
         }
     }
 
-    /// Fetches the question `id`, and sends its answer or a failure to the leader. `session_end`
-    /// ends its rehearsal.
+    /// Fetches the question `id`, and sends its answer or a failure to the leader. A rehearsal
+    /// stops early once `session_end` is cancelled.
     pub async fn answer(&self, id: u64, session_end: &CancellationToken) {
         let answer = self.answer_in_time(id, session_end).await;
         if let Err(failure) = self.exchange.send_answer(id, answer).await {
@@ -72,6 +75,7 @@ impl Questions {
         };
         let question = question?;
 
+        // A question is blind if the user who asks lacks the role to read secrets.
         let may_see_secrets = !question.blind;
         let time_limit = question.comparison_time_limit();
         let Ok(compared) = timeout(time_limit, self.compare(question)).await else {
@@ -84,6 +88,7 @@ impl Questions {
         };
         let (mut answer, change) = compared?;
 
+        // An invalid change is not worth a rehearsal.
         if let Some(change) = change
             && answer.comparison.problems.is_empty()
         {
@@ -91,7 +96,8 @@ impl Questions {
                 self.rehearsals.run(&change, session_end).await
             } else {
                 // The results of requests depend on the values of secrets.
-                RehearsalReport::not_rehearsed(0, "that needs the role operator")
+                let unknown_config_count = 0;
+                RehearsalReport::not_rehearsed(unknown_config_count, "that needs the role operator")
             });
         }
         Ok(answer)
@@ -111,9 +117,11 @@ impl Questions {
             return Ok((self.compute_answer(question, &mut kong).await?, None));
         };
 
+        // The rehearsal needs the real Kong as its "before", so the assumptions go into a copy.
         let mut assumed_kong = kong.clone();
         let assumed_plugins: Vec<String> = question.assumptions.schemas.keys().cloned().collect();
         let answer = self.compute_answer(question, &mut assumed_kong).await?;
+        // Its "after" gets the assumed schemas, and the changes that a request can notice.
         let mut coming_schemas = assumed_kong.schemas;
         coming_schemas.retain(|plugin, _| assumed_plugins.contains(plugin));
         let mut configs = answer.comparison.changes.clone();
@@ -133,12 +141,12 @@ impl Questions {
         question: Question,
         kong: &mut KongSnapshot,
     ) -> Result<ConfigAnswer, Failure> {
+        // The forecast says how the assumed Kong differs from the real one.
         let forecast = question
             .assumptions
             .apply_to(kong, &question.secrets, question.blind);
         let checks = KongChecks::choose(&question, &forecast);
         let mut answer = question.answer(kong);
-        // It says how the assumed Kong differs from the real one.
         answer.forecast = forecast;
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
         // It would not identify the group's state, so leave it out.
@@ -148,6 +156,7 @@ impl Questions {
             kong.digest
         };
 
+        // Add the configurations that Kong's database could not store.
         let unstorable = list_unstorable(&answer.comparison, kong);
         answer.comparison.problems.extend(unstorable);
 

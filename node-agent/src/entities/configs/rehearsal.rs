@@ -1,12 +1,14 @@
-//! Rehearses the change that a question describes, and fetches its releases for that.
+//! Rehearses a change that a user previews: sends the same requests through two temporary Kongs,
+//! with and without the change. If the change installs or removes plugins, this module first builds
+//! their files in a temporary directory, the [`Preview`].
 //!
-//! A rehearsal holds nothing that another question, a write or the agent's loop needs. If it cannot
-//! run, its report says why, and the question still gets its answer.
+//! A rehearsal blocks none of the agent's other work. If it cannot run, its report says why, and
+//! the user still gets the rest of the preview.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
+use kctl_kong_config::exchange::RehearsalRequest;
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::{ChangeRehearsal, PluginListChanges};
@@ -18,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use crate::artifact_source::ArtifactSource;
 use crate::packages::{Packages, Preview};
 
-/// Each runs two Kongs. Two rehearsals that start together would also count on the same free
-/// memory.
+/// A rehearsal checks that memory is free for its two Kongs. Two that start together would both
+/// count on the same memory.
 const CONCURRENT_REHEARSALS: usize = 1;
 
 /// Users see each message after the words "not rehearsed, because".
@@ -66,6 +68,7 @@ impl ConfigRehearser {
         change: &ChangeRehearsal,
         session_end: &CancellationToken,
     ) -> RehearsalReport {
+        // Neither configurations nor plugins change, so there is nothing to compare.
         if change.configs.is_empty() && !change.request.changes_code() {
             return RehearsalReport::default();
         }
@@ -78,17 +81,20 @@ impl ConfigRehearser {
         result.unwrap_or_else(|obstacle| change.report_obstacle(obstacle.to_string()))
     }
 
+    /// Waits until no other rehearsal runs, and then runs this one.
     async fn run_in_turn(&self, change: &ChangeRehearsal) -> Result<RehearsalReport, Obstacle> {
         let _permit = self.permits.acquire().await;
+        // The plugins that Kong was last seen to run are the state before the change.
         let proven = self
             .gateway
             .proven_plugins()
             .ok_or(Obstacle::UnprovenPlugins)?;
         let preview = self.create_preview(&change.request, &proven).await?;
-        let previewed = preview.as_ref().map(Preview::link).transpose()?;
+        // Kong loads a list of plugins through a directory of links to their files.
+        let plugins_after = preview.as_ref().map(Preview::link).transpose()?;
         let report = self
             .gateway
-            .rehearse_change(change, &proven, previewed.as_ref())
+            .rehearse_change(change, &proven, plugins_after.as_ref())
             .await;
 
         // The agent's loop does not wait for a rehearsal. If it has deleted the files that the
@@ -111,15 +117,13 @@ impl ConfigRehearser {
         }
         let mut preview = Preview::create(&self.packages, proven)?;
         let staging_dir = self.packages.staging_dir();
-        for ComingRelease {
-            plugin,
-            release,
-            signed,
-        } in &request.releases
-        {
-            signed.check(&self.signers, plugin, &release.digest)?;
-            let artifact = self.artifacts.fetch(&release.digest, &staging_dir).await?;
-            preview.install(plugin, release, artifact).await?;
+        for coming in &request.releases {
+            let digest = &coming.release.digest;
+            coming.signed.check(&self.signers, &coming.plugin, digest)?;
+            let artifact = self.artifacts.fetch(digest, &staging_dir).await?;
+            preview
+                .install(&coming.plugin, &coming.release, artifact)
+                .await?;
         }
         for plugin in &request.removed {
             preview.remove(plugin)?;

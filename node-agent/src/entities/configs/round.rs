@@ -1,9 +1,11 @@
 //! One round of making Kong's plugin entities match the configurations that kctl manages.
 //!
-//! The loop in `configs.rs` calls [`ConfigWorker::run_round`], which takes these steps:
+//! The leader's task names a revision: one numbered state of all these configurations. With
+//! `task.write`, the node has to bring that revision into Kong. Once Kong has it, any difference is
+//! drift. Each [`ConfigWorker::run_round`] takes these steps:
 //!
 //! 1. Stop early if neither the task nor Kong's entities have changed since the last idle round.
-//! 2. Fetch the revision's set of configurations from the leader, and compare it with Kong.
+//! 2. Fetch the revision's [`ConfigSet`] from the leader, and compare it with Kong.
 //! 3. Write through the Admin API or, if Kong has no database, into its declarative file.
 //! 4. Report what differs, what Kong has refused, and which data planes lag behind.
 
@@ -47,13 +49,15 @@ pub(super) struct ConfigWorker {
     exchange: Arc<dyn LeaderExchange>,
     /// The permission to write, which each acknowledged heartbeat renews.
     lease: Lease,
+    /// The agent runs for a command that only reads, so it repairs no drift.
     is_passive: bool,
     /// The configurations of the revision, with the task that they were fetched for.
     cached_set: Option<(ConfigTask, ConfigSet)>,
     last_idle_round: Option<IdleRound>,
     /// The last task whose revision is completely in Kong. Any later difference is drift.
     finished_task: Option<FinishedTask>,
-    /// For a while after this, the configurations that Kong has refused are not written again.
+    /// For [`REFUSAL_RETRY_PAUSE`] after this, the configurations that Kong has refused are not
+    /// written again.
     refusal_pause_began_at: Option<Instant>,
 }
 
@@ -119,6 +123,7 @@ impl ConfigWorker {
             _ => self.exchange.fetch_set(task).await?,
         };
         let outcome = self.compare_and_write(task, &mut set, spec, report).await;
+        // Keep the set even after a failure, so that the retry need not fetch it.
         self.cached_set = Some((task.clone(), set));
         let outcome = outcome?;
         report.late = self.find_late_planes(task, spec).await?;
@@ -138,11 +143,12 @@ impl ConfigWorker {
         spec: &NodeSpec,
         report: &mut ConfigReport,
     ) -> Result<RoundOutcome, Failure> {
-        // The leader's `task` asks for the write until the leader learns that it is done. In
-        // `remaining`, `write` is off as soon as an earlier round has finished the revision.
+        // The leader learns only later that a round has finished the revision. Until then
+        // `task.write` stays on, but `remaining.write` is already off.
         let remaining = remaining_task(task, self.finished_task.as_ref());
         if !remaining.write {
-            // Kong has the revision, so later differences count as drift.
+            // Kong has the revision, except for the ids that it has refused. So stop treating the
+            // revision's edits as work to do.
             set.mark_applied(|id| {
                 remaining.refused.contains_key(id) || report.refused.contains_key(id)
             });
@@ -175,27 +181,26 @@ impl ConfigWorker {
             if remaining.write && self.has_kong_loaded_edit(&diff.writes).await {
                 diff.writes.due.clear();
                 report.pending = 0;
-                self.finished_task = Some(FinishedTask {
-                    task: task.clone(),
-                    refused: BTreeMap::new(),
-                });
+                self.record_finished(task, BTreeMap::new());
             }
         }
-        // Once the declarative file has the whole revision, remember that over a restart.
-        if let Some(progress) = &diff.file_progress
-            && report.pending == 0
-            && !task.held
-        {
+        // Once the declarative file has the whole revision, remember that over a restart. While a
+        // person holds the task, the file is not written.
+        let is_all_written = report.pending == 0 && !task.held;
+        if is_all_written && let Some(progress) = &diff.file_progress {
             self.gateway.record_file_progress(progress)?;
         }
-        // A deletion with a conflict leaves no difference behind, but the leader must learn of it.
         if task.write {
-            let refusals = remaining.refused.clone().into_iter();
-            let conflicts = refusals.filter(|(_, why)| why.code == Code::CONFIG_CHANGED);
-            diff.writes.refused.extend(conflicts);
+            repeat_conflicts(&remaining, &mut diff.writes);
         }
         report_differences(report, diff.writes, &remaining, set, spec);
         Ok(outcome)
+    }
+
+    /// Notes that Kong has the revision of `task`, except for the `refused` configurations.
+    fn record_finished(&mut self, task: &ConfigTask, refused: BTreeMap<String, Failure>) {
+        let task = task.clone();
+        self.finished_task = Some(FinishedTask { task, refused });
     }
 
     /// Checks a small edit of the declarative file entity by entity, so that the user need not wait
@@ -237,10 +242,7 @@ impl ConfigWorker {
     ) {
         // Writes are still pending if a person has put the task on hold.
         if report.pending == 0 {
-            self.finished_task = Some(FinishedTask {
-                task: task.clone(),
-                refused: report.refused.clone(),
-            });
+            self.record_finished(task, report.refused.clone());
         }
         // With refusals, the comparisons have to go on, so that these are tried again.
         if report.refused.is_empty() {
@@ -268,6 +270,15 @@ impl ConfigWorker {
             Ok(Vec::new())
         }
     }
+}
+
+/// Reports again which edits an earlier round has refused because another tool had changed the
+/// entity. If the edit was a deletion, later comparisons do not find that conflict, but the leader
+/// must still learn of it.
+fn repeat_conflicts(remaining: &ConfigTask, writes: &mut Writes) {
+    let refusals = remaining.refused.clone().into_iter();
+    let conflicts = refusals.filter(|(_, why)| why.code == Code::CONFIG_CHANGED);
+    writes.refused.extend(conflicts);
 }
 
 fn has_new_refusal(diff: &RoundDiff, last_report: &ConfigReport) -> bool {

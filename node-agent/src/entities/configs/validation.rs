@@ -1,6 +1,7 @@
 //! Lets the real Kong check the plugin configurations of a change that is being previewed.
 //!
-//! The change's configurations are its entries, which problems name by their index.
+//! The leader sends the change as a [`Question`]. Each configuration in it is an entry, and a
+//! problem names its entry by index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,7 @@ use serde_json::Value;
 /// Requests to Kong's validator at the same time.
 const CONCURRENT_VALIDATIONS: usize = 8;
 
+/// Which checks Kong has to make for one question.
 pub(super) struct KongChecks {
     /// Check the declarative file as a whole, with the changes in it.
     needs_file_check: bool,
@@ -33,9 +35,10 @@ impl KongChecks {
     pub fn choose(question: &Question, forecast: &Forecast) -> Self {
         let unchecked_entries = find_entries_to_leave_unchecked(question);
         let only_lists_entities = question.list.is_some();
+        // `in_files` is set if kctl writes this group's configurations into declarative files.
         let would_edit_file = question.in_files && !only_lists_entities;
         // Kong checks the whole file at once. So it can neither skip an entry, nor know a schema or
-        // a route that will only exist by the time of the change.
+        // an `awaited` route that will only exist by the time of the change.
         let can_check_file = unchecked_entries.is_empty()
             && question.assumptions.schemas.is_empty()
             && forecast.awaited.is_empty();
@@ -62,6 +65,7 @@ impl KongChecks {
         Ok(problems)
     }
 
+    /// Plans the edit of the declarative file as the real write would, and lets Kong check it.
     async fn check_file(
         &self,
         gateway: &dyn Configurations,
@@ -117,11 +121,9 @@ impl Validation<'_> {
         kong: &KongSnapshot,
     ) -> Result<Vec<EntryProblem>, Failure> {
         let body = self.body.to_value();
-        let secrets = Secrets::new(
-            body["name"]
-                .as_str()
-                .and_then(|name| kong.schemas.get(name)),
-        );
+        // Kong's messages may quote secret values, which the plugin's schema marks.
+        let plugin = body["name"].as_str();
+        let secrets = Secrets::new(plugin.and_then(|name| kong.schemas.get(name)));
         let mut problems = Vec::new();
         for (field, message) in gateway.validate(&body).await? {
             let message = secrets.scrub(&body, &message);
@@ -133,7 +135,8 @@ impl Validation<'_> {
     }
 }
 
-/// Plans one validation for each group of changes that differ only in their ids.
+/// Plans one validation for each group of changes that differ only in their ids. Skips deletions,
+/// which have no body.
 fn plan_validations<'a>(
     comparison: &'a ConfigComparison,
     unchecked_entries: &BTreeSet<usize>,
@@ -168,12 +171,14 @@ fn without_ids(body: &PackedJson) -> String {
 
 /// The indices of the entries that Kong cannot or must not check.
 ///
-/// An entry may have a mask in place of a secret, which stands for the stored value. Kong's verdict
-/// can depend on that value, so a caller who may not see secrets (`blind`) must not get it.
+/// Kong cannot check an entry for a release that it has not loaded yet. It must not check one that
+/// keeps a stored secret, if the caller may not see secrets (`blind`): its verdict could reveal the
+/// value.
 fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
     let mut indices = BTreeSet::new();
     for (index, entry) in question.request.list_named().enumerate() {
-        // A patch keeps the secrets that Kong has.
+        // `list_named` yields the whole entries first, and then those that only edit some fields.
+        // Such a patch keeps Kong's secrets. A whole entry keeps one by having a mask in its place.
         let is_patch = index >= question.request.entries.len();
         let keeps_secret = is_patch || contains_mask(&entry.config.to_value());
         let is_for_coming_release = question.assumptions.schemas.contains_key(&entry.name);
@@ -184,8 +189,9 @@ fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
     indices
 }
 
-/// Kong's database demands a `config`, and Kong rejects any for a plugin that declares none. Its
-/// validator misses that, and the write would fail as a "primary key violation".
+/// Finds the changes for plugins whose schema has no `config`. Kong's database cannot store them:
+/// it demands a `config`, which the schema forbids. Kong's validator misses that, and the write
+/// would fail as a "primary key violation".
 pub(super) fn list_unstorable(
     comparison: &ConfigComparison,
     kong: &KongSnapshot,

@@ -48,21 +48,20 @@ impl Packages {
             };
             for extra in self.extras(plugin, &placement) {
                 let content = self.extra_digest(plugin, &placement, &extra);
-                let owner_of_different_copy = providers
-                    .get(&extra)
-                    .filter(|first| first.content != content)
-                    .map(|first| first.plugin);
-                let conflicting_plugin =
-                    owner_of_different_copy.or_else(|| find_enclosing_plugin(wanted, &extra));
+                let first = providers
+                    .entry(extra.clone())
+                    .or_insert(Provider { plugin, content });
+                let conflicting_plugin = if first.content == content {
+                    find_enclosing_plugin(wanted, &extra)
+                } else {
+                    Some(first.plugin)
+                };
                 if let Some(other) = conflicting_plugin {
                     let message = format!(
                         "{plugin} and {other} both contain {extra}, but with different content"
                     );
                     return Err(Failure::new(Code::MODULE_CONFLICT, message));
                 }
-                providers
-                    .entry(extra.clone())
-                    .or_insert(Provider { plugin, content });
                 targets_by_path
                     .entry(extra.clone())
                     .or_insert_with(|| root.join(&extra));
@@ -88,7 +87,8 @@ impl Packages {
 
         let mut conflicts = Conflicts::new();
         for &(plugin, placement) in &releases {
-            // A running release is compared only as the other one of a pair.
+            // Skipping a running release here loses only the pairs in which both run. It still
+            // meets every other release in the inner loop.
             if is_listed(running, plugin, placement) {
                 continue;
             }

@@ -108,9 +108,11 @@ fn prepare_command(
 /// LuaRocks also loads modules from /usr/local/share/lua, which Kong's package gives to Kong's
 /// user. That user could then run code as root.
 fn may_load_foreign_code_as_root(bin: &Path, work_dir: &WorkDir) -> bool {
+    // LuaRocks runs as another user than root.
     if work_dir.rights.drops_root() {
         return false;
     }
+    // If the agent itself is not root, `find_other_owner` finds nobody, so the result is false.
     let is_controlled_by_root = |path: &Path| guarded::find_other_owner(path).is_none();
     let is_system_luarocks = is_controlled_by_root(bin);
     is_system_luarocks && !is_controlled_by_root(Path::new("/usr/local/share/lua"))

@@ -23,8 +23,8 @@ impl RockTree<'_> {
     ) -> Result<(), Failure> {
         let claim = self.read_claim();
         let wanted = Rock::of(self.plugin, &package.version);
-        // Others have installed exactly this release, which kctl can use as it is. The loop must
-        // run even then, because further rocks may have modules of the plugin too.
+        // If others have installed exactly this release, kctl can use it unchanged. The loop must
+        // run even then, because rocks of other names may have modules of the plugin too.
         let can_use_foreign_rock =
             claim.is_none() && wanted.dir(self.tree).is_dir() && self.has_release(package);
 
@@ -108,9 +108,13 @@ impl RockTree<'_> {
     ) -> Result<bool, Failure> {
         let manifest =
             guarded::read_to_string(rock.dir(self.tree).join("rock_manifest")).unwrap_or_default();
-        if !manifest.contains(self.plugin.as_str()) || !manifest.contains("plugins") {
+        // The file nests one table for each directory, so it has the names but not the whole path.
+        let mentions_plugin =
+            manifest.contains("plugins") && manifest.contains(self.plugin.as_str());
+        if !mentions_plugin {
             return Ok(false);
         }
+        // Accept both a module's name and its path.
         let prefixes = [
             format!("kong.plugins.{}.", self.plugin),
             format!("kong/plugins/{}/", self.plugin),

@@ -55,8 +55,8 @@ impl RockTree<'_> {
         // If the agent is root but LuaRocks runs as the tree's owner, give that user the
         // directories that root has made in the tree. A failure shows in the write test below.
         if rights.drops_root() {
-            for part in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
-                let _checked_below = GuardedPath::to_change(&self.tree.join(part))
+            for subdir in [TREE_LUA_DIR, TREE_RECORDS_DIR] {
+                let _checked_below = GuardedPath::to_change(&self.tree.join(subdir))
                     .and_then(|top| guarded::tree::hand_back(&top, rights));
             }
         }

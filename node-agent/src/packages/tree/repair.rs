@@ -37,6 +37,7 @@ impl RockTree<'_> {
     /// Deletes the records of a version whose install was interrupted. LuaRocks fails on a rock
     /// without a manifest.
     fn delete_incomplete_versions(&self, work_dir: &WorkDir, rock: &Rock) {
+        // This is NAME/VERSION, so its parent has all versions of the rock.
         let rock_dir = rock.dir(self.tree);
         let Some(entries) = rock_dir.parent().and_then(|dir| fs::read_dir(dir).ok()) else {
             return;
@@ -77,16 +78,10 @@ impl RockTree<'_> {
         let prefixes: Vec<String> = versions
             .map(|version| Rock::of(self.plugin, version).versioned_prefix())
             .collect();
-        for entry in fs::read_dir(self.lua_root())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        let entries = fs::read_dir(self.lua_root()).into_iter().flatten();
+        for entry in entries.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if prefixes
-                .iter()
-                .any(|prefix| name.starts_with(prefix.as_str()))
-            {
+            if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
                 let path = entry.path();
                 work_dir
                     .remove_dir_all(&path)

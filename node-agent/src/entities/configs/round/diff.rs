@@ -1,4 +1,5 @@
-//! Reads Kong for a round, and has the planner decide what to write.
+//! Compares the plugin configurations that kctl manages with Kong's plugin entities, and plans the
+//! writes. This module collects the inputs, and the pure [`writes::plan`] decides.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +16,16 @@ pub(super) struct RoundDiff {
     pub writes: Writes,
     /// The Kong that the writes were planned for.
     pub kong: KongSnapshot,
-    /// What the declarative file has once the writes are made, if the agent has yet to record that.
+    /// The revision that the declarative file has after the writes, for the caller to record.
+    /// `None` with a database, or if the record is to stay as it is.
     pub file_progress: Option<FileProgress>,
 }
 
 impl ConfigWorker {
-    /// Compares the set with Kong's entities, except for the plugins in `task.except`.
+    /// Compares `set`, the configurations of the task's revision, with Kong's entities.
+    ///
+    /// Leaves out the plugins in `task.except`, which are being removed or are not installed. Plans
+    /// no write for the ids in `recent_refusals`, which Kong has just rejected.
     pub(super) async fn compare(
         &self,
         task: &ConfigTask,
@@ -28,6 +33,7 @@ impl ConfigWorker {
         spec: &NodeSpec,
         recent_refusals: BTreeMap<String, Failure>,
     ) -> Result<RoundDiff, Failure> {
+        // Read only the schemas and objects that the configurations need.
         let entries = set.list_named();
         let entries = entries.filter(|entry| !task.except.contains(&entry.name));
         let required_data = RequiredData::from_iter(entries);
@@ -35,11 +41,14 @@ impl ConfigWorker {
         kong.mark_secret(&spec.secrets);
         kong.rows.retain(|row| !task.except.contains(&row.plugin));
 
-        let file = kong.declarative.then(|| self.gateway.file_progress());
-        let mut duty = choose_duty(task, set, file.as_ref(), self.is_passive);
+        // Without a database, the agent keeps a record of the revision in its declarative file.
+        let recorded = kong.declarative.then(|| self.gateway.file_progress());
+        // The duty says which differences this node may write, and which it only reports.
+        let mut duty = choose_duty(task, set, recorded.as_ref(), self.is_passive);
         duty.recently_refused = recent_refusals;
-        for (plugin, release) in &spec.finishing {
-            let former = self.gateway.schema_of(release);
+        // At the end of an upgrade, a value that the former schema had no field for is no drift.
+        for (plugin, former_release) in &spec.finishing {
+            let former = self.gateway.schema_of(former_release);
             duty.former_schemas
                 .extend(former.map(|schema| (plugin.clone(), schema)));
         }
@@ -48,9 +57,11 @@ impl ConfigWorker {
             revision: task.revision,
             withdrawn: task.except.clone(),
         };
-        let must_record = file.is_some_and(|file| {
-            let stays_behind = self.is_passive && file.is_behind(task, set);
-            file != reached && !stays_behind
+        let must_record = recorded.is_some_and(|recorded| {
+            // The agent of a command that only reads does not write the revisions that the file has
+            // missed, so it must not record them.
+            let stays_behind = self.is_passive && recorded.is_behind(task, set);
+            recorded != reached && !stays_behind
         });
         Ok(RoundDiff {
             writes: writes::plan(set, &kong, &duty),

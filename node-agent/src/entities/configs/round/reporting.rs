@@ -1,7 +1,9 @@
 //! Fills in the report for the leader, after a revision's plugin configurations were compared with
 //! Kong's entities and the differences were written.
 //!
-//! A difference that the revision did not cause is drift. Overwriting it heals it.
+//! A revision is one numbered state of the configurations that kctl manages. A difference that the
+//! revision did not cause is drift. Depending on the task, the agent overwrites (heals) drift, or
+//! only reports it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +15,11 @@ use kctl_protocol::time::Timestamp;
 
 /// The most differences that a report describes.
 const MAX_DESCRIPTIONS: usize = 20;
-/// A report names up to this many further differences. If there are more, it names only their
-/// plugins.
+/// Beyond those, a report lists up to this many differences without a description. If there are
+/// more, it lists only their plugins.
 const MAX_NAMED: usize = 200;
 
-/// Reports the writes that Kong accepted, and that the revision did not ask for.
+/// Reports as healed the writes that Kong accepted, and that the revision did not ask for.
 pub(super) fn report_healed_drift(
     report: &mut ConfigReport,
     writes: &Writes,
@@ -33,6 +35,8 @@ pub(super) fn report_healed_drift(
         .map(|change| describe(change, Tense::Past))
         .collect();
     if !what.is_empty() {
+        // Name only the plugins with real drift. The other writes follow an operation, or a
+        // revision that this node has missed.
         let repaired = healed.filter(|change| writes.repaired_ids.contains(&change.id));
         report.healed = Some(HealReport {
             at: Timestamp::now(),
@@ -50,22 +54,29 @@ pub(super) fn report_differences(
     set: &ConfigSet,
     spec: &NodeSpec,
 ) {
+    // Each difference is one of three: refused, drift that stays, or a write that was due.
     let refused = writes.refused;
     let mut drift = writes.drift;
-    let due = writes.due.iter();
-    let unwritten = due.filter(|change| !refused.contains_key(&change.id));
-    let differing = drift.len() + refused.len() + unwritten.clone().count();
+    let due = writes
+        .due
+        .iter()
+        .filter(|change| !refused.contains_key(&change.id));
+    let differing = drift.len() + refused.len() + due.clone().count();
     report.differing = u32::try_from(differing).unwrap_or(u32::MAX);
 
     // All differences are counted above, but only the first few are described.
     let undescribed = drift.split_off(drift.len().min(MAX_DESCRIPTIONS));
+    // Users do not see these, but the leader offers no undo that would overwrite one. `recreated`
+    // has the entities that kctl has deleted and another tool has created again.
     report.other_edits = [writes.recreated, shorten(undescribed)].concat();
     let texts = drift.iter().map(|drift| drift.text.clone());
     report.first = texts
-        .chain(unwritten.map(|change| describe(change, Tense::Present)))
+        .chain(due.map(|change| describe(change, Tense::Present)))
         .take(MAX_DESCRIPTIONS)
         .collect();
     report.drift = drift;
+    // The plugins of entities that another tool has rewritten with the same values, without kctl's
+    // tag.
     report.untagged = writes.untagged;
 
     report.lacking = find_lacking_configs(&refused, task, set, spec);
@@ -75,8 +86,8 @@ pub(super) fn report_differences(
     report.scans += 1;
 }
 
-/// Drops the texts. The leader needs only the plugin, scope and fields to foresee an undo's
-/// conflict.
+/// Keeps only the plugin, scope and fields of each difference, or only the plugins if there are too
+/// many. That is enough for the leader to see that an undo would conflict.
 fn shorten(mut drift: Vec<Drift>) -> Vec<Drift> {
     if drift.len() > MAX_NAMED {
         let plugins: BTreeSet<_> = drift.into_iter().map(|drift| drift.plugin).collect();
@@ -107,6 +118,7 @@ fn find_lacking_configs(
             continue;
         };
         let is_operation_ending = spec.finishing.contains_key(&entry.name);
+        // `task.refused` has the refusals from when the revision was written.
         let is_newly_refused = refused.contains_key(id) && !task.refused.contains_key(id);
         if is_operation_ending && is_newly_refused {
             plugins_by_id.insert(id.clone(), entry.name.clone());

@@ -42,14 +42,16 @@ impl ConfigWorker {
             return Ok(RoundOutcome::WroteNothing);
         }
 
-        // Follow the lease from before the confirmation, so that no later lapse goes unnoticed.
-        // Concurrent writes share it.
+        // Start to follow the lease before the confirmation, so that any later lapse stops the
+        // writes. The mutex lets concurrent writes share it.
         let lease = Mutex::new(UnbrokenLease::new(&self.lease));
         // Every round that writes must ask: the leader can reassign a task while the lease lasts.
+        // The condition is always true here, unless a test has planted a bug.
         if must_confirm_task(will_write) {
             self.exchange.confirm(task).await?;
         }
         let refused = match &diff.writes.file_edit {
+            // If entities change, Kong has to load the file even if its text stays the same.
             Some(edit) => self.gateway.declare(edit, changes_entities).await?,
             None => self.write_through_api(writes, diff, &lease).await?,
         };
@@ -71,6 +73,8 @@ impl ConfigWorker {
         // behind.
         self.gateway.record_data_planes().await?;
         let mut refused = Refusals::new();
+        // A row is an entity as the comparison has read it. Only the first write to an id is
+        // checked against it, because after that the row is out of date by kctl's own doing.
         let rows = diff.kong.rows.iter();
         let mut unwritten_rows: HashMap<_, _> = rows.map(|row| (&row.id, row)).collect();
         for batch in split_into_batches(writes, &diff.writes.due) {
@@ -82,7 +86,7 @@ impl ConfigWorker {
                     if let Some(row) = compared_row {
                         self.ensure_unchanged(row, change, &diff.kong).await?;
                     }
-                    lease.lock().extend()?;
+                    lease.lock().ensure_unbroken()?;
                     self.write_entity(write, change).await
                 });
             }
@@ -94,8 +98,8 @@ impl ConfigWorker {
         Ok(refused)
     }
 
-    /// Kong cannot compare and write in one step. This second look shortens the time in which
-    /// another writer's edit could be lost, from that of a whole comparison to that of one request.
+    /// Reads the entity again, and fails if it differs from `row`. Kong has no compare-and-swap, so
+    /// another tool's edit can still be lost, but only during one request.
     async fn ensure_unchanged(
         &self,
         row: &Row,

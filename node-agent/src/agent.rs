@@ -7,8 +7,8 @@
 //! 3. Publish the node's status.
 //! 4. Ask [`reconcile`] for the next [`Action`] and execute it. If there is none, sleep.
 //!
-//! The *proven* list of plugins is the last one that the running Kong was seen to have loaded. A
-//! *link directory* has links to the files of one such list.
+//! The ledger's `proven` is the last list of plugins that the running Kong was seen to have loaded.
+//! Kong loads each list through a link directory, which has links to the plugins' files.
 
 mod drain;
 mod enact;
@@ -52,8 +52,8 @@ pub use publisher::NodeStatusPublisher;
 /// How often to observe Kong while nothing changes, to notice what others do to it.
 const IDLE_INTERVAL: Duration = Duration::from_millis(IDLE_INTERVAL_MS);
 const IDLE_INTERVAL_MS: u64 = 1000;
-/// The first pause after an action, if the node is not at rest. Later pauses grow with the time
-/// since the action.
+/// The first pause after an action, while Kong is not ready or another action is due soon. Later
+/// pauses grow with the time since the action.
 const MIN_PAUSE: Duration = Duration::from_millis(10);
 /// The shortest and the longest pause between two checks for old workers.
 const OLD_WORKER_POLL: RangeInclusive<Duration> =
@@ -70,6 +70,7 @@ struct TimedObservation {
 
 /// What one turn of the loop leaves for the next.
 struct LoopState {
+    /// Remembers the last full check (proof) that Kong runs the proven plugins.
     proof_cache: ProofCache,
     /// Counts and limits the reloads with which the agent repairs Kong on its own.
     repairs: RepairBudget,
@@ -108,7 +109,7 @@ pub struct Agent {
     pub balancer: Balancer,
     /// Measures Kong's traffic while the loop runs, and adds the figures to the status.
     pub monitor: Arc<Monitor>,
-    /// Lasts while a leader answers.
+    /// The time until which the leader's last answer counts. After it, the node has no leader.
     pub lease: Lease,
     /// Passes the spec in the ledger on to the agent's other tasks.
     pub accepted: watch::Sender<Option<NodeSpec>>,
@@ -137,6 +138,7 @@ impl Agent {
             cached_observation: None,
         };
         loop {
+            // Retry any write of the ledger that has failed on a full disk.
             self.ledger.catch_up();
             // Accept all queued specs first, so that the agent acts only on the newest.
             while let Ok(spec) = self.specs.try_recv() {
@@ -151,13 +153,14 @@ impl Agent {
             };
             let observed = self.observe_node(&mut state, kong).await;
 
-            // Report before acting, because an action can take long.
             let spec = self.ledger.record().spec.clone();
             let spec = spec.as_ref();
             if let Some(spec) = spec {
+                // Tell the gateway which fields of plugin configurations it has to mask.
                 self.gateway.mark_secret(&spec.secrets);
             }
             self.monitor.on_turn(&*self.gateway, spec, &observed).await;
+            // Report before acting, because an action can take long.
             let current_step = None;
             self.publish(spec, &observed, current_step);
 
@@ -232,6 +235,7 @@ impl Agent {
                 Some(spec) => self.accept(spec),
                 None => return ControlFlow::Break(()),
             },
+            // A task that writes plugin configurations has progress for the next status.
             Ok(()) = self.publisher.entities.changed() => {}
             Ok(()) = self.publisher.comparisons.changed() => {}
             () = tokio::time::sleep(pause) => {}
@@ -295,7 +299,8 @@ impl Agent {
             Ok(true) => self.publish_accepted_spec(),
             // The agent follows this spec already.
             Ok(false) => {}
-            // The other tasks keep nothing in the ledger, and must not go on with outdated work.
+            // The spec is valid, but only in memory until the disk has room. Pass it on anyway: the
+            // other tasks need no ledger, and must not go on with outdated work.
             Err(fault) if fault.code == Code::DISK_FULL => self.publish_accepted_spec(),
             Err(fault) => tracing::warn!(%fault, "rejected the spec"),
         }
@@ -328,6 +333,7 @@ impl Agent {
                 .into_iter()
                 .chain(fallback::notice(record))
                 .collect(),
+            // Plugins on the node that the cluster does not know.
             found: self.packages.discover(&kong, record),
             held: record.held.clone(),
             kong,
@@ -354,7 +360,8 @@ impl Agent {
         observed
     }
 
-    /// While a leader answers, it alone decides on harm, because it can compare nodes.
+    /// Finds a new release that fails all its requests while the node has no leader, so that the
+    /// agent can roll it back itself. Otherwise the leader decides, because it can compare nodes.
     fn find_unattended_harm(&self) -> Option<Failure> {
         let has_leader = self
             .lease
@@ -381,7 +388,8 @@ impl Agent {
     }
 }
 
-/// Whether the action returns the node to a state in which it has served clients.
+/// Whether the action returns the node to a state in which it has served clients: it gives up a
+/// harmful release, restores the proven plugins, or rejoins the load balancer.
 fn restores_service(action: &Action) -> bool {
     matches!(
         action,
@@ -440,6 +448,7 @@ fn is_transient(failure: &Failure) -> bool {
 /// Link directories that may still be in use.
 fn link_dirs_in_use(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     let kong = &observed.kong;
+    // The one in kong.conf, the one that `kong prepare` last wrote, and the target of a rollback.
     let current_link_dirs = [
         &kong.conf_link_dir,
         &kong.prepared_link_dir,
@@ -448,6 +457,7 @@ fn link_dirs_in_use(observed: &NodeObservation) -> BTreeSet<PathBuf> {
     current_link_dirs
         .into_iter()
         .flatten()
+        // Old workers may still load from these.
         .chain(&kong.old_link_dirs)
         .cloned()
         .collect()

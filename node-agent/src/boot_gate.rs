@@ -84,9 +84,11 @@ pub enum NextStep {
 }
 
 impl BootGateOptions {
-    /// Whether the gate goes on without a spec or a release. On a host, `--best-effort` simply
-    /// leaves kong.conf unchanged. But a container's kong.conf is new and lists none of kctl's
-    /// plugins yet, so the gate goes on and lists those that it has.
+    /// Whether the gate goes on although the spec or a release is unavailable.
+    ///
+    /// Only a container needs that for `--best-effort`: its kong.conf is new, so the gate has to
+    /// list the plugins that it has. On a host the gate fails, and Kong starts with the kong.conf
+    /// that it had.
     fn may_start_incomplete(&self) -> bool {
         self.best_effort && self.next_step == NextStep::StartsKong
     }
@@ -182,6 +184,7 @@ pub async fn prepare_node(
 
     // Get the spec.
     let wait = choose_spec_timeout(options, ledger.record());
+    // The leader learns of this Kong when the node registers.
     let status = NodeStatus {
         kong: observed.facts.clone(),
         ..NodeStatus::default()

@@ -38,8 +38,9 @@ pub struct Certificates {
     node: NodeId,
     keys: Keys,
     source: Source,
+    /// Limits how often `renewal.rs` renews the certificate.
     last_renewal: Arc<Mutex<Option<Instant>>>,
-    /// The join token, if the start did not need it.
+    /// The join token, if the start did not need it. [`Self::rejoin`] takes it.
     unused_token: Arc<Mutex<Option<JoinCredentials>>>,
 }
 
@@ -159,6 +160,7 @@ impl Certificates {
 
     /// Whether the cluster seems to use TLS, so that the node cannot work without a certificate.
     fn is_tls_expected(&self, config: &NodeAgentConfig) -> bool {
+        // `can_serve` is true if any certificate is loaded, even one of a former installation.
         let has_former_certificate = self.keys.can_serve();
         has_former_certificate || config.control_plane.iter().any(|url| is_encrypted(url))
     }

@@ -51,7 +51,8 @@ pub struct NodeAgentConfig {
     /// The directory for plugin files; Kong's workers must be able to read it.
     #[serde(default = "default_lua_dir")]
     pub lua_dir: PathBuf,
-    /// A directory whose releases the agent copies to `lua_dir`; see [`relocation`].
+    /// The former `lua_dir`, whose releases the agent copies once. [`Self::load`] sets it if it
+    /// replaces the configured directory.
     pub former_lua_dir: Option<PathBuf>,
     /// What to do when others change kctl's files or directives.
     #[serde(default)]
@@ -73,14 +74,16 @@ pub struct NodeAgentConfig {
         deserialize_with = "deserialize_duration"
     )]
     pub forget_after: Duration,
-    /// Set by `kctl node-agent run`, which starts Kong itself, while it puts the plugins in place
-    /// before that start.
+    /// Set inside `kctl node-agent run`, the first process of a container, which starts Kong
+    /// itself.
     #[serde(skip)]
     pub is_supervised: bool,
-    /// Set for a command with `--local` that only reads; see [`AgentPolicy::is_passive`].
+    /// Set for a command with `--local` that only reads. Its agent finishes what earlier commands
+    /// began, but repairs no drift.
     #[serde(skip)]
     pub is_passive: bool,
-    /// The agent runs inside a command with `--local`.
+    /// Set for any command with `--local`, which runs a control plane and this agent in its own
+    /// process.
     #[serde(skip)]
     pub ends_with_command: bool,
 }
@@ -139,17 +142,15 @@ pub struct KongSection {
 }
 
 fn host_name() -> NodeId {
-    node_id(
-        std::fs::read_to_string("/proc/sys/kernel/hostname")
-            .unwrap_or_default()
-            .trim(),
-    )
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    node_id(host.trim())
 }
 
 /// The host's name if it is a valid node id, else an id made from its hash.
 fn node_id(host: &str) -> NodeId {
     NodeId::parse(host).unwrap_or_else(|_| {
-        let hash = hex::encode(&Digest::of(host.as_bytes()).0[..HOST_HASH_BYTES]);
+        let Digest(bytes) = Digest::of(host.as_bytes());
+        let hash = hex::encode(&bytes[..HOST_HASH_BYTES]);
         format!("host-{hash}").parse().expect("a valid name")
     })
 }
@@ -191,7 +192,8 @@ pub fn default_lua_dir() -> PathBuf {
 }
 
 impl NodeAgentConfig {
-    /// Reads the file. Replaces a `lua_dir` that is unsafe for root; see [`relocation`].
+    /// Reads the file. If the agent is root and other users can change `lua_dir`, chooses a safe
+    /// directory in its place; see [`relocation`].
     ///
     /// # Errors
     /// `CONFIG_INVALID`, `INSECURE_ADDRESS`, `ADDRESS_INVALID`.

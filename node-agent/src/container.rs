@@ -65,12 +65,11 @@ async fn run(command_line: &[OsString], options: &ContainerOptions) -> Result<i3
     let container = Container::read(command_line, options)?;
 
     let is_kong_running = ProcessTree::of(&container.prefix).is_some();
-    // Locking fails while another `run` uses the directory. That is an error, except for a job
-    // beside a running Kong.
+    // Locking fails while another `run` uses the directory.
     let lock = container.directory.lock();
     let is_inside_running_node = lock.is_err() && is_kong_running;
     if is_inside_running_node && !container.is_node {
-        // A person runs a command in the container of a node, which has its plugins already.
+        // A person runs a job in the container of a node, which has its plugins already.
         // `exec` returns only if it fails.
         return Err(exec(container.build_command()?));
     }
@@ -153,7 +152,8 @@ impl<'a> Container<'a> {
             "the command is not `kong docker-start` or `kong start` in the foreground, so no \
              agent runs"
         );
-        if !boot_outcome.may_lack_plugins(self.gate.best_effort) {
+        let has_all_plugins = !boot_outcome.may_lack_plugins(self.gate.best_effort);
+        if has_all_plugins {
             let plugins = &boot_outcome.plugins;
             let has_broken_plugin = tokio::select! {
                 signal = signals.next_stop() => return Ok(signal_exit_code(signal.as_raw())),
@@ -213,8 +213,8 @@ impl<'a> Container<'a> {
         )
     }
 
-    /// Builds the user's command, with the settings of the edited kong.conf and without the join
-    /// token.
+    /// Builds the user's command. It gets kctl's edits of kong.conf as `KONG_…` variables, and does
+    /// not get the join token.
     fn build_command(&self) -> Result<Command, Fault> {
         let settings = self.kong.start_variables(&self.directory.kong_conf())?;
         let mut command = Command::new(self.command_line.first().cloned().unwrap_or_default());
@@ -244,14 +244,11 @@ impl<'a> Container<'a> {
 /// Finds the Kong that another process has started with `kctl node-agent run` in this container.
 /// Also returns the file with the copy of its standard error.
 pub fn find_running_kong() -> Option<(KongConfig, PathBuf)> {
-    let directory =
-        ContainerDirectory::find_in_use(&process::utf8_variables(std::env::vars_os()).collect())?;
+    let variables = process::utf8_variables(std::env::vars_os()).collect();
+    let directory = ContainerDirectory::find_in_use(&variables)?;
     let agent_toml = std::fs::read_to_string(directory.agent_config()).ok()?;
-    let kong = NodeAgentConfig::parse(&agent_toml, &directory.agent_config())
-        .ok()?
-        .kong()
-        .ok()?;
-    Some((kong, directory.copy_of(Stream::Error)))
+    let config = NodeAgentConfig::parse(&agent_toml, &directory.agent_config()).ok()?;
+    Some((config.kong().ok()?, directory.copy_of(Stream::Error)))
 }
 
 /// Replaces this process with `command`. Returns only if that fails.

@@ -106,6 +106,7 @@ async fn run_daemon(config: NodeAgentConfig, shutdown: CancellationToken) -> Res
     let _prefix_lock = DirectoryLock::acquire(&[&kong.prefix])?;
     let gateway = Arc::new(Kong::new(kong));
 
+    // If the user installs another Kong while the old one runs, test the plugins with the new one.
     let upgrade_watcher = tokio::spawn({
         let gateway = gateway.clone();
         let shutdown = shutdown.clone();
@@ -164,6 +165,7 @@ async fn run_agent(
 
     // Open the node's state, its certificate and its plugin files.
     let mut ledger = Ledger::lock(&config)?;
+    // The certificate is bound to the nonce, the random id of this installation of the agent.
     let nonce = ledger.durable_nonce()?;
     let certificates = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
@@ -171,6 +173,7 @@ async fn run_agent(
     };
     let dialer = dialer(network, config.insecure).with_keys(certificates.keys());
     let control_plane = certificates.members(&config)?;
+    // Count this start only now, so that one that fails to join does not count.
     let ledger = ledger.start(&config.node);
     let packages = Packages::from_config(&config)?;
     let _lua_dir_lock = DirectoryLock::acquire(&[&config.lua_dir])?;
@@ -180,6 +183,7 @@ async fn run_agent(
 
     // The session sends new specs, the member of the control plane that it talks to, and the end of
     // the lease under which the workers may write to Kong.
+    // `members` never returns an empty list.
     let first_member = CurrentMember::configured(&control_plane[0]);
     let (specs_tx, specs_rx) = mpsc::channel(SPEC_QUEUE_CAPACITY);
     let (member_tx, member_rx) = watch::channel(first_member);
@@ -287,6 +291,7 @@ async fn observe_first_status(gateway: &dyn Gateway) -> NodeStatus {
     let observed = gateway.observe().await;
     NodeStatus {
         kong: observed.facts,
+        // The Lua libraries that come with this Kong.
         shipped: observed.shipped,
         // Unlike older agents, this one can write plugin configurations.
         configures: true,

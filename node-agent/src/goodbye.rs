@@ -86,6 +86,7 @@ async fn send_to_leader(config: &NodeAgentConfig, ending: KongEnding) -> Result<
     let (dialer, members) = Certificates::load(config)?.dialer_and_members(config)?;
     let request = pb::GoodbyeRequest {
         node: config.node.to_string(),
+        // These two, from the agent's state file, identify the installation and its last start.
         install_nonce: record.nonce,
         boot_counter: record.boot,
         crashed: ending == KongEnding::Crashed,

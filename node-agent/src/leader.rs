@@ -76,7 +76,8 @@ pub(crate) fn build_client(channel: Channel) -> AgentServiceClient<Channel> {
 
 /// The error of a call, without the leader that it may point to.
 pub(crate) fn fault(status: Status) -> Fault {
-    Fault::from_status(&status).0
+    let (fault, _leader) = Fault::from_status(&status);
+    fault
 }
 
 /// Waits for the next part of a download. The whole has no limit, because a link may be slow.

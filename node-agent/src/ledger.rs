@@ -37,7 +37,7 @@ pub struct Ledger {
     written: Vec<u8>,
     /// Why the last write found no room.
     disk_full: Option<Failure>,
-    /// The newest spec, if it found no room.
+    /// The newest spec (the node's desired state), while a full disk keeps it out of `record`.
     unsaved_spec: Option<NodeSpec>,
     _lock: File,
 }
@@ -81,8 +81,9 @@ impl Ledger {
         Ok(Self::lock_and_read(dir)?.check_node(dir, node)?.start(node))
     }
 
-    /// Like [`Self::open`], but records nothing yet. A start that fails early must not count: the
-    /// number of starts reveals a state directory that was restored from an old copy.
+    /// Locks the directory and reads the file, but leaves counting the start to [`Self::start`]. A
+    /// start that fails early must not count, because the leader uses the count to detect a state
+    /// directory that was restored from an old copy.
     ///
     /// An ephemeral node, such as a container, may find the ledger of another node in its image. It
     /// then becomes a new installation.
@@ -160,7 +161,8 @@ impl Ledger {
         Ok(self)
     }
 
-    /// The nonce of this installation, written to disk first if it is new.
+    /// The nonce of this installation. A new one is written to the disk first, because the node's
+    /// certificate will be bound to it.
     ///
     /// # Errors
     /// `DISK_FULL`.
@@ -269,6 +271,7 @@ impl Ledger {
 
     fn write(&mut self, step: &'static str) {
         let body = serde_json::to_vec(&self.record).unwrap_or_default();
+        // On a full disk, write even an unchanged record, to find out whether there is room again.
         if body == self.written && self.disk_full.is_none() {
             return;
         }
@@ -316,6 +319,7 @@ impl Ledger {
         self.unsaved_spec.as_ref().or(self.record.spec.as_ref())
     }
 
+    /// Whether `spec` is newer than [`Self::newest_spec`]. Fails as [`Self::accept`] does.
     fn admits(&self, spec: &NodeSpec) -> Result<bool, Fault> {
         let Some(unsaved_spec) = &self.unsaved_spec else {
             return self.record.admits(spec);

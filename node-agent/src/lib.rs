@@ -7,7 +7,7 @@
 //! `kctl-host`, `kctl-reconcile`, `kctl-kong`, `kctl-kong-adapter`.
 //!
 //! ```text
-//! control plane ◀──stream── session ──specs──▶ agent ──▶ ledger (fences, proof, attempts)
+//! control plane ◀──stream── session ──specs──▶ agent ──▶ ledger (the state file)
 //!                              ▲                │  └───▶ reconcile (pure) ──▶ one Action ──▶ packages, gateway
 //!                              └──── status ◀───┤
 //!                 lease ──▶ entities ──report──▶┘
@@ -51,5 +51,6 @@ pub const DAEMON: Daemon = Daemon {
     about: "The agent beside one Kong",
     config_env: "KCTL_AGENT_CONFIG",
     log: "info,h2=warn,tower=warn,hyper=warn",
+    // Zero selects a single-threaded runtime.
     threads: 0,
 };

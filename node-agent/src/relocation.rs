@@ -24,11 +24,14 @@ const COPIED_FROM: &str = "copied-from";
 /// there is no safe replacement.
 pub fn choose_safe_lua_dir(lua_dir: &Path, state_dir: &Path) -> Option<PathBuf> {
     let mut candidates = Vec::new();
+    // Only the machine's default agent may take the default directory. Any agent may take one
+    // beside its own `state_dir`.
     if state_dir == default_state_dir() {
         candidates.push(default_lua_dir());
     }
     let sibling_name = format!("{}-lua", state_dir.file_name()?.display());
     candidates.push(state_dir.with_file_name(sibling_name));
+    // Keep those that fit into a Lua path, and that are not exposed: no other user can change them.
     candidates
         .retain(|directory| is_usable_lua_dir(directory) && find_exposure(directory).is_none());
 
@@ -91,7 +94,8 @@ pub fn copy_releases(config: &NodeAgentConfig, staging: &Path) -> io::Result<()>
     )
 }
 
-/// Warns if a permanent node still works below a directory that others can change.
+/// Warns if the agent still works below a directory that others can change. Ephemeral nodes, such
+/// as containers, get no warning.
 fn warn_if_exposed(config: &NodeAgentConfig) {
     let exposure = find_exposure(&config.state_dir).or_else(|| find_exposure(&config.lua_dir));
     if let Some(exposure) = exposure

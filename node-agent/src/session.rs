@@ -139,7 +139,8 @@ pub struct AgentSession {
     pub references: Option<References>,
     /// Answers questions about plugin configurations; `None` in the boot gate.
     pub configs: Option<configs::Questions>,
-    /// Gets the routes to watch, even while the agent's loop is busy; `None` in the boot gate.
+    /// Measures Kong's traffic. The session tells it directly on which routes the leader wants
+    /// reports, because the agent's loop may be busy. `None` in the boot gate.
     pub monitor: Option<Arc<Monitor>>,
 }
 
@@ -162,7 +163,7 @@ impl AgentSession {
     pub async fn run(self, shutdown: CancellationToken) {
         let position = rand::rng().random_range(0..START_POSITIONS);
         let mut search = MemberSearch::new(position, self.members.configured(position));
-        // Identifies this process in every `Hello`.
+        // Lets the leader tell this process from a copy of the machine with the same identity.
         let instance = rand::rng().random();
         let mut failures: u32 = 0;
         let mut failure_log = FailureLog::default();
@@ -221,6 +222,8 @@ impl AgentSession {
     /// Builds the first message of a stream.
     fn hello(&self, instance: u64) -> AgentBody {
         let accepted = self.accepted.borrow().clone();
+        // The version of the accepted spec: the epoch grows with each restore of the cluster, and
+        // the generation with each change.
         let no_spec_yet = (0, 0);
         let (epoch, generation) = accepted
             .as_ref()
@@ -305,8 +308,8 @@ impl AgentSession {
     /// Converts the error of a stream that did not open. If the node has no certificate, the cause
     /// may be that the cluster is encrypted now.
     fn explain_failed_call(&self, fault: Fault) -> SessionEnd {
-        let has_certificate = || self.certificates.keys().can_serve();
-        if fault.code == Code::UNREACHABLE && !has_certificate() {
+        let has_certificate = self.certificates.keys().can_serve();
+        if fault.code == Code::UNREACHABLE && !has_certificate {
             return SessionEnd::Failed(format!("{}: {CLOSED_WITHOUT_TLS_HINT}", Code::UNREACHABLE));
         }
         fault.into()
@@ -357,7 +360,7 @@ impl From<pb::Refused> for SessionEnd {
     fn from(pb::Refused { code, message }: pb::Refused) -> Self {
         let fault = Fault::new(Code::parse(&code), message).hint(format!("kctl explain {code}"));
         match fault.code {
-            // Joining again with a token may cure these.
+            // A new certificate may cure these: it is revoked, or was issued for another group.
             Code::CERTIFICATE_REVOKED | Code::WRONG_GROUPING => Self::Unauthenticated(fault),
             _ => Self::Refused(fault),
         }

@@ -2,15 +2,16 @@
 //! does harm. The agent only counts; the leader judges.
 //!
 //! [`Monitor`] runs beside the agent's main loop, so it also reports while the agent waits for a
-//! Kong that a release has made slow. It does the I/O for the pure [`TrafficRecorder`], which builds the
-//! report. Three tasks ask the gateway, as often as the recorder's [`Pace`] says, for:
+//! Kong that a release has made slow. It does the I/O for the pure [`TrafficRecorder`], which
+//! builds the report. Three tasks ask the gateway, as often as the recorder's [`Pace`] says, for:
 //!
 //! - samples of Kong's logs,
 //! - Kong's gauges, such as the requests in flight, which arrive with the next sample,
 //! - Kong's routes, and which of them each change in progress affects.
 //!
 //! In each turn, the main loop tells the monitor which releases Kong runs. For a new release, the
-//! monitor starts a watch and sends its probes.
+//! monitor starts a watch, which counts the errors from then on. It also sends the release's
+//! probes: test requests that the user has configured.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +51,8 @@ pub struct Monitor {
     sampling_lock: tokio::sync::Mutex<()>,
 }
 
-/// The pause between two samples of the logs.
+/// The pause between two samples of the logs. It is shortest right after a change. A node is
+/// `Compared` while it is unchanged, and serves as the baseline for changed nodes.
 fn sample_interval(pace: Pace) -> Duration {
     Duration::from_millis(match pace {
         Pace::Idle => 1_000,
@@ -167,6 +169,7 @@ impl Monitor {
             let _elapsed = timeout(FIRST_ROUTES_TIMEOUT, gateway.read_routes_for_history()).await;
         }
         let sampling_guard = self.sampling_lock.lock().await;
+        // A turn needs its own sample at the start, after a reload, and after Kong was down.
         let needs_sample = self.recorder.lock().needs_sample();
         let sample = if needs_sample {
             self.take_sample(gateway).await
@@ -211,7 +214,8 @@ impl Monitor {
         self.change_began.notify_waiters();
     }
 
-    /// See [`TrafficRecorder::find_total_failure`].
+    /// Finds a watched release that fails all its requests. `loaded_at` is the time of the last
+    /// reload.
     pub fn find_total_failure(&self, spec: &NodeSpec, loaded_at: Timestamp) -> Option<Failure> {
         self.recorder
             .lock()
@@ -268,6 +272,7 @@ impl Monitor {
         has_lua_errors || (is_in_rollout && has_5xx_from_kong)
     }
 
+    /// Tells the recorder whether Kong's database is unreachable now.
     fn note_outage(&self, gateway: &dyn Traffic) {
         self.recorder
             .lock()
@@ -281,7 +286,8 @@ impl Monitor {
         self.recorder.lock().uncounted_probes = probes.len() as u64;
         let outcomes = join_all(probes.iter().map(|probe| gateway.probe(probe))).await;
         if outcomes.iter().any(|outcome| outcome.failure().is_some()) {
-            // The cause may be an outage of the database rather than the release.
+            // The cause may be an outage of the database rather than the release. The sample
+            // records that, and Kong's errors, before the outcomes.
             gateway.check_database().await;
             self.sample_after_short_pause(gateway).await;
         } else if outcomes.contains(&ProbeOutcome::Passed) {

@@ -35,7 +35,7 @@ impl Balancer {
         }
     }
 
-    /// The last failure, until the hook may run again.
+    /// The last failure, for [`RETRY_PAUSE`] after it. Meanwhile the main loop runs no hook.
     pub(super) fn failure(&self) -> Option<Failure> {
         self.last_failure
             .as_ref()
@@ -58,8 +58,8 @@ impl Balancer {
 }
 
 impl Agent {
-    /// Drains the node. If that fails, nothing is changed and the plugins keep waiting for their
-    /// reload.
+    /// Drains the node before the reload that changes `plugins`. If that fails, their change is
+    /// retried later.
     pub(super) async fn drain(&mut self, plugins: &Grants) {
         // Write this first: after a crash during the hook, the node may be in either state.
         let recorded = self.ledger.try_update("ledger.draining", |record| {
@@ -68,11 +68,8 @@ impl Agent {
         if let Err(failure) = recorded {
             return self.retry_all_later(plugins, &failure);
         }
-        match self
-            .balancer
-            .run(Hook::Drain, self.ledger.record().node.as_ref())
-            .await
-        {
+        let node = self.ledger.record().node.as_ref();
+        match self.balancer.run(Hook::Drain, node).await {
             Ok(()) => self
                 .ledger
                 .update("ledger.drained", |record| record.traffic = DrainState::Out),
@@ -82,6 +79,7 @@ impl Agent {
 
     /// Brings the node back. After a failure the state stays `Unsure`, so the main loop retries.
     pub(super) async fn undrain(&mut self) {
+        // Unlike a drain, this goes on even if the disk is full, because it restores service.
         self.ledger.update("ledger.undraining", |record| {
             record.traffic = DrainState::Unsure
         });

@@ -2,9 +2,11 @@
 //!
 //! - `enact` changes a running Kong.
 //! - `arrange` changes what a stopped Kong loads at its next start.
+//! - `abandon` gives up releases that do harm, so that the main loop rolls Kong back.
 //!
 //! A change has three steps: verify and link the files, change Kong, and record the outcome in the
-//! ledger.
+//! ledger. The first step may overwrite the former release in a LuaRocks tree that kctl shares with
+//! others. So after a failure, `restore_shared_trees` installs that release again.
 //!
 //! Throughout, `wanted` is the whole list after the change, and `plugins` are those that change,
 //! each with the leader's *grant* (permission) for it. `spec` is the desired state, if the leader
@@ -53,24 +55,21 @@ impl Agent {
             return self.retry_all_later(plugins, &failure);
         }
 
-        // `observed.proven` has the same releases, but its link directory may be outdated: before
-        // `place_files` overwrites files that a rollback needs, it links copies of them instead.
+        // Read the ledger again, because `place_files` may have pointed `proven` to copies of the
+        // files that it has overwritten.
         let rollback_target = self.ledger.record().proven.clone();
         let outcome = self
             .change_kong(plugins, &wanted, &rollback_target, spec, observed)
             .await;
 
-        // A LuaRocks tree that kctl shares with others holds only one release of a plugin. After a
-        // failure, the former release has to be installed there again.
-        if outcome.is_err() {
-            self.restore_shared_trees(&rollback_target).await;
-        }
-
         match outcome {
             Ok(()) => self.ledger.update("ledger.proven", |record| {
                 record_proof(record, plugins, wanted, spec)
             }),
-            Err(error) => self.record_error(plugins, error),
+            Err(error) => {
+                self.restore_shared_trees(&rollback_target).await;
+                self.record_error(plugins, error);
+            }
         }
     }
 
@@ -136,9 +135,9 @@ impl Agent {
                 self.record_failed_attempt(plugins, &failure)
             }
             EnactError::RollbackPending(failure) => {
-                // `rollback_due` makes the main loop retry the rollback. Give it up instead if its
-                // target has releases that `arrange` wrote and no Kong has run yet. These may never
-                // load, and an endless rollback would block the next fix.
+                // `rollback_due` makes the main loop retry the rollback. But while `next_start` is
+                // awaited, `proven` has releases that no Kong has run yet. They may never load, and
+                // an endless rollback to them would block the next fix.
                 self.ledger.update("ledger.put-back-due", |record| {
                     record.rollback_due = !record.next_start.is_awaited()
                 });
@@ -171,7 +170,7 @@ fn record_proof(
     record.proven = wanted;
     // Kong runs, so no plugin waits for its next start any more.
     record.next_start.confirm();
-    // After the reload, Kong no longer runs damaged files of these plugins.
+    // A plugin is tainted while Kong may run damaged files of it. The reload has ended that.
     record
         .tainted
         .retain(|plugin| !plugins.contains_key(plugin));
@@ -203,7 +202,8 @@ fn record_next_start(
     record.rollback_due = false;
 }
 
-/// Records that the plugin is the agent's from now on, and whether it is taken over from others.
+/// Records that kctl manages the plugin from now on. If the user had listed it in kong.conf before,
+/// that is a takeover, which a rollback has to give back.
 fn record_ownership(
     record: &mut LedgerState,
     plugin: &PluginName,

@@ -1,10 +1,9 @@
 //! Executes the [`Action`] that the agent's main loop has chosen. Fetching and deleting files is
 //! done here; the other actions have their own modules.
 //!
-//! Each outcome goes into the *ledger*, the agent's state file, under the plugin's *grant*: the
+//! Each outcome goes into the agent's state file (the ledger) under the plugin's grant, the
 //! leader's permission for this change. A label such as `"ledger.failed"` names the write for the
-//! tests that inject faults. Kong loads plugins through a *link directory* of links to their files.
-//! A *placement* is a release together with the method that put its files on the node.
+//! tests that inject faults.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
@@ -32,6 +31,7 @@ impl Agent {
                 grant,
                 release,
             } => self.fetch(&plugin, grant, &release, spec, observed).await,
+            // Test the list `wanted` in a temporary Kong.
             Action::Preflight {
                 plugins,
                 wanted,
@@ -49,8 +49,10 @@ impl Agent {
             Action::Confirm => self
                 .ledger
                 .update("ledger.confirmed", |record| record.next_start.confirm()),
+            // Take the node out of its load balancer, or put it back.
             Action::Drain { plugins } => self.drain(&plugins).await,
             Action::Undrain => self.undrain().await,
+            // Give up harmful releases, and make `wanted` the target of a rollback.
             Action::Abandon {
                 plugins,
                 wanted,
@@ -63,6 +65,8 @@ impl Agent {
             Action::Delete { plugin, placement } => {
                 self.delete(&plugin, &placement, spec, observed).await
             }
+            // Kong loads each list of plugins through its own directory of links to their files.
+            // The log calls it a generation.
             Action::DeleteIdleLinkDirs => {
                 if let Err(failure) = self.delete_idle_link_dirs(observed).await {
                     tracing::warn!(%failure, "could not delete old generations");
@@ -73,7 +77,7 @@ impl Agent {
         }
     }
 
-    /// Downloads a release, stages its files, and records the outcome.
+    /// Checks a release's signature, downloads it, unpacks (stages) it, and records the outcome.
     async fn fetch(
         &mut self,
         plugin: &PluginName,
@@ -101,7 +105,8 @@ impl Agent {
         match outcome {
             Ok(()) => self.ledger.update("ledger.worked", |record| {
                 record.attempts.succeed(plugin, grant);
-                // Kong may have loaded the damaged files, so the plugin still needs a reload.
+                // This download has replaced damaged files. Kong may have loaded those, so the
+                // plugin is tainted until the next reload.
                 if observed.is_damaged(plugin, release) {
                     record.tainted.insert(plugin.clone());
                 }
@@ -112,7 +117,7 @@ impl Agent {
         }
     }
 
-    /// Deletes a release from the node, and schedules a retry if that fails.
+    /// Deletes `placement`, a release with its install method, and schedules a retry if that fails.
     async fn delete(
         &mut self,
         plugin: &PluginName,
@@ -152,8 +157,7 @@ impl Agent {
         self.packages.remove(plugin, placement).await
     }
 
-    /// Deletes the link directories that nothing uses. Before that, `maintain_servers` removes the
-    /// plugin servers that nothing uses.
+    /// Removes the servers of Go plugins that nothing uses, and then the unused link directories.
     async fn delete_idle_link_dirs(&self, observed: &NodeObservation) -> Result<(), Failure> {
         self.gateway.maintain_servers().await;
         self.packages

@@ -1,11 +1,11 @@
 //! Puts the files of a list of plugins where Kong can load them, right before the agent changes
 //! Kong.
 //!
-//! Kong loads the releases through a *link directory*, which has symbolic links to their files.
-//! Some releases are installed into a LuaRocks tree that kctl shares with others.
+//! Kong loads the releases through a link directory, which has symbolic links to their files. Some
+//! releases are first installed into a LuaRocks tree that kctl shares with others.
 //!
-//! `wanted` is the list after the change. The *proven* list is the last one that Kong was seen to
-//! run, and the target of a rollback. The agent's state file, the *ledger*, keeps it.
+//! `wanted` is the list after the change. `proven`, in the agent's state file (the ledger), is the
+//! last list that Kong was seen to run, and the target of a rollback.
 
 use std::path::PathBuf;
 
@@ -20,6 +20,9 @@ use crate::packages::LinkTargets;
 
 impl Agent {
     /// Puts the files of `wanted` where Kong can load them. Returns it with its link directory.
+    ///
+    /// # Errors
+    /// `Waiting` if the agent should retry, `Refused` if the change has failed for good.
     pub(super) async fn place_files(
         &mut self,
         mut wanted: WantedPlugins,
@@ -37,6 +40,7 @@ impl Agent {
         // An interrupted attempt may have left the right link directory in kong.conf. Reuse it.
         wanted.link_dir = match self.find_reusable_link_dir(&wanted, observed) {
             Some(link_dir) => Some(link_dir),
+            // Link to the installed files, also in shared trees.
             None => self
                 .link(&wanted, LinkTargets::Placed)
                 .map_err(EnactError::Waiting)?,
@@ -71,11 +75,13 @@ impl Agent {
     /// Installs the releases of `wanted` into their shared LuaRocks trees.
     ///
     /// A tree holds one release of a plugin, so an upgrade overwrites the files that a rollback
-    /// needs. The proven list therefore first gets links to the agent's own (*staged*) copies.
+    /// needs. The proven list therefore first gets links to the agent's own copies, the staged
+    /// files.
     async fn install_into_shared_trees(&mut self, wanted: &WantedPlugins) -> Result<(), Failure> {
         let before = self.ledger.record().proven.clone();
         if self.packages.replaces_loaded_files(wanted, &before) {
             let link_dir_of_copies = self.link(&before, LinkTargets::Staged)?;
+            // The string names this write for tests that inject faults.
             self.ledger.try_update("ledger.kept", |record| {
                 record.proven.link_dir = link_dir_of_copies
             })?;
@@ -103,12 +109,10 @@ impl Agent {
         wanted: &WantedPlugins,
         observed: &NodeObservation,
     ) -> Option<PathBuf> {
-        // Kong may have loaded damaged files through an existing directory, so it needs a new one.
-        if wanted
-            .listed
-            .keys()
-            .any(|plugin| observed.tainted.contains(plugin))
-        {
+        // Kong may have loaded a tainted plugin while its files were damaged. The existing
+        // directories led to those files, so it needs a new one.
+        let mut plugins = wanted.listed.keys();
+        if plugins.any(|plugin| observed.tainted.contains(plugin)) {
             return None;
         }
         // Also try the directory that Kong still runs, in case a user removed it from kong.conf.

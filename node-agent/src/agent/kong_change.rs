@@ -20,12 +20,12 @@ use tokio::time::Instant;
 use super::Agent;
 use crate::traffic::Monitor;
 
-/// How long the final check of a change, its proof, may go on although the change was reverted.
+/// The final check of a change, its proof, gets at least this long, even if the change is reverted.
 const PROOF_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Follows the steps of one change.
 struct StepTracker<'a> {
-    /// It counts Kong's traffic by release, so it has to know which releases each reload loads.
+    /// Counts Kong's traffic by release, so it has to know which releases each reload loads.
     monitor: &'a Monitor,
     before: &'a WantedPlugins,
     wanted: &'a WantedPlugins,
@@ -159,13 +159,15 @@ async fn wait_for_revert(
     false
 }
 
-/// Whether a newer, valid spec names one of `plugins`, but enables it otherwise than `wanted`.
+/// Whether `newer_spec` asks for another release of one of `plugins` than `wanted` has. A disabled
+/// plugin has no release.
 fn reverts_change(
     newer_spec: &NodeSpec,
     saved_state: &LedgerState,
     plugins: &Grants,
     wanted: &WantedPlugins,
 ) -> bool {
+    // Ignore a spec that the agent follows already (`Ok(false)`), or will reject.
     if saved_state.admits(newer_spec) != Ok(true) {
         return false;
     }

@@ -1,15 +1,11 @@
-//! Executes preflights: tests a list of plugins in a scratch Kong before the running Kong gets it.
+//! Tests a list of plugins in a temporary Kong before the running Kong gets it: the preflight.
 //!
-//! That temporary Kong loads the plugins through a temporary directory of links to their files. The
-//! outcome goes into the [`Attempts`] in the agent's state file, the *ledger*, from which the agent
-//! chooses its next action.
+//! It may include rehearsals, which send the same requests through the former and the new release.
+//! The outcome goes into the [`Attempts`] in the agent's state file (the ledger), from which the
+//! agent chooses its next action.
 //!
-//! Throughout, `wanted` is the whole list to test, and `plugins` are those that change, each with
-//! the *grant* (the leader's permission) for the change. `observed.proven` is the list that Kong
-//! was last seen to run.
-//!
-//! A preflight may include rehearsals, which send the same requests through the former and the new
-//! release. A newer *spec*, the node's desired state from the leader, can cancel them.
+//! Throughout, `wanted` is the whole list to test. `plugins` are those that change, each with its
+//! grant, the leader's permission for the change.
 
 use kctl_kong::scratch::preflight;
 use kctl_protocol::codes::Code;
@@ -30,7 +26,7 @@ const FAILURE_WRITE: &str = "ledger.failed";
 
 /// How a preflight has ended, unless it failed.
 pub(super) enum PreflightEnd {
-    /// The change may go on. The value tells which check was made.
+    /// The change may go on. The value tells users how thoroughly it was tested.
     Passed(PreflightCheck),
     /// A newer spec has cancelled a rehearsal.
     Cancelled,
@@ -38,7 +34,7 @@ pub(super) enum PreflightEnd {
 
 impl Agent {
     /// Tests `wanted`, which changes `plugins`, and records the outcome. `how` says whether
-    /// `kong config parse` may be enough ([`Preflight::Parse`]), or a scratch Kong must start.
+    /// `kong config parse` may be enough ([`Preflight::Parse`]), or a temporary Kong must start.
     pub(super) async fn preflight(
         &mut self,
         plugins: &Grants,
@@ -52,6 +48,7 @@ impl Agent {
             .link_and_test(plugins, &mut wanted, how, &mut rehearsals, spec, observed)
             .await;
 
+        // A rollback of a harmful change goes on even if the test has reached no verdict.
         if let Err(failure) = &outcome
             && may_skip_preflight(purpose(plugins, spec), failure)
         {
@@ -72,6 +69,7 @@ impl Agent {
                 attempts.record_rehearsals(plugins, &rehearsals.reports);
             }),
             Err(failure) if is_transient(&failure) => self.retry_all_later(plugins, &failure),
+            // The reports tell which plugin has failed, so the plugins need no separate tests.
             Err(failure) if failure.code == Code::REHEARSAL_FAILED => {
                 self.ledger.update(FAILURE_WRITE, |record| {
                     record
@@ -98,7 +96,8 @@ impl Agent {
         tracing::warn!(plugins = join_names(plugins), %failure, "{outcome}");
     }
 
-    /// Gives `wanted` a temporary link directory and tests it. The caller deletes the directory.
+    /// Gives `wanted` a temporary directory of links to its files, and tests it. The caller deletes
+    /// the directory.
     async fn link_and_test(
         &mut self,
         plugins: &Grants,
@@ -129,7 +128,8 @@ impl Agent {
     /// Checks that Kong still loads once a plugin's files are deleted from a shared LuaRocks tree.
     ///
     /// Other plugins may `require` modules from there. The preflight of the removal could not
-    /// notice that, because the files were still on the Lua path. This one hides them.
+    /// notice that, because the files were still on the Lua path. This one hides the files of
+    /// `placement`, the installed release, and tests the plugins that Kong runs now.
     pub(super) async fn ensure_files_not_required(
         &mut self,
         plugin: &PluginName,
@@ -151,6 +151,7 @@ impl Agent {
         delete_link_dir(&wanted);
         match outcome {
             Ok(_) => Ok(()),
+            // The test itself could not run, which says nothing about the files.
             Err(failure) if preflight::is_inconclusive(&failure.code) => Err(failure),
             Err(failure) => {
                 let message = format!(
@@ -171,14 +172,15 @@ fn may_skip_preflight(purpose: Purpose, failure: &Failure) -> bool {
     purpose == Purpose::Rescue && preflight::is_inconclusive(&failure.code)
 }
 
-/// Spares a rollback the preflight of the releases that Kong runs now and the spec still enables.
-/// The running Kong shows that they load, so they count as having passed [`Preflight::Parse`].
+/// Records the releases that Kong runs now as having passed [`Preflight::Parse`], so that a
+/// rollback to them needs no preflight. The running Kong shows that they load.
 fn exempt_running_releases(
     attempts: &mut Attempts,
     plugins: &Grants,
     spec: &NodeSpec,
     observed: &NodeObservation,
 ) {
+    // `proven` is the list that Kong was last seen to run. It says nothing once that has changed.
     if !observed.proof_holds {
         return;
     }

@@ -1,10 +1,9 @@
-//! Checks on every turn of the agent's loop that Kong still runs the proven plugins.
+//! Checks on every turn of the agent's loop that Kong still runs `proven`, the plugins that it was
+//! last seen to run.
 //!
-//! The full check (the proof) costs more than a turn should. So it is repeated only if Kong's
-//! master or the list of plugins has changed, or if the observation gives a reason for doubt.
-//!
-//! The *proven* plugins are those that Kong was last seen to run. Their *link directory* has links
-//! to their files. The *prepared* configuration is the one that Kong's next reload loads.
+//! The full check, the proof, finds out which files Kong has loaded, and costs more than a turn
+//! should. So it is repeated only if Kong's master or the list of plugins has changed, or if the
+//! observation gives a reason for doubt.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
@@ -48,14 +47,14 @@ impl ProofCache {
             plugins: proven.clone(),
         };
 
+        // Each list has its own directory of links on the Lua path. The prepared one is in the
+        // configuration that `kong prepare` wrote last, and that the next reload loads.
         let is_proven_list_prepared = kong.prepared_link_dir == proven.link_dir;
 
         // Keep the last proof while Kong's workers hang. Losing it would make the agent reload the
         // same releases, which cures nothing and delays a change to other releases.
-        if kong.is_unresponsive
-            && is_proven_list_prepared
-            && self.last_proof.as_ref() == Some(&needed_proof)
-        {
+        let has_proof = self.last_proof.as_ref() == Some(&needed_proof);
+        if kong.is_unresponsive && is_proven_list_prepared && has_proof {
             return Ok(());
         }
 

@@ -26,7 +26,9 @@ pub struct NodeStatusPublisher {
 }
 
 impl NodeStatusPublisher {
-    /// `current_step` tells which plugins the agent works on, and how.
+    /// Builds the status, and sends it if it has changed. `ledger` is the agent's state file, and
+    /// `monitor` measures Kong's traffic. `current_step` tells which plugins the agent works on,
+    /// and how.
     pub(super) fn publish(
         &self,
         ledger: &Ledger,
@@ -43,6 +45,8 @@ impl NodeStatusPublisher {
         // This tells the leader that the agent is new enough to write plugin configurations.
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
+        // Add the comparison's warnings, such as drift. The task that compares follows the newest
+        // spec, which is newer than `spec` while the ledger's disk is full.
         if let Some(report) = &status.configs
             && let Some(task) = ledger.newest_spec().and_then(|spec| spec.configs.as_ref())
         {

@@ -1,4 +1,8 @@
-//! Runs a preflight that includes rehearsals, and cancels it if a newer spec demands that.
+//! Tests new releases in a temporary Kong (the preflight), and sends the same requests through the
+//! former and the new release of each upgraded plugin (the rehearsal).
+//!
+//! That can take long, so the agent accepts newer specs meanwhile. It cancels the test if one of
+//! them demands that.
 
 use kctl_protocol::rehearsal_text::describe_failure;
 use kctl_protocol::spec::{Failure, NodeSpec};
@@ -12,7 +16,8 @@ use super::Agent;
 use super::preflight::PreflightEnd;
 
 impl Agent {
-    /// Tests `wanted`, and adds the reports to `rehearsals`.
+    /// Tests the list `wanted`, runs the `tasks` of `rehearsals`, and adds to its `reports`. `how`
+    /// and `checks` say how thoroughly to test the plugins and their existing configurations.
     ///
     /// # Errors
     /// Those of a preflight, and `REHEARSAL_FAILED`.
@@ -31,6 +36,7 @@ impl Agent {
         let _cancel_on_drop = cancel.clone().drop_guard();
         let gateway = self.gateway.clone();
         let rehearsal = RehearsedUpgrades {
+            // The releases that Kong runs now.
             before: &observed.proven,
             tasks,
             cancel: &cancel,
@@ -43,8 +49,10 @@ impl Agent {
                 biased;
                 outcome = &mut preflight => break outcome,
                 Some(newer) = self.specs.recv() => {
-                    // Accept it at once: another task may have to undo a configuration.
+                    // Accept it at once: the task that writes plugin configurations gets its specs
+                    // from here, and may have an urgent undo.
                     self.accept(newer);
+                    // Read it back from the agent's state file, which may have rejected it.
                     let accepted = self.ledger.record().spec.as_ref();
                     if accepted.is_some_and(|newer| must_cancel(tasks, spec, newer)) {
                         cancel.cancel();

@@ -10,25 +10,30 @@ impl Agent {
     /// Continues a rollback. The agent may reload Kong only a limited number of times to repair it.
     /// After that (`repairs_stopped`), it only checks whether a person has finished the rollback.
     pub(super) async fn roll_back(&mut self, spec: &NodeSpec, observed: &NodeObservation) {
-        let before = self.ledger.record().proven.clone();
+        let proven = self.ledger.record().proven.clone();
         let ignore_progress = |_: StepWord| {};
         let outcome = match observed.repairs_stopped {
-            Some(_) => self.gateway.prove_running(&before).await,
-            None => self.gateway.roll_back(&before, &ignore_progress).await,
+            Some(_) => self.gateway.prove_running(&proven).await,
+            None => self.gateway.roll_back(&proven, &ignore_progress).await,
         };
+        // The status shows why the last try has failed. That need not survive a restart.
         self.ledger
             .update_in_memory(|record| record.attempts.rollback_obstacle = outcome.clone().err());
         let Err(why) = outcome else {
+            // The rollback is done. The string names this write for tests that inject faults.
             return self
                 .ledger
                 .update("ledger.put-back", |record| record.rollback_due = false);
         };
 
+        // Once the agent only polls, a warning in every turn would flood the log.
         if observed.repairs_stopped.is_none() {
             tracing::warn!(failure = %why, "could not restore the previous configuration yet");
         }
+        // If the agent has stopped reloading, that is the reason that users need to know.
         let why = observed.repairs_stopped.as_ref().unwrap_or(&why);
         self.record_blocked_plugins(spec, observed, why);
+        // The action stays due, so without a pause the loop would spin.
         tokio::time::sleep(IDLE_INTERVAL).await;
     }
 
@@ -41,8 +46,9 @@ impl Agent {
         why: &Failure,
     ) {
         for (plugin, plugin_spec) in &spec.plugins {
-            let is_unproven = observed.kong.unproven.contains(plugin.as_str());
-            if is_unproven || !plugin_spec.operation.is_empty() {
+            let was_in_failed_reload = observed.kong.unproven.contains(plugin.as_str());
+            let has_operation = !plugin_spec.operation.is_empty();
+            if was_in_failed_reload || has_operation {
                 self.ledger.update_in_memory(|record| {
                     record
                         .attempts

@@ -27,13 +27,14 @@ pub(super) fn check_beside_agent(config: &NodeAgentConfig) -> Result<String, Boo
         return Ok(DECOMMISSIONED_MESSAGE.into());
     }
 
-    let Some(spec) = ledger.spec.clone() else {
+    let Some(spec) = &ledger.spec else {
         return Err(not_ready("the agent has no spec yet"));
     };
 
     let kong = Kong::without_cleanup(config.kong()?, Limits::default());
     let (names_in_conf, link_dir) = kong.read_configured_plugins().map_err(to_fault)?;
-    let plan = boot_plan::plan(&spec, &ledger, &names_in_conf);
+    // The releases that the gate would give Kong if no agent ran.
+    let plan = boot_plan::plan(spec, &ledger, &names_in_conf);
     let packages = Packages::read_only(&config.lua_dir);
 
     for (plugin, release) in &plan.wanted.listed {

@@ -3,7 +3,6 @@
 
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use kctl_net::daemon::Daemon;
@@ -63,11 +62,11 @@ pub fn main(daemon: Daemon, args: Vec<OsString>) -> ExitCode {
 
 fn read_options(args: &ArgMatches) -> BootGateOptions {
     BootGateOptions {
-        wait: args
-            .get_one("wait")
-            .copied()
-            .unwrap_or(Duration::from_secs(30)),
+        // clap supplies the default.
+        wait: args.get_one("wait").copied().unwrap_or_default(),
         best_effort: args.get_flag("best-effort"),
+        // The rest is fixed on a host: only a container has a directory of fallback plugins, may
+        // skip the registration, or starts Kong itself.
         fallback: None,
         registers: true,
         next_step: NextStep::Exits,

@@ -140,7 +140,8 @@ impl ArtifactSource for Fallback {
     }
 }
 
-/// The warning for the node's status if Kong has started from the fallback.
+/// The warning for the node's status if the agent's state file says that Kong has started from the
+/// fallback.
 pub fn notice(record: &LedgerState) -> Option<Failure> {
     let fallback_releases = record.fallback.as_ref()?;
     let fallback_digests = fallback_releases
@@ -149,6 +150,7 @@ pub fn notice(record: &LedgerState) -> Option<Failure> {
     let plugins = record.spec.iter().flat_map(|spec| &spec.plugins);
     let wanted_digests =
         plugins.filter_map(|(plugin, spec)| Some((plugin, spec.enabled.as_ref()?.digest)));
+    // Both come from maps that are sorted by the plugin's name.
     let is_current = wanted_digests.eq(fallback_digests);
 
     let advice = if is_current {

@@ -19,8 +19,8 @@ use crate::artifact_source::ArtifactSource;
 use crate::config::NodeAgentConfig;
 use crate::packages::Packages;
 
-/// Longest time for all artifacts together with `run --best-effort`. Otherwise a download goes on
-/// until it stalls.
+/// Time limit for all downloads together, if Kong may start without them. Otherwise a download goes
+/// on until it stalls.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_ANSWER: &str = "no member answers";
 
@@ -34,15 +34,16 @@ pub(super) struct Files<'a> {
     /// The signatures from the spec or the fallback. `None` if there is neither, because no member
     /// has answered. Then nothing is fetched.
     pub signed: Option<&'a SignaturePolicy>,
+    /// Kong's Lua path, on which to find releases whose files the user has put on the node.
     pub lua_path: Option<&'a str>,
 }
 
 impl Files<'_> {
     /// Makes sure that the node has the files of every release in `wanted`.
     ///
-    /// With `run --best-effort`, an unavailable release is no error. It is replaced in `wanted` by
-    /// the `former` one if those files are intact, and is otherwise removed. Returns the
-    /// unavailable releases, as `NAME VERSION`.
+    /// In a container with `--best-effort`, an unavailable release is no error. `wanted` then gets
+    /// the plugin's release from `former`, the list that Kong ran last, or loses the plugin if
+    /// those files are not intact either. Returns the unavailable releases, as `NAME VERSION`.
     pub(super) async fn provide(
         &self,
         wanted: &mut WantedPlugins,
@@ -71,6 +72,7 @@ impl Files<'_> {
                 None => wanted.listed.remove(&plugin),
             };
         }
+        // Releases for a shared LuaRocks tree have only been unpacked so far. Install them there.
         self.packages
             .deploy(wanted)
             .await
@@ -98,6 +100,7 @@ impl Files<'_> {
             .download(release, shared_deadline)
             .await
             .map_err(|why| self.explain_unavailable(plugin, release, &why))?;
+        // Unpack it into the agent's own directory.
         self.packages
             .stage(plugin, release, artifact, self.lua_path)
             .await

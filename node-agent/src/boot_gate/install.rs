@@ -5,7 +5,7 @@
 //! a container may start from its *fallback*, a directory of exported plugins. In the ledger,
 //! `proven` is the list of plugins that the agent expects Kong to run.
 //!
-//! After an [`BootObstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
+//! After a [`BootObstacle::Plugin`], Kong must stay down. After any other obstacle, it may try to
 //! start.
 
 use kctl_kong_adapter::Kong;
@@ -70,6 +70,7 @@ pub(super) async fn install_plugins(
         .await
         .map_err(BootObstacle::from_file_fault)?;
 
+    // `untested` says why the test could not run, if so.
     let untested = link_and_test(
         kong,
         &packages,
@@ -80,10 +81,11 @@ pub(super) async fn install_plugins(
     )
     .await?;
 
-    // This must precede the write of kong.conf, because the agent takes any unrecorded name in that
-    // file for the user's, and leaves it alone.
+    // Record the names as kctl's before kong.conf gets them, because the agent leaves any other
+    // name in that file alone. The string names this write for tests that inject faults.
     let recorded = ledger.try_update("ledger.managed", |record| {
         record.managed.extend(managed_names);
+        // Without a spec, it is unknown which of the user's names are kctl's. The first spec tells.
         record.takes_over = spec.is_none();
         record.fallback = used_fallback.cloned();
     });
@@ -135,6 +137,7 @@ fn choose_spec(
         return Ok(Some(spec.clone()));
     }
 
+    // A lookup that has left no spec always gives a reason, so the default is only a safeguard.
     let no_spec_reason = no_spec_reason
         .cloned()
         .unwrap_or(NoSpecReason::Silence(options.wait));
@@ -165,6 +168,7 @@ fn choose_plugins(
     record: &LedgerState,
     observed: &KongObservation,
 ) -> Result<WantedPlugins, BootObstacle> {
+    // The names in kong.conf. If they are unknown, `trouble` says why.
     let conf_plugins = match (&observed.conf_plugins, &observed.trouble) {
         (Some(names), _) => names.clone(),
         (None, Some(read_failure)) => return Err(read_failure.clone().into()),
@@ -201,6 +205,7 @@ fn describe_outcome(
     });
     let source = match (spec.map(|spec| spec.generation), no_spec_reason) {
         (None, _) => "without a spec".to_owned(),
+        // A difference that a missing release explains is in `missing_note` instead.
         (Some(generation), None) if differs_from_spec && missing_releases.is_empty() => {
             format!("which differs from the control plane (generation {generation})")
         }

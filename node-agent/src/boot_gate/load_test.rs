@@ -55,6 +55,7 @@ pub(super) async fn link_and_test(
         NextStep::StartsKong => kong.set_up_servers(wanted).await.map(|()| None),
         NextStep::Exits => test_plugins(kong, wanted, &environment).await,
     };
+    // `Ok(Some(why))` means that the test could not run, which does not keep Kong down.
     outcome.map_err(|failure| {
         // Delete the new link directory: nothing refers to it, and the agent would delete it too.
         if is_link_dir_new && let Some(link_dir) = &wanted.link_dir {
@@ -64,7 +65,7 @@ pub(super) async fn link_and_test(
     })
 }
 
-/// Starts the plugin servers, and tests the list.
+/// Starts the servers of Go plugins, and tests the list. Returns why the test could not run, if so.
 async fn test_plugins(
     kong: &Kong,
     wanted: &WantedPlugins,

@@ -20,11 +20,10 @@ impl BootObstacle {
     /// fail where Kong would not, so Kong may try.
     pub(super) fn from_test_failure(failure: Failure, identity: &KongIdentity) -> Self {
         match identity.guess_note() {
-            Some(doubt) => Failure {
-                message: format!("{doubt}, and as that user: {}", failure.message),
-                ..failure
+            Some(doubt) => {
+                let message = format!("{doubt}, and as that user: {}", failure.message);
+                Self::Other(super::to_fault(Failure { message, ..failure }))
             }
-            .into(),
             None => Self::from_file_fault(super::to_fault(failure)),
         }
     }
@@ -49,6 +48,7 @@ impl BootObstacle {
     }
 }
 
+/// By default, a failure does not keep Kong down.
 impl From<Fault> for BootObstacle {
     fn from(fault: Fault) -> Self {
         Self::Other(fault)

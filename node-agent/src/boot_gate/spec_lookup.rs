@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kctl_host::directory_lock::DirectoryLock;
 use kctl_kong_adapter::{Kong, Limits};
-use kctl_net::network::Tcp;
+use kctl_net::network::{Dialer, Tcp};
 use kctl_net::tls::Material;
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
@@ -93,8 +93,9 @@ impl NoSpecReason {
     }
 }
 
-/// Records the node's spec in the ledger, if a member gives one within `wait`.
-/// `registers` is false for a container that only needs the plugins, such as a migration job.
+/// Records the node's spec in the ledger, if a member gives one within `wait`. `status` is what the
+/// node reports when it registers. `registers` is false for a container that only needs the
+/// plugins, such as a migration job.
 pub(super) async fn look_up_spec(
     config: &NodeAgentConfig,
     wait: Duration,
@@ -123,8 +124,8 @@ pub(super) async fn look_up_spec(
         sources: Vec::new(),
     };
 
-    // Running operations wait for a registered node, but Kong may start even if this fails. A
-    // success replaces the outcome so far.
+    // Then register, so that running operations include this node. Kong may start even if that
+    // fails. If it succeeds, its spec is current, whatever the first request gave.
     if registers {
         let registration = register(config, wait.min(REGISTER_TIMEOUT), ledger, status).await;
         if let Some(why) = &registration.no_spec_reason {
@@ -183,31 +184,21 @@ pub async fn enroll(config: &NodeAgentConfig) -> Result<(), Fault> {
             kong: kong.clone(),
             ..NodeStatus::default()
         };
-        // Enrolling downloads no releases.
-        let mut unused_sources = Vec::new();
-        let outcome = receive_spec(
-            config,
-            certificates.clone(),
-            REGISTER_TIMEOUT,
-            &mut ledger,
-            status,
-            &mut unused_sources,
-        )
-        .await;
-        match outcome {
-            Ok(()) => return Ok(()),
+        let certificates = certificates.clone();
+        let lookup =
+            receive_spec(config, certificates, REGISTER_TIMEOUT, &mut ledger, status).await;
+        match lookup.no_spec_reason {
+            None => return Ok(()),
             // The ledger numbers the agent's starts, and the retry has to count as a new one. The
             // leader would take a second session under the same number for a cloned machine.
-            Err(NoSpecReason::Silence(_) | NoSpecReason::Unavailable(_)) => {
+            Some(NoSpecReason::Silence(_) | NoSpecReason::Unavailable(_)) => {
                 ledger = ledger.start(&config.node)
             }
-            Err(
+            Some(
                 NoSpecReason::CannotAsk(fault)
                 | NoSpecReason::Rejected(fault)
                 | NoSpecReason::BadSpec(fault),
-            ) => {
-                return Err(fault);
-            }
+            ) => return Err(fault),
         }
     }
 }
@@ -220,30 +211,25 @@ async fn register(
     status: NodeStatus,
 ) -> SpecLookup {
     let join_outcome = join_cluster(config, &ledger.record().nonce, wait).await;
-    let mut sources = Vec::new();
-    let outcome = match join_outcome {
-        Ok(certificates) => {
-            receive_spec(config, certificates, wait, ledger, status, &mut sources).await
-        }
-        // A failed join must not keep Kong from starting, so try a session without a certificate.
-        // If that fails too, report the failed join, which is the cause.
-        Err(join_failure) => {
-            let Ok(empty) = Certificates::from_material(config.node.clone(), Material::default())
-            else {
-                return SpecLookup::failed(join_failure);
-            };
-            receive_spec(config, empty, wait, ledger, status, &mut sources)
-                .await
-                .map_err(|_session_failure| join_failure)
-        }
+    let join_failure = match join_outcome {
+        Ok(certificates) => return receive_spec(config, certificates, wait, ledger, status).await,
+        Err(join_failure) => join_failure,
     };
-    SpecLookup {
-        no_spec_reason: outcome.err(),
-        sources,
+
+    // A failed join must not keep Kong from starting, so try a session without a certificate.
+    let Ok(empty) = Certificates::from_material(config.node.clone(), Material::default()) else {
+        return SpecLookup::failed(join_failure);
+    };
+    let mut lookup = receive_spec(config, empty, wait, ledger, status).await;
+    if lookup.no_spec_reason.is_some() {
+        // Report the failed join, which is the cause.
+        lookup.no_spec_reason = Some(join_failure);
     }
+    lookup
 }
 
-/// Loads the node's certificate. A new node first gets one from the control plane.
+/// Loads the node's certificate. A new node first gets one from the control plane, bound to
+/// `nonce`, the random id of this installation of the agent.
 async fn join_cluster(
     config: &NodeAgentConfig,
     nonce: &str,
@@ -257,30 +243,21 @@ async fn join_cluster(
 }
 
 /// Opens a session until the spec arrives. A rejected agent keeps asking for all of `wait`, because
-/// it may be accepted or join again meanwhile. Adds the members to `sources`.
+/// it may be accepted or join again meanwhile.
 async fn receive_spec(
     config: &NodeAgentConfig,
     certificates: Certificates,
     wait: Duration,
     ledger: &mut Ledger,
     status: NodeStatus,
-    sources: &mut Vec<Box<dyn ArtifactSource>>,
-) -> Result<(), NoSpecReason> {
-    let (dialer, members) = certificates
-        .dialer_and_members(config)
-        .map_err(NoSpecReason::CannotAsk)?;
+) -> SpecLookup {
+    let (dialer, members) = match certificates.dialer_and_members(config) {
+        Ok(connection) => connection,
+        Err(fault) => return SpecLookup::failed(NoSpecReason::CannotAsk(fault)),
+    };
     let first_member = CurrentMember::configured(&members.configured(0));
     let (current, session_member) = watch::channel(first_member);
-    // Download from the member that the session ends up with, or else from any. Without a sender, a
-    // channel always names the same member.
-    let urls = members.all();
-    let fixed_members = urls
-        .iter()
-        .map(|url| watch::channel(CurrentMember::configured(url)).1);
-    for current in [session_member].into_iter().chain(fixed_members) {
-        let dialer = dialer.clone();
-        sources.push(Box::new(Downloads { current, dialer }));
-    }
+    let sources = list_download_sources(session_member, members.all(), &dialer);
 
     // The unused ends of these channels stand in for the agent's loop, which does not run here.
     let (rejection, last_rejection) = watch::channel(None);
@@ -313,13 +290,35 @@ async fn receive_spec(
     // Do not wait for a connection attempt that is still in progress.
     session_task.abort();
 
-    if let Ok(Some(spec)) = first_spec {
-        ledger.accept(spec).map_err(NoSpecReason::BadSpec)?;
-        return Ok(());
+    let no_spec_reason = if let Ok(Some(spec)) = first_spec {
+        ledger.accept(spec).err().map(NoSpecReason::BadSpec)
+    } else if let Some(fault) = last_rejection.borrow().clone() {
+        Some(NoSpecReason::Rejected(fault))
+    } else {
+        Some(NoSpecReason::Silence(wait))
+    };
+    SpecLookup {
+        no_spec_reason,
+        sources,
     }
-    let rejection = last_rejection.borrow().clone();
-    match rejection {
-        Some(fault) => Err(NoSpecReason::Rejected(fault)),
-        None => Err(NoSpecReason::Silence(wait)),
+}
+
+/// Where to download from: first the member that the session ends up with, then each of `urls`.
+fn list_download_sources(
+    session_member: watch::Receiver<CurrentMember>,
+    urls: Vec<String>,
+    dialer: &Dialer,
+) -> Vec<Box<dyn ArtifactSource>> {
+    let mut members = vec![session_member];
+    for url in urls {
+        // Without its sender, the channel always names this member.
+        let (_sender, member) = watch::channel(CurrentMember::configured(&url));
+        members.push(member);
     }
+    let mut sources: Vec<Box<dyn ArtifactSource>> = Vec::new();
+    for current in members {
+        let dialer = dialer.clone();
+        sources.push(Box::new(Downloads { current, dialer }));
+    }
+    sources
 }

@@ -57,6 +57,7 @@ pub(super) fn list_sources(
     let mut certificates = Certificates::load(config)?;
     let mut token = String::new();
     if let Some(join_token) = certificates::read_join_token(config)? {
+        // A usable certificate comes with the authorities to trust. Otherwise the token names them.
         if !is_usable(&certificates, identity) {
             certificates = trust_members_by_token(config, &join_token)?;
         }
@@ -73,6 +74,7 @@ pub(super) fn list_sources(
         node: identity.node.clone(),
         group: identity.group.clone(),
         install_nonce: identity.nonce.clone(),
+        // This tells the member which plugins have files on the node.
         ephemeral: identity.ephemeral(&Packages::read_only(&config.lua_dir), no_spec_yet),
         token,
         // Only the request for an artifact has one; see `fetch`.
@@ -86,7 +88,8 @@ pub(super) fn list_sources(
     Ok(members.all().into_iter().map(source).collect())
 }
 
-/// Whether there is a certificate that belongs to this installation of the agent, and is unexpired.
+/// Whether the node has an unexpired certificate for its nonce, the random id of this installation
+/// of the agent.
 fn is_usable(stored: &Certificates, identity: &SessionIdentity) -> bool {
     let keys = stored.keys();
     let Some(holder) = keys.holder() else {
@@ -109,7 +112,7 @@ fn trust_members_by_token(config: &NodeAgentConfig, token: &Token) -> Result<Cer
 }
 
 /// Asks until a member answers or `deadline` has passed, and at least once. Moves that member to
-/// the front of `sources`.
+/// the front of `sources`, so that downloads try it first.
 pub(super) async fn request_spec(
     sources: &mut [BootSource],
     deadline: Instant,

@@ -35,7 +35,8 @@ pub fn command(daemon: Daemon) -> clap::Command {
         .bin_name("kctl node-agent run")
         .about("Runs Kong with its plugins and its agent, as the first process of a container")
         .after_help(AFTER_HELP)
-        // `Settings` reads the variable, so that an empty one does not hide the token in a file.
+        // `ContainerSettings` reads KCTL_JOIN_TOKEN instead of clap, so that an empty variable does
+        // not hide the token in KCTL_JOIN_TOKEN_FILE.
         .mut_arg("join-token", |token| token.env(None))
         .mut_arg("config", |config| {
             config

@@ -25,7 +25,9 @@ use super::install;
 const HINT: &str = "set KCTL_DIR to a writable directory that only this container uses";
 
 #[derive(Debug)]
-pub struct ContainerDirectory(PathBuf);
+pub struct ContainerDirectory {
+    root: PathBuf,
+}
 
 impl ContainerDirectory {
     /// Takes the first of these: `KCTL_DIR`; the directory into which `kctl node-agent copy-to` has
@@ -45,10 +47,12 @@ impl ContainerDirectory {
             &root,
             "set KCTL_DIR to a path with only letters, digits, `-`, `_`, `.` and `/`",
         )?;
-        Ok(Self(root))
+        Ok(Self { root })
     }
 
     /// Finds the directory of a running `kctl node-agent run`, from the container's `variables`.
+    /// The caller may be another copy of kctl, so this tries every place that [`Self::choose`] may
+    /// have taken.
     pub fn find_in_use(variables: &Variables) -> Option<Self> {
         let candidates = [
             configured_root(variables),
@@ -59,7 +63,7 @@ impl ContainerDirectory {
         candidates
             .into_iter()
             .flatten()
-            .map(Self)
+            .map(|root| Self { root })
             .find(Self::is_in_use)
     }
 
@@ -73,7 +77,7 @@ impl ContainerDirectory {
     /// # Errors
     /// `STATE_DIR`, `AGENT_RUNNING`.
     pub fn lock(&self) -> Result<DirectoryLock, Fault> {
-        make_directories(&self.run_dir()).map_err(|error| write_fault(&self.0, &error))?;
+        make_directories(&self.run_dir()).map_err(|error| write_fault(&self.root, &error))?;
         DirectoryLock::acquire(&[&self.run_dir()]).map_err(|fault| fault.hint(HINT))
     }
 
@@ -86,11 +90,11 @@ impl ContainerDirectory {
     }
 
     pub fn state(&self) -> PathBuf {
-        self.0.join("state")
+        self.root.join("state")
     }
 
     pub fn lua(&self) -> PathBuf {
-        self.0.join("lua")
+        self.root.join("lua")
     }
 
     pub fn kong_conf(&self) -> PathBuf {
@@ -111,7 +115,7 @@ impl ContainerDirectory {
 
     /// Holds the files that every start writes anew.
     fn run_dir(&self) -> PathBuf {
-        self.0.join("run")
+        self.root.join("run")
     }
 }
 

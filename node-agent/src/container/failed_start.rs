@@ -40,17 +40,20 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the command wrote to its standard error. Lines about requests are left out, because clients
 /// control parts of their text.
 #[derive(Debug)]
-pub struct Stderr(String);
+pub struct Stderr {
+    text: String,
+}
 
 impl Stderr {
+    /// Reads the file into which the stream is copied.
     pub fn read(copy: &Path) -> Self {
-        Self(entry::without_requests(&entry::decode(
-            &std::fs::read(copy).unwrap_or_default(),
-        )))
+        let bytes = std::fs::read(copy).unwrap_or_default();
+        let text = entry::without_requests(&entry::decode(&bytes));
+        Self { text }
     }
 
     fn lines_with(&self, phrases: &[&str]) -> impl Iterator<Item = &str> {
-        self.0
+        self.text
             .lines()
             .filter(move |line| phrases.iter().any(|phrase| line.contains(phrase)))
     }
@@ -108,7 +111,8 @@ pub(crate) async fn explain(config: &NodeAgentConfig, boot_outcome: &BootOutcome
 
 /// Reports the plugin that Kong's last error is about, if there is one.
 async fn report_faulty_plugin(config: &NodeAgentConfig, plugins: &WantedPlugins, stderr: &Stderr) {
-    let message = kong_messages::extract_message(&stderr.0);
+    let message = kong_messages::extract_message(&stderr.text);
+    // Kong's words may contain secrets. They are exposed only to search them; `quote` masks them.
     let text = message.expose();
     let Some(plugin) = find_plugin_name(text).or_else(|| find_directive_owner(text, plugins))
     else {
@@ -179,10 +183,6 @@ async fn read_kong_version(config: &NodeAgentConfig) -> Option<String> {
         .run(&["version"], &Environment::new(), VERSION_TIMEOUT)
         .await
         .ok()?;
-    Some(
-        Dialect::of(output.stdout.expose())
-            .ok()?
-            .version
-            .to_string(),
-    )
+    let dialect = Dialect::of(output.stdout.expose()).ok()?;
+    Some(dialect.version.to_string())
 }

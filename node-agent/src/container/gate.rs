@@ -29,6 +29,7 @@ pub(super) async fn pass_boot_gate(
             accept_and_log_outcome(outcome, gate).map(GateEnd::Passed)
         }
     };
+    // `registers` is true if the command runs Kong, so that the container joins as a node.
     if gate.registers && !matches!(end, Ok(GateEnd::Passed(_))) {
         // Take back the registration that the boot gate may have made.
         goodbye::say(config, KongEnding::Stopped).await;
@@ -56,7 +57,8 @@ fn accept_and_log_outcome(
     Ok(boot_outcome)
 }
 
-/// Warns that the command starts from the fallback, or may lack some of the group's plugins.
+/// Warns that the command may lack some of the group's plugins, or starts from the fallback, a
+/// directory of exported plugins.
 fn warn_of_missing_plugins(boot_outcome: &BootOutcome, gate: &BootGateOptions) {
     let how = if boot_outcome.is_fallback {
         "starting from the fallback in KCTL_FALLBACK_DIR"

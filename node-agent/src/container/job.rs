@@ -97,8 +97,8 @@ impl PluginErrors {
     }
 }
 
-/// Whether Kong fails to load these plugins, with an error that names a plugin. If the container
-/// has all its plugins, only such a failure makes it necessary to watch the job.
+/// Tests whether Kong fails to load `plugins`, with an error that names a plugin. The caller asks
+/// before it starts a job that has all its plugins, and uses [`run`] only if so.
 pub(crate) async fn fails_to_load(
     config: &NodeAgentConfig,
     settings: &KongSettings,
@@ -112,7 +112,8 @@ pub(crate) async fn fails_to_load(
     }
 
     let mut environment = start_environment::own();
-    // These variables have moved into kctl's copy of kong.conf, and would override its edits.
+    // Drop the `KONG_…` variables whose values kctl has moved into its copy of kong.conf. They
+    // would override the list of plugins there.
     environment.retain(|name, _| !settings.moved_variables().contains(name));
     match Kong::without_cleanup(kong_config, Limits::default())
         .test_load(plugins, &environment)

@@ -68,14 +68,13 @@ impl KongSettings {
     pub fn new(text: &[u8], variables: Variables) -> Result<Self, Fault> {
         let mut conf = KongConf::parse(&[HEADER, text].concat()).map_err(to_fault)?;
         let mut moved = list_always_moved_variables();
-        for (name, value) in variables
-            .iter()
-            .filter(|(_, value)| !value.trim().is_empty())
-        {
-            let key = name
-                .strip_prefix("KONG_")
-                .unwrap_or_default()
-                .to_lowercase();
+        for (name, value) in &variables {
+            let Some(key) = name.strip_prefix("KONG_").map(str::to_lowercase) else {
+                continue;
+            };
+            if value.trim().is_empty() {
+                continue;
+            }
             if EDITED.contains(&key.as_str()) {
                 // Every plugin needs these settings edited, so the value must move. Join its lines:
                 // a variable may have several, as from a YAML block scalar, but kong.conf may not.
@@ -146,7 +145,8 @@ fn find_default_conf() -> Option<PathBuf> {
     path.exists().then_some(path)
 }
 
-/// The variables of the [`EDITED`] settings. They count as moved even if they are not set.
+/// The variables of the [`EDITED`] settings, which the agent must never get. So they count as moved
+/// even if they are empty or not set.
 fn list_always_moved_variables() -> BTreeSet<String> {
     let mut moved = BTreeSet::new();
     for key in EDITED {
@@ -172,7 +172,8 @@ fn list_keys_set_by_kctl(edited: &KongConf) -> Vec<String> {
     keys
 }
 
-/// Whether a plugin may need kctl to change the setting with this key.
+/// Whether a plugin may need kctl to change the setting with this key: an injected nginx directive,
+/// or a setting of the servers of Go plugins.
 fn may_be_changed_for_plugin(key: &str) -> bool {
     // The value is arbitrary: only the key is tested.
     NginxSetting::new(key, "on").is_ok() || key.starts_with("pluginserver_")

@@ -1,8 +1,8 @@
 //! Builds the agent's configuration in a container.
 //!
 //! Options of the command line override `KCTL_…` variables, and these override an optional TOML
-//! file. `kctl node-agent run`, the container's command, adds the paths of its own [`ContainerDirectory`],
-//! and writes the result for the agent to read.
+//! file. `kctl node-agent run`, the container's command, adds the paths of its own
+//! [`ContainerDirectory`], and writes the result for the agent to read.
 //!
 //! Before Kong starts, the boot gate asks a member of the control plane for the node's plugins. A
 //! *fallback* directory supplies plugins if no member answers.
@@ -205,6 +205,7 @@ fn apply_variables(keys: &mut Table, variables: &Variables) -> Result<(), Fault>
             parse_bool("KCTL_INSECURE", insecure)?.into(),
         );
     }
+    // This comes last, because its check depends on `insecure`.
     if let Some(servers) = non_empty(variables, "KCTL_SERVER") {
         set_control_plane(keys, servers)?;
     }

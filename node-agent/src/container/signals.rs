@@ -1,5 +1,5 @@
 //! Receives the signals that nginx's master acts on. Process 1 of a container gets only signals
-//! with a handler.
+//! with a handler. SIGCHLD is received too, so that a waiting loop wakes up when a child ends.
 
 use futures_util::future::select_all;
 use kctl_protocol::codes::Code;
@@ -16,9 +16,11 @@ const OTHER_SIGNALS: [Signal; 5] = [
     Signal::CHILD,
 ];
 
-/// Each handled signal, with the stream on which it arrives.
 #[derive(Debug)]
-pub struct Signals(Vec<(Signal, unix::Signal)>);
+pub struct Signals {
+    /// Each handled signal, with the stream on which it arrives.
+    streams: Vec<(Signal, unix::Signal)>,
+}
 
 impl Signals {
     /// Installs the handlers.
@@ -26,26 +28,23 @@ impl Signals {
     /// # Errors
     /// `INTERNAL`.
     pub fn listen() -> Result<Self, Fault> {
-        let listen =
-            |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
-        let streams: std::io::Result<_> = STOP_SIGNALS
-            .into_iter()
-            .chain(OTHER_SIGNALS)
-            .map(listen)
-            .collect();
-        streams.map(Self).map_err(|e| {
-            Fault::new(
-                Code::INTERNAL,
-                format!("cannot install a signal handler: {e}"),
-            )
-        })
+        let mut streams = Vec::new();
+        for signal in STOP_SIGNALS.into_iter().chain(OTHER_SIGNALS) {
+            let stream = unix::signal(SignalKind::from_raw(signal.as_raw())).map_err(|error| {
+                let message = format!("cannot install a signal handler: {error}");
+                Fault::new(Code::INTERNAL, message)
+            })?;
+            streams.push((signal, stream));
+        }
+        Ok(Self { streams })
     }
 
     /// The next signal. Cancel-safe.
     pub async fn next(&mut self) -> Signal {
-        let arrivals = self.0.iter_mut().map(|(_, stream)| Box::pin(stream.recv()));
+        let streams = self.streams.iter_mut();
+        let arrivals = streams.map(|(_, stream)| Box::pin(stream.recv()));
         let (_, index, _) = select_all(arrivals).await;
-        let (signal, _) = self.0[index];
+        let (signal, _) = self.streams[index];
         signal
     }
 

@@ -84,8 +84,7 @@ impl Supervisor {
         // Delete a stale pid file. A restarted container reuses pids, and `kong start` would take
         // another process for a running Kong.
         let is_running = ProcessTree::of(&prefix).is_some();
-        let pid_file = process::pid_file(&prefix);
-        if !is_running && let Some((file, _)) = pid_file {
+        if !is_running && let Some((file, _pid)) = process::pid_file(&prefix) {
             // This fails if the prefix is read-only.
             let _best_effort = guarded::remove_file(&file);
         }
@@ -117,6 +116,7 @@ impl Supervisor {
             }
             self.poll_master();
         };
+        // This does nothing if the node has left already, when Kong began to stop.
         self.leave_cluster(if code == 0 {
             KongEnding::Stopped
         } else {
@@ -159,6 +159,7 @@ impl Supervisor {
 
         match self.find_kong() {
             Some(tree) => {
+                // Kong may have come up since the last poll.
                 self.phase = Phase::Started {
                     last_seen: Instant::now(),
                 };

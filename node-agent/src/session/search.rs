@@ -28,6 +28,8 @@ enum Next {
 }
 
 impl MemberSearch {
+    /// Begins the round-robin after `position`. `configured` is any member from the agent's
+    /// configuration.
     pub(super) fn new(position: usize, configured: String) -> Self {
         Self {
             position,
@@ -73,6 +75,8 @@ impl MemberSearch {
         self.unreachable_leader = None;
     }
 
+    /// The member at `url` has not answered. The next attempt returns to the address that answered
+    /// last, unless that is `url` itself.
     pub(super) fn record_failure(&mut self, url: &str) {
         if let Some(leader) = self.attempted_leader.take() {
             self.unreachable_leader = Some(leader);

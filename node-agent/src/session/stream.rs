@@ -38,7 +38,9 @@ pub(super) struct OpenStream<'a> {
     status_sent_at: Instant,
     lease_duration: Duration,
     heartbeat_timer: Interval,
+    /// The number of the last heartbeat that was sent.
     sent_seq: u64,
+    /// The number of the last heartbeat that the leader has acknowledged.
     acked_seq: u64,
     /// The number and the time of each heartbeat that is not acknowledged yet, oldest first.
     unacked_heartbeats: VecDeque<(u64, Instant)>,
@@ -111,6 +113,7 @@ impl<'a> OpenStream<'a> {
         if self.sent_seq >= self.acked_seq + MAX_MISSED_ACKS {
             return Err(SessionEnd::Failed("heartbeats are not acknowledged".into()));
         }
+        // The heartbeat timer also serves to check the certificate's age.
         self.renew_certificate().await?;
 
         self.sent_seq += 1;
@@ -163,6 +166,7 @@ impl<'a> OpenStream<'a> {
                 return Err(SessionEnd::Redirected(redirect.leader));
             }
             ControlBody::Refused(refused) => return Err(refused.into()),
+            // The leader wants the files of a plugin that the agent has found on the node.
             ControlBody::Collect(request) => session.spawn_upload(request),
             ControlBody::FindReferences(request) => self.spawn_reference_search(request),
             ControlBody::CompareConfigs(request) => {

@@ -67,8 +67,8 @@ async fn pack_and_upload(
     let mut client = ArtifactServiceClient::new(channel);
 
     match send_artifact(&mut client, &package, &artifact).await {
-        // The catalogue has other files under this version, for example from an install that failed
-        // because the node had its own copy.
+        // The cluster already has a release with this version but other files, for example from a
+        // failed install. So retry under a generated version.
         Err(fault) if fault.code == Code::VERSION_CONFLICT => {
             package.version = package.generated_version();
             send_artifact(&mut client, &package, &artifact).await

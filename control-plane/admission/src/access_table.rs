@@ -75,6 +75,7 @@ const fn nodes(endpoint: &'static str) -> AccessRule {
     }
 }
 
+/// A call between members is meant for the member that gets it, so it is never forwarded.
 const fn members(endpoint: &'static str) -> AccessRule {
     AccessRule {
         endpoint,

@@ -12,7 +12,8 @@ use kctl_rollout::fleet::Fleet;
 use kctl_state::state::maintenance::unknown_node;
 use kctl_views::ViewSources;
 
-/// Returns the digest of the node's copy, and the response without the version.
+/// Checks that the node's copy can be adopted. Returns its digest, and the response. The caller has
+/// the agent upload the copy, and then fills in its version.
 pub fn plan(
     sources: ViewSources<'_>,
     node: &NodeId,

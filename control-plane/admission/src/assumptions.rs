@@ -1,5 +1,5 @@
-//! Reads the schemas and objects that a plan assumes: Kong will have them only by the time of the
-//! change.
+//! Parses what a comparison with Kong is to assume: schemas of plugins, and objects such as routes
+//! and consumers. Kong lacks them now, but will have them by the time of the change.
 
 use kctl_kong_config::exchange::Assumptions;
 use kctl_kong_config::message::non_empty;
@@ -28,6 +28,7 @@ pub fn parse_assumptions(
     })
 }
 
+/// Returns the plugin's name and its schema.
 fn parse_schema(coming: v1::ComingSchema) -> Result<(String, Value), Fault> {
     let plugin = request::parse_plugin(&coming.plugin)?;
     // Invalid JSON becomes `null`, which the next check rejects.

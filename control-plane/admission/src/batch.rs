@@ -8,16 +8,16 @@ use kctl_state::state::operation::Operation;
 
 use crate::{Decision, request};
 
-/// Checks the number of parts, and returns the batch's request id.
-pub fn validate_batch(id: &str, parts: usize) -> Result<String, Fault> {
-    if !(1..=MAX_BATCH).contains(&parts) {
-        let message = format!("a command takes 1 to {MAX_BATCH} plugins, not {parts}");
+/// Checks the number of plugins, and returns the batch's request id.
+pub fn validate_batch(id: &str, count: usize) -> Result<String, Fault> {
+    if !(1..=MAX_BATCH).contains(&count) {
+        let message = format!("a command takes 1 to {MAX_BATCH} plugins, not {count}");
         return Err(Fault::new(Code::INVALID_OPERATION, message).hint("split the command"));
     }
     request::parse_request_id(id)
 }
 
-/// The decision for each part, or one error that names all rejected parts.
+/// Decides on each part of a batch, the request for one plugin. One error names all rejected parts.
 pub fn decide_parts<R>(
     parts: &[R],
     plugin: impl Fn(&R) -> &str,

@@ -37,17 +37,18 @@ const MAX_NAMES_BYTES: usize = 16 << 10;
 pub struct ChangePlan {
     pub group: GroupName,
     pub change: ChangeRecord,
-    /// One for each step of `change`. `Abort` has an empty request, and `Revert` only its
-    /// options.
+    /// One for each step of `change`. A step that aborts another change has an empty request. One
+    /// that takes a revision of configurations back has only options.
     pub requests: Vec<v1::ChangeStepRequest>,
-    /// For an undo: how many operations and revisions the undone change has.
+    /// For an undo: how many operations and revisions the undone change has. The state machine
+    /// rejects the undo if that change has started another one meanwhile.
     pub undone_parts: usize,
     pub warnings: Vec<String>,
     /// The undo removes a plugin, and the user has not agreed to delete other tools' configurations.
     pub spares_foreign_configs: bool,
 }
 
-/// Checks the form of a client's steps.
+/// Checks the form of the steps that a client sends for `kctl apply`, and plans their change.
 pub fn plan(request: v1::StartChangeRequest) -> Result<ChangePlan, Fault> {
     let count = request.steps.len();
     if !(1..=MAX_STEPS).contains(&count) {
@@ -58,7 +59,8 @@ pub fn plan(request: v1::StartChangeRequest) -> Result<ChangePlan, Fault> {
     let intent = parse_intent(&request.intent)?;
     let key = RequestKey {
         id: request::parse_request_id(&request.request_id)?,
-        // A repeated `apply` lacks the steps that are done, but has the same intent.
+        // The intent is the client's hash of the state that it wants. A repeated `apply` lacks the
+        // steps that are done, but has the same intent.
         body: intent
             .clone()
             .unwrap_or_else(|| request::body_hash(&request)),
@@ -89,7 +91,7 @@ pub fn parse_intent(intent: &str) -> Result<Option<String>, Fault> {
     Ok((!intent.is_empty()).then(|| intent.to_owned()))
 }
 
-/// The request id of a step's batch, revision or only install.
+/// The id of the request that a step makes. It is derived, so a new leader repeats it as a retry.
 pub fn step_id(group: &GroupName, change: &ChangeRecord, step: usize) -> String {
     request::derive_request_id(&change.request.id, group.as_str(), &step.to_string())
 }
@@ -106,22 +108,25 @@ impl ChangePlan {
         }
     }
 
-    /// Appends a step, and gives its requests their ids, and the change's group and reason.
+    /// Appends a step, and gives its requests their ids, and the change's group and reason. The
+    /// step records the ids, by which it later recognizes its operations and its revision.
     fn add_step(&mut self, mut step: ChangeStep, mut requests: v1::ChangeStepRequest) {
         let id = step_id(&self.group, &self.change, self.requests.len());
         let group = self.group.to_string();
         let reason = &self.change.reason;
         for install in &mut requests.installs {
+            // Several installs run as a batch with this id, which derives an id for each.
             install.request_id.clone_from(&id);
             install.group.clone_from(&group);
             install.reason.clone_from(reason);
+            // With `rehearse`, the operation would install nothing.
             install.rehearse = false;
-            // The step's dry run rejects an invalid digest.
+            // An invalid digest is skipped here. The leader's dry run of the step rejects it.
             step.releases
                 .extend(request::parse_digest(&install.digest).ok());
         }
         for removal in &mut requests.removals {
-            // The batch gives it the same id. By that, admission finds the removal's step.
+            // This is the id that the step's batch will derive for the removal.
             removal.request_id = request::derive_request_id(&id, &group, &removal.plugin);
             step.request_ids.insert(removal.request_id.clone());
             removal.group.clone_from(&group);
@@ -187,6 +192,7 @@ fn describe_plugin_step<'a>(
 }
 
 fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Fault> {
+    // `planned` has the differences that the client expects. It is optional.
     if step.planned.is_empty() {
         return Ok(ChangeStep {
             task: "write the configurations".into(),

@@ -1,4 +1,6 @@
-//! Admits the rehearsal of a whole change, with the releases that it runs on a node.
+//! Checks a request to rehearse a whole change, and lists the releases and removals in it.
+//!
+//! The rehearsal runs those releases on a node, so each must pass the checks of an install.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +40,7 @@ pub fn admit_rehearsal(
         .into_iter()
         .map(|(plugin, release)| ComingRelease {
             plugin,
+            // The agent checks the release's signature against the group's keys.
             signed: signature_policy(state, record, [&release]),
             release,
         });
@@ -46,6 +49,7 @@ pub fn admit_rehearsal(
         .iter()
         .map(|name| request::parse_plugin(name));
     Ok(RehearsalRequest {
+        // The effects that the user has named with `--accept` do not fail the rehearsal.
         intended: parse_intended(&request.accept)?,
         removed: removed.collect::<Result<_, _>>()?,
         releases: releases.collect(),
@@ -64,6 +68,7 @@ fn admit_releases(
         if let Decision::Start(operation) = install(sources, &build_install(group, coming))?
             && let Some(release) = sources.state.release_ref(operation.subject_release())
         {
+            // Its Lua modules must not clash with those of the plugins that stay as they are.
             ensure_no_conflict(sources.state, group, &release.digest, &changed_plugins)?;
             admitted.push((operation.plugin, release));
         }
@@ -82,7 +87,8 @@ fn list_changed_plugins(request: &v1::RehearseConfigsRequest) -> Result<Vec<Plug
     Ok(Vec::from_iter(plugins))
 }
 
-/// Its operation is never proposed. It is no dry run, because the release must be uploaded.
+/// Builds an install request only to run its checks; its operation is never proposed. `dry_run`
+/// stays unset, because a dry run would accept a release that is not uploaded.
 fn build_install(group: &GroupName, coming: &v1::ComingRelease) -> v1::InstallRequest {
     v1::InstallRequest {
         request_id: request::derive_request_id(&coming.digest, group.as_str(), &coming.plugin),
@@ -93,7 +99,8 @@ fn build_install(group: &GroupName, coming: &v1::ComingRelease) -> v1::InstallRe
             all_nodes: true,
             nodes: Vec::new(),
         }),
-        // Every operator may set these. They protect the live Kong, which a rehearsal leaves alone.
+        // Skip the checks that protect only the running Kong, which a rehearsal leaves alone.
+        // This grants nothing, because every operator may set these flags.
         allow_downgrade: true,
         allow_shadow: true,
         adopt: true,

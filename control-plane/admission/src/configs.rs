@@ -1,9 +1,12 @@
 //! Decides on changes of a group's plugin configurations. This file checks whether kctl may change
 //! them now. It ignores nodes that are leaving the cluster, or are ephemeral and have gone silent.
 //!
-//! The leader puts an [`update`] as a [`question`] to an agent, without the [`suspended`]
-//! configurations. The answer is a [`compared`] request, which becomes a revision. [`step`] and
-//! [`undo`] make the updates of a change's steps and of undos.
+//! A request takes this path through the submodules:
+//!
+//! 1. [`update`] validates it. [`step`] and [`undo`] do so for a change's step and for an undo.
+//! 2. [`question`] asks an agent to compare it with Kong. [`suspended`] leaves out the
+//!    configurations of plugins that are being installed or removed.
+//! 3. [`compared`] holds the agent's answer, which becomes a revision.
 
 pub mod compared;
 pub mod question;
@@ -37,7 +40,7 @@ use crate::suggest_wait_or_abort;
 const USE_KONGPLUGIN: &str = "with the ingress controller, configure plugins in a KongPlugin or \
     KongClusterPlugin: kubectl explain kongplugin";
 
-/// Parses `--accept`.
+/// Parses `--accept`: the effects on traffic that the user intends, such as more 4xx.
 pub fn parse_intended(accept: &[String]) -> Result<IntendedEffects, Fault> {
     Ok(Accepted::collect_effects(&parse_accepted(accept)?))
 }
@@ -46,7 +49,7 @@ pub fn accepts_harm(accept: &[String]) -> bool {
     accept.iter().any(|effect| *effect == Accepted::Harm)
 }
 
-/// The error for a release or value that a rescue has taken back, as `text` says.
+/// The error for a release or value that a person has undone before, because it harmed clients.
 pub fn refuse_harm(text: String) -> Fault {
     Fault::new(Code::RETURNS_TO_HARM, text)
         .hint("revert its commit; if it was not the cause, add --accept harm")
@@ -123,7 +126,7 @@ fn will_start_with(sources: ViewSources<'_>, id: &NodeId, node: &Node, plugin: &
         // The node is not ephemeral.
         return false;
     };
-    // A grant is a position in the Raft log, so the higher grant belongs to the later event.
+    // Both grants are positions in the Raft log: of the node's arrival, and of the install.
     let arrived_after_install = arrival_grant > plugin.grant;
     arrived_after_install
         && sources

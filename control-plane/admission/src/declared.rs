@@ -13,7 +13,7 @@ use kctl_views::ViewSources;
 use crate::{Decision, request};
 
 /// The record that the upload would make, as far as checks read it. `None` if the request needs a
-/// real upload, or declares no files.
+/// real upload, as an install and a rehearsal do, or describes no files.
 ///
 /// # Errors
 /// `INVALID_DIGEST`, and those of an invalid name.
@@ -54,8 +54,8 @@ fn parse_files(files: &[v1::FileView]) -> Result<Vec<FileEntry>, Fault> {
         .collect()
 }
 
-/// The warnings that a response derives from the stored release. A dry run may not have
-/// uploaded one, so this reads the request instead.
+/// The warnings about a release that is not uploaded. For an uploaded one,
+/// [`ViewSources::warnings`] finds the same.
 pub fn list_warnings(
     sources: ViewSources<'_>,
     request: &v1::InstallRequest,
@@ -73,6 +73,7 @@ pub fn list_warnings(
         warnings.extend(sources.warn_of_skipped_plugin(plan, Runtime::Go));
     }
     if let Ok(Some(release)) = read_release(request) {
+        // The ingress controller needs a restart if the schema changes.
         warnings.extend(sources.warn_of_stale_controller(plan, &release));
     }
     warnings

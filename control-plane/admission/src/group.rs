@@ -20,7 +20,8 @@ pub fn parse_changes(
         None if request.hold.is_empty() => Vec::new(),
         Some(HoldChange::Hold) => vec![GroupChange::Hold],
         Some(HoldChange::Unhold) => vec![GroupChange::Unhold],
-        _ => {
+        // Only a single node can be drained.
+        Some(HoldChange::Drain) | None => {
             let message = format!("{:?} is not one of hold and unhold", request.hold);
             return Err(invalid_setting(message));
         }
@@ -32,6 +33,8 @@ pub fn parse_changes(
     }
     changes.extend(request.shares_database.map(GroupChange::SharesDatabase));
     changes.extend(request.own_config.map(GroupChange::ConfigsInFiles));
+    // Drift is what other tools change in kctl's configurations. Denials are requests that a new
+    // configuration rejects. kctl either reports these, or takes them back.
     changes.extend(parse_mode(&request.config_drift, "heal")?.map(GroupChange::HealConfigs));
     changes.extend(parse_mode(&request.config_denials, "undo")?.map(GroupChange::UndoDenials));
     changes.extend(max_watch::parse_setting(request)?);

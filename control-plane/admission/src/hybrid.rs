@@ -180,7 +180,8 @@ fn ensure_removed_from(
     ))
 }
 
-/// The command that the caller meant, with `--configs-gone`.
+/// The command for this removal, with `--configs-gone`. [`removal_hint`] adds that flag, because
+/// both callers have found the owner `Unmanaged`.
 fn configs_gone_hint(sources: &ViewSources<'_>, removal: &Operation) -> String {
     let step = removal
         .policy
@@ -198,13 +199,13 @@ fn ensure_not_cached(sources: &ViewSources<'_>, removal: &Operation) -> Result<(
         .staying_nodes_of(group)
         .map(|(node, _)| node)
         .filter(|node| sources.fleet.liveness(node, sources.now) == Liveness::Live);
-    let nodes_using_plugin = live_nodes.filter(|node| {
-        sources
-            .fleet
-            .status(node)
-            .is_some_and(|status| status.kong.in_use.contains(plugin.as_str()))
-    });
-    let nodes_using_plugin: Vec<&str> = nodes_using_plugin.map(|node| node.as_str()).collect();
+    let nodes_using_plugin: Vec<&str> = live_nodes
+        .filter(|node| {
+            let status = sources.fleet.status(node);
+            status.is_some_and(|status| status.kong.in_use.contains(plugin.as_str()))
+        })
+        .map(|node| node.as_str())
+        .collect();
     if nodes_using_plugin.is_empty() {
         return Ok(());
     }

@@ -27,18 +27,17 @@ use crate::{
     purpose, recognize_retry, rehearsal, request,
 };
 
+/// Decides on an install. A release that a person has undone because it harmed clients (a rescue)
+/// needs `--accept harm`, unless it is only rehearsed.
 pub fn install(sources: ViewSources<'_>, request: &v1::InstallRequest) -> Result<Decision, Fault> {
     let decision = install_revision(sources, request, None)?;
-    let accept = request
-        .policy
-        .as_ref()
-        .map_or(&[][..], |policy| &policy.accept);
-    // A rehearsal changes no node.
+    let policy = request.policy.as_ref();
+    let accepts_harm = policy.is_some_and(|policy| crate::configs::accepts_harm(&policy.accept));
     if let Decision::Start(operation) = &decision
         && !request.rehearse
-        && !crate::configs::accepts_harm(accept)
-        && let Some((text, how)) = sources.describe_former_harm(operation)
-        && how.is_rescue()
+        && !accepts_harm
+        && let Some((text, taken_back)) = sources.describe_former_harm(operation)
+        && taken_back.is_rescue()
     {
         return Err(crate::configs::refuse_harm(text));
     }
@@ -87,7 +86,7 @@ pub(super) fn install_revision(
         return Ok(Decision::Satisfied);
     }
 
-    // Any change of an installed plugin is an upgrade, even one of only its method or target.
+    // Any change of an installed plugin is an upgrade, even of only its method or its nodes.
     if let Some(plugin_record) = plugin_record
         && let Some(previous) = previous
         && let Some(previous_release) = state.releases.get(&previous.release)
@@ -106,14 +105,16 @@ pub(super) fn install_revision(
         })?;
     operation.undo_to = undo_to;
     complete_operation(sources, request, &architectures, &mut operation)?;
-    // The restored cluster lacks the release that the nodes have, so it cannot roll back to it.
+    // An installed release gets here only after a restore from a backup. The restored cluster lacks
+    // the release that the nodes have, so it cannot roll back to it.
     if is_installed && operation.policy.on_failure == OnFailure::Rollback {
         operation.policy.on_failure = OnFailure::Pause;
     }
     Ok(Decision::Start(operation))
 }
 
-/// Whether a node keeps another release than the backup's, and would give it up for an install.
+/// Whether the cluster was restored from a backup, and a node still holds on to another release
+/// than the backup's. From feature level 7, its agent gives that up for an install.
 fn is_held_after_restore(sources: ViewSources<'_>, change: &OperationRequest) -> bool {
     sources.state.nodes_of(&change.group).any(|(node, _)| {
         let status = sources.fleet.status(node);
@@ -139,8 +140,8 @@ fn complete_operation(
     )?;
 
     check_target_nodes(sources, operation, request, architectures)?;
-    // With `rehearse`, the operation only rehearses the release.
     operation.rehearsal = rehearsal::decide(sources, operation);
+    // With `--rehearse`, the operation ends after the rehearsal.
     if request.rehearse {
         rehearsal::reduce_to_rehearsal(sources, operation, request.dry_run)?;
     }
@@ -233,7 +234,7 @@ fn find_uploaded_release<'a>(
     if release.plugin != *plugin {
         return None;
     }
-    // A *provisional* release was uploaded only for a rehearsal. The real install would upload it
+    // A provisional release was uploaded only for a rehearsal. The real install would upload it
     // again, perhaps under another version. So a dry run that does not rehearse ignores it.
     let is_plain_dry_run = request.dry_run && !request.rehearse;
     if release.provisional && is_plain_dry_run {

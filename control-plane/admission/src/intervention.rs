@@ -25,7 +25,7 @@ pub enum InterventionRequest {
         node: String,
     },
     Abort,
-    /// Like `Abort`, but also allowed while the operation is already rolling back.
+    /// An abort on behalf of an undo. Unlike `Abort`, it is also allowed during a rollback.
     Undo,
 }
 

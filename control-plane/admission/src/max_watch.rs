@@ -1,4 +1,5 @@
-//! Validates the limit on a change's waits for traffic, as an option and as a group's setting.
+//! Validates `--max-watch`, as an option and as a group's setting. It limits how long a change
+//! waits for enough requests to judge it.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -25,6 +26,7 @@ pub fn parse_setting(request: &v1::SetGroupRequest) -> Result<Option<GroupChange
             let message = "--max-watch and --default-max-watch exclude each other";
             Err(Fault::new(Code::INVALID_REQUEST, message).hint("kctl group set --help"))
         }
+        // `--default-max-watch` sets the limit to `None`.
         (limit, _) => Ok(Some(GroupChange::MaxWatch(limit))),
     }
 }

@@ -1,7 +1,8 @@
 //! Compares the migrations of a release with the applied migrations of the group's database.
 //!
-//! A group records what has run from feature level 6. Until a plugin has such a record, the
-//! releases in its history stand in. The caller reads the artifacts: see [`list_releases`].
+//! From feature level 6, a group records which migrations have run. Until a plugin has such a
+//! record, all migrations of the releases in its history count as run. This module is pure, so the
+//! caller reads the migrations of the releases that [`list_releases`] names.
 
 mod findings;
 
@@ -32,6 +33,7 @@ pub struct IncomingRelease {
     plugin: PluginName,
     release: Digest,
     version: String,
+    /// `--force-migrations` allows a release that lacks a migration whose teardown has run.
     is_forced: bool,
 }
 
@@ -72,7 +74,7 @@ impl IncomingRelease {
     }
 }
 
-/// The migrations that a dry run declares, because its release may not be uploaded.
+/// The migrations that a dry run lists in its request, because its release may not be uploaded.
 pub fn parse_declared(install: &v1::InstallRequest) -> Result<MigrationsByRelease, Fault> {
     if !install.dry_run {
         return Ok(MigrationsByRelease::new());
@@ -91,7 +93,7 @@ pub fn parse_declared(install: &v1::InstallRequest) -> Result<MigrationsByReleas
     Ok([(request::parse_digest(&install.digest)?, migrations)].into())
 }
 
-/// The releases in the catalogue whose migrations [`check`] needs.
+/// The uploaded releases whose migrations [`check`] needs.
 pub fn list_releases(state: &ClusterState, candidate: &IncomingRelease) -> BTreeSet<Digest> {
     let mut releases = BTreeSet::new();
     for group in find_affected_groups(state, candidate) {
@@ -173,6 +175,7 @@ fn find_affected_groups<'a>(
         .collect()
 }
 
+/// The plugin's history, if the group has no record of its migrations.
 fn list_unrecorded_revisions<'a>(group: &'a Group, plugin: &PluginName) -> &'a [HistoryEntry] {
     match group.history.get(plugin) {
         Some(revisions) if !group.migrations.contains_key(plugin) => revisions,
@@ -180,7 +183,7 @@ fn list_unrecorded_revisions<'a>(group: &'a Group, plugin: &PluginName) -> &'a [
     }
 }
 
-/// What any of the groups has run. For each name, the first entry that got furthest counts.
+/// The migrations that any of the groups has run, each once, with its furthest progress.
 fn collect_applied(
     groups: &[&Group],
     plugin: &PluginName,
@@ -198,6 +201,7 @@ fn collect_applied(
             }));
         }
     }
+    // `dedup_by` keeps the first entry of each name, so sort the furthest progress first.
     entries.sort_by(|one, other| {
         let by_name = one.name().cmp(other.name());
         by_name.then(other.progress.cmp(&one.progress))
@@ -206,6 +210,8 @@ fn collect_applied(
     entries
 }
 
+/// The migrations that the new release lacks, and whose teardown is due but has not begun. Their
+/// teardown has deleted nothing, so they do not block the release.
 fn list_interrupted(sources: ViewSources<'_>, plan: &MigrationPlan) -> Vec<String> {
     let mut names = Vec::new();
     for applied in plan.lacking() {
@@ -219,7 +225,8 @@ fn list_interrupted(sources: ViewSources<'_>, plan: &MigrationPlan) -> Vec<Strin
     names
 }
 
-/// Names the releases that reached nodes before the record began, and whose files are gone.
+/// Names the releases that may have run migrations before the group recorded them, and that cannot
+/// be compared: they were pruned, or rolled back and so never entered the history.
 fn warn_of_unknown_releases(
     state: &ClusterState,
     candidate: &IncomingRelease,
@@ -251,6 +258,7 @@ fn warn_of_unknown_releases(
     ))
 }
 
+/// Whether the operation failed after it had reached a node, and has no record of migrations.
 fn is_unrecorded_rollback(operation: &Operation) -> bool {
     let mut waves = operation.steps_of(StepKind::Enable);
     operation.migrations.is_none()

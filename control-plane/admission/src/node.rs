@@ -25,18 +25,18 @@ pub fn select_rejected_agents(
             .hint("kctl node approve NODE, or --all-nodes"));
     }
 
-    let refused = fleet.refused.clone();
+    let rejected = fleet.refused.clone();
     if request.all_nodes {
         // `--all-nodes` covers only agents that were rejected because the cluster was restored
         // from a backup. All others must be approved by name.
-        return Ok(refused
+        return Ok(rejected
             .into_iter()
             .filter(|(_, agent)| agent.why == RejectReason::Epoch)
             .collect());
     }
     named
         .into_iter()
-        .map(|node| match refused.get(&node) {
+        .map(|node| match rejected.get(&node) {
             Some(agent) => Ok((node, agent.clone())),
             None => Err(Fault::new(
                 Code::NOTHING_TO_APPROVE,

@@ -6,8 +6,8 @@ use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic;
 use kctl_views::ViewSources;
 
-/// Nodes that can show whether a release works come first: those with traffic, then those with a
-/// Kong that runs.
+/// Sorts the nodes by how well they can show whether a release works. It counts most that a node
+/// is up, then that its agent can read Kong's logs, then that it has requests.
 pub(super) fn canaries_first(sources: ViewSources<'_>, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut order = nodes.to_vec();
     order.sort_by_cached_key(|node| {

@@ -14,6 +14,7 @@ pub fn pin(state: &ClusterState, request: &v1::PinRequest) -> Result<Command, Fa
     let group = request::parse_group(&request.group)?;
     let version = match (request.unpin, request.version.as_str()) {
         (true, _) => None,
+        // If the plugin is not installed, the state machine rejects the command.
         (false, "") => Some(installed_version(state, &group, &plugin).unwrap_or_default()),
         (false, version) => Some(check_version(version)?.to_owned()),
     };

@@ -32,7 +32,8 @@ fn invalid(message: impl Into<String>, hint: &str) -> Fault {
 /// policy unchanged. Unlike [`resolve`], this also runs for a request that changes nothing.
 pub(super) fn validate(requested: v1::RolloutPolicy) -> Result<v1::RolloutPolicy, Fault> {
     waves::check(&requested.waves)?;
-    // An install allows probes, so this checks only their number and form.
+    // Probes are the user's test requests to a changed node. An install allows them, so this checks
+    // only their number and form.
     parse_probes(OperationKind::Install, &requested.probes)?;
     parse_accepted(&requested.accept)?;
     max_watch::validate(requested.max_watch_ms)?;
@@ -94,6 +95,9 @@ pub(super) fn resolve(
     let preflight = parse_preflight(&policy.preflight)?;
     // Only the number of waves matters here, so placeholders stand in for the nodes.
     let wave_count = waves::split(&vec![(); node_count], &waves)?.len();
+    let mut accept = parse_accepted(&policy.accept)?;
+    // Only admission reads `--accept harm`, so the policy does not store it.
+    accept.remove(&Accepted::Harm);
     Ok(Policy {
         preflight,
         max_parallel: waves::max_parallel(parallel, node_count)?,
@@ -105,7 +109,7 @@ pub(super) fn resolve(
         on_failure: parse_on_failure(kind, &policy.on_failure)?,
         traffic: choose_check(policy.no_traffic_check),
         probes: parse_probes(kind, &policy.probes)?,
-        accept: &parse_accepted(&policy.accept)? - &BTreeSet::from([Accepted::Harm]),
+        accept,
         max_watch_ms: max_watch::validate(policy.max_watch_ms)?,
         waves,
         // A `RolloutPolicy` has none of these. Admission sets them later where they apply.

@@ -1,8 +1,8 @@
 //! Chooses the releases that a request or the setting `keep_releases` deletes.
 //!
-//! A release that the request selects stays if there is a [`KeepReason`] for it: a group, a node or an
-//! operation uses it, or the next undo would return to it. With `--give-up-undo`, the last reason
-//! does not count.
+//! A release that the request selects stays if there is a [`KeepReason`] for it: a group, a node or
+//! an operation uses it, or the next undo would return to it. With `--give-up-undo`, the last
+//! reason does not count.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +54,8 @@ fn read_key(state: &ClusterState, request: &v1::PruneRequest) -> Result<Option<R
     if state.feature_level < FeatureLevel::SIX {
         return Ok(None);
     }
-    // A repeated command begins with its dry run again, which must count as a retry too.
+    // The command sends a dry run, and then the digests that its user has confirmed. Both requests
+    // get the same key, so that a repeat of the whole command is a retry.
     let body = request::body_hash(&v1::PruneRequest {
         request_id: id.clone(),
         dry_run: false,
@@ -72,7 +73,8 @@ fn answer_retry(
 ) -> Result<Pruning, Fault> {
     let mut pruning = Pruning::default();
     for release in &first.releases {
-        if !may_delete(request, &release.digest) {
+        // The key leaves out `only_digests`, so compare them here.
+        if !is_confirmed(request, &release.digest) {
             return Err(id_reused(&first.request.id));
         }
         let is_uploaded_again = sources.state.releases.contains_key(&release.digest);
@@ -94,7 +96,8 @@ fn answer_retry(
     Ok(pruning)
 }
 
-fn may_delete(request: &v1::PruneRequest, digest: &Digest) -> bool {
+/// Whether the user has confirmed this deletion. An empty list allows all.
+fn is_confirmed(request: &v1::PruneRequest, digest: &Digest) -> bool {
     request.only_digests.is_empty() || request.only_digests.contains(&digest.to_string())
 }
 
@@ -113,8 +116,8 @@ fn plan_deletion(
         }
         None if names_one_release => {
             let release = find_named_release(releases, request)?;
-            if let Some(need) = find_need(sources, release, request.give_up_undo) {
-                return Err(need.to_rejection(release));
+            if let Some(keep_reason) = find_keep_reason(sources, release, request.give_up_undo) {
+                return Err(keep_reason.to_rejection(release));
             }
             vec![release]
         }
@@ -124,7 +127,7 @@ fn plan_deletion(
                 .hint("set `name` and `version`, or `keep`"));
         }
     };
-    candidates.retain(|release| may_delete(request, &release.digest));
+    candidates.retain(|release| is_confirmed(request, &release.digest));
     Ok(select_unneeded(
         sources,
         &candidates,
@@ -197,10 +200,10 @@ fn select_unneeded(
     let mut unneeded = Vec::new();
     for release in candidates {
         let view = kctl_views::release(sources.state, release);
-        match find_need(sources, release, gives_up_undo) {
-            Some(need) => pruning.response.needed.push(v1::NeededRelease {
+        match find_keep_reason(sources, release, gives_up_undo) {
+            Some(keep_reason) => pruning.response.needed.push(v1::NeededRelease {
                 release: Some(view),
-                reason: need.to_string(),
+                reason: keep_reason.to_string(),
             }),
             None => {
                 pruning.response.pruned.push(view);
@@ -245,42 +248,36 @@ fn build_commands(
         .collect()
 }
 
-fn find_need(
+fn find_keep_reason(
     sources: ViewSources<'_>,
     release: &Release,
     gives_up_undo: bool,
 ) -> Option<KeepReason> {
     match pruning::find_keep_reason(sources.state, release, gives_up_undo) {
-        None => find_need_of_node(sources, release),
+        None => find_node_with(sources, release),
         // Prefer to name a node. The error for an undo suggests `--give-up-undo`, which would not
         // help while a node needs the release too.
-        Some(undo @ KeepReason::Undo(_)) => {
-            Some(find_need_of_node(sources, release).unwrap_or(undo))
-        }
-        Some(need) => Some(need),
+        Some(undo @ KeepReason::Undo(_)) => find_node_with(sources, release).or(Some(undo)),
+        Some(other) => Some(other),
     }
 }
 
 /// Finds a node that may still run the release, and is staying in the cluster.
-fn find_need_of_node(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
+fn find_node_with(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
     find_running_node(sources, release).or_else(|| find_excused_node(sources, release))
 }
 
 fn find_running_node(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
     sources.fleet.reports.iter().find_map(|(node, report)| {
-        let loaded = report
-            .status
-            .plugins
-            .get(&release.plugin)?
-            .loaded
-            .as_ref()?;
+        let plugin = report.status.plugins.get(&release.plugin)?;
+        let loaded = plugin.loaded.as_ref()?;
         (loaded.digest == release.digest && sources.state.is_staying(node))
             .then(|| KeepReason::Node(node.clone()))
     })
 }
 
-/// Finds a node without which the replacement of the release went on. Until it reports to this
-/// leader, it may still run the release.
+/// Finds a node that was left out (excused) when an upgrade replaced the release. Until it reports
+/// to this leader, it may still run the release.
 fn find_excused_node(sources: ViewSources<'_>, release: &Release) -> Option<KeepReason> {
     sources
         .state

@@ -33,8 +33,8 @@ pub(super) fn assign(
     requested: &v1::RolloutPolicy,
 ) -> Result<(), Fault> {
     let (harmed_nodes, other_nodes) = if is_step_of_rescue(sources.state, operation) {
-        // An earlier step may have hidden the harm for a moment. The same order of nodes for all
-        // plugins also lets them share a reload.
+        // All nodes count as harmed, because an earlier step may have hidden the harm for a moment.
+        // All plugins of the step then have the same order of nodes, and can share a reload.
         (Vec::from_iter(operation.nodes()), Vec::new())
     } else {
         split_by_harm(sources, operation)
@@ -139,7 +139,7 @@ pub(super) fn split_by_harm(
         &operation.group,
         sources.now,
     );
-    // Another release does not take a configuration back.
+    // Only harm from a release of this plugin counts, because an install changes no configuration.
     on_routes.retain(
         |harm| matches!(harm.part, ChangePart::Release(cause) if cause.plugin == operation.plugin),
     );

@@ -37,6 +37,7 @@ pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<
     })
 }
 
+/// Whether the nodes run other code of the plugin now, with which a rehearsal can compare.
 fn replaces_other_code(sources: ViewSources<'_>, operation: &Operation) -> bool {
     if let Some(previous) = operation.previous {
         return previous != operation.release;

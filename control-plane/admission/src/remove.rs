@@ -41,6 +41,7 @@ pub fn remove(sources: ViewSources<'_>, request: &v1::RemoveRequest) -> Result<D
     }
 
     let stop_after = policy::parse_stop_after(&request.step)?;
+    // The request covers all nodes that have the plugin, and perhaps more. Change only those.
     change.target = plugin_record.target.clone();
     let version = state
         .releases
@@ -52,7 +53,9 @@ pub fn remove(sources: ViewSources<'_>, request: &v1::RemoveRequest) -> Result<D
             runbook::remove(state, nodes, waves)
         })?;
     operation.policy.stop_after = stop_after;
+    // With `--configs-gone`, the user asserts that they have deleted the configurations themselves.
     operation.policy.configs_gone = request.configs_gone;
+    // The removal of a plugin that harms clients gets fewer limits.
     purpose::assign_to_removal(state, &mut operation);
     Ok(Decision::Start(operation))
 }

@@ -1,4 +1,7 @@
 //! Decides what the log keeps of a revision of plugin configurations, and what its undo covers.
+//!
+//! An edit is the change of one configuration. Values may be secret, so the Raft log gets only the
+//! edit's scope (its route, service or consumer) and the names of its fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,15 +21,17 @@ use kctl_views::ViewSources;
 pub const NAMED_EDITS: usize = 10;
 /// The log lists the fields of an edit only up to this many.
 const LISTED_FIELDS: usize = 16;
-/// Agents report up to this many scopes of a revision separately. Each adds to every report.
+/// Agents count traffic separately for up to this many scopes. Each makes every report larger.
 const MAX_SEPARATE_SCOPES: usize = 8;
 
-/// The record of `changes`, without the fields of feature level 7. `values` is their sealed file.
+/// The record of `changes`. `values` names the encrypted file with their values. The caller fills
+/// in the fields that are left empty here.
 pub fn record_edits(changes: &[EntityChange], values: Digest) -> RevisionEdits {
     RevisionEdits {
         by_plugin: name_edits(changes),
         values,
         variable_fields: BTreeMap::new(),
+        // kctl adopts another tool's configuration by adding its tag.
         only_adopts: !changes.is_empty() && changes.iter().all(EntityChange::only_adds_tag),
         is_repair: false,
         kept: Vec::new(),
@@ -66,13 +71,15 @@ pub fn routes_of(change: &EntityChange) -> RouteScope {
     RouteScope {
         route: names.route.clone(),
         service: names.service.clone(),
+        // The configuration applies to only some requests of these routes.
         is_partial: names.consumer.is_some()
             || names.consumer_group.is_some()
             || change.is_conditional,
     }
 }
 
-/// See [`EditSummary::fields`].
+/// The fields that an edit updates. An empty set stands for the whole configuration: the edit
+/// creates, deletes, enables or disables it, or has too many fields to list.
 fn list_updated_fields(change: &EntityChange) -> BTreeSet<String> {
     let fields = list_fields(change);
     if !matches!(change.action, Action::Update)
@@ -94,7 +101,8 @@ fn list_fields(change: &EntityChange) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Empty if there is nothing to tell apart, or too much.
+/// The scopes whose traffic agents count separately, to show which edit denies requests. Empty if
+/// there is only one scope, or too many.
 pub fn separate_scopes(changes: &[EntityChange]) -> BTreeMap<String, RouteScope> {
     let scopes: BTreeMap<_, _> = changes
         .iter()
@@ -107,7 +115,7 @@ pub fn separate_scopes(changes: &[EntityChange]) -> BTreeMap<String, RouteScope>
     }
 }
 
-/// The plugins that `revision` has edited, except those whose configurations have gone with a removal.
+/// The plugins that `revision` has edited, except those whose configurations a removal has deleted.
 pub fn list_revertible_plugins(
     state: &ClusterState,
     name: &GroupName,

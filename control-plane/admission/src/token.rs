@@ -63,7 +63,7 @@ pub fn parse_purpose(request: &v1::CreateTokenRequest) -> Result<TokenPurpose, F
         None => TokenPurpose::Requests {
             role: request.role.parse()?,
             group: is_limited_to_group.then_some(group),
-            // This is a lasting token. A one-time token would be replaced at its first login.
+            // `once` would make a token that is replaced at its first login.
             once: false,
         },
     })
@@ -76,7 +76,8 @@ fn redemption_key(request: &v1::CertifyRequest) -> Digest {
     Digest::of(text.as_bytes())
 }
 
-/// Builds the change that counts one use of a join token by `holder`.
+/// Builds the change that counts one use of a join token by `holder`, the machine that gets the
+/// certificate. `id` and `hash` are the token's.
 pub fn build_redemption(
     id: String,
     hash: Digest,

@@ -57,8 +57,9 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
     )?;
 
     ensure_not_pruned(state, &group, &plugin, revision)?;
-    if request.to == UNSPECIFIED && find_rescue(state, &record, &plugin, revision.release).is_some()
-    {
+    // A rescue is an undo that ended harm. Only an explicit `--to` may bring its release back.
+    let has_harmed = find_rescue(state, &record, &plugin, revision.release).is_some();
+    if has_harmed && request.to == UNSPECIFIED {
         return Err(return_to_harm(request, &group, revision));
     }
     let install_request = to_install_request(request, revision);

@@ -9,24 +9,25 @@ use kctl_views::ViewSources;
 
 use super::ChangePlan;
 
-/// `steps` are the dry runs of the undo's steps, and `set` has the configurations that kctl manages.
+/// `dry_runs` are those of the undo's steps. `set` has the configurations that kctl manages.
 ///
 /// # Errors
 /// `CONSENT_REQUIRED` if the undo removes a plugin that may have configurations of other tools.
 pub fn ensure_spares_foreign_configs(
     sources: ViewSources<'_>,
     plan: &ChangePlan,
-    steps: &[v1::ChangeStepDetails],
+    dry_runs: &[v1::ChangeStepDetails],
     set: &ConfigSet,
 ) -> Result<(), Fault> {
-    let removals = plan.change.steps.iter();
-    let removals = removals.filter(|step| step.kind == ChangeStepKind::Remove);
+    let steps = plan.change.steps.iter();
+    let removals = steps.filter(|step| step.kind == ChangeStepKind::Remove);
     for plugin in removals.flat_map(|step| &step.plugins) {
-        let answers = steps.iter().flat_map(|step| &step.operations);
+        let answers = dry_runs.iter().flat_map(|dry_run| &dry_run.operations);
         let mut previews = answers.filter_map(|answer| answer.preview.as_ref());
         let has_foreign_configs = match previews.find(|preview| preview.plugin == *plugin) {
-            Some(preview) if preview.unknown.is_none() => lists_foreign_config(preview, set),
-            // The plugin's install still runs, or no agent has answered.
+            Some(preview) if preview.unknown.is_none() => has_foreign_config(preview, set),
+            // There is no preview while the plugin's install still runs, and it says `unknown` if
+            // no agent has answered. Then any configuration in Kong counts as another tool's.
             _ => sources
                 .statuses_of(&plan.group)
                 .any(|status| status.kong.in_use.contains(plugin)),
@@ -42,18 +43,21 @@ pub fn ensure_spares_foreign_configs(
     Ok(())
 }
 
-fn lists_foreign_config(preview: &v1::RemovePreview, set: &ConfigSet) -> bool {
+fn has_foreign_config(preview: &v1::RemovePreview, set: &ConfigSet) -> bool {
+    // kctl also manages an adopted configuration, but another tool has created it.
     let is_own = |id: &str| set.owned.contains(id) && !set.is_adopted(id);
+    let lists_foreign = preview.entities.iter().any(|entity| !is_own(&entity.id));
+
+    // The preview lists only the first configurations, so compare their total with kctl's own too.
+    // That works only with a database: the total counts each node's declarative file separately.
     let own_count = set
         .entries
         .iter()
         .filter(|entry| entry.name == preview.plugin && entry.id.as_deref().is_some_and(is_own))
         .count();
-    // The preview lists only the first entities. With declarative files, it counts those of each node.
     let is_in_database = preview
         .entities
         .iter()
         .all(|entity| entity.declared_in.is_empty());
-    preview.entities.iter().any(|entity| !is_own(&entity.id))
-        || (is_in_database && preview.references as usize > own_count)
+    lists_foreign || (is_in_database && preview.references as usize > own_count)
 }

@@ -1,4 +1,4 @@
-//! Decides whether the undo of a change is a *rescue*.
+//! Decides whether the undo of a change is a rescue: an undo of something that is harming clients.
 //!
 //! A rescue skips waits, and no later undo returns to what it took back. So the undo of an
 //! unrelated change must not become one just because it runs during an incident.
@@ -12,7 +12,8 @@ use kctl_state::state::changes::effects::{ChangePart, PartEffect};
 use kctl_state::state::configs::ConfigRevision;
 use kctl_views::ViewSources;
 
-/// Whether clients are harmed in a way that may come from the effect.
+/// Whether clients are harmed in a way that may come from `effect`, which is what one operation or
+/// one revision of configurations did to one plugin.
 pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEffect<'_>) -> bool {
     let ViewSources {
         state, fleet, now, ..
@@ -23,6 +24,7 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEf
         return true;
     }
 
+    // Denials by a revision count only for the plugins that `is_denying` has accepted above.
     let on_routes = traffic::later::routes::find_caused_by(state, fleet, group, now);
     if on_routes
         .iter()
@@ -31,44 +33,37 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEf
         return true;
     }
 
-    let nodes = list_reached_nodes(sources, group, effect.part);
-    let errors: Vec<_> = nodes
-        .iter()
-        .flat_map(|node| ongoing::list(state, fleet, node, now))
-        .collect();
-    if errors.iter().any(|series| may_cause(effect, series)) {
+    if may_cause_errors(sources, group, effect) {
         return true;
     }
-    match errors.first() {
-        // These errors have another cause, which may explain all other harm.
-        Some(series) => is_suspected(sources, series.node, group, effect.change.number),
-        None => PluginName::parse(effect.plugin).is_ok_and(|plugin| {
-            nodes
-                .iter()
-                .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
-        }),
+
+    let nodes = list_reached_nodes(sources, group, effect.part);
+    for node in &nodes {
+        // Uncaught errors with another cause may explain all harm. Then the effect counts only if
+        // the status blames its change.
+        if !ongoing::list(state, fleet, node, now).is_empty() {
+            return is_blamed(sources, node, group, effect.change.number);
+        }
     }
+    PluginName::parse(effect.plugin).is_ok_and(|plugin| {
+        nodes
+            .iter()
+            .any(|node| traffic::is_harmed(state, fleet, node, &plugin, now))
+    })
 }
 
-/// The plugins among `effects` that may have harmed clients. If some throw, it is only those.
+/// The plugins of `effects` that may have harmed clients. Uncaught errors name their plugin, so
+/// other harm counts only if none of these plugins has such errors.
 pub(super) fn list_suspects(
     sources: ViewSources<'_>,
     group: &GroupName,
     effects: &[PartEffect<'_>],
 ) -> BTreeSet<String> {
-    let throws = |effect: &&PartEffect<'_>| {
-        list_reached_nodes(sources, group, effect.part)
-            .iter()
-            .flat_map(|node| ongoing::list(sources.state, sources.fleet, node, sources.now))
-            .any(|series| may_cause(effect, &series))
-    };
-    let mut suspects: Vec<_> = effects.iter().filter(throws).collect();
+    let mut suspects = effects.to_vec();
+    suspects.retain(|effect| may_cause_errors(sources, group, effect));
     if suspects.is_empty() {
-        suspects.extend(
-            effects
-                .iter()
-                .filter(|effect| is_harm_seen(sources, group, effect)),
-        );
+        suspects = effects.to_vec();
+        suspects.retain(|effect| is_harm_seen(sources, group, effect));
     }
     suspects
         .iter()
@@ -76,10 +71,16 @@ pub(super) fn list_suspects(
         .collect()
 }
 
-fn may_cause(effect: &PartEffect<'_>, series: &ongoing::ErrorSeries<'_>) -> bool {
-    let came_first =
-        matches!(effect.part, ChangePart::Configs(revision) if series.precedes(revision));
-    series.error.plugin == effect.plugin && !came_first
+/// Whether the effect's plugin has ongoing uncaught errors that the effect may have caused.
+fn may_cause_errors(sources: ViewSources<'_>, group: &GroupName, effect: &PartEffect<'_>) -> bool {
+    list_reached_nodes(sources, group, effect.part)
+        .iter()
+        .flat_map(|node| ongoing::list(sources.state, sources.fleet, node, sources.now))
+        .filter(|errors| errors.error.plugin == effect.plugin)
+        .any(|errors| match effect.part {
+            ChangePart::Configs(revision) => !errors.precedes(revision),
+            ChangePart::Release(_) => true,
+        })
 }
 
 fn list_reached_nodes<'a>(
@@ -94,12 +95,13 @@ fn list_reached_nodes<'a>(
         let serving = NodeTraffic::of_serving_nodes(state, fleet, group);
         nodes.extend(serving.iter().map(|traffic| traffic.node));
     }
+    // Leave out nodes that are being decommissioned, or are ephemeral and silent.
     nodes.retain(|node| state.is_staying(node));
     nodes
 }
 
 /// Whether the status suggests the undo of `change` for a problem of the node.
-fn is_suspected(sources: ViewSources<'_>, node: &NodeId, group: &GroupName, change: u32) -> bool {
+fn is_blamed(sources: ViewSources<'_>, node: &NodeId, group: &GroupName, change: u32) -> bool {
     let view = sources.node(node);
     let for_errors = view.errors.iter().filter_map(|error| error.undo.as_ref());
     let for_other_harm = view
@@ -111,6 +113,7 @@ fn is_suspected(sources: ViewSources<'_>, node: &NodeId, group: &GroupName, chan
         .any(|undo| undo.group == group.as_str() && undo.id == change)
 }
 
+/// Whether the revision's configurations of `plugin` deny requests that used to succeed.
 fn is_denying(
     sources: ViewSources<'_>,
     group: &GroupName,

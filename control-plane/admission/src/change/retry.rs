@@ -1,4 +1,7 @@
-//! Decides whether an `apply` may use the request id of an earlier `apply`.
+//! Decides whether a `kctl apply` may use the request id of an earlier one.
+//!
+//! A retry leaves out the steps that are done, so its body may differ. It has the same intent,
+//! which is the client's hash of the state that it wants.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -30,8 +33,9 @@ pub fn ensure_valid_retry(
     }
 }
 
-/// Rejects a new revision with the id of another request. Once its installs are done, the retry of
-/// an `apply` arrives as a request for configurations, and must have no second effect.
+/// Rejects a request that is about to write configurations, if an earlier change has its id but
+/// another body. That is the retry of an `apply` whose installs are done, and it must not write
+/// again. With the same body too, it is the very request of that change.
 pub fn ensure_no_second_effect(
     sources: ViewSources<'_>,
     group: &GroupName,

@@ -15,15 +15,16 @@ use super::ChangePlan;
 /// Rejects an undo of configurations that a later change has restored already.
 pub fn ensure_undo_has_work(
     plan: &ChangePlan,
-    steps: &[v1::ChangeStepDetails],
+    dry_runs: &[v1::ChangeStepDetails],
 ) -> Result<(), Fault> {
     let only_reverts = plan
         .change
         .steps
         .iter()
         .all(|step| step.kind == ChangeStepKind::Revert);
+    let changes_no_config = dry_runs.iter().all(|step| step.configs.is_empty());
     match plan.change.undoes {
-        Some(undone) if only_reverts && steps.iter().all(|step| step.configs.is_empty()) => {
+        Some(undone) if only_reverts && changes_no_config => {
             let message =
                 format!("no configuration in Kong has values of change {undone} to take back");
             Err(Fault::new(Code::NOTHING_TO_UNDO, message)
@@ -33,8 +34,8 @@ pub fn ensure_undo_has_work(
     }
 }
 
-/// The plugins that are busy now, but only with a rehearsal or with an operation that the change
-/// aborts. A dry run would fail on their locks.
+/// The plugins that are locked now, but will be free for the change: their operation is only a
+/// rehearsal, or the change aborts it. The change's dry run skips them, or it would fail.
 pub fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<String> {
     let rehearsed = state
         .live_operations()
@@ -51,6 +52,7 @@ pub fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<S
         .collect()
 }
 
+/// Whether the group still has the plugin. If not, a step skips its removal.
 pub fn has_plugin(state: &ClusterState, group: &GroupName, plugin: &str) -> bool {
     state
         .groups
@@ -59,7 +61,7 @@ pub fn has_plugin(state: &ClusterState, group: &GroupName, plugin: &str) -> bool
 }
 
 /// Whether the error may end without a person: a race, a busy plugin, or a process that restarts.
-pub fn may_pass(code: &Code) -> bool {
+pub fn is_transient(code: &Code) -> bool {
     matches!(code.class(), Class::Unavailable | Class::Temporary)
         || matches!(
             *code,

@@ -7,8 +7,9 @@
 //! A running operation is aborted first. It may succeed before the abort arrives, so it also gets
 //! the step that takes it back. After an abort, that step has nothing to do.
 //!
-//! [`UndoPlanner`] judges each part. Whether a configuration conflicts depends on its values, which
-//! only the dry run of its step compares with Kong.
+//! [`UndoPlanner`] judges each effect: what one operation or one revision of configurations did to
+//! one plugin. Whether a configuration conflicts depends on its values, which only the dry run of
+//! its step compares with Kong.
 
 mod releases;
 
@@ -63,6 +64,7 @@ pub fn plan_undo(
         .ok_or_else(|| unknown_group(&name))?;
     let undone = find_change(&name, group, request.id)?;
     let plugins = BTreeSet::from_iter(&request.plugins);
+    // The intent says what the undo is to achieve, and so is equal for another request id too.
     let intent = format!("undo {} {plugins:?}", undone.number);
     let is_running = changes::find_running(state, group, &intent).is_some();
     plan.change.intent = Some(intent);
@@ -82,8 +84,9 @@ pub fn plan_undo(
     Ok(plan)
 }
 
-/// A client that asks its user sends a dry run for the newest change, and then that change's id.
-/// Both get the same key, so that a repeat of the whole command is a retry.
+/// Builds the key by which a retry is recognized. `kctl undo` first sends a dry run for [`NEWEST`],
+/// asks its user, and then sends that change's number. Both requests get the same key, so that a
+/// repeat of the whole command is a retry.
 fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<RequestKey, Fault> {
     let id = request::parse_request_id(&request.request_id)?;
     let mut explicit = v1::UndoChangeRequest {
@@ -119,7 +122,8 @@ fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a Ch
     })
 }
 
-/// An automatic repair has no undo, and must not hide the last command.
+/// Skips automatic repairs, in which an agent has restored kctl's values in Kong. They have no
+/// undo, and must not hide the user's last command.
 fn find_newest(changes: &[ChangeRecord]) -> Option<&ChangeRecord> {
     changes.iter().rfind(|change| !change.is_automatic_repair())
 }
@@ -139,6 +143,7 @@ impl<'a> Planner<'a> {
         self.ensure_no_return_to_harm(&effects)?;
         self.add_abort(plan, &effects);
         for of_step in order_steps(&effects) {
+            // A step has either one revision of configurations, or only operations.
             match of_step[0].part {
                 ChangePart::Configs(revision) => self.add_revert(plan, revision, of_step)?,
                 ChangePart::Release(_) => self.add_returns_and_removals(plan, of_step)?,
@@ -149,12 +154,15 @@ impl<'a> Planner<'a> {
         }
 
         plan.change.undoes = Some(self.undone.number);
+        // The undo is a rescue if any of its plugins may be harming clients.
         let suspects = list_suspects(self.sources, self.name, &effects);
         plan.change.is_rescue = !suspects.is_empty();
+        // Older members cannot store the names.
         if self.sources.state.feature_level >= FeatureLevel::SEVEN {
             plan.change.suspects = suspects;
         }
         let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
+        // A rescue must not wait for the user's consent to delete other tools' configurations.
         plan.spares_foreign_configs =
             self.request.spare_foreign_configs && removes_plugin && !plan.change.is_rescue;
         plan.warnings.extend(advise_revert_of_commit(self.undone));
@@ -166,13 +174,9 @@ impl<'a> Planner<'a> {
     fn select_effects(&self) -> Result<Vec<PartEffect<'a>>, Fault> {
         let number = self.undone.number;
         let wanted = &self.request.plugins;
+        let steps = &self.undone.steps;
         for plugin in wanted {
-            if !self
-                .undone
-                .steps
-                .iter()
-                .any(|step| step.plugins.contains(plugin))
-            {
+            if !steps.iter().any(|step| step.plugins.contains(plugin)) {
                 let message = format!("change {number} did not touch {plugin:?}");
                 return Err(Fault::new(Code::NOTHING_TO_UNDO, message)
                     .hint(self.suggest("history", number)));
@@ -186,13 +190,13 @@ impl<'a> Planner<'a> {
     }
 
     fn ensure_no_return_to_harm(&self, effects: &[PartEffect<'_>]) -> Result<(), Fault> {
-        let has_cure = effects.iter().any(|effect| {
+        let has_ended_harm = effects.iter().any(|effect| {
             matches!(
                 self.history.judge(effect),
                 UndoVerdict::Refused(UndoObstacle::ReturnsToHarm)
             )
         });
-        if !has_cure && !self.undone.is_rescue {
+        if !has_ended_harm && !self.undone.is_rescue {
             return Ok(());
         }
         let message = format!(
@@ -206,6 +210,7 @@ impl<'a> Planner<'a> {
         Err(Fault::new(Code::UNDO_RETURNS_TO_HARM, message).hint(hint))
     }
 
+    /// Adds a step that stops the undone change, if it has running operations or steps to start.
     fn add_abort(&self, plan: &mut ChangePlan, effects: &[PartEffect<'_>]) {
         let plugins: BTreeSet<_> = list_operations(effects)
             .filter(|operation| !operation.phase.has_ended())
@@ -228,6 +233,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Adds a step that takes the configurations of `revision` back.
     fn add_revert(
         &self,
         plan: &mut ChangePlan,
@@ -237,15 +243,17 @@ impl<'a> Planner<'a> {
         let mut plugins = BTreeSet::new();
         for effect in effects {
             let plugin = effect.plugin;
-            let mut returns = plan.requests.iter().flat_map(|step| &step.undos);
+            let mut earlier_undos = plan.requests.iter().flat_map(|step| &step.undos);
+            let is_reinstalled = earlier_undos.any(|undo| undo.plugin == plugin);
             match self.history.judge(effect) {
                 UndoVerdict::Nothing => {}
-                UndoVerdict::PluginRemoved if !returns.any(|undo| undo.plugin == plugin) => {
+                UndoVerdict::PluginRemoved if !is_reinstalled => {
                     let warning =
                         format!("{plugin} was removed since, so its configurations are left out");
                     plan.warnings.push(warning);
                 }
                 UndoVerdict::Refused(_) => return Err(self.explain_forgotten("the configurations")),
+                // The step's dry run checks the doubtful cases.
                 _ => drop(plugins.insert(plugin.to_owned())),
             }
         }
@@ -276,25 +284,21 @@ impl<'a> Planner<'a> {
     fn explain_nothing_to_undo(&self) -> Fault {
         let number = self.undone.number;
         let view = self.sources.change(self.name, number).unwrap_or_default();
-        let message = match (view.undone_by.last(), &view.error) {
-            (Some(undo), _) => format!("change {undo} has undone change {number} already"),
-            (None, Some(error)) if error.code != Code::ABORTED => format!(
-                "change {number} failed with {}, and nothing of it is in effect",
-                error.code
-            ),
-            _ if self.undone.is_automatic_repair() => {
-                format!(
-                    "change {number} is a repair, and kctl has not kept the values that it replaced"
-                )
-            }
-            _ if self
-                .history
-                .list_effects(number)
-                .any(PartEffect::only_adopts) =>
-            {
-                format!("change {number} has only adopted configurations, which changed no value")
-            }
-            (None, _) => format!("nothing of change {number} is in effect"),
+        let mut effects = self.history.list_effects(number);
+        let has_only_adopted = effects.any(PartEffect::only_adopts);
+        let failure = view.error.iter().find(|error| error.code != Code::ABORTED);
+        let message = if let Some(undo) = view.undone_by.last() {
+            format!("change {undo} has undone change {number} already")
+        } else if let Some(v1::ErrorView { code, .. }) = failure {
+            format!("change {number} failed with {code}, and nothing of it is in effect")
+        } else if self.undone.is_automatic_repair() {
+            format!(
+                "change {number} is a repair, and kctl has not kept the values that it replaced"
+            )
+        } else if has_only_adopted {
+            format!("change {number} has only adopted configurations, which changed no value")
+        } else {
+            format!("nothing of change {number} is in effect")
         };
         let fault = Fault::new(Code::NOTHING_TO_UNDO, message);
         // A user who repeats a failed `kctl undo` means the change that it was about.
@@ -325,11 +329,13 @@ impl<'a> Planner<'a> {
 
 /// Groups the effects, which are newest first, into the steps of the undo.
 ///
-/// A release that needed `--force-config` rejects the former values. So it goes before they return.
+/// An upgrade that needed `--force-config` brought a schema that rejects the former configurations.
+/// So it is taken back before they are restored.
 fn order_steps<'e, 'a>(effects: &'e [PartEffect<'a>]) -> Vec<&'e [PartEffect<'a>]> {
     let mut steps: Vec<_> = effects.chunk_by(|a, b| a.step == b.step).collect();
     for index in 1..steps.len() {
-        let follows_revert = matches!(steps[index - 1][0].part, ChangePart::Configs(_));
+        let previous_step = steps[index - 1];
+        let follows_revert = matches!(previous_step[0].part, ChangePart::Configs(_));
         let is_forced_upgrade = list_operations(steps[index])
             .any(|operation| operation.force_config && operation.previous.is_some());
         if follows_revert && is_forced_upgrade {
@@ -353,9 +359,11 @@ pub fn advise_revert_of_commit(undone: &ChangeRecord) -> Option<String> {
         .then(|| format!("revert the commit of change {number} too, or apply repeats it"))
 }
 
-/// The error for an undo of `undone` that would overwrite `subject`, which belongs to the `blocked`
-/// plugins. `later` has changed it; `None` stands for another tool. `overwrite` is the command that
-/// undoes it anyway.
+/// The error for an undo of `undone` that would overwrite a later change.
+///
+/// - `later`: that change; `None` if another tool has made it.
+/// - `subject`: words for what it has changed, which belongs to the `blocked` plugins.
+/// - `overwrite`: the user's command, to which the hint adds `--overwrite`.
 pub fn conflict(
     history: &UndoPlanner<'_>,
     undone: &ChangeRecord,
@@ -364,6 +372,7 @@ pub fn conflict(
     subject: &str,
     overwrite: SuggestedCommand,
 ) -> Fault {
+    // Suggest only an undo that will be accepted. No `plugins` means the whole change.
     let undo = |change: &ChangeRecord, plugins: &[String]| {
         let command = repeat_undo(change.number, plugins).group(history.name);
         history.is_certain(change, plugins).then_some(command)
@@ -382,6 +391,7 @@ pub fn conflict(
     {
         hints.push(format!("to undo only the rest: {command}"));
     }
+    // `--overwrite` exists from this level on.
     if history.state.feature_level >= FeatureLevel::SEVEN {
         hints.push(format!(
             "to overwrite it: {}",

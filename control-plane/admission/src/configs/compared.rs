@@ -28,13 +28,14 @@ pub struct ComparedRequest {
     pub group: GroupName,
     /// The number of the newest revision; 0 if there is none.
     pub base: u32,
-    /// The set of that revision.
+    /// All configurations that kctl manages, as of that revision.
     pub stored: ConfigSet,
-    /// The differences, and the set that the request leads to.
+    /// The agent's answer: the differences, and the configurations that the request leads to.
     pub answer: ConfigAnswer,
-    /// No fingerprint covers it.
+    /// The result of the rehearsal, if there was one. The fingerprints leave it out.
     pub rehearsal: Option<RehearsalResult>,
-    /// A sentence about each value that was taken back for its harm before.
+    /// The requested values that have harmed clients before: a warning for each, and whether a
+    /// person (a rescue) or kctl took it back. Only a rescue makes it an error, `harm` in the view.
     pub former_harm: Vec<(String, TakenBack)>,
 }
 
@@ -52,11 +53,10 @@ impl ComparedRequest {
     fn masked_fingerprint(&self) -> String {
         let changes = &self.answer.comparison.changes;
         let mut masked_changes = serde_json::json!(Vec::from_iter(changes.iter().map(change_view)));
-        // Saved plans of older releases have fingerprints without this field.
-        for change in masked_changes.as_array_mut().into_iter().flatten() {
-            change
-                .as_object_mut()
-                .map(|fields| fields.shift_remove("overwrites"));
+        // Older versions of kctl lack this field, and their saved plans must keep matching.
+        let list = masked_changes.as_array_mut().into_iter().flatten();
+        for fields in list.filter_map(serde_json::Value::as_object_mut) {
+            fields.shift_remove("overwrites");
         }
         self.hash(&masked_changes)
     }
@@ -109,6 +109,8 @@ impl ComparedRequest {
         } = &self.answer.comparison;
         let rehearsal = self.rehearsal.as_ref();
         let failure = rehearsal.and_then(RehearsalResult::find_problem);
+        let mut former_harm = self.former_harm.iter();
+        let rescued = former_harm.find(|(_, taken_back)| taken_back.is_rescue());
         v1::ConfigComparison {
             changes: changes.iter().map(change_view).collect(),
             problems: problems.iter().map(problem_view).chain(failure).collect(),
@@ -118,6 +120,7 @@ impl ComparedRequest {
             } else {
                 self.masked_fingerprint()
             },
+            // `add_warnings` sets these three.
             traffic_warnings: Vec::new(),
             log_note: String::new(),
             declarative: false,
@@ -127,14 +130,10 @@ impl ComparedRequest {
                 .iter()
                 .map(|(text, _)| text.clone())
                 .collect(),
-            harm: self
-                .former_harm
-                .iter()
-                .find(|(_, how)| how.is_rescue())
-                .map(|(text, _)| v1::ErrorView {
-                    code: Code::RETURNS_TO_HARM.into(),
-                    message: text.clone(),
-                }),
+            harm: rescued.map(|(text, _)| v1::ErrorView {
+                code: Code::RETURNS_TO_HARM.into(),
+                message: text.clone(),
+            }),
         }
     }
 }
@@ -148,6 +147,7 @@ pub fn add_warnings(
 ) {
     let would_change_kong = !view.changes.is_empty() && view.problems.is_empty();
     if would_change_kong && check != TrafficCheck::Off {
+        // Say what agents cannot see of the traffic, and the check would therefore miss.
         let texts = sources.describe_blind_group(group);
         view.traffic_warnings = texts.warnings;
         view.log_note = texts.note;
@@ -158,8 +158,10 @@ pub fn add_warnings(
     let plugins = view.changes.iter().map(|change| change.plugin.as_str());
     let coming_writes = warn_of_coming_writes(record, &plugins.collect());
     view.warnings.extend(coming_writes);
-    view.declarative = ensure_not_data_planes(sources, group).is_ok()
-        && (is_read_only(sources, group) || sources.state.has_configs_in_files(group));
+
+    // Without a database, kctl either may not write the configuration, or writes it into files.
+    let is_dbless = is_read_only(sources, group) || sources.state.has_configs_in_files(group);
+    view.declarative = is_dbless && ensure_not_data_planes(sources, group).is_ok();
 }
 
 /// Warns of the running changes that have yet to write configurations of these plugins.
@@ -171,6 +173,7 @@ fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String>
         .filter(|change| change.next_step().is_some())
     {
         let coming = change.steps[change.started..].iter();
+        // A step that `has_parts` has made its revision already.
         let shared: Vec<_> = coming
             .filter(|step| step.kind == ChangeStepKind::Configure && !step.has_parts())
             .flat_map(|step| &step.plugins)

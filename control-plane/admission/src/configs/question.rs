@@ -10,7 +10,9 @@ use kctl_views::ViewSources;
 
 use super::{ensure_loaded_everywhere, ensure_not_data_planes, is_read_only};
 
-/// Checks the request against the group, and builds the question without the stored set.
+/// Checks the request against the group, and builds the question. The caller adds the
+/// configurations that kctl has stored. `assumptions` are schemas and routes that Kong will have
+/// only by the time of the change.
 pub fn build(
     sources: ViewSources<'_>,
     group: &GroupName,
@@ -24,7 +26,8 @@ pub fn build(
     plugins.retain(|plugin| !assumptions.schemas.contains_key(plugin));
     ensure_loaded_everywhere(sources, group, &plugins)?;
 
-    // A viewer could send a guess of a secret, and learn from "unchanged" that it is right.
+    // A viewer could send a guess of a secret, and learn from "unchanged" that it is right. So it
+    // gets a `blind` comparison, whose answer does not depend on secret values.
     let could_guess = request.list_named().next().is_some() || !assumptions.is_empty();
     Ok(Question {
         request,
@@ -50,6 +53,7 @@ pub fn list_nodes_to_ask(
         .collect();
     nodes.retain(|node| fleet.can_write_configs(node, sources.now));
     if question.rehearsal.is_some() {
+        // The nodes that suit a rehearsal best come first.
         sort_for_configs(state, fleet, group, &mut nodes);
     }
 
@@ -74,7 +78,6 @@ pub fn list_nodes_to_ask(
 /// The feature level that an agent needs for the question, and for which part of it. An older agent
 /// would ignore that part.
 fn find_required_level(question: &Question) -> Option<(FeatureLevel, &'static str)> {
-    // Assumptions are schemas and routes that Kong will have only by the time of the change.
     if !question.request.patches.is_empty() || question.request.revert.is_some() {
         Some((FeatureLevel::SEVEN, "changing single fields"))
     } else if !question.assumptions.is_empty() {
@@ -89,8 +92,13 @@ fn find_required_level(question: &Question) -> Option<(FeatureLevel, &'static st
     }
 }
 
-/// An agent below feature level 7 takes only whole configurations. If the group has such an agent,
-/// this takes the revert out of the request, for the leader to expand, and rejects a patch.
+/// Adapts the request to a group with an agent below feature level 7, which writes only whole
+/// configurations. Two kinds of request name single fields:
+///
+/// - A revert takes the edits of a revision back. This function moves it out of the request, and
+///   the caller expands it to whole configurations.
+/// - A patch sets fields, and is rejected. One that only restores kctl's stored configuration
+///   passes, because a newer agent plans it as a whole configuration.
 pub fn take_unsupported_revert(
     sources: ViewSources<'_>,
     group: &GroupName,
@@ -106,8 +114,8 @@ pub fn take_unsupported_revert(
     let Some((node, _)) = nodes.find(|(id, node)| node.facts.has_admin_api && is_older(id)) else {
         return Ok(None);
     };
-    // Any agent can write a whole configuration that a newer one has planned.
-    if request.revert.is_none() && !request.patches.is_empty() && !request.only_restores() {
+    let sets_fields = !request.patches.is_empty() && !request.only_restores();
+    if sets_fields && request.revert.is_none() {
         let message = format!("a patch needs feature level 7, but the agent of {node} is older");
         return Err(Fault::new(Code::FEATURE_LEVEL, message).hint("send the whole configuration"));
     }

@@ -1,4 +1,7 @@
-//! Checks the step of an `apply` that writes configurations, and builds its update.
+//! Checks the step of a `kctl apply` that writes configurations, and builds its update.
+//!
+//! The step may run long after the user saw the plan. So the leader first checks that no other
+//! command has edited the same configurations meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -73,6 +76,8 @@ pub fn list_later_revisions(
         .collect()
 }
 
+/// The plugins that the change removes. This step must leave their configurations to the removal,
+/// whose undo can then restore them.
 pub fn list_removed_plugins(change: &ChangeRecord) -> Vec<String> {
     let removals = change
         .steps
@@ -81,13 +86,14 @@ pub fn list_removed_plugins(change: &ChangeRecord) -> Vec<String> {
     removals.flat_map(|step| &step.plugins).cloned().collect()
 }
 
+/// The error for a step whose plan no longer holds, because another writer has changed `subject`.
 pub fn outdated(subject: &str) -> Fault {
     let message = format!("{subject} changed since the plan was made");
     Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("compare again: kctl diff -f FILE")
 }
 
-/// This error goes into the log. Kong's own message may quote a value, so it is left out. A
-/// rehearsal has masked the values in its finding.
+/// Fails with the comparison's first problem. The error goes into the Raft log, so it leaves out
+/// Kong's message, which may quote a secret. The message of a rehearsal is masked already.
 pub fn ensure_no_problem(
     comparison: &v1::ConfigComparison,
     entries: &[ConfigEntry],

@@ -1,7 +1,9 @@
 //! Keeps suspended configurations out of a comparison.
 //!
-//! A configuration is *suspended* while its plugin is being installed for the first time, is being
-//! removed, or was removed. kctl keeps it in the set, but leaves it alone in Kong.
+//! A configuration is suspended while its plugin is being installed for the first time, is being
+//! removed, or was removed. kctl keeps it in its stored set of configurations, but leaves it alone
+//! in Kong. So the leader takes it out of the set that an agent compares with Kong, and puts it
+//! back into the set that the agent answers with.
 
 use std::collections::BTreeSet;
 
@@ -34,19 +36,19 @@ pub fn take_out(question: &mut Question, plugins: &BTreeSet<String>) -> Vec<Conf
             plugins.contains(&entry.name) && !is_deleted(entry)
         })
         .collect();
-    // The agent would take an owned id without an entry for a configuration to delete.
+    // `owned` has the ids that kctl manages. The agent deletes those that have no entry.
     for id in taken.iter().filter_map(|entry| entry.id.as_ref()) {
         set.owned.remove(id);
     }
     taken
 }
 
-/// Adds a change for each entry of `plugins` that [`take_out`] has left in `set`. Kong lacks its
-/// entity, so the agent reports none.
+/// Adds a change for each suspended entry that the request deletes, which [`take_out`] has left in
+/// `set`. The agent reports no change for an entry that Kong does not have.
 pub fn add_deletions(changes: &mut Vec<EntityChange>, set: &ConfigSet, plugins: &BTreeSet<String>) {
     for entry in &set.entries {
-        let is_own = |change: &EntityChange| entry.id.as_ref() == Some(&change.id);
-        if plugins.contains(&entry.name) && !changes.iter().any(is_own) {
+        let is_of_entry = |change: &EntityChange| entry.id.as_ref() == Some(&change.id);
+        if plugins.contains(&entry.name) && !changes.iter().any(is_of_entry) {
             changes.push(EntityChange::forget(entry));
         }
     }

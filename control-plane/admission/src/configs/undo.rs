@@ -16,8 +16,8 @@ use crate::change::{is_harm_seen, repeat_undo};
 /// The value of `UndoConfigsRequest::to` if the user named no revision.
 pub const UNSPECIFIED: u32 = 0;
 
-/// Rejects the undo of the newest revision if that has ended harm. A retry finds its own revision
-/// there, and passes.
+/// Rejects the undo of the newest revision if that has replaced configurations that harmed
+/// clients. The retry of an undo passes, because the newest revision may then be its own.
 pub fn ensure_no_return_to_harm(
     state: &ClusterState,
     group: &GroupName,
@@ -51,7 +51,7 @@ pub fn ensure_no_return_to_harm(
     }
 }
 
-/// Whether a revision after `target` may be harming clients.
+/// Whether the return to revision `target` is a rescue: a later one may be harming clients.
 pub fn is_rescue(sources: ViewSources<'_>, name: &GroupName, target: u32) -> bool {
     let Some(group) = sources.state.groups.get(name) else {
         return false;
@@ -73,6 +73,8 @@ pub fn revision_not_found(group: &GroupName, to: u32) -> Fault {
     Fault::new(Code::REVISION_NOT_FOUND, message).hint("kctl config history")
 }
 
+/// The command that repeats `undo`. It names plugins only if `undo` covers just some of those that
+/// the undone change has touched.
 pub fn suggest_repeat(
     state: &ClusterState,
     name: &GroupName,
@@ -91,11 +93,12 @@ pub fn suggest_repeat(
     }
 }
 
+/// Chooses how traffic is checked after step `index` of `undo`, which restores configurations.
 /// Never `Enforce`: a rollback would bring back what the user wants to get rid of.
 pub fn choose_revert_check(undo: &ChangeRecord, index: usize) -> TrafficCheck {
     let is_last_step = index + 1 == undo.steps.len();
     if undo.is_rescue && !is_last_step {
-        // The watch would blame this revision for the harm that a later step ends.
+        // The check would blame this step for the harm that only a later step ends.
         TrafficCheck::Off
     } else {
         TrafficCheck::Report

@@ -52,17 +52,20 @@ pub struct ConfigUpdate {
     pub max_watch_ms: Option<u64>,
     /// What the user has named with `--accept`.
     pub intended: IntendedEffects,
-    /// This and the next two are as in [`ConfigRevision`].
+    /// For a revert: the revision whose edits it takes back. Unlike `undo_to`, it keeps later ones.
     pub reverts: Option<u32>,
+    /// It is an undo that began while clients were harmed.
     pub is_rescue: bool,
+    /// The client's hash of the state that it wants. Only `kctl apply` sends one.
     pub intent: Option<String>,
     /// The texts in `request` that come from environment variables.
     pub variable_values: Vec<String>,
     /// It is an `apply`, or a step of one.
     pub is_from_files: bool,
+    /// `--accept harm` allows values that were undone before because they harmed clients.
     pub accepts_harm: bool,
-    /// For a revert that stops at a conflict: the command that repeats it. Without one, the revert
-    /// takes back what it can.
+    /// Set if a person asked for the revert. A conflict with later edits is then an error, whose
+    /// hint repeats this command. An automatic revert has none, and takes back what it can.
     pub command: Option<SuggestedCommand>,
 }
 
@@ -103,7 +106,8 @@ impl ConfigUpdate {
             reason: request::parse_reason(&request.reason)?,
             dry_run: request.dry_run,
             approved_fingerprint: non_empty(&request.fingerprint),
-            // Clients lose what the drift allowed them, so the watch of a repair only reports.
+            // A repair only restores kctl's values where others have changed them. Clients lose
+            // what those changes allowed them, so harm is reported but not rolled back.
             check: match choose_check(request.no_traffic_check) {
                 check if change.only_restores() => check.min(TrafficCheck::Report),
                 check => check,
@@ -144,7 +148,7 @@ impl ConfigUpdate {
         ensure_not_busy(sources, &self.group, plugins)
     }
 
-    /// The changes that had stopped halfway, and that the update makes up for.
+    /// The changes that had stopped halfway, and whose missing steps this `apply` replaces.
     pub fn list_completed_changes(&self, state: &ClusterState) -> BTreeSet<u32> {
         match state.groups.get(&self.group) {
             Some(group) if self.is_from_files && state.feature_level >= FeatureLevel::SEVEN => {
@@ -162,7 +166,7 @@ impl ConfigUpdate {
         Some(revision.number)
     }
 
-    /// Builds the revision, whose sealed set has the digest `sealed_set`.
+    /// Builds the revision. `sealed_set` names the encrypted file with all its configurations.
     pub fn into_revision(
         self,
         level: FeatureLevel,
@@ -175,7 +179,7 @@ impl ConfigUpdate {
         let comparison = &compared.answer.comparison;
         let summary = summarize(comparison);
         let watch = build_watch(level, &self, &comparison.changes);
-        // A revert restores the former revision only if no other has come since.
+        // A revert equals a return to `undo_to` only if it takes the newest revision back.
         let undo_to = match self.reverts {
             Some(number) if number != compared.base => None,
             _ => self.undo_to,
@@ -211,7 +215,11 @@ impl ConfigUpdate {
         revision
     }
 
-    /// Builds the record of what the revision changes. `values` is the digest of its sealed values.
+    /// Builds the record of what the revision changes.
+    ///
+    /// - `values` names the encrypted file with the old and new values.
+    /// - `variable_fields` have had values from environment variables in earlier revisions.
+    /// - `completes` comes from [`Self::list_completed_changes`].
     pub fn record_edits(
         &self,
         level: FeatureLevel,
@@ -222,7 +230,7 @@ impl ConfigUpdate {
     ) -> RevisionEdits {
         let answer = &compared.answer;
         let changes = &answer.comparison.changes;
-        // A later edit shows a variable's value as its old one, so the recorded fields stay.
+        // Such fields are masked. Earlier ones stay listed, because an edit shows the old value.
         variables::record_fields(
             &mut variable_fields,
             &self.variable_values,
@@ -233,13 +241,17 @@ impl ConfigUpdate {
             variable_fields,
             ..record_edits(changes, values)
         };
+        // Older members would drop these fields.
         if level >= FeatureLevel::SEVEN {
             edits.is_repair = self.request.only_restores();
             edits.completes = completes;
+            // The plugins whose configurations others had changed in Kong.
             edits.meets_drift.clone_from(&answer.meets_drift);
+            // Kong may still lack edits of the former revision, so this one carries them too.
             edits.has_former_edits = !compared.stored.changed.is_empty();
             edits.lists_deleted = !answer.set.deleted.is_empty();
             if self.command.is_none() {
+                // An automatic revert names the conflicting edits that it leaves in place.
                 let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
                 edits.kept = conflicts.map(Conflict::subject).collect();
             }
@@ -271,6 +283,7 @@ fn build_watch(
     if level >= FeatureLevel::SIX {
         watch.accepts_denials = update.intended.rejections;
         if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
+            // Counts for each scope show which edit denies requests.
             watch.separate_scopes = separate_scopes(changes);
         }
     }

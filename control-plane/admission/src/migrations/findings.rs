@@ -1,10 +1,13 @@
 //! Words the error and the warnings about a release that lacks or changes an applied migration.
 //! `title` is the release's plugin and version.
+//!
+//! A migration of Kong has two parts: `up`, and a later `teardown`, which deletes the old data.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_state::state::migrations::{AppliedMigration, MigrationPlan, MigrationProgress};
 
+/// Rejects a release that lacks a migration whose teardown has run.
 pub(super) fn ensure_no_teardown_is_lacking(
     title: &str,
     plan: &MigrationPlan,
@@ -37,6 +40,8 @@ pub(super) fn list_warnings(title: &str, plan: &MigrationPlan) -> Vec<String> {
     warnings
 }
 
+/// Whether the teardown may have run. A `Due` one runs by itself after its install, so it counts
+/// unless the agents' reports show that it has not begun (`interrupted`).
 fn is_torn_down(plan: &MigrationPlan, applied: &AppliedMigration) -> bool {
     applied.migration.has_teardown
         && matches!(
@@ -72,7 +77,8 @@ fn describe_changed(title: &str, applied: &AppliedMigration) -> String {
             "may have run. If so, Kong will skip it: put the correction into a migration with a \
              new name"
         }
-        // Kong runs no new migration while the release lists a pending one.
+        // Only `up` has run. Kong runs no new migration while the release lists such a pending
+        // one, so the correction must replace it.
         MigrationProgress::Pending | MigrationProgress::Abandoned => {
             "ran. Kong will skip it, except for its teardown: to correct its first part, replace \
              it by a migration with a new name"

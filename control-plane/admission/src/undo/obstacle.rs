@@ -23,7 +23,7 @@ pub enum BlockingOperation {
     DryRun(OperationId),
     /// The operation causes the harm, so aborting it is the undo.
     Harmful(OperationId),
-    /// The operation must be aborted before the undo can begin.
+    /// Aborting the operation is not enough, but must come before the undo.
     InTheWay(OperationId),
     /// The operation is past its last step, so the undo waits for its end.
     Ending(OperationId),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kctl_admission::change::steps::may_pass;
+use kctl_admission::change::steps::is_transient;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::runtime::Poller;
@@ -132,7 +132,7 @@ impl StepDriver {
                 };
                 let start = self.steps.start_next_step(group, &change);
                 match author.scope(start).await {
-                    Err(fault) if may_pass(&fault.code) && !is_last_try => return Err(fault),
+                    Err(fault) if is_transient(&fault.code) && !is_last_try => return Err(fault),
                     result => result.err(),
                 }
             }

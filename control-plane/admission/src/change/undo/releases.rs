@@ -16,7 +16,9 @@ use crate::change::{ChangePlan, describe_step};
 use crate::hybrid;
 
 impl Planner<'_> {
-    /// Former releases return first, because a newer one may need a plugin that came with it.
+    /// Adds up to two steps for `effects`, the operations of one undone step. The first returns
+    /// plugins to their former releases. The second removes the plugins that were new. It comes
+    /// last, because an upgraded plugin may need a new one.
     pub(super) fn add_returns_and_removals(
         &self,
         plan: &mut ChangePlan,
@@ -31,7 +33,8 @@ impl Planner<'_> {
             };
             match self.history.judge(effect) {
                 UndoVerdict::Nothing => continue,
-                UndoVerdict::Refused(obstacle) => self.pass_obstacle(operation, obstacle)?,
+                UndoVerdict::Refused(obstacle) => self.ensure_overwritten(operation, obstacle)?,
+                // The step's dry run checks the doubtful cases.
                 _ => {}
             }
             if let Some(former) = operation.former_release() {
@@ -56,8 +59,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Fails unless the request overwrites what stands in the way.
-    fn pass_obstacle(
+    /// Turns the obstacle into an error, unless it is a later change and `--overwrite` is set.
+    fn ensure_overwritten(
         &self,
         operation: &Operation,
         obstacle: UndoObstacle<'_>,
@@ -68,7 +71,8 @@ impl Planner<'_> {
                 return Ok(());
             }
             UndoObstacle::Replaced(later) => {
-                // An undo may have replaced the release, or a change that the history has forgotten.
+                // `later` is `None` if an undo or a forgotten change has replaced the release.
+                // Then name the change of the plugin's last operation, if that is still known.
                 let last = history_of(self.group, plugin).last();
                 let last = last.and_then(|last| self.group.change_of_operation(&last.operation));
                 (later.or(last), format!("the release of {plugin}"))
@@ -82,6 +86,7 @@ impl Planner<'_> {
                 let removal = hybrid::removal_hint(&self.sources, self.name, plugin);
                 return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal));
             }
+            // `ReturnsToHarm` does not get here: `ensure_no_return_to_harm` has rejected it.
             UndoObstacle::Forgotten | UndoObstacle::ReturnsToHarm => {
                 return Err(self.explain_forgotten(plugin.as_str()));
             }
@@ -108,6 +113,7 @@ impl Planner<'_> {
             plugin: operation.plugin.to_string(),
             to,
             target: Some(self.build_target(operation)),
+            // If the operation skipped the check of configurations, its undo does so too.
             force_config: self.request.force_config || operation.force_config,
             force_migrations: self.request.force_migrations,
             policy: Some(self.build_policy()),

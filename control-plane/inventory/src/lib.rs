@@ -45,7 +45,7 @@ struct Inner {
     /// The reports, in the form that the planner reads.
     fleet: Fleet,
     sessions: BTreeMap<NodeId, SessionEntry>,
-    /// The authority of the certificate that each agent showed last.
+    /// The certificate authority that signed the certificate which each agent showed last.
     authorities_by_node: BTreeMap<NodeId, Digest>,
     /// The releases that agents were asked to upload. An agent may upload no others.
     expected_uploads: BTreeSet<(NodeId, Digest)>,
@@ -95,7 +95,7 @@ struct SessionEntry {
     /// Identifies the agent's process.
     instance: u64,
     /// Ends the stream's task, which holds this token as [`SessionHandle::replaced`].
-    ended: CancellationToken,
+    replaced: CancellationToken,
     /// Boxed, because the channel of each of thousands of agents has room for dozens of requests.
     requests: mpsc::Sender<Box<AgentRequest>>,
 }
@@ -138,7 +138,7 @@ impl Inventory {
     pub fn reset(&self, now: Timestamp) {
         let mut inner = self.inner.lock();
         for (_, session) in std::mem::take(&mut inner.sessions) {
-            session.ended.cancel();
+            session.replaced.cancel();
         }
         inner.fleet = Fleet {
             leader_since: now,
@@ -213,7 +213,8 @@ impl Inventory {
         expected_uploads.retain(|(node, _)| state.nodes.contains_key(node));
     }
 
-    /// Opens a node's stream and ends its previous one.
+    /// Opens a node's stream and ends its previous one. `boot` and `instance` are as in
+    /// [`Self::check_clone`].
     ///
     /// # Errors
     /// `SUPERSEDED` if a later start of the same agent is connected.
@@ -235,7 +236,7 @@ impl Inventory {
                 )
                 .hint("stop the older copy of the agent"));
             }
-            session.ended.cancel();
+            session.replaced.cancel();
         }
 
         inner.last_session_id += 1;
@@ -248,7 +249,7 @@ impl Inventory {
                 id,
                 boot,
                 instance,
-                ended: replaced.clone(),
+                replaced: replaced.clone(),
                 requests,
             },
         );
@@ -351,6 +352,7 @@ impl Inventory {
         let earlier_rejection = inner.fleet.refused.insert(node.clone(), refused);
         drop(inner);
 
+        // A rejected agent tries again every few seconds, which is no news.
         if earlier_rejection.is_none() {
             self.notify_watchers();
         }
@@ -371,11 +373,9 @@ impl Inventory {
         let mut inner = self.inner.lock();
         if inner.current_session(handle).is_some() {
             inner.sessions.remove(&handle.node);
-            inner
-                .fleet
-                .reports
-                .entry(handle.node.clone())
-                .and_modify(|report| report.closed_at = Some(now));
+            if let Some(report) = inner.fleet.reports.get_mut(&handle.node) {
+                report.closed_at = Some(now);
+            }
         }
     }
 }

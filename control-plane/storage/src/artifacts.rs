@@ -1,6 +1,6 @@
 //! A content-addressed store on every member, outside the Raft log. It has the archives of plugin
-//! releases, and encrypted plugin configurations. The *catalogue* is the list of releases in the
-//! replicated state.
+//! releases, and encrypted ("sealed") plugin configurations. The catalogue is the list of releases
+//! in the replicated state.
 //!
 //! An artifact counts as stored once the file and its directory are synced. A release is committed
 //! only after a majority of the voters has its artifact. A member that lacks an artifact of the
@@ -43,6 +43,7 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 /// How long sealed files are kept although the state does not refer to them. They are stored
 /// before their log entry is committed, so a young file may still get its reference.
 const UNREFERENCED_GRACE: Duration = Duration::from_secs(3_600);
+/// How long a peer may take to answer a question that transfers no file.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This member's store, with the means to copy artifacts to and from its peers. Cheap to clone.
@@ -134,26 +135,21 @@ impl Artifacts {
 
         let send = |(id, member): (u64, MemberInfo)| async move {
             let sent = peer::send(&member.address.raft, &self.dialer, *digest, blob).await;
-            sent.map_err(
-                |fault| tracing::warn!(member = id, %fault, "cannot copy the artifact to a member"),
-            )
+            if let Err(fault) = &sent {
+                tracing::warn!(member = id, %fault, "cannot copy the artifact to a member");
+            }
+            sent
         };
         let mut transfers: FuturesUnordered<_> = other_voters.into_iter().map(send).collect();
 
         while copies < majority {
-            match transfers.next().await {
-                Some(Ok(())) => copies += 1,
-                Some(Err(())) => {}
-                None => {
-                    return Err(Fault::new(
-                        Code::NO_QUORUM,
-                        format!(
-                            "only {copies} of {} stored the artifact",
-                            plural::count(voters, "member")
-                        ),
-                    )
-                    .hint("kctl cluster status"));
-                }
+            let Some(sent) = transfers.next().await else {
+                let members = plural::count(voters, "member");
+                let message = format!("only {copies} of {members} stored the artifact");
+                return Err(Fault::new(Code::NO_QUORUM, message).hint("kctl cluster status"));
+            };
+            if sent.is_ok() {
+                copies += 1;
             }
         }
         Ok(copies)
@@ -168,28 +164,26 @@ impl Artifacts {
             return Ok(());
         }
         for (id, member) in self.peers() {
-            match peer::fetch(&member.address.raft, &self.dialer, digest, self.spool()).await {
-                Ok(blob) => match self.put(digest, blob).await {
-                    Ok(()) => return Ok(()),
-                    Err(fault) if fault.code == Code::ARTIFACT_STORE => {
-                        tracing::warn!(%digest, %fault, "cannot store a fetched artifact")
-                    }
-                    Err(fault) => {
-                        tracing::warn!(
-                            member = id,
-                            %digest,
-                            %fault,
-                            "a peer sent an invalid artifact"
-                        )
-                    }
-                },
+            let url = &member.address.raft;
+            let blob = match peer::fetch(url, &self.dialer, digest, self.spool()).await {
+                Ok(blob) => blob,
                 Err(fault) => {
                     tracing::debug!(
                         member = id,
                         %digest,
                         %fault,
                         "the peer did not send the artifact"
-                    )
+                    );
+                    continue;
+                }
+            };
+            match self.put(digest, blob).await {
+                Ok(()) => return Ok(()),
+                Err(fault) if fault.code == Code::ARTIFACT_STORE => {
+                    tracing::warn!(%digest, %fault, "cannot store a fetched artifact")
+                }
+                Err(fault) => {
+                    tracing::warn!(member = id, %digest, %fault, "a peer sent an invalid artifact")
                 }
             }
         }
@@ -232,7 +226,7 @@ impl Artifacts {
     }
 
     async fn clean_up_sealed_files(&self, mut referenced: BTreeSet<Digest>) {
-        // A running backup still needs the requests of a change that has ended meanwhile.
+        // A running backup has reserved the files of its older state, and still needs them.
         referenced.extend(self.list_reserved());
         let deletion = self.delete_unreferenced_sealed(referenced, UNREFERENCED_GRACE);
         if let Err(fault) = deletion.await {

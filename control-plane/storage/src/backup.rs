@@ -6,7 +6,7 @@
 //! state                    the state, encoded as in a snapshot
 //! artifacts/<hex>.tar      the files of one release
 //! artifacts/<hex>.sealed   encrypted plugin configurations that a removal deleted from Kong
-//! manifest.json            versions, epoch, index, and the sha256 of every part before it
+//! manifest.json            versions, epoch, index, and the sha256 of the state and each artifact
 //! manifest.sha256          sha256 of the manifest
 //! ```
 //!
@@ -56,18 +56,18 @@ pub struct BackupManifest {
     pub index: u64,
     /// Log index of the last entry that changed the desired state of any node.
     pub generation: u64,
-    pub plugins: Vec<PluginPart>,
+    pub plugins: Vec<BackedUpPlugin>,
     pub nodes: usize,
     pub releases: usize,
     /// Operations that were running; restoring aborts them.
     pub live_operations: Vec<OperationId>,
-    /// In the order of the file.
+    /// The state and the artifacts, in the order of the file.
     pub parts: Vec<BackupEntry>,
 }
 
 /// A plugin that was installed when the backup was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PluginPart {
+pub struct BackedUpPlugin {
     pub name: String,
     pub version: String,
     pub group: String,
@@ -94,7 +94,7 @@ impl BackupManifest {
                     continue;
                 };
                 let release = state.releases.get(&digest);
-                plugins.push(PluginPart {
+                plugins.push(BackedUpPlugin {
                     name: name.to_string(),
                     version: release
                         .map(|release| release.version.clone())

@@ -1,5 +1,5 @@
 //! A member's report about itself. The leader collects them to decide who may vote, and which
-//! feature level the cluster may use.
+//! feature level the cluster may use: the newest format of the log that all members know.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +16,16 @@ use kctl_raft::PEER_TIMEOUTS;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     pub applied_index: u64,
-    /// Number of the catalogue's artifacts that the member lacks.
+    /// Number of artifacts that the replicated state names, and the member lacks.
     pub artifacts_missing: u32,
+    /// The first few of them.
     pub first_missing: BTreeSet<Digest>,
     pub disk: Option<DiskSpace>,
     /// The version of kctl, and the highest feature level that it supports.
     pub version: String,
     pub level: FeatureLevel,
     pub certificate: Option<CertificateReport>,
-    /// Public ids of the keys in its `sealing_key_file`.
+    /// Public ids of the keys in its `sealing_key_file`, which encrypt the cluster's secrets.
     pub sealing_keys: Vec<String>,
 }
 
@@ -35,7 +36,7 @@ pub type MemberReports = BTreeMap<u64, MemberReport>;
 pub const UNREPORTED_VERSION: &str = "0.1.0";
 
 /// Finds the level of a member that is too old to report one. Of the two builds of 0.1.0, only the
-/// second has `AuthService`.
+/// second, of level 2, has `AuthService`. Returns `None` if the call fails for another reason.
 pub async fn probe_level(dialer: &Dialer, url: &str) -> Option<FeatureLevel> {
     let mut client = AuthServiceClient::new(dialer.channel(url, PEER_TIMEOUTS).ok()?);
     match client.who_am_i(WhoAmIRequest {}).await {

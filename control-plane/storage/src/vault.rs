@@ -1,4 +1,4 @@
-//! Encrypts (*seals*) the cluster's secrets.
+//! Encrypts ("seals") the cluster's secrets.
 //!
 //! Sealed plugin configurations are stored beside the artifacts, on a majority of members. Short
 //! secrets, such as the key of the certificate authority, go into the replicated state.
@@ -9,8 +9,8 @@
 //! and keeps it in its state. A rotation re-encrypts no data: the former keys are sealed with the
 //! new one and kept in the state.
 //!
-//! In the state, `sealing_key` is that key. `sealing` is the result of the last rotation: the id of
-//! the current key, and the sealed former keys.
+//! In the state, `sealing_key` is the key that the cluster has created ("minted"). `sealing` is the
+//! result of the last rotation: the id of the current key, and the sealed former keys.
 
 pub mod keys;
 
@@ -69,12 +69,10 @@ impl Vault {
     /// # Errors
     /// `SEALING_KEY_WRONG`.
     pub async fn check(&self) -> Result<(), Fault> {
-        if self.consensus.with_state(keys::current_key_id).is_some() {
-            // The state names a key, so this only looks it up and creates none.
-            return self.get_or_create_key().await.map(drop);
+        match self.consensus.with_state(keys::current_key_id) {
+            Some(id) => self.find_key(&id).map(drop),
+            None => self.check_key_of_stored_files().await,
         }
-
-        self.check_key_of_stored_files().await
     }
 
     /// Checks that this member has the key of at least one sealed file, if there are any. While the
@@ -119,7 +117,7 @@ impl Vault {
         }
     }
 
-    /// Changes to this member's first key once all members have it. Only the leader calls this.
+    /// Changes to this member's first key once all members have it first. Only the leader calls it.
     ///
     /// # Errors
     /// `SEALING_KEY_WRONG`, `NO_QUORUM`.
@@ -153,7 +151,7 @@ impl Vault {
         let former = key_ring
             .iter()
             .filter(|key| *key != new_key)
-            .map(|key| sealed::seal(new_key, FORMER_KEY_CONTEXT, &key.0))
+            .map(|SealingKey(secret)| sealed::seal(new_key, FORMER_KEY_CONTEXT, secret))
             .collect::<Result<_, _>>()?;
         Ok(Command::ChangeSealingKey {
             sealing: Sealing {
@@ -248,7 +246,7 @@ impl Vault {
                 key_ring.extend(self.unseal_former_key(sealed_key));
             }
         }
-        key_ring.sort_by_key(|key| key.0);
+        key_ring.sort_by_key(|SealingKey(secret)| *secret);
         key_ring.dedup();
         key_ring
     }

@@ -12,6 +12,7 @@ use kctl_state::state::model::Release;
 
 use crate::member_report::MemberReports;
 
+/// A problem in the cluster's status for each lost artifact.
 pub fn find_all(state: &ClusterState, reports: &MemberReports) -> Vec<Condition> {
     let mut conditions = Vec::new();
     for digest in find_lost(state, reports) {
@@ -20,17 +21,19 @@ pub fn find_all(state: &ClusterState, reports: &MemberReports) -> Vec<Condition>
     conditions
 }
 
-/// The artifacts that every answering member lacks. A member fetches any other by itself.
+/// The artifacts that every answering member lacks. A member fetches any other by itself. A report
+/// names only the first missing ones, so after a large loss this finds only some.
 fn find_lost(state: &ClusterState, reports: &MemberReports) -> BTreeSet<Digest> {
     let missing_everywhere = reports
         .values()
         .map(|report| report.first_missing.clone())
         .reduce(|one, other| &one & &other)
         .unwrap_or_default();
+    // This is the usual case, which should not have to list all artifacts of the state.
     if missing_everywhere.is_empty() {
         return missing_everywhere;
     }
-    // The reports may be from before a prune.
+    // The reports may still name releases that have been deleted on purpose since.
     &missing_everywhere & &state.artifacts()
 }
 

@@ -1,5 +1,8 @@
 //! Both ends of `PeerService`, with which members transfer artifacts and report about themselves.
 //! The free functions are the client, and the trait implementation is the server.
+//!
+//! `Holdings` is the method for a member's report: how much of the log and of the artifacts it has,
+//! its version, its disk and its keys. `Sweep` deletes the files of releases that nothing needs.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -26,7 +29,7 @@ use super::Artifacts;
 
 /// How long a peer may take to answer, or to send the next piece.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A peer verifies and syncs an artifact at least at this rate.
+/// The lowest rate at which a peer is expected to verify and sync an artifact after its last piece.
 const STORED_BYTES_PER_SECOND: u64 = 1 << 20;
 
 async fn with_timeout<T>(
@@ -36,7 +39,12 @@ async fn with_timeout<T>(
     let answer = tokio::time::timeout(limit, answer).await;
     let answer =
         answer.map_err(|_| Fault::new(Code::UNREACHABLE, "the peer did not answer in time"))?;
-    answer.map_err(|status| Fault::from_status(&status).0)
+    answer.map_err(to_fault)
+}
+
+fn to_fault(status: Status) -> Fault {
+    let (fault, _leader_url) = Fault::from_status(&status);
+    fault
 }
 
 /// Copies an artifact to the member at `url`.
@@ -62,21 +70,18 @@ pub(super) async fn send(
 
     let mut upload: BoxFuture<'_, _> = Box::pin(client.store_artifact(parts));
     let stall_limit = RESPONSE_TIMEOUT + Duration::from_secs(size / STORED_BYTES_PER_SECOND);
-    // Each piece restarts the limit, because a link may be slow.
+    // Each sent piece restarts the timeout, so a slow upload fails only if it stalls.
     let answer = loop {
         tokio::select! {
             answer = with_timeout(stall_limit, &mut upload) => break answer?,
             Ok(()) = sent_pieces.changed() => {}
         }
     };
-    if answer.into_inner().present {
-        Ok(())
-    } else {
-        Err(Fault::new(
-            Code::ARTIFACT_STORE,
-            "the peer did not store the artifact",
-        ))
+    if !answer.into_inner().present {
+        let message = "the peer did not store the artifact";
+        return Err(Fault::new(Code::ARTIFACT_STORE, message));
     }
+    Ok(())
 }
 
 /// Downloads an artifact from the member at `url`. The caller verifies its digest.
@@ -99,16 +104,15 @@ pub(super) async fn fetch(
     spool.finish().await
 }
 
-pub(super) async fn holdings(
+/// Asks the member at `url` for its report about itself. The caller limits the time.
+pub(super) async fn fetch_report(
     url: &str,
     dialer: &Dialer,
     request: pb::HoldingsRequest,
 ) -> Result<pb::HoldingsResponse, Fault> {
     let mut client = PeerServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
-    let answer = client.holdings(request).await;
-    answer
-        .map(Response::into_inner)
-        .map_err(|status| Fault::from_status(&status).0)
+    let answer = client.holdings(request).await.map_err(to_fault)?;
+    Ok(answer.into_inner())
 }
 
 /// Asks the leader at `url` which of `digests` no release, upload or backup needs.
@@ -167,6 +171,7 @@ impl PeerService for Artifacts {
         let mut digest = None;
         let mut spool = self.spool();
         while let Some(part) = stream.message().await? {
+            // Every piece repeats the digest of the whole artifact.
             digest = Some(parse_digest(&part.digest)?);
             spool.push(&part.data).await?;
         }
@@ -232,9 +237,10 @@ impl PeerService for Artifacts {
             caller.is_some_and(|member| member.standing == MemberState::Removed)
         });
 
+        let counts_missing_artifacts = request.artifacts;
         Ok(Response::new(pb::HoldingsResponse {
             removed,
-            ..self.report(request.artifacts)
+            ..self.report(counts_missing_artifacts)
         }))
     }
 }

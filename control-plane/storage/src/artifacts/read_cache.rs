@@ -1,6 +1,7 @@
 //! Cache for artifacts that are being sent to agents. When a release is announced, every agent
-//! wants the same bytes at once. Small ones are read from disk once and shared by all transfers.
-//! All go to a limited number of agents at a time.
+//! wants the same bytes at once. So all transfers of an artifact share one [`Blob`], which holds a
+//! small artifact in memory, and a large one as an open file. Each transfer needs one of a limited
+//! number of slots.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,7 +1,7 @@
 //! Makes this member's [`MemberReport`], and collects those of the others.
 //!
-//! The leader needs them to promote a learner, and to raise the feature level. The reports use the
-//! same gRPC service as transfers of artifacts.
+//! The leader needs them to promote a learner, and to raise the feature level, the newest format
+//! that all members know. On the wire, a report is a `HoldingsResponse` of `PeerService`.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +30,8 @@ pub struct MemberKeys {
 }
 
 impl Artifacts {
-    /// This member's report about itself.
-    /// Counting the missing artifacts checks every file.
+    /// This member's report about itself. `counts_missing` is optional, because it has to look for
+    /// the file of every artifact.
     pub(super) fn report(&self, counts_missing: bool) -> HoldingsResponse {
         let (validity, renewal_failure) = self
             .member_keys
@@ -148,7 +148,7 @@ impl Artifacts {
             artifacts: counts_missing,
         };
         let answers = self.peers().into_iter().map(|(id, member)| async move {
-            let call = peer::holdings(&member.address.raft, &self.dialer, question);
+            let call = peer::fetch_report(&member.address.raft, &self.dialer, question);
             match tokio::time::timeout(ASK_TIMEOUT, call).await {
                 Ok(Ok(answer)) => Some((id, answer)),
                 _failed_or_timed_out => None,

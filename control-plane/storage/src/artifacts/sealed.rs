@@ -1,4 +1,4 @@
-//! Encrypts data with XChaCha20-Poly1305, so that only members can read it.
+//! Encrypts ("seals") data with XChaCha20-Poly1305, so that only members can read it.
 //!
 //! ```text
 //! magic (16 bytes) | key id (8) | nonce (24) | ciphertext with its tag
@@ -21,8 +21,8 @@ pub(crate) fn is_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-fn key_id(key: &SealingKey) -> [u8; KEY_ID_LEN] {
-    let hash = Sha256::digest([b"kctl sealing key ".as_slice(), &key.0].concat());
+fn key_id(SealingKey(secret): &SealingKey) -> [u8; KEY_ID_LEN] {
+    let hash = Sha256::digest([b"kctl sealing key ".as_slice(), secret].concat());
     std::array::from_fn(|n| hash[n])
 }
 

@@ -3,8 +3,8 @@
 //! A release is `<digest>.tar`, and encrypted plugin configurations are `<digest>.sealed`. Files
 //! are written atomically, and only after their content was checked against the digest.
 //!
-//! [`super::sweep`] marks the releases that seem unneeded, and deletes them after it has asked the
-//! leader. Storing a release meanwhile removes its mark, so that its file stays.
+//! A [sweep](super::sweep) marks the releases that seem unneeded, and deletes them after it has
+//! asked the leader. Storing a release meanwhile removes its mark, so that its file stays.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -30,7 +30,7 @@ use super::{Artifacts, sealed};
 const RELEASE_EXTENSION: &str = "tar";
 const SEALED_EXTENSION: &str = "sealed";
 const EXTENSIONS: [&str; 2] = [RELEASE_EXTENSION, SEALED_EXTENSION];
-/// Limits the size of sealed entities, because they are checked in memory.
+/// Limits the size of a sealed file, because it is checked in memory.
 const MAX_SEALED_BYTES: u64 = 2 * MAX_ENCODED_BYTES as u64;
 
 fn name_with_extension(digest: &Digest, extension: &str) -> String {
@@ -180,7 +180,7 @@ pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     }
 }
 
-/// The digest of sealed entities is the hash of their bytes.
+/// The digest of a sealed file is the hash of its bytes.
 fn verify_sealed_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     if blob.size() <= MAX_SEALED_BYTES {
         let bytes = blob.to_bytes().map_err(|e| store_error(&e))?;
@@ -233,7 +233,7 @@ impl Artifacts {
         Spool::new(&self.store.dir, MAX_ARTIFACT)
     }
 
-    /// All bytes of sealed entities.
+    /// Reads a whole sealed file into memory.
     ///
     /// # Errors
     /// As [`Self::get`].
@@ -257,7 +257,7 @@ impl Artifacts {
         .await
     }
 
-    /// Deletes sealed entities that are not in `referenced` and are older than `min_age`.
+    /// Deletes sealed files that are not in `referenced` and are older than `min_age`.
     pub(super) async fn delete_unreferenced_sealed(
         &self,
         referenced: BTreeSet<Digest>,

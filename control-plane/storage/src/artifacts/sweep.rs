@@ -41,7 +41,9 @@ pub struct UploadReservation(oneshot::Sender<()>);
 impl UploadReservation {
     /// Ends the reservation at once. Call it only after the release was committed.
     pub fn end(self) {
-        let _member_is_stopping = self.0.send(());
+        let Self(end) = self;
+        // This fails only if the member is stopping, which ends the reservation too.
+        let _ = end.send(());
     }
 }
 

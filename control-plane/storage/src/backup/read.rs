@@ -221,8 +221,8 @@ impl<'a> BackupReader<'a> {
         }
     }
 
-    /// Checks that the file had exactly the manifest's parts, and every artifact that the state
-    /// names.
+    /// Checks that the file had exactly the entries that the manifest lists as `parts`, and every
+    /// artifact that the state names.
     fn finish(self, manifest: BackupManifest) -> Result<VerifiedBackup, Fault> {
         let path = self.path;
         if manifest.parts != self.parts {

@@ -156,7 +156,8 @@ fn move_into_place(staging_dir: tempfile::TempDir, dir: &Path) -> io::Result<()>
 }
 
 fn choose_epoch(requested: Option<u64>, former_epoch: u64) -> Result<u64, Fault> {
-    let now_seconds = Timestamp::now().0 / 1_000;
+    let Timestamp(now_ms) = Timestamp::now();
+    let now_seconds = now_ms / 1_000;
     let epoch = requested.unwrap_or_else(|| (former_epoch + 1).max(now_seconds));
     if epoch <= former_epoch {
         return Err(Fault::new(

@@ -21,7 +21,7 @@ use crate::artifacts::{Artifacts, file_name};
 /// Tar pads every entry to a multiple of this size.
 const TAR_BLOCK: usize = 512;
 
-/// Encodes parts and collects their checksums.
+/// Encodes the backup's parts, which are the state and the artifacts, and collects their checksums.
 pub(super) struct Writer {
     manifest: BackupManifest,
 }
@@ -64,7 +64,8 @@ impl Writer {
 
             let padding = size.next_multiple_of(TAR_BLOCK as u64) - size;
             yield Bytes::from(vec![0; padding as usize]);
-            self.manifest.parts.push(BackupEntry { name, size, sha256: Digest(hasher.finalize().into()) });
+            let sha256 = Digest(hasher.finalize().into());
+            self.manifest.parts.push(BackupEntry { name, size, sha256 });
         }
     }
 

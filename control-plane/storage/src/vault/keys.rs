@@ -49,8 +49,7 @@ pub fn required_file_key_id(state: &ClusterState) -> Option<String> {
     current_id
 }
 
-/// Checks that `member`, whose file has the keys `key_ids`, has the `needed` one. That comes from
-/// [`required_file_key_id`], so `None` means that the file needs no key.
+/// Checks that `member`, which has the keys `key_ids`, has the `needed` one, if any is needed.
 ///
 /// # Errors
 /// `SEALING_KEY_WRONG`.

@@ -1,4 +1,5 @@
-//! The responses to a request that starts an operation.
+//! The responses to a request that starts an operation. `note` tells the user what is left to do
+//! afterwards.
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation_id::OperationId;
@@ -40,6 +41,7 @@ fn build_response(
         preview: None,
         note,
         warnings: sources.warnings(operation),
+        // What the nodes' access logs do not show, if that is too minor for a warning.
         log_note: sources.describe_log_gap(operation),
     }
 }

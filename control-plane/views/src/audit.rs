@@ -15,6 +15,7 @@ pub fn audit(state: &ClusterState, now: Timestamp, request: &AuditRequest) -> Au
     });
     AuditResponse {
         records: records.map(|record| AuditRecord::from(&**record)).collect(),
+        // These two describe the whole log: the number of its records, and the newest one's hash.
         count: audit.count,
         head: audit.head.to_string(),
     }

@@ -1,6 +1,6 @@
 //! Shows what agents cannot see of Kong's requests. kctl judges a change by its effect on requests,
-//! so it warns before a change on such nodes. A minor gap gets only a note. The view of each node
-//! lists the same gaps.
+//! so it warns before a change on nodes with such blind spots. A minor one gets only a note. The
+//! view of each node lists the same blind spots.
 //!
 //! [`Unseen`] names what an agent cannot see, such as the status or the time of requests, and sorts
 //! the gravest first.
@@ -63,7 +63,7 @@ pub(super) fn list_views(status: &NodeStatus) -> Vec<v1::BlindSpotView> {
     status
         .traffic
         .iter()
-        // Other settings do not mend a fault, which has a condition of its own.
+        // If reading the log fails, the node shows that problem instead. No setting would mend it.
         .filter(|report| report.log_fault.is_none())
         .flat_map(|report| blind_spots::list(&report.blind_spots))
         .map(|(unseen, cause)| v1::BlindSpotView {
@@ -73,7 +73,8 @@ pub(super) fn list_views(status: &NodeStatus) -> Vec<v1::BlindSpotView> {
         .collect()
 }
 
-/// Looks at the whole timeline, so that a warning does not come and go between rare requests.
+/// Whether the node has requests now (`busy`), or had some in any interval of its recent timeline.
+/// So a warning does not come and go between rare requests.
 fn has_had_requests(report: &TrafficReport) -> bool {
     let mut slices = report.timeline.slices.iter();
     report.busy || slices.any(|slice| slice.counts.requests > 0)
@@ -172,7 +173,7 @@ fn draft_warnings_by_spot<'a>(
         let Some(&(gravest, _)) = spots.first() else {
             continue;
         };
-        // If all nodes are idle, a minor gap is not even worth a note.
+        // If all nodes are idle, a minor blind spot is not even worth a note.
         if has_traffic || !gravest.is_minor() {
             let warning = warnings.entry(gravest).or_insert_with(|| Warning {
                 causes: spots.into_iter().collect(),

@@ -1,4 +1,7 @@
 //! The views of a group's changes: what each command did, how it ended, and what is missing.
+//!
+//! A change has steps. A step runs operations on plugins, or writes a revision of configurations.
+//! An effect is what one such operation or revision did to one plugin.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -69,8 +72,8 @@ impl ViewSources<'_> {
         }
     }
 
-    /// The running, the incomplete and the newest changes of all groups, newest first. Below feature level 6 there
-    /// are none: deriving them for every status would take too long.
+    /// The changes of all groups that run, have stopped halfway, or are recent; newest first. Below
+    /// feature level 6, groups store none, and deriving them for every status would take too long.
     pub(super) fn latest_changes(&self) -> Vec<v1::ChangeView> {
         let mut views = Vec::new();
         for (name, group) in &self.state.groups {
@@ -104,24 +107,25 @@ impl ViewSources<'_> {
             .enumerate()
             .map(|(index, step)| (step, progress::step_state(self.state, group, change, index)))
             .collect();
-        let failure = steps
+        let step_failure = steps
             .iter()
             .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
-        let mut failure = change.failure.clone().or(failure);
+        let mut failure = change.failure.clone().or(step_failure);
+        // Stored errors of older agents may quote secrets.
         mask_stored(
             self.masker,
             failure.iter_mut().map(|failure| &mut failure.message),
         );
         let is_running = progress::is_running(self.state, group, change);
+        let mut outcome = decide_outcome(is_running, failure.as_ref(), &effects);
         let mut operations = change
             .steps
             .iter()
             .flat_map(|step| progress::operations_of(self.state, step));
-        let outcome = match decide_outcome(is_running, failure.as_ref(), &effects) {
-            ChangeOutcome::Failed if operations.any(is_enabled_again) => ChangeOutcome::Undone,
-            outcome => outcome,
-        };
+        if outcome == ChangeOutcome::Failed && operations.any(is_enabled_again) {
+            outcome = ChangeOutcome::Undone;
+        }
         let undone_by: BTreeSet<_> = effects
             .iter()
             .filter_map(|effect| effect.undone_by)
@@ -148,7 +152,9 @@ impl ViewSources<'_> {
             undoes: change.undoes.unwrap_or_default(),
             undone_by: undone_by.into_iter().collect(),
             rescue: change.is_rescue,
+            // Only the leader's API knows why the next step cannot start, and fills that in.
             obstacle: None,
+            // `kctl undo` exists from level 6. `is_certain` says whether it will be accepted.
             undoable: self.state.feature_level >= FeatureLevel::SIX
                 && history.is_certain(change, &[]),
             incomplete: is_incomplete(self.state, group, change, &history.effects),
@@ -163,27 +169,23 @@ impl ViewSources<'_> {
     ) -> v1::ChangeStepView {
         let operations = || progress::operations_of(self.state, step);
         let mut what: Vec<_> = operations().map(describe_operation).collect();
-        if let Some(revision) = step
-            .revision
-            .and_then(|number| group.configs.revision(number))
-        {
+        let find_revision = |number| group.configs.revision(number);
+        if let Some(revision) = step.revision.and_then(find_revision) {
             what.extend(revision.describe());
         }
-        let rollback = step
-            .rollback
-            .and_then(|number| group.configs.revision(number));
-        for kept in rollback
-            .iter()
-            .flat_map(|undo| &undo.edits)
-            .flat_map(|edits| &edits.kept)
-        {
+        // `rollback` is the revision with which kctl has undone this step for its harm.
+        let rollback = step.rollback.and_then(find_revision);
+        let rollback_edits = rollback.and_then(|rollback| rollback.edits.as_ref());
+        for kept in rollback_edits.iter().flat_map(|edits| &edits.kept) {
             what.push(format!(
                 "not undone, because it was changed without kctl: {kept}"
             ));
         }
-        let had_nothing_to_do = state == ChangeStepState::Succeeded
-            && !matches!(step.kind, ChangeStepKind::Abort | ChangeStepKind::Repair);
-        if what.is_empty() && !had_nothing_to_do {
+        // A step without operations or a revision shows its task. If it has succeeded like that, it
+        // had nothing to do and shows nothing. But an abort or a repair never has any.
+        let shows_task = state != ChangeStepState::Succeeded
+            || matches!(step.kind, ChangeStepKind::Abort | ChangeStepKind::Repair);
+        if what.is_empty() && shows_task {
             what.push(step.task.clone());
         }
 
@@ -220,6 +222,7 @@ impl ViewSources<'_> {
         else {
             return missing;
         };
+        // Kong may have got the revision only together with a later one, which has the rejections.
         let refused = progress::find_written(&group.configs, revision.number)
             .map_or(0, progress::count_refused);
         if step.rollback.is_some() {
@@ -234,8 +237,8 @@ impl ViewSources<'_> {
     }
 }
 
-/// Kong's reason to reject a configuration may quote a value, and callers of all groups read the
-/// status.
+/// Hides Kong's reason for rejecting a configuration. It may quote a value, and the status is also
+/// shown to users of other groups.
 fn hide_refusal(group: &Group, mut view: v1::ChangeView) -> v1::ChangeView {
     if let Some(error) = &mut view.error {
         let revisions = group.configs.revisions.iter();
@@ -253,9 +256,13 @@ fn decide_outcome(
     effects: &[&PartEffect<'_>],
 ) -> ChangeOutcome {
     let is_in_effect = effects.iter().any(|effect| effect.undone_by.is_none());
+    if is_running {
+        return ChangeOutcome::Running;
+    }
+    if !effects.is_empty() && !is_in_effect {
+        return ChangeOutcome::Undone;
+    }
     match failure {
-        _ if is_running => ChangeOutcome::Running,
-        _ if !effects.is_empty() && !is_in_effect => ChangeOutcome::Undone,
         None => ChangeOutcome::Succeeded,
         Some(_) if is_in_effect => ChangeOutcome::Partial,
         Some(_) => ChangeOutcome::Failed,
@@ -298,13 +305,13 @@ fn describe_operation(operation: &Operation) -> String {
     } = operation;
     let has_failed = progress::operation_state(operation) == ChangeStepState::Failed;
     let line = match operation.kind {
-        // The method `path` leaves a plugin's files where its owner has put them.
+        // With the method `path`, kctl takes over files that are on the nodes already.
         OperationKind::Install
             if operation.adopt && matches!(operation.method, Method::Path { .. }) =>
         {
             format!("{plugin} {version} adopted")
         }
-        // What is not in effect must not read as done.
+        // A failed operation is named as a task, so that it does not read as done.
         OperationKind::Install if has_failed => format!("install {plugin} {version}"),
         OperationKind::Remove if has_failed && !is_enabled_again(operation) => {
             format!("remove {plugin} {version}")
@@ -321,6 +328,7 @@ fn describe_operation(operation: &Operation) -> String {
 
 fn name_goal_of_removal(operation: &Operation) -> &'static str {
     match operation.policy.stop_after {
+        // It has begun to delete files, so it was resumed after its stop.
         _ if operation.is_past_point_of_no_return() => "removed",
         Some(StepKind::Detach) => "detached",
         Some(StepKind::Disable) => "disabled",
@@ -328,7 +336,8 @@ fn name_goal_of_removal(operation: &Operation) -> &'static str {
     }
 }
 
-/// Whether a person has ended a `plugin disable`. That aborts its removal, but is no failure.
+/// Whether a person has enabled a disabled plugin again. `plugin disable` is a removal that stops
+/// halfway. Enabling aborts it and rolls it back (`Compensated`), which is no failure.
 fn is_enabled_again(operation: &Operation) -> bool {
     operation.policy.stop_after.is_some()
         && operation.phase == Phase::Compensated

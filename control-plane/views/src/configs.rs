@@ -99,7 +99,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
             message: format!("{id}: {}", failure.message),
             ..Default::default()
         });
-    // The outcome of the watch is empty until it ends.
+    // The leader watches traffic after a revision. The outcome is empty until that watch ends.
     let outcome = revision.outcome().cloned().unwrap_or_default();
     // A sentence such as "212 requests, no errors".
     let traffic_summary = if revision.watch.is_some() {
@@ -109,6 +109,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         OLDER_MEMBER.into()
     };
     let change = group.change_of_revision(revision.number);
+    // An automatic rollback belongs to the change that it undoes, but not to that change's author.
     let is_automatic = change.is_some_and(|change| {
         change
             .steps
@@ -128,7 +129,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         created_at: Some(revision.at.to_proto()),
         applied: revision.applied.is_some(),
         refused: refused.collect(),
-        // The caller sets these three.
+        // `history_view` sets these three.
         waiting: None,
         watching: false,
         denials: None,
@@ -141,6 +142,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         change: change.map_or(0, |change| change.number),
         author: author.to_owned(),
         what: revision.describe(),
+        // The edits that an automatic rollback has left in place, because others had changed them.
         kept: revision
             .edits
             .iter()
@@ -216,8 +218,10 @@ pub fn history_view(
         .iter()
         .map(|revision| revision_view(record, revision))
         .collect();
+    // The revisions that deny requests which used to succeed.
     let denials = sources.denials(group);
     for view in &mut revisions {
+        // Stored errors of older agents may quote secrets.
         mask_stored(
             sources.masker,
             view.harm.iter_mut().map(|harm| &mut harm.message),
@@ -233,6 +237,7 @@ pub fn history_view(
     if let Some(newest) = revisions.last_mut() {
         let reason = explain_wait(state, fleet, now, group, configs);
         newest.waiting = reason.as_ref().map(crate::waiting_on);
+        // The newest one is watched only once Kong has it, and also while its rollback is due.
         newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
     }
 

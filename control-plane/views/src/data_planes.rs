@@ -32,6 +32,7 @@ pub(super) fn find_lost_planes<'a>(
 
     // A data plane with an agent shows the condition itself, but only while it is known to run.
     for (node, kong) in reported_kongs(sources) {
+        // `plane` is the id under which a data plane reports to its control plane.
         let Some(report) = reports.remove(kong.plane.as_str()) else {
             continue;
         };
@@ -87,11 +88,12 @@ fn reported_kongs<'a>(
         .filter_map(|node| Some((node, &sources.fleet.status(node)?.kong)))
 }
 
-/// Finds the data planes that lack a plugin which other data planes use. Kong's control
-/// plane sends them nothing, and does not tell them.
+/// For control planes without an agent: finds the data planes that lack a plugin which other data
+/// planes use. Kong's control plane sends them nothing, and does not tell them.
 fn compare_with_peers<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a NodeId, Vec<Condition>> {
     let mut clusters_with_agent = BTreeSet::new();
-    // Several control planes may share a certificate authority, so the group must be equal too.
+    // `cluster` is a hash of the certificate of a hybrid cluster, and is empty outside one. Several
+    // control planes may share a certificate authority, so peers must have the same group too.
     let mut peers: BTreeMap<(&str, &GroupName), Vec<(&NodeId, &KongFacts)>> = BTreeMap::new();
     for (node, kong) in reported_kongs(sources) {
         if kong.cluster.is_empty() || !sources.fleet.is_kong_running(node, sources.now) {
@@ -126,6 +128,7 @@ fn compare_with_peers<'a>(sources: &ViewSources<'a>) -> BTreeMap<&'a NodeId, Vec
     conditions
 }
 
+/// Whether the data plane itself reports that it rejects its configuration, which needs no guess.
 fn reports_rejection(sources: &ViewSources<'_>, node: &NodeId) -> bool {
     sources.fleet.status(node).is_some_and(|status| {
         let mut conditions = status.conditions.iter();

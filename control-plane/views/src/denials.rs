@@ -11,13 +11,14 @@ use kctl_state::state::configs::denials::{self, OpenDenials};
 use crate::ViewSources;
 
 impl ViewSources<'_> {
-    /// The group's denials that are a problem, newest first.
+    /// One view for each revision of configurations whose denials are still open, newest first.
+    /// They end when a person accepts them, or the edits behind them are taken back.
     pub fn denials(&self, name: &GroupName) -> Vec<v1::DenialsView> {
         let Some(group) = self.state.groups.get(name) else {
             return Vec::new();
         };
-        let present = find_denials(self.state, self.fleet, name, self.now);
-        let open = denials::list_open(self.state, group, &present);
+        let in_current_traffic = find_denials(self.state, self.fleet, name, self.now);
+        let open = denials::list_open(self.state, group, &in_current_traffic);
         open.iter()
             .map(|open| build_view(&self.undo_planner(name, group, &group.changes), open))
             .collect()
@@ -31,16 +32,19 @@ fn build_view(history: &UndoPlanner<'_>, open: &OpenDenials<'_>) -> v1::DenialsV
         .map(|plugin| (*plugin).to_owned())
         .collect();
     let change = history.group.change(open.change);
-    let is_certain = |plugins| change.is_some_and(|change| history.is_certain(change, plugins));
+    // Suggest the undo of the whole change, for which the list of plugins is empty. If that may be
+    // rejected, undo only the suspected plugins. If even that may be, add `--overwrite`.
+    let can_undo = |plugins| change.is_some_and(|change| history.is_certain(change, plugins));
+    let has_overwrite_flag = history.state.feature_level >= FeatureLevel::SEVEN;
     let undo = v1::SuggestedUndo {
         group: history.name.to_string(),
         id: open.change,
-        plugins: if is_certain(&[]) {
+        plugins: if can_undo(&[]) {
             Vec::new()
         } else {
             plugins.clone()
         },
-        overwrite: !is_certain(&plugins) && history.state.feature_level >= FeatureLevel::SEVEN,
+        overwrite: has_overwrite_flag && !can_undo(&plugins),
     };
     v1::DenialsView {
         revision: open.revision,

@@ -1,8 +1,8 @@
-//! Adds uncaught plugin errors to the view of a node, and the signs of crashes, growing memory,
-//! more 5xx or slower requests, which harm its clients.
+//! Adds two kinds of problems to the view of a node: uncaught errors of plugins, and harm that
+//! names no plugin (crashes, growing memory, more 5xx or slower requests).
 //!
-//! For an ongoing error, and for harm, the view suggests a [`fix`]: [`incident`] merges the reports of
-//! the group, [`suspect`] finds the change behind them, and [`undo`] words the command.
+//! For an ongoing error, and for harm, the view suggests a command as the [`fix`]: [`incident`]
+//! merges the group's reports, [`suspect`] finds the change behind them, and [`undo`] words it.
 
 mod fix;
 mod incident;
@@ -65,18 +65,19 @@ pub(super) fn add_harm(
     fixes: &mut Fixes,
     view: &mut v1::NodeView,
 ) {
-    let mut harms = later::find_harm(sources.state, sources.fleet, node, sources.now);
+    // The leader finds harm in the figures of the whole node, and in those of single routes.
+    let mut node_harms = later::find_harm(sources.state, sources.fleet, node, sources.now);
     for problem in fixes.list_on_routes(sources, group) {
         if problem.nodes.contains(node) {
             // The figures of the whole node show the same harm, less exactly.
-            harms.retain(|harm| harm.failure.code != problem.failure.code);
+            node_harms.retain(|harm| harm.failure.code != problem.failure.code);
             view.conditions.push(build_condition(
                 problem.failure.clone(),
                 problem.fix.clone(),
             ));
         }
     }
-    for harm in harms {
+    for harm in node_harms {
         let fix = fixes.find(sources, group, Problem::Harm(harm.failure.code.clone()));
         view.conditions.push(build_condition(harm.failure, fix));
     }
@@ -98,6 +99,7 @@ fn build_condition(failure: Failure, fix: Option<Fix>) -> v1::Condition {
 }
 
 fn warn_of_unreadable_log(status: &NodeStatus, view: &mut v1::NodeView) {
+    // The logs matter only on a node with plugins that kctl manages.
     if status.plugins.is_empty() {
         return;
     }

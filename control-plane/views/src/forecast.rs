@@ -1,5 +1,5 @@
-//! Shows the configurations that Kong has already, and to which a coming release's schema will
-//! apply.
+//! Shows the configurations that a coming release inherits: Kong has them already, and the new
+//! schema will apply to them.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use kctl_kong_config::exchange::{ConfigAnswer, InheritedConfig};
 use kctl_protocol::proto::v1;
 use serde_json::Value;
 
-/// `entry_count` is the number of configurations in the request.
+/// `answer` is an agent's comparison of a request with Kong, as if Kong had the new schema.
+/// `entry_count` is the number of configurations in that request.
 pub fn list_inherited(answer: &ConfigAnswer, entry_count: usize) -> Vec<v1::InheritedConfig> {
     let requested_ids = find_requested_ids(answer, entry_count);
     answer
@@ -32,7 +33,7 @@ fn inherited_view(
     config: &InheritedConfig,
     requested_ids: &BTreeSet<&String>,
 ) -> v1::InheritedConfig {
-    // The values for which the assumed schema has no field are shown as changes to `null`.
+    // The values for which the new schema has no field are shown as changes to `null`.
     let dropped = config
         .dropped
         .iter()

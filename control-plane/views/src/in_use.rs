@@ -10,7 +10,7 @@ use kctl_protocol::spec::{Failure, KongState, NodeStatus, Stage};
 
 use crate::ViewSources;
 
-/// Names of the plugins in use, by database.
+/// Names of the plugins that have configurations, by database. Agents omit Kong's bundled plugins.
 pub type PluginsInUse<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 pub fn collect_by_database<'a>(sources: &ViewSources<'a>) -> PluginsInUse<'a> {

@@ -74,7 +74,7 @@ pub(super) fn refused_entity_views(operation: &Operation) -> Vec<v1::RefusedEnti
         .collect()
 }
 
-/// Code and message for a node whose Kong was down at its reload, so the step went on without it.
+/// The code and the message for a node whose Kong was down, so that its reload was deferred.
 /// `kind` is `Enable` in a rollout, or `Restore` in a rollback.
 pub(super) fn describe_deferral(operation: &Operation, kind: StepKind) -> (String, String) {
     let Operation {

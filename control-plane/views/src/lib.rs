@@ -59,12 +59,12 @@ pub struct ViewSources<'a> {
     /// Why operations wait.
     pub report: &'a WaitingReport,
     pub now: Timestamp,
-    /// Knows the values that the agents of 0.5.0 and earlier may have quoted in stored errors.
+    /// Masks secrets in stored errors. Agents of 0.5.0 and earlier did not mask them.
     pub masker: Option<&'a Masker>,
 }
 
 impl<'a> ViewSources<'a> {
-    /// `changes` are those of the group.
+    /// Builds the planner that judges which of the group's `changes` can be undone.
     pub fn undo_planner(
         &self,
         name: &'a GroupName,
@@ -100,6 +100,7 @@ impl<'a> ViewSources<'a> {
             attention: Vec::new(),
         };
         v1::StatusView {
+            // The problems that need a person are derived from the rest of the view.
             attention: attention::list(&view),
             ..view
         }
@@ -110,6 +111,7 @@ impl<'a> ViewSources<'a> {
     fn nodes_with_indirect_conditions(&self) -> Vec<v1::NodeView> {
         let plugins_in_use = in_use::collect_by_database(self);
         let mut data_plane_conditions = data_planes::find_lost_planes(self);
+        // Caches the suggested commands, which are the same for all nodes of a group.
         let mut fixes = Fixes::default();
         let mut nodes = Vec::new();
         for id in &self.node_ids() {

@@ -1,7 +1,7 @@
 //! The view of a group, and the conditions of a node that is held, being decommissioned or
 //! rejected, or that has plugins that were removed from its group without it.
 //!
-//! A *condition* is a problem or note in a node's view. A person holds a node or group to keep kctl
+//! A condition is a problem or note in a node's view. A person holds a node or group to keep kctl
 //! from changing it.
 
 use kctl_protocol::attention::join_names;
@@ -12,8 +12,9 @@ use kctl_protocol::plural;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::{Failure, NodeStatus};
 use kctl_protocol::time::Timestamp;
+use kctl_rollout::configs::{explain_wait, is_comparing};
 use kctl_rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
-use kctl_rollout::{configs, limits};
+use kctl_rollout::limits;
 use kctl_state::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
 use kctl_state::state::{leftovers, window};
 
@@ -140,8 +141,8 @@ fn find_obstacle_to_leaving(leaving: &Decommissioning, status: &NodeStatus) -> O
         .find_map(|plugin| plugin.failure.clone().or_else(|| plugin.waiting.clone()))
 }
 
-/// Conditions for plugins that are left over on the node, and for configurations that refer to a
-/// leftover plugin.
+/// Conditions for plugins that are left over on the node because their removal went on without it,
+/// and for configurations that refer to such a plugin.
 pub(super) fn leftover_conditions(
     state: &ClusterState,
     id: &NodeId,
@@ -180,6 +181,7 @@ pub(super) fn leftover_conditions(
 
 /// The condition of a node whose agent has found configurations of a leftover plugin in Kong.
 fn reference_condition(group: &Group, id: &NodeId, fleet: &Fleet) -> Option<v1::Condition> {
+    // One agent has the task of scanning Kong for them.
     let scan_report = fleet.status(id)?.task.as_ref()?;
     let (plugin, count) = leftovers::count_references(group, scan_report)?;
     let nodes: Vec<_> = group.leftovers[plugin].keys().map(NodeId::as_str).collect();
@@ -206,6 +208,9 @@ impl ViewSources<'_> {
     pub fn group(&self, name: &GroupName) -> Option<v1::GroupView> {
         let group = self.state.groups.get(name)?;
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let configs = &group.configs;
+        let is_comparing = is_comparing(self.state, self.fleet, self.now, name, configs);
+        let waiting = explain_wait(self.state, self.fleet, self.now, name, configs);
         Some(v1::GroupView {
             name: name.to_string(),
             nodes: count(self.state.nodes_of(name).count()),
@@ -217,37 +222,22 @@ impl ViewSources<'_> {
             // In the API, 0 means that no number is set.
             expected_nodes: group.expected_nodes.unwrap_or_default(),
             shares_database: group.shares_database,
-            configs: group.configs.newest().map_or(0, |revision| revision.count),
-            config_drift: if group.configs.heal { "heal" } else { "report" }.into(),
+            configs: configs.newest().map_or(0, |revision| revision.count),
+            config_drift: if configs.heal { "heal" } else { "report" }.into(),
             max_watch_ms: group.max_watch_ms,
-            config_denials: if group.configs.undoes_denials {
-                "undo"
+            config_denials: if configs.undoes_denials {
+                "undo".into()
             } else {
-                "report"
-            }
-            .into(),
+                "report".into()
+            },
             denials: self.denials(name),
-            own_config: group.configs.in_files,
+            own_config: configs.in_files,
             signers: group.signers.iter().cloned().collect(),
             failed_starts: failed_starts(self, name),
             pending_teardowns: crate::migrations::list_pending_teardowns(group),
-            configs_comparing: configs::is_comparing(
-                self.state,
-                self.fleet,
-                self.now,
-                name,
-                &group.configs,
-            ),
-            configs_waiting: configs::explain_wait(
-                self.state,
-                self.fleet,
-                self.now,
-                name,
-                &group.configs,
-            )
-            .map(|waiting| crate::waiting_on(&waiting)),
-            secret_fields: group
-                .configs
+            configs_comparing: is_comparing,
+            configs_waiting: waiting.as_ref().map(crate::waiting_on),
+            secret_fields: configs
                 .secrets
                 .iter()
                 .map(|(plugin, paths)| v1::SecretFields {

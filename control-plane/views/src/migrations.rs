@@ -6,13 +6,15 @@ use kctl_state::state::migrations::{AppliedMigration, MigrationProgress};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::Operation;
 
+/// The migrations that the operation has run before it was rolled back.
 pub(super) fn list_left(operation: &Operation) -> Vec<v1::MigrationView> {
     let left = operation.migrations.iter().flat_map(|plan| &plan.left);
     left.map(|applied| build_view(&operation.plugin, applied))
         .collect()
 }
 
-/// The teardowns that the installed releases lack. A running operation may be about to settle one.
+/// The migrations whose `up` has run, but whose release was taken back before their `teardown`.
+/// Skips a plugin with a running operation, which may be about to finish or replace them.
 pub(super) fn list_pending_teardowns(group: &Group) -> Vec<v1::MigrationView> {
     let mut views = Vec::new();
     for (plugin, migrations) in &group.migrations {

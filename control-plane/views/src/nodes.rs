@@ -40,7 +40,8 @@ impl ViewSources<'_> {
         self.node_in_list(id, &mut Fixes::default())
     }
 
-    /// Like [`Self::node`]. All nodes of one list share `fixes`.
+    /// Like [`Self::node`]. `fixes` caches the commands that are suggested for problems, so that
+    /// all nodes of one list share them.
     pub fn node_in_list(&self, id: &NodeId, fixes: &mut Fixes) -> v1::NodeView {
         let liveness = self.fleet.liveness(id, self.now);
         let group = text_or_empty(self.state.nodes.get(id).map(|record| &record.group));
@@ -109,6 +110,7 @@ impl ViewSources<'_> {
         view.old_workers = status.kong.old_workers;
         view.drained = status.drained;
         view.reloads = status.kong.reloads;
+        // What the agent cannot see of Kong's requests.
         view.blind_spots = blind_spots::list_views(status);
 
         for condition in &status.conditions {
@@ -116,7 +118,8 @@ impl ViewSources<'_> {
             if let Some(facts) = &mut condition.facts
                 && self.state.feature_level < FeatureLevel::SEVEN
             {
-                // An older leader cannot restore a configuration.
+                // `restore` offers to restore configurations that others have changed in Kong.
+                // Members below this level cannot do that.
                 facts.restore.clear();
             }
             view.conditions.push(condition);

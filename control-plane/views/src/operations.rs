@@ -1,6 +1,6 @@
 //! The view of an operation: its steps, each node's progress in them, and what it waits for.
 //!
-//! A node has a *grant* once the leader has told it to act in a step.
+//! A node has a grant once the leader has told it to act in a step, and a verdict once it is done.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -44,16 +44,14 @@ impl ViewSources<'_> {
         only: Option<&NodeId>,
     ) -> v1::OperationView {
         self.build_operation_view(operation, |step| {
-            self.step(
-                operation,
-                step,
-                only.and_then(|id| step.nodes.get_key_value(id)).into_iter(),
-            )
+            let node = only.and_then(|id| step.nodes.get_key_value(id));
+            self.step(operation, step, node.into_iter())
         })
     }
 
-    /// The first wait for a silent agent also says how to go on. One example is enough, because an
-    /// outage may affect thousands of nodes.
+    /// Lists what the operation waits for. The first wait for a silent agent also says how to
+    /// excuse its node, which is to go on without it. An outage may affect thousands of nodes, so
+    /// the others do not.
     fn list_waits(&self, operation: &Operation) -> Vec<v1::WaitingOn> {
         let Some(waits) = self.report.get(&operation.id) else {
             return Vec::new();
@@ -67,10 +65,8 @@ impl ViewSources<'_> {
                 && can_excuse(operation, node)
             {
                 let excuse = suggest_excuse(&operation.id, node.as_str());
-                if operation
-                    .dispatched_nodes(&[StepKind::Enable])
-                    .contains(node)
-                {
+                let told_to_load = operation.dispatched_nodes(&[StepKind::Enable]);
+                if told_to_load.contains(node) {
                     view.message += "; it may still serve the release";
                 }
                 view.message += &format!("; to go on without it: {excuse}");
@@ -131,6 +127,7 @@ impl ViewSources<'_> {
                 .map(ToString::to_string)
                 .collect(),
             configurations: u32::try_from(operation.entities.len()).unwrap_or(u32::MAX),
+            // What the last check of traffic found, such as "212 requests, no errors".
             checked: summary::latest(operation).into(),
             traffic_notes: summary::latest_notes(operation).map(Into::into),
             old_traffic: traffic.old,
@@ -144,6 +141,8 @@ impl ViewSources<'_> {
                 .and_then(|group| group.change_of_operation(&operation.id))
                 .map_or(0, |change| change.number),
         };
+
+        // Stored errors of older agents may quote secrets.
         let nodes = view.steps.iter_mut().flat_map(|step| &mut step.nodes);
         let of_nodes = nodes.map(|node| &mut node.message);
         let errors = view.error.iter_mut().map(|error| &mut error.message);

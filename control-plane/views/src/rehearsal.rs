@@ -8,8 +8,9 @@ use kctl_state::state::operation::{Operation, RehearsalState};
 use crate::text_or_empty;
 
 pub(super) fn rehearsal(fleet: &Fleet, operation: &Operation) -> Option<v1::RehearsalView> {
-    // An earlier leader may have run a kctl without rehearsals, and the views of its operations
-    // must not change. If it knew them, the summary of the preflight has the note.
+    // An upgrade has no rehearsal if a member was too old for one when it began. Show that as a
+    // skipped rehearsal, but not for operations that ended under an earlier leader: that may have
+    // been a kctl without rehearsals, and an ended operation must keep its view.
     let ran_under_this_leader = operation
         .finished_at
         .is_none_or(|at| at >= fleet.leader_since);
@@ -20,6 +21,7 @@ pub(super) fn rehearsal(fleet: &Fleet, operation: &Operation) -> Option<v1::Rehe
 }
 
 fn build_view(rehearsal: &RehearsalState) -> v1::RehearsalView {
+    // The node is empty until one is chosen, and the result until the rehearsal has ended.
     let node = text_or_empty(rehearsal.rehearser().map(|rehearser| &rehearser.node));
     let result = rehearsal
         .report()

@@ -22,6 +22,7 @@ impl RehearsalResult {
             Some(report) => report.clone(),
             None => report_older_agent(request, &node, answer)?,
         };
+        // The report is empty if the change affects no request.
         (report != RehearsalReport::default()).then_some(Self { node, report })
     }
 
@@ -46,6 +47,8 @@ impl RehearsalResult {
     }
 }
 
+/// The report for an agent that is too old to rehearse, and so has sent none. It says that the
+/// change was not rehearsed. `None` if there was nothing to rehearse.
 fn report_older_agent(
     request: &RehearsalRequest,
     node: &NodeId,

@@ -1,4 +1,4 @@
-//! The view of a plugin's releases in the catalogue, with their signatures.
+//! The view of a plugin's uploaded releases, with their signatures.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Masks the fields of a change that are declared secret, or come from `DECK_` variables, and the
-//! values in errors that older agents have reported.
+//! Masks secrets in two places: in the fields of a changed configuration, and in stored errors
+//! from older agents, which did not mask Kong's words.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +12,18 @@ use serde_json::Value;
 /// Where the words of Kong or of a plugin begin. Older agents did not mark them otherwise.
 const QUOTE_MARKS: [&str; 3] = ["Kong said: ", ".lua:", "panic: "];
 
-/// Masks the values that stored `messages` quote.
+/// Masks each message from where it begins to quote Kong or a plugin.
 pub fn mask_stored<'m>(
     masker: Option<&Masker>,
     messages: impl IntoIterator<Item = &'m mut String>,
 ) {
+    let Some(masker) = masker else { return };
     for message in messages {
         let marks = QUOTE_MARKS.iter().filter_map(|mark| message.find(mark));
-        if let Some((masker, mark)) = masker.zip(marks.min()) {
-            // The quotation includes the path of a Lua file, so that its line stays readable.
+        if let Some(mark) = marks.min() {
+            // Begin with the whole word. The masker then recognizes `FILE.lua:LINE`, and keeps it.
             let start = message[..mark].rfind(' ').unwrap_or(0);
+            // It masks known secrets, and all configured values of the plugins that are named.
             let is_about = |plugin: &str| message.contains(plugin);
             let masked = masker.mask(&message[start..].into(), is_about);
             message.replace_range(start.., &masked);
@@ -29,6 +31,8 @@ pub fn mask_stored<'m>(
     }
 }
 
+/// `fields` has the secret paths of each plugin: those that a user has marked, or whose values come
+/// from `DECK_` variables. A path that ends in [`KEYS_SUFFIX`] is a map whose keys are secret too.
 pub fn mask_fields(change: &mut v1::ConfigChange, fields: &SecretFields) {
     let Some(paths) = fields.get(&change.plugin) else {
         return;
@@ -44,9 +48,9 @@ pub fn mask_fields(change: &mut v1::ConfigChange, fields: &SecretFields) {
     }
 }
 
-/// `None` unless `path` leads to or into a field with secret keys.
-fn mask_keys_in_path(path: &str, recorded: &BTreeSet<String>) -> Option<String> {
-    let mut maps = recorded
+/// The path to show for a map with secret keys, or for an entry of one. `None` for other paths.
+fn mask_keys_in_path(path: &str, secret_paths: &BTreeSet<String>) -> Option<String> {
+    let mut maps = secret_paths
         .iter()
         .filter_map(|field| field.strip_suffix(KEYS_SUFFIX));
     maps.find_map(|map| match path.strip_prefix(map)? {
@@ -55,6 +59,7 @@ fn mask_keys_in_path(path: &str, recorded: &BTreeSet<String>) -> Option<String> 
     })
 }
 
+/// Replaces the value as a whole. [`secret::mask`] would keep the keys of a map.
 fn mask_with_keys(value: &mut Value) {
     if !value.is_null() {
         *value = MASK.into();

@@ -4,8 +4,8 @@
 //! the traffic of the other nodes during the same time. If no other node is left, it is the changed
 //! nodes' own traffic from before.
 //!
-//! A node's *history* has the counts of all its requests. A *series* has those of the access log,
-//! in *spans* of time on the node's own clock.
+//! A node's history has the counts of all its requests. A series has those of the access log, in
+//! spans of time on the node's own clock.
 
 mod routes;
 
@@ -111,7 +111,7 @@ impl ViewSources<'_> {
         // Before the first reload there is no sample, and so nothing to compare.
         let first_reload = new_samples.iter().map(|sample| sample.from).min()?;
 
-        // *Staying* nodes are neither being decommissioned, nor ephemeral and silent.
+        // Staying nodes are neither being decommissioned, nor ephemeral and silent.
         let mut old_samples: Vec<_> = self
             .state
             .staying_nodes_of(&operation.group)
@@ -177,9 +177,9 @@ fn mean_latency_ms(samples: &[Sample<'_>]) -> Option<u64> {
 }
 
 /// Builds the steps of the chart, oldest first.
-fn build_chart(samples: &[Sample<'_>], now: Timestamp) -> Vec<v1::TrafficStep> {
+fn build_chart(samples: &[Sample<'_>], Timestamp(now_ms): Timestamp) -> Vec<v1::TrafficStep> {
     // End on a whole step, so that the chart does not flicker.
-    let chart_end = Timestamp(now.0 - now.0 % CHART_STEP_MS);
+    let chart_end = Timestamp(now_ms - now_ms % CHART_STEP_MS);
     let mut steps = Vec::new();
     for age in (0..CHART_STEPS).rev() {
         let end = chart_end.minus_ms(age * CHART_STEP_MS);

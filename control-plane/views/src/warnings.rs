@@ -134,19 +134,21 @@ impl ViewSources<'_> {
         ))
     }
 
-    /// Says so if the operation installs a release that was taken back for its harm.
+    /// Warns if the operation installs a release that was taken back because it harmed clients.
+    /// Also returns whether a person or kctl took it back.
     pub fn describe_former_harm(&self, operation: &Operation) -> Option<(String, TakenBack)> {
-        if operation.kind == OperationKind::Remove || operation.previous == Some(operation.release)
-        {
+        let keeps_release = operation.previous == Some(operation.release);
+        if operation.kind == OperationKind::Remove || keeps_release || operation.phase.has_ended() {
             return None;
         }
         let group = self.state.groups.get(&operation.group)?;
         let how = harm::find_for_release(self.state, group, &operation.plugin, operation.release)?;
         let text = format!("{} {} {how}", operation.plugin, operation.version);
-        (!operation.phase.has_ended()).then_some((text, how))
+        Some((text, how))
     }
 
-    /// Warns if a removed plugin is installed anew while it has suspended configurations.
+    /// Warns if a removed plugin is installed anew. kctl has kept ("suspended") its configurations
+    /// for an undo of the removal, and the install drops them.
     fn warn_of_dropped_configs(&self, operation: &Operation) -> Option<String> {
         if operation.kind != OperationKind::Install || operation.undo_to.is_some() {
             return None;
@@ -155,6 +157,7 @@ impl ViewSources<'_> {
         let group = self.state.groups.get(&operation.group)?;
         let last = group.history.get(plugin)?.last()?;
         let newest = group.configs.newest()?;
+        // They are outdated if an earlier install has dropped them already.
         let has_configs = newest.plugins.contains(plugin.as_str())
             && !is_outdated(group, plugin.as_str(), newest.at);
         if !last.is_removal() || !has_configs {
@@ -255,6 +258,7 @@ impl ViewSources<'_> {
     ) -> Option<String> {
         let former = self.state.releases.get(operation.previous.as_ref()?)?;
         let plugin = &operation.plugin;
+        // `posted.advice` has an entry for each plugin that the controller configures.
         let has_controller = list_awaited_nodes(operation)
             .iter()
             .filter_map(|node| self.fleet.status(node)?.kong.posted.as_ref())

@@ -1,4 +1,5 @@
-//! Chooses the fix for a problem, once for all nodes of a group.
+//! Chooses the fix for a problem: the command that the status suggests, such as an undo. All nodes
+//! of a group get the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +35,7 @@ impl From<SuggestedCommand> for Fix {
     }
 }
 
-/// The fixes that the views of several nodes share. Choosing one reads the reports of a whole group.
+/// Caches fixes for the views of several nodes. Choosing one reads the reports of a whole group.
 #[derive(Debug, Default)]
 pub struct Fixes {
     by_problem: BTreeMap<(GroupName, Problem), Option<Fix>>,
@@ -78,7 +79,7 @@ impl Fixes {
 fn find_route_problems<'a>(sources: ViewSources<'a>, group: &'a GroupName) -> Vec<RouteProblem> {
     routes::find_in_group(sources.state, sources.fleet, group, sources.now)
         .into_iter()
-        // The view of the group has the lock-outs by revisions.
+        // If a revision of configurations denies requests, the view of the group shows that.
         .filter(|harm| harm.denying_revision().is_none())
         .map(|harm| {
             let incident = sources.find_incident_on_routes(group, &harm);
@@ -93,6 +94,7 @@ fn find_route_problems<'a>(sources: ViewSources<'a>, group: &'a GroupName) -> Ve
 
 fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) -> Option<Fix> {
     let state = sources.state;
+    // The cause may be in the node's own group, or in that of its Kong control plane.
     let groups: Vec<_> = list_configuring_groups(state, sources.fleet, incident.node)
         .into_iter()
         .map(|(name, group)| (name, group, changes::list(state, name)))
@@ -104,6 +106,12 @@ fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) 
     choose_from(&histories, group, incident)
 }
 
+/// `histories` have the changes of each group. The first case that applies decides:
+///
+/// 1. An operation is changing the plugin that throws: abort it or watch it.
+/// 2. kctl is already rolling a change back: look at that change.
+/// 3. A change in the history is the likely cause: see [`choose_for_suspect`].
+/// 4. The cause may be older than the history: undo the plugin's last release or configuration.
 fn choose_from(
     histories: &[UndoPlanner<'_>],
     group: &GroupName,
@@ -119,7 +127,7 @@ fn choose_from(
         return Some(if installs_faulty_release {
             abort(operation)
         } else {
-            follow(operation)
+            watch(operation)
         });
     }
     for history in histories {
@@ -128,40 +136,40 @@ fn choose_from(
         }
     }
     if let Some(suspect) = suspect::find(histories, group, incident) {
-        return choose_against(suspect, incident);
+        return choose_for_suspect(suspect, incident);
     }
     suggest_undo_of_forgotten(own, incident.plugin?)
 }
 
-fn choose_against(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<Fix> {
+/// Suggests the undo of the suspected change, unless an undo or an operation is under way.
+fn choose_for_suspect(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<Fix> {
     let Suspect { history, effect } = suspect;
     // Only their closeness in time links a change with harm that names no plugin.
-    if incident.plugin.is_none() && suspect.lead_ms(incident) >= AFTER_CHANGE_MS {
+    if incident.plugin.is_none() && suspect.ms_before(incident) >= AFTER_CHANGE_MS {
         return None;
     }
     if let Some(undo) = suspect.find_pending_undo(incident) {
         return Some(suggest_look_at(history, undo));
     }
-    Some(
-        match (effect.part, find_operation_on(history, effect.plugin)) {
-            (ChangePart::Release(own), Some(running)) if own.id == running.id => abort(running),
-            (ChangePart::Release(_), Some(running)) => follow(running),
-            _ => suggest_undo(history, &effect, incident),
-        },
-    )
+    let running = find_operation_on(history, effect.plugin);
+    Some(match (effect.part, running) {
+        (ChangePart::Release(cause), Some(running)) if cause.id == running.id => abort(running),
+        (ChangePart::Release(_), Some(running)) => watch(running),
+        _ => suggest_undo(history, &effect, incident),
+    })
 }
 
-/// Aborts the operation, unless it is already taking harm back.
+/// Suggests an abort, unless the operation is already ending harm, as a rollback or a rescue does.
 fn abort(operation: &Operation) -> Fix {
     if operation.phase == Phase::RollingBack || operation.policy.purpose == Purpose::Rescue {
-        return follow(operation);
+        return watch(operation);
     }
     SuggestedCommand::new("operation abort")
         .arg(&operation.id)
         .into()
 }
 
-fn follow(operation: &Operation) -> Fix {
+fn watch(operation: &Operation) -> Fix {
     SuggestedCommand::new("operation status")
         .arg("-w")
         .arg(&operation.id)

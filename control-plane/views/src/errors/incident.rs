@@ -1,4 +1,5 @@
-//! Merges what the nodes of a group report about one problem, so that all get the same fix.
+//! Merges what the nodes of a group report about one problem into an incident. The status then
+//! blames the same change on all nodes, and suggests the same command.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ const COMPARED_MS: u64 = 10_000;
 pub(super) enum Problem {
     /// The plugin with this name throws, or its server exits.
     Errors(String),
-    /// Harm that names no plugin.
+    /// Harm that names no plugin, such as crashes, more 5xx or slower requests.
     Harm(Code),
 }
 
@@ -44,12 +45,13 @@ pub(super) struct Incident<'a> {
     pub clue: RouteClue<'a>,
 }
 
-/// What the traffic of routes says about changes, by the keys of their watches.
+/// What the traffic of single routes says about the cause. Agents count the routes of each recent
+/// operation or revision under a key, which [`part_key`] builds.
 pub(super) enum RouteClue<'a> {
     None,
-    /// The harm is on the routes of this change, and began after it.
+    /// The harm is on the routes of the change with this key, and began after it.
     Blames(String),
-    /// The harm is on other routes than theirs.
+    /// The routes of the changes with these keys are fine, so those are not the cause.
     Spares(&'a BTreeSet<String>),
 }
 
@@ -95,6 +97,7 @@ impl<'a> ViewSources<'a> {
             node,
             plugin: None,
             releases: BTreeSet::new(),
+            // `turn` is when the answers became worse. Its start is known only as a range.
             began_at: *harm.turn.began.end(),
             latest_at: harm.turn.latest_at,
             is_recurring: false,
@@ -103,7 +106,8 @@ impl<'a> ViewSources<'a> {
         })
     }
 
-    /// The plugin whose errors account for a rise of 5xx.
+    /// The plugin with the most errors, if errors account for a rise of 5xx: its server exits, or
+    /// uncaught errors make up at least half of the 5xx.
     fn find_plugin_behind(&self, code: &Code, errors: &[ErrorSeries<'a>]) -> Option<&'a str> {
         if *code != Code::ERRORS_ROSE {
             return None;
@@ -114,8 +118,8 @@ impl<'a> ViewSources<'a> {
             .filter_map(|series| NodeTraffic::of(self.fleet, series.node))
             .map(|traffic| traffic.history.last(COMPARED_MS))
             .sum();
-        // A new agent, as with `--local`, reads the past from the logs. Its timeline may then have
-        // the 5xx without the uncaught errors, so the total of a first series counts too.
+        // An agent that has just started may have earlier 5xx in `counts`, but not their uncaught
+        // errors. So also try the errors' own totals, except those that include an earlier series.
         let total: u64 = errors
             .iter()
             .filter(|series| series.error.earlier.is_none())
@@ -133,7 +137,10 @@ impl<'a> ViewSources<'a> {
             (is_stale, series.first_at)
         })?;
         let error = first.error;
-        let gap = error.earlier.zip(error.ongoing);
+        let pause_ms = match (error.earlier, error.ongoing) {
+            (Some(former_end), Some((start, _latest))) => Some(start.since(former_end)),
+            _ => None,
+        };
         Some(Incident {
             node: first.node,
             plugin: Some(error.plugin.as_str()),
@@ -143,7 +150,7 @@ impl<'a> ViewSources<'a> {
                 .collect(),
             began_at: first.first_at,
             latest_at: errors.iter().map(|series| series.latest_at).max()?,
-            is_recurring: gap.is_some_and(|(end, (start, _))| start.since(end) < RECURRENCE_MS),
+            is_recurring: pause_ms.is_some_and(|pause_ms| pause_ms < RECURRENCE_MS),
             config_delay_ms: first.config_delay_ms,
             clue: RouteClue::None,
         })
@@ -166,7 +173,7 @@ impl<'a> ViewSources<'a> {
             is_recurring: false,
             config_delay_ms: traffic.report.config_delay_ms,
             clue: match later::routes::find_report(self.fleet, node) {
-                // Crashes and blocked workers spread to other routes.
+                // Only 5xx stay on their routes. Crashes and blocked workers spread to others.
                 Some(report) if *code == Code::ERRORS_ROSE => RouteClue::Spares(&report.spared),
                 _ => RouteClue::None,
             },

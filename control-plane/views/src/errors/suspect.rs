@@ -1,11 +1,14 @@
-//! Finds the change that probably caused an incident.
+//! Finds the change that probably caused an incident: a plugin's uncaught errors, or other harm to
+//! a group's clients.
 //!
-//! Only a change that began before the incident and is still in effect can be its cause. The usual
-//! suspect is the last one that changed the plugin that throws, or any plugin if none throws.
+//! Only a change that began before the incident and is still in effect can be its cause. [`find`]
+//! takes the first of these:
 //!
-//! A later undo, or a change of another plugin on the same routes, is the suspect instead if the
-//! incident began while it reached the nodes. If the usual suspect is old, a minute later is close
-//! enough.
+//! 1. The change that the traffic of its own routes blames.
+//! 2. A change that is newer than the usual suspect, may be on the same routes, and reached the
+//!    nodes just as the incident began.
+//! 3. The usual suspect: the last change of the plugin that throws, or of any plugin if none does.
+//! 4. The last change that may have touched the plugin that throws, and is no undo.
 
 use std::cmp::Reverse;
 
@@ -18,7 +21,7 @@ use kctl_rollout::traffic::ongoing::find_served_at;
 use kctl_rollout::undo::UndoPlanner;
 use kctl_state::state::changes::effects::{ChangePart, PartEffect};
 use kctl_state::state::changes::{ChangeRecord, progress};
-use kctl_state::state::configs::{ConfigRevision, is_outdated, is_suspended};
+use kctl_state::state::configs::{ConfigRevision, has_lost_configs};
 use kctl_state::state::operation::Phase;
 
 use super::incident::{Incident, RouteClue};
@@ -28,7 +31,9 @@ const JUST_BEFORE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy)]
 pub(super) struct Suspect<'a> {
+    /// The changes of the suspect's group.
     pub history: &'a UndoPlanner<'a>,
+    /// What one part of a change, an operation or a revision of configurations, did to one plugin.
     pub effect: PartEffect<'a>,
 }
 
@@ -49,6 +54,7 @@ pub(super) fn find<'a>(
                 .into_iter()
                 .find(|suspect| suspect.key() == *key && suspect.effect.undone_by.is_none());
         }
+        // The routes of these changes are fine.
         RouteClue::Spares(keys) => suspects.retain(|suspect| !keys.contains(&suspect.key())),
         RouteClue::None => {}
     }
@@ -58,17 +64,32 @@ pub(super) fn find<'a>(
     let usual = suspects
         .iter()
         .find(|suspect| suspect.is_usual_suspect(incident));
-    let is_usual_recent = usual.is_some_and(|usual| usual.lead_ms(incident) < AFTER_CHANGE_MS);
-    let max_lead_ms = if is_usual_recent { 0 } else { JUST_BEFORE_MS };
-    let later = suspects
-        .iter()
-        .take_while(|suspect| !suspect.is_usual_suspect(incident))
-        .filter(|suspect| !incident.is_recurring && suspect.lead_ms(incident) <= max_lead_ms)
-        .find(|suspect| suspect.may_share_routes(incident));
+    let newer = find_newer(&suspects, usual, incident);
     let last_resort = suspects.iter().find(|suspect| {
         Some(suspect.effect.plugin) == incident.plugin && !suspect.effect.is_undo()
     });
-    later.or(usual).or(last_resort).copied()
+    newer.or(usual).or(last_resort).copied()
+}
+
+/// A suspect that is newer than the `usual` one, and reached the nodes just as the incident began.
+/// `suspects` are newest first.
+fn find_newer<'s, 'a>(
+    suspects: &'s [Suspect<'a>],
+    usual: Option<&Suspect<'a>>,
+    incident: &Incident<'_>,
+) -> Option<&'s Suspect<'a>> {
+    // The true start of an incident that comes and goes is unknown.
+    if incident.is_recurring {
+        return None;
+    }
+    // A recent usual suspect gives way only to a change that had not yet reached all nodes.
+    let is_usual_recent = usual.is_some_and(|usual| usual.ms_before(incident) < AFTER_CHANGE_MS);
+    let max_ms = if is_usual_recent { 0 } else { JUST_BEFORE_MS };
+    suspects
+        .iter()
+        .take_while(|suspect| !suspect.is_usual_suspect(incident))
+        .filter(|suspect| suspect.ms_before(incident) <= max_ms)
+        .find(|suspect| suspect.may_share_routes(incident))
 }
 
 /// A change during which the incident began, and which kctl is rolling back.
@@ -94,14 +115,16 @@ impl<'a> Suspect<'a> {
     /// The undo of this effect, while it is too early to tell whether it helps.
     pub fn find_pending_undo(&self, incident: &Incident<'_>) -> Option<&'a ChangeRecord> {
         let Self { history, effect } = *self;
-        let written = history.effects.iter().find(|undo| {
+        let undo_effect = history.effects.iter().find(|undo| {
             undo.plugin == effect.plugin && Some(undo.change.number) == effect.undone_by
         });
-        if let Some(undo) = written {
+        if let Some(undo) = undo_effect {
+            // Only harm after the undo has reached all nodes shows that it does not help.
             let is_untested =
                 find_arrival(undo.part, incident).is_none_or(|at| incident.latest_at <= at);
             return (is_untested || is_running(history, undo.change)).then_some(undo.change);
         }
+        // A running undo may not have got to this plugin yet.
         history.changes.iter().rfind(|undo| {
             undo.undoes == Some(effect.change.number)
                 && undo
@@ -113,10 +136,11 @@ impl<'a> Suspect<'a> {
     }
 
     /// For how long all nodes had the change before the incident began.
-    pub fn lead_ms(&self, incident: &Incident<'_>) -> u64 {
+    pub fn ms_before(&self, incident: &Incident<'_>) -> u64 {
         find_arrival(self.effect.part, incident).map_or(0, |at| incident.began_at.since(at))
     }
 
+    /// The key under which agents count the traffic of this change's routes.
     fn key(&self) -> String {
         part_key(self.history.name, self.effect.part)
     }
@@ -133,19 +157,20 @@ impl<'a> Suspect<'a> {
         if is_cure || effect.part.began_at() > incident.began_at {
             return false;
         }
+        // An undone change stays a suspect until its undo has had time to work.
         if self.find_pending_undo(incident).is_some() {
             return true;
         }
-        let went_with_plugin = matches!(effect.part, ChangePart::Configs(_))
-            && (is_suspended(state, group, effect.plugin)
-                || is_outdated(group, effect.plugin, effect.part.began_at()));
-        effect.undone_by.is_none() && !went_with_plugin
+        let was_removed_with_plugin = matches!(effect.part, ChangePart::Configs(_))
+            && has_lost_configs(state, group, effect.plugin, effect.part.began_at());
+        effect.undone_by.is_none() && !was_removed_with_plugin
     }
 
     fn is_usual_suspect(&self, incident: &Incident<'_>) -> bool {
         let has_changed_plugin = incident
             .plugin
             .is_none_or(|plugin| plugin == self.effect.plugin && self.is_plugin_certain());
+        // A change and its undo cancel out.
         has_changed_plugin && !self.effect.cancels_any(&self.history.effects)
     }
 
@@ -159,12 +184,11 @@ impl<'a> Suspect<'a> {
         }
     }
 
+    /// Whether the suspect may affect a route of the plugin that throws; true if none throws.
     fn may_share_routes(&self, incident: &Incident<'_>) -> bool {
-        let Some(plugin) = incident
-            .plugin
-            .filter(|plugin| *plugin != self.effect.plugin)
-        else {
-            return true;
+        let plugin = match incident.plugin {
+            Some(plugin) if plugin != self.effect.plugin => plugin,
+            _ => return true,
         };
         let all_revisions = self.history.group.configs.revisions.as_slice();
         let revisions = match self.effect.part {
@@ -201,6 +225,7 @@ fn list_routes(revisions: &[ConfigRevision], plugin: &str) -> Vec<RouteScope> {
         .iter()
         .filter_map(|revision| revision.edits_of(plugin))
         .collect();
+    // A revision names only its `first` edits, and counts the rest in `more`.
     if edits.is_empty() || edits.iter().any(|edits| edits.more > 0) {
         return vec![RouteScope::default()];
     }
@@ -208,7 +233,8 @@ fn list_routes(revisions: &[ConfigRevision], plugin: &str) -> Vec<RouteScope> {
     named.map(|edit| edit.routes.clone()).collect()
 }
 
-/// The leader does not know which service a route belongs to.
+/// Two scopes are surely apart only if they name different routes, or different services. The
+/// leader does not know which service a route belongs to.
 fn may_overlap(a: &RouteScope, b: &RouteScope) -> bool {
     [(&a.route, &b.route), (&a.service, &b.service)]
         .into_iter()

@@ -1,7 +1,8 @@
 //! Words the command that takes a suspect change back, and avoids those that would be refused.
 //!
 //! The first choice is `kctl undo`, then `plugin undo` or `config undo`, and last a look at the
-//! history.
+//! history. `kctl undo` takes a whole change back, and exists from feature level 6. The other two
+//! return a plugin, or the group's configurations, to an earlier revision.
 
 use std::collections::BTreeSet;
 
@@ -19,28 +20,30 @@ use kctl_state::state::target::Target;
 use super::fix::Fix;
 use super::incident::Incident;
 
+/// `suspect` is what one operation or revision of the suspect change did to one plugin.
 pub(super) fn suggest_undo(
     history: &UndoPlanner<'_>,
     suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Fix {
-    let parts: Vec<_> = history.list_effects(suspect.change.number).collect();
+    let effects: Vec<_> = history.list_effects(suspect.change.number).collect();
     let has_undo = history.state.feature_level >= FeatureLevel::SIX;
-    if has_undo && let Some(plugins) = select_plugins(history, &parts, suspect, incident) {
+    if has_undo && let Some(plugins) = select_plugins(history, &effects, suspect, incident) {
         return format_undo(history.name, suspect.change, plugins);
     }
-    let command = parts
+    let command = effects
         .iter()
         .filter(|effect| effect.plugin == suspect.plugin)
         .find_map(|effect| match effect.part {
             ChangePart::Release(operation) => {
                 let last = history_of(history.group, &operation.plugin).last()?;
+                // `plugin undo` takes back only the plugin's last operation.
                 if last.operation != operation.id {
                     return None;
                 }
                 format_plugin_undo(history, &operation.plugin)
             }
-            // It would overwrite the later change that keeps `kctl undo` from working.
+            // `config undo` would overwrite the later change that keeps `kctl undo` from working.
             ChangePart::Configs(_) if has_undo => None,
             ChangePart::Configs(revision) => format_config_undo(&history.group.configs, revision),
         });
@@ -51,31 +54,33 @@ pub(super) fn suggest_undo(
     )
 }
 
-/// The fix if no kept change is suspect. The plugin's revisions may reach further back.
+/// The fix if none of the changes that the group still keeps is suspect. The histories of releases
+/// and of configurations may reach further back. This takes the plugin's last entry there that
+/// belongs to no kept change.
 pub(super) fn suggest_undo_of_forgotten(history: &UndoPlanner<'_>, plugin: &str) -> Option<Fix> {
     let name = PluginName::parse(plugin).ok()?;
     let configs = &history.group.configs;
-    let release = history_of(history.group, &name).last();
-    let revision = configs
+    let last_release = history_of(history.group, &name).last();
+    let forgotten_revision = configs
         .revisions
         .iter()
-        .filter(|revision| release.is_none_or(|release| release.at < revision.at))
+        .filter(|revision| last_release.is_none_or(|release| release.at < revision.at))
         .filter(|revision| {
             let mut kept = history.changes.iter().flat_map(ChangeRecord::revisions);
             kept.all(|number| number != revision.number)
         })
         .rfind(|revision| configs.list_edited_plugins(revision).contains(plugin));
-    let command = match revision {
-        Some(revision) => format_config_undo(configs, revision),
-        None => {
-            let operation = &release?.operation;
-            let mut kept = history.changes.iter().flat_map(ChangeRecord::operations);
-            if kept.any(|id| id == operation) {
-                None
-            } else {
-                format_plugin_undo(history, &name)
-            }
-        }
+    if let Some(revision) = forgotten_revision {
+        let command = format_config_undo(configs, revision);
+        return Some(fall_back_to_history(history.name, command, plugin));
+    }
+
+    let operation = &last_release?.operation;
+    let mut kept = history.changes.iter().flat_map(ChangeRecord::operations);
+    let command = if kept.any(|id| id == operation) {
+        None
+    } else {
+        format_plugin_undo(history, &name)
     };
     Some(fall_back_to_history(history.name, command, plugin))
 }
@@ -94,17 +99,19 @@ fn fall_back_to_history(group: &GroupName, command: Option<SuggestedCommand>, pl
         .into()
 }
 
-/// The values of `--plugin`, which are none for the whole change. `None` if no undo would pass.
+/// The values of `--plugin` for an undo that is certain to be accepted; `None` if there is no such
+/// undo. The first choice is the whole change, with an empty list. The second is the suspect's
+/// plugin and the one that throws, or any plugin of the change if none throws.
 fn select_plugins(
     history: &UndoPlanner<'_>,
-    parts: &[&PartEffect<'_>],
+    effects: &[&PartEffect<'_>],
     suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Option<Vec<String>> {
     if history.is_certain(suspect.change, &[]) {
         return Some(Vec::new());
     }
-    let plugins: BTreeSet<_> = parts
+    let plugins: BTreeSet<_> = effects
         .iter()
         .map(|effect| effect.plugin)
         .filter(|plugin| {
@@ -133,11 +140,13 @@ fn format_plugin_undo(history: &UndoPlanner<'_>, plugin: &PluginName) -> Option<
     let revisions = history_of(history.group, plugin);
     let last = revisions.last()?;
     let operation = history.state.operations.get(&last.operation);
+    // `plugin undo` can take a removal back, but cannot return to one.
     let former =
         find_undo_target(revisions).filter(|former| last.is_removal() || !former.is_removal());
     let subcommand = match former {
         Some(former) if history.can_return_to(plugin, former) => "plugin undo",
-        // Clients relied on an adopted plugin before, so its removal is no way back.
+        // Only a removal takes a first install back. But if the install adopted a copy that was
+        // there already, clients relied on the plugin before.
         None if operation.is_none_or(|operation| !operation.adopt) => "plugin remove",
         _ => return None,
     };
@@ -148,7 +157,8 @@ fn format_plugin_undo(history: &UndoPlanner<'_>, plugin: &PluginName) -> Option<
     })
 }
 
-/// The command that restores the configurations from before `revision`.
+/// The command that restores the configurations from before `revision`. `None` if those harmed
+/// clients, or if it would also undo later edits of other plugins.
 fn format_config_undo(configs: &Configs, revision: &ConfigRevision) -> Option<SuggestedCommand> {
     if has_ended_harm(configs, revision) {
         return None;

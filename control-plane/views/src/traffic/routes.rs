@@ -1,8 +1,8 @@
 //! Builds the table that compares each route's traffic with the old and with the new release.
 //!
-//! Each *side* of the table sums the samples of several nodes. An agent with many routes *lists*
-//! only some and *omits* the rest. A route's label is *certain* if the plugin surely runs there,
-//! and *ambiguous* if it stands for several routes that the access log cannot tell apart.
+//! Each side of the table, old and new, sums the traffic of several nodes. An agent with many
+//! routes lists only some and omits the rest. A route's label is certain if the plugin surely runs
+//! there, and ambiguous if it stands for several routes that the access log cannot tell apart.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,7 @@
 //! Words what kctl cannot see of requests, for plans, `kctl status` and `kctl doctor`.
+//!
+//! kctl judges a change by the responses on the routes that it affects. It reads them from Kong's
+//! access log, whose format may lack some fields.
 
 use crate::codes::Code;
 use crate::traffic::BlindSpots;
@@ -9,6 +12,7 @@ word_enum! {
     #[derive(PartialOrd, Ord)]
     pub enum Unseen {
         Statuses = "statuses",
+        /// Without its path, no request can be attributed to a route.
         Paths = "paths",
         GrpcStatuses = "grpc_statuses",
         Hosts = "hosts",
@@ -26,7 +30,7 @@ impl Unseen {
         }
     }
 
-    /// Whether kctl still judges the statuses on a change's routes.
+    /// Whether kctl can judge the status codes on the affected routes despite this blind spot.
     pub fn is_minor(self) -> bool {
         matches!(self, Self::Hosts | Self::Times)
     }

@@ -72,6 +72,7 @@ fn build_row(title: String, traffic: &TrafficView) -> TrafficRow<'_> {
     }
 }
 
+/// Formats a count of errors or crashes. It is `incomplete` if the agents may have missed some.
 fn format_count(count: u64, traffic: &TrafficView) -> String {
     match (traffic.incomplete, count) {
         (false, _) => count.to_string(),

@@ -1,8 +1,11 @@
 //! Describes what removing a plugin would do: where it is used, and the steps detach, disable and
-//! purge. Each use is an *entity*, that is, one plugin configuration in Kong.
+//! purge. Each use is an entity: one plugin configuration in Kong.
 //!
-//! `references` in a preview counts all uses, while `entities` may list only some of them. On a
-//! node without a database, an entity is `declared_in` a declarative file.
+//! `references` in a preview counts all uses, while `entities` may list only some of them. If the
+//! search for uses has failed, `unknown` has its error.
+//!
+//! Nodes without a database each have a copy of an entity, `declared_in` their declarative file.
+//! Counts use the preview without these copies. The files to edit come from the full preview.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,25 +29,23 @@ pub fn describe_removal(preview: &RemovePreview) -> String {
 /// The plan in one line. It has details only if the removal needs more than kctl's usual steps.
 pub fn summarize_removal(full_preview: &RemovePreview) -> ReportLine {
     let preview = &deduplicate(full_preview);
-    let RemovePreview {
-        plugin,
-        version,
-        entities,
-        ..
-    } = preview;
+    let release = format!("{} {}", preview.plugin, preview.version);
+    let entities = &preview.entities;
     let are_all_named = lists_all_uses(preview) && count_global(entities) == 0;
     let text = if are_all_named && (1..=MAX_NAMED).contains(&entities.len()) {
         let uses: Vec<_> = entities
             .iter()
             .map(|entity| entity.attached_to.join(" with "))
             .collect();
-        format!("{plugin} {version}, used by {}", uses.join(", "))
+        format!("{release}, used by {}", uses.join(", "))
     } else {
-        format!("{plugin} {version}, {}", describe_uses(preview))
+        format!("{release}, {}", describe_uses(preview))
     };
-    let needs_user = describe_deletion_by_user(&full_preview.entities, true).is_some();
     let line = ReportLine::new(Mark::Remove, text);
-    if !needs_user && preview.orderings.is_empty() && preview.unknown.is_none() {
+    let is_routine = !full_preview.entities.iter().any(is_deleted_by_user)
+        && preview.orderings.is_empty()
+        && preview.unknown.is_none();
+    if is_routine {
         return line;
     }
     let detach = describe_orderings(preview) + &describe_detach(preview, &full_preview.entities);
@@ -54,22 +55,16 @@ pub fn summarize_removal(full_preview: &RemovePreview) -> ReportLine {
 /// Like [`describe_removal`], for a removal that may pause after `last_step`.
 pub fn describe_removal_until(full_preview: &RemovePreview, last_step: &str) -> String {
     let preview = &deduplicate(full_preview);
-    let RemovePreview {
-        plugin,
-        version,
-        nodes,
-        files,
-        ..
-    } = preview;
-    let nodes = plural::count(nodes, "node");
-    let files = plural::count(files, "file");
+    let release = format!("{} {}", preview.plugin, preview.version);
+    let nodes = plural::count(preview.nodes, "node");
+    let files = plural::count(preview.files, "file");
     let detach = describe_orderings(preview) + &describe_detach(preview, &full_preview.entities);
 
     let waves = preview.waves.join(",");
     let disable = format!("drop it from `plugins` and reload {nodes}, waves {waves}");
 
     let uses = describe_uses(preview);
-    let mut text = format!("{plugin} {version} is {uses}.\nRemoving will:\n");
+    let mut text = format!("{release} is {uses}.\nRemoving will:\n");
     for (number, step, work) in [
         (1, StepKind::Detach, detach),
         (2, StepKind::Disable, disable),
@@ -95,7 +90,6 @@ fn describe_orderings(preview: &RemovePreview) -> String {
 ///
 /// `all_entities` still has the copy of every node, because the user must edit each node's file.
 fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> String {
-    // The scan for uses has failed.
     if let Some(scan_error) = &preview.unknown {
         // Data planes have no Admin API; their configurations are on Kong's control plane.
         let text = if scan_error.code == Code::NO_ADMIN_API {
@@ -113,9 +107,8 @@ fn describe_detach(preview: &RemovePreview, all_entities: &[EntityView]) -> Stri
         .unwrap_or_else(|| describe_deletion_by_kctl(preview))
 }
 
-/// kctl deletes neither what people wrote into a file, nor what the ingress controller made. This
-/// tells the user to delete such entities, if there are any. `is_complete` says whether `entities`
-/// lists all uses.
+/// Tells the user which entities to delete; `None` if kctl deletes all. `is_complete` says whether
+/// `entities` lists all uses.
 fn describe_deletion_by_user(entities: &[EntityView], is_complete: bool) -> Option<String> {
     let files_to_edit = list_files_to_edit(entities, is_complete);
     let objects_to_delete = list_kubernetes_deletions(entities);
@@ -182,10 +175,8 @@ fn list_kubernetes_deletions(entities: &[EntityView]) -> Vec<String> {
         .map(ToString::to_string)
         .collect();
     if commands.len() > MAX_COMMANDS {
-        lines.push(format!(
-            "and {} more; -o json lists them",
-            commands.len() - MAX_COMMANDS
-        ));
+        let more = commands.len() - MAX_COMMANDS;
+        lines.push(format!("and {more} more; -o json lists them"));
     }
     if has_unnamed {
         lines.push(
@@ -208,6 +199,11 @@ fn is_in_file(entity: &EntityView) -> bool {
 /// Whether a person wrote the entity into a file, and neither kctl nor the ingress controller.
 fn is_handwritten(entity: &EntityView) -> bool {
     is_in_file(entity) && !entity.managed && !entity.from_ingress
+}
+
+/// kctl deletes neither what people wrote into a file, nor what the ingress controller made.
+fn is_deleted_by_user(entity: &EntityView) -> bool {
+    is_handwritten(entity) || entity.from_ingress
 }
 
 fn is_global(entity: &EntityView) -> bool {

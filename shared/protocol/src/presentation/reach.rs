@@ -1,8 +1,11 @@
 //! Counts the nodes on which a plugin runs right now.
 //!
 //! The cluster's status counts a node once its agent has verified that Kong loaded the plugin. That
-//! Kong or agent may have stopped since. [`NodeReach`] corrects the count for display: it moves such
-//! nodes from `running` to `down` or `unknown`.
+//! Kong or agent may have stopped since. [`NodeReach`] corrects the count for display: it moves
+//! such nodes from `running` to `down` or `unknown`.
+//!
+//! During an upgrade, `plugin.upgrade` has two entries: the new release and the former one, each
+//! with its number of nodes. Otherwise it is empty.
 
 use crate::node_state::NodeState;
 use crate::proto::v1::{NodePluginView, NodeView, PluginView};
@@ -47,7 +50,7 @@ pub struct NodeReach<'a> {
     pub running: u32,
     pub down: u32,
     pub unknown: u32,
-    /// For both releases in `plugin.upgrade`: how many of its nodes are down or unknown.
+    /// For each entry of `plugin.upgrade`, in its order: how many of its nodes are down or unknown.
     not_serving: [u32; 2],
 }
 
@@ -78,10 +81,7 @@ impl<'a> NodeReach<'a> {
             .filter(|node| is_target(plugin, node))
         {
             if let Some(digest) = find_counted_release(plugin, node) {
-                reach.running = reach.running.saturating_sub(1);
-                for (release, count) in plugin.upgrade.iter().zip(&mut reach.not_serving) {
-                    *count += u32::from(release.digest == digest);
-                }
+                reach.discount_node(digest);
             }
             match Serving::of(node) {
                 Serving::Down => reach.down += 1,
@@ -89,6 +89,14 @@ impl<'a> NodeReach<'a> {
             }
         }
         reach
+    }
+
+    /// Stops counting a node that has proved the release `digest`, but may no longer run it.
+    fn discount_node(&mut self, digest: &str) {
+        self.running = self.running.saturating_sub(1);
+        for (release, count) in self.plugin.upgrade.iter().zip(&mut self.not_serving) {
+            *count += u32::from(release.digest == digest);
+        }
     }
 
     /// Whether the plugin has no nodes, or one of them is known not to run it.
@@ -102,8 +110,8 @@ impl<'a> NodeReach<'a> {
     }
 
     /// The stage to show. It is `throwing` if the plugin throws on a node, `degraded` if a node is
-    /// down, and `unknown` if only nodes that do not report may lack the plugin. Otherwise it is the
-    /// plugin's own stage, such as `Enabled`.
+    /// down, and `unknown` if only nodes that do not report may lack the plugin. Otherwise it is
+    /// the plugin's own stage, such as `Enabled`.
     pub fn stage(&self) -> &'a str {
         if self.plugin.throwing > 0 {
             "throwing"
@@ -118,16 +126,13 @@ impl<'a> NodeReach<'a> {
 
     /// `1 on 0.2.0, 2 on 0.1.0` during an upgrade.
     pub fn versions(&self) -> Option<String> {
-        let running = self
-            .plugin
-            .upgrade
-            .iter()
-            .zip(self.not_serving)
-            .map(|(release, not_serving)| (release, release.nodes.saturating_sub(not_serving)))
-            .filter(|(_, nodes)| *nodes > 0);
-        let counts: Vec<_> = running
-            .map(|(release, nodes)| format!("{nodes} on {}", release.version))
-            .collect();
+        let mut counts = Vec::new();
+        for (release, not_serving) in self.plugin.upgrade.iter().zip(self.not_serving) {
+            let serving = release.nodes.saturating_sub(not_serving);
+            if serving > 0 {
+                counts.push(format!("{serving} on {}", release.version));
+            }
+        }
         (!counts.is_empty()).then(|| counts.join(", "))
     }
 
@@ -172,7 +177,7 @@ fn is_target(plugin: &PluginView, node: &NodeView) -> bool {
         && (plugin.target_nodes.is_empty() || plugin.target_nodes.contains(&node.id))
 }
 
-/// The digest that the node last proved, if it is the plugin's or that of an upgrade in progress.
+/// The digest of the release under which [`count_proved_nodes`] has counted the node, if it has.
 fn find_counted_release<'a>(plugin: &PluginView, node: &'a NodeView) -> Option<&'a str> {
     node.plugins
         .iter()

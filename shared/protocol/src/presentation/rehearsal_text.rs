@@ -1,8 +1,8 @@
 //! Words the result of a rehearsal: its findings, its summary, and the failure that it causes.
 //!
 //! A rehearsal sends the same requests through a gateway before and after an upgrade or another
-//! change. A difference is a request that they treat differently, and a *gap* is a part that could
-//! not be rehearsed.
+//! change. A difference is a request that they treat differently. A severe difference stops the
+//! change, unless the user allows its effect with `--accept`.
 
 mod change;
 mod findings;
@@ -25,57 +25,48 @@ pub use self::change::{describe_rehearsed_change, is_among, summarize_change};
 pub use self::findings::{PROMPT, list_findings, list_upgrade_findings};
 pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
 
-/// The failure with which the report stops the upgrade, if it does.
+/// The lowest feature level at which a cluster understands `--accept rehearsal`.
+const ACCEPT_REHEARSAL_LEVEL: FeatureLevel = FeatureLevel::SIX;
+
+/// The failure with which the report stops the upgrade, if it does. For agents, whose advice names
+/// the current options whatever the cluster's feature level.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
-    describe_failure_at(FeatureLevel::SIX, plugin, report)
+    describe_failure_at(ACCEPT_REHEARSAL_LEVEL, plugin, report)
 }
 
-/// Like [`describe_failure`], with only the options that a cluster of this `level` takes.
+/// Like [`describe_failure`], but advises only options that a cluster of this `level` understands.
 pub fn describe_failure_at(
     level: FeatureLevel,
     plugin: &PluginName,
     report: &RehearsalReport,
 ) -> Option<Failure> {
     let first = report.failures().next()?;
-    let advice = advise(
-        level,
-        report
-            .failures()
-            .map(|failure| accepting_word(failure.kind)),
-    );
+    let effects = report.failures().map(|found| accepting_word(found.kind));
+    let advice = advise(level, effects.collect());
     let message = format!("{plugin} failed its rehearsal: {first}. {advice}");
     Some(Failure::new(Code::REHEARSAL_FAILED, message))
 }
 
 /// What the user can do about the failed rehearsals of one command.
 pub fn advise_on_failures(level: FeatureLevel, operations: &[OperationView]) -> String {
-    let failures = operations
+    let effects = operations
         .iter()
         .flat_map(|operation| &operation.rehearsal)
         .flat_map(|rehearsal| &rehearsal.differences)
-        .filter(|difference| Severity::parse(&difference.severity) == Some(Severity::Failure));
-    advise(
-        level,
-        failures.map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word)),
-    )
+        .filter(|difference| difference.severity == Severity::Failure)
+        .map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word));
+    advise(level, effects.collect())
 }
 
-/// `accept_values` has an item for each failure: the value of `--accept` that allows it, or `None`
-/// if only `rehearsal` does.
-fn advise(
-    level: FeatureLevel,
-    accept_values: impl Iterator<Item = Option<&'static str>>,
-) -> String {
-    // These values help only if they cover every failure, so a single `None` makes this `None`.
-    let effects: Option<BTreeSet<_>> = accept_values.collect();
+/// `effects` are the values of `--accept` that together allow all failures. It is `None` if some
+/// failure has no such value; then only an option that overrides the whole rehearsal helps.
+fn advise(level: FeatureLevel, effects: Option<BTreeSet<&str>>) -> String {
     match effects {
         Some(effects) => {
-            format!(
-                "If that is intended, add --accept {}",
-                Vec::from_iter(effects).join(",")
-            )
+            let effects = Vec::from_iter(effects).join(",");
+            format!("If that is intended, add --accept {effects}")
         }
-        None if level < FeatureLevel::SIX => {
+        None if level < ACCEPT_REHEARSAL_LEVEL => {
             "To install it anyway, add --no-traffic-check".to_owned()
         }
         None => "To install it anyway, add --accept rehearsal".to_owned(),

@@ -1,5 +1,5 @@
-//! What a plan, a change, a problem and the status say. The terminal, Markdown and the dashboard
-//! render the same [`Report`], so they cannot disagree.
+//! A [`Report`] is the text of a plan, a change or a problem, as lines that begin with a symbol.
+//! The terminal, Markdown and the dashboard render the same report, so they cannot disagree.
 //!
 //! A line belongs into a brief report only if it changes what the reader knows or does.
 
@@ -20,7 +20,7 @@ use crate::word_enum;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportDetail {
     Brief,
-    /// Also what went well, and figures that prove nothing.
+    /// Also what went well, and figures that are only for information.
     Full,
 }
 
@@ -44,7 +44,7 @@ word_enum! {
 }
 
 impl Mark {
-    /// A person has asked for an abort, so it is no failure.
+    /// The symbol for an error code. An abort is no failure, because a person asked for it.
     pub fn of_error(code: &str) -> Self {
         if Code::parse(code) == Code::ABORTED {
             Self::Remark
@@ -117,6 +117,7 @@ impl fmt::Display for ReportLine {
 pub struct Report {
     /// The differences, the warnings, and what was not checked.
     pub lines: Vec<ReportLine>,
+    /// The outcome, such as `✔ Installed gate 1.0.0 on 2 nodes`.
     pub results: Vec<ReportLine>,
     /// Commands with their purpose, such as `undo: kctl undo 7`.
     pub next: Vec<String>,
@@ -164,16 +165,18 @@ pub fn group_by_key<K: PartialEq, V>(pairs: impl IntoIterator<Item = (K, V)>) ->
     groups
 }
 
-/// Takes pairs of a line and a name, and returns each line once. A line begins with its names,
-/// unless it holds for all `total` names.
+/// Merges equal lines about several subjects, such as plugins. Each line comes with its subject's
+/// name. A merged line begins with these names, as in `a, b: TEXT`, unless it holds for all
+/// subjects.
 pub fn merge_lines(
     lines: impl IntoIterator<Item = (ReportLine, String)>,
-    total: usize,
+    subject_count: usize,
 ) -> Vec<ReportLine> {
     let mut merged = Vec::new();
     for (mut line, mut names) in group_by_key(lines) {
+        // One subject may have the same line several times in a row.
         names.dedup();
-        if names.len() < total {
+        if names.len() < subject_count {
             line.text = format!("{}: {}", crate::attention::join_names(&names), line.text);
         }
         merged.push(line);

@@ -8,7 +8,8 @@ use crate::proto::v1::{OperationView, RouteFigures, RouteView, RoutesView};
 /// The title of the column with [`RouteRow::title`].
 pub const TITLE: &str = "Route, old → new";
 const COLUMNS: [&str; 4] = ["Requests", "4xx", "5xx", "Time"];
-/// Follows the name of a route whose requests may not have run the plugin.
+/// Follows the name of a route that is not `certain`: its requests may not have run the plugin,
+/// for example because the plugin is configured for only one consumer.
 const UNCERTAIN_MARK: &str = "*";
 
 #[derive(Debug, Default)]

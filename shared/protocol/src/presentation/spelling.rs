@@ -1,6 +1,7 @@
 //! Suggests the name that an unknown one may mean.
 //!
-//! The linter and the doctor have stricter rules: there, similarity decides whether a name is wrong.
+//! The name is already known to be wrong, so the rules are generous. The linter and the doctor
+//! have stricter rules of their own, because they report a name only for its similarity.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ const MAX_SUGGESTIONS: usize = 3;
 /// A name may have one typo for so many characters, and at least one.
 const CHARS_PER_TYPO: usize = 3;
 const MAX_TYPOS: usize = 3;
-/// A shorter text is a part of too many names.
+/// The shortest text that matches as a part of a name. A shorter one occurs in too many names.
 const MIN_PART: usize = 3;
 /// A longer text is no misspelt name, and a comparison takes quadratic time.
 const MAX_BYTES: usize = 256;
@@ -60,6 +61,7 @@ pub fn find_similar(written: &str, names: impl IntoIterator<Item: AsRef<str>>) -
 
 fn compare(written: &str, name: &str) -> Option<Difference> {
     let limit = (name.len() / CHARS_PER_TYPO).clamp(1, MAX_TYPOS);
+    // A shortcut: each extra character is a typo, so very different lengths need no comparison.
     if written.chars().count().abs_diff(name.chars().count()) <= limit {
         let typos = strsim::osa_distance(written, name);
         // Names without anything in common, such as the member ids 1 and 7, are not similar.

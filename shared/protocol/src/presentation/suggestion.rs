@@ -109,7 +109,7 @@ impl SuggestedCommand {
         self.with_target(Target::Group(group.to_string()))
     }
 
-    /// Replaces the target with `--local`. Without a target, `--local` follows the subcommand.
+    /// Replaces the target with `--local`. Without a target, it stands before all arguments.
     pub fn local(mut self) -> Self {
         if self.target.is_empty() {
             self.arguments_after_target = std::mem::take(&mut self.arguments);
@@ -176,38 +176,49 @@ impl From<SuggestedCommand> for String {
     }
 }
 
-/// Rewrites the commands and phrases that name the operation, so that they name its change. The
-/// members' own texts keep the operation's id, because scripts read them.
+/// Rewrites the commands and phrases that name the operation by its id, so that they name the
+/// number of its change. This is only for display: the members' own texts keep the id, because
+/// scripts read them.
 pub fn use_change_number(text: &str, operation: &OperationView) -> String {
-    let mut text = text.to_owned();
+    // Old operations, and those of old clusters, belong to no change.
     if operation.change == 0 {
-        return text;
+        return text.to_owned();
     }
-    let mentions = find_commands(&text).filter(|mention| !mention.is_quoted);
-    let commands: Vec<_> = mentions
-        .filter_map(|mention| Some((mention.parse()?, mention.range)))
-        .collect();
-    for (mut command, range) in commands.into_iter().rev() {
-        let is_id = |word: &str| word == operation.id || word == operation.batch;
-        let words = command
-            .arguments
-            .iter_mut()
-            .chain(&mut command.arguments_after_target);
-        let Some(id) = words
-            .filter(|word| !word.is_empty())
-            .find(|word| is_id(word))
-        else {
-            continue;
-        };
-
-        *id = operation.change.to_string();
-        if command.subcommand == "operation abort" {
-            command.subcommand = "undo".to_owned();
+    // A quoted command is a user's own text.
+    let mentions: Vec<_> = find_commands(text).filter(|m| !m.is_quoted).collect();
+    let mut rewritten = text.to_owned();
+    // Go backwards, so that a replacement does not shift the ranges of the remaining commands.
+    for mention in mentions.into_iter().rev() {
+        if let Some(command) = mention.parse()
+            && let Some(command) = redirect_to_change(command, operation)
+        {
+            rewritten.replace_range(mention.range, &command.to_string());
         }
-        text.replace_range(range, &command.group(&operation.group).to_string());
     }
-    text.replace(
+    rewritten.replace(
         &format!("operation {}", operation.id),
         &format!("change {}", operation.change),
     )
+}
+
+/// Makes the command name the operation's change. `None` if it names neither the operation nor its
+/// batch, the operations that started together with it.
+fn redirect_to_change(
+    mut command: SuggestedCommand,
+    operation: &OperationView,
+) -> Option<SuggestedCommand> {
+    let id = command
+        .arguments
+        .iter_mut()
+        .chain(&mut command.arguments_after_target)
+        // `batch` is empty for an operation that started alone.
+        .filter(|word| !word.is_empty())
+        .find(|word| **word == operation.id || **word == operation.batch)?;
+    *id = operation.change.to_string();
+    // The undo of a running change aborts its operations.
+    if command.subcommand == "operation abort" {
+        command.subcommand = "undo".to_owned();
+    }
+    // Each group numbers its changes separately.
+    Some(command.group(&operation.group))
 }

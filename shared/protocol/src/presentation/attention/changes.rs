@@ -5,7 +5,7 @@ use crate::codes::Code;
 use crate::proto::v1::ChangeView;
 use crate::suggestion::SuggestedCommand;
 
-/// `changes` are those of all groups, newest first.
+/// A change is `incomplete` if it stopped halfway, and no later change has done the rest.
 pub(super) fn find_incomplete(changes: &[ChangeView]) -> Vec<AttentionItem> {
     let incomplete = changes.iter().filter(|change| change.incomplete);
     incomplete.map(build_warning).collect()

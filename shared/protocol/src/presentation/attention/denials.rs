@@ -1,4 +1,5 @@
-//! Turns the configurations that deny requests which used to succeed into items.
+//! Lists as problems the changes of configurations after which Kong denies requests that used to
+//! succeed. That may be intended, so each problem offers two commands: undo it, or accept it.
 
 use super::{AttentionItem, Remedy, Severity};
 use crate::codes::Code;
@@ -25,6 +26,7 @@ pub(super) fn find_denials(group: &GroupView) -> Vec<AttentionItem> {
 }
 
 fn build_item(group: &GroupView, denials: &DenialsView) -> AttentionItem {
+    // A problem has one subject, so the group stands for several plugins.
     let subject = match &denials.plugins[..] {
         [plugin] => plugin,
         _ => &group.name,

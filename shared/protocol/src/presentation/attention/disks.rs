@@ -1,6 +1,7 @@
-//! Turns the disks that are running out of space into items.
+//! Lists the disks that are running out of space as problems.
 //!
-//! These are no conditions, because clients before 0.4.0 would take `DISK_LOW` for an error.
+//! The problem is derived here from a view's figures. It is not sent among the `conditions` like
+//! other problems, because clients before 0.4.0 would show the warning `DISK_LOW` as an error.
 
 use super::{AttentionItem, Severity};
 use crate::codes::Code;
@@ -26,10 +27,6 @@ fn find_shortage(disk: &DiskView, prefix: &str) -> Option<AttentionItem> {
         Severity::Error
     };
     let message = format!("{prefix}{}", shortage.message);
-    Some(AttentionItem::new(
-        severity,
-        shortage.code,
-        message,
-        "free some space on that file system",
-    ))
+    let remedy = "free some space on that file system";
+    Some(AttentionItem::new(severity, shortage.code, message, remedy))
 }

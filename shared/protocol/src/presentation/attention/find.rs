@@ -118,7 +118,7 @@ pub fn find_member_problems(cluster: &ClusterView) -> Vec<AttentionItem> {
     items
 }
 
-/// Whether an operation waits because work is in progress, which is no problem.
+/// Whether an operation waits because work or a planned delay is in progress, which is no problem.
 fn is_work_in_progress(reason: &str) -> bool {
     matches!(
         Code::parse(reason),
@@ -173,7 +173,7 @@ fn find_operation_waits(operation: &OperationView, nodes: &[NodeView]) -> Vec<At
     items
 }
 
-/// A revision of plugin configurations that does not get into Kong.
+/// A warning if the group's latest plugin configurations cannot be written to Kong.
 fn find_config_wait(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionItem> {
     let waiting = group.configs_waiting.as_ref()?;
     if is_work_in_progress(&waiting.reason) || is_for_listed_outage(waiting, nodes) {
@@ -213,7 +213,8 @@ fn find_failed_starts(group: &GroupView) -> impl Iterator<Item = AttentionItem> 
     })
 }
 
-/// A warning for each migration whose release was taken back before its teardown ran.
+/// A warning for each database migration of a plugin whose release was rolled back between the
+/// migration's `up` and its `teardown`.
 fn find_pending_teardowns(group: &GroupView) -> impl Iterator<Item = AttentionItem> {
     group.pending_teardowns.iter().map(|migration| {
         let message = format!(

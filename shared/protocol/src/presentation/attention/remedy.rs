@@ -129,6 +129,7 @@ pub fn for_condition(
     facts: &ProblemFacts,
 ) -> Remedy {
     match code {
+        // Both mean that a configuration uses a plugin which the node does not load.
         Code::IN_USE_NOT_ENABLED | Code::STALE_ITERATOR => {
             for_plugin_in_use(plugins, node, &facts.plugins)
         }
@@ -142,6 +143,7 @@ pub fn for_condition(
             .into(),
         Code::KONG_DOWN if node.ephemeral => REPLACE_CONTAINER.into(),
         Code::KONG_DOWN => START_KONG.into(),
+        // Another version of Kong has replaced the running one on the disk.
         Code::RESTART_WOULD_FAIL | Code::VERSION_SKEW => {
             let lint = lint_command(&facts.kong_on_disk, &node.group);
             format!("do not restart or reload Kong yet; check the plugins: {lint}").into()
@@ -164,10 +166,11 @@ pub fn for_condition(
     }
 }
 
-/// The commands that keep the node's release of the `held` plugin, and that take the backup's.
-fn for_restore(plugins: &[PluginView], node: &NodeView, held: &[String]) -> Option<String> {
-    let name = held.first()?;
-    let own = node.plugins.iter().find(|plugin| plugin.name == *name)?;
+/// The fix after the cluster was restored from a backup that disagrees with the node about the
+/// `disputed` plugins. For the first, it offers to keep the node's state or to take the backup's.
+fn for_restore(plugins: &[PluginView], node: &NodeView, disputed: &[String]) -> Option<String> {
+    let name = disputed.first()?;
+    let on_node = node.plugins.iter().find(|plugin| plugin.name == *name)?;
     let restored = plugins
         .iter()
         .find(|plugin| plugin.name == *name && plugin.group == node.group)?;
@@ -178,13 +181,14 @@ fn for_restore(plugins: &[PluginView], node: &NodeView, held: &[String]) -> Opti
             .all_nodes()
             .group(&node.group)
     };
-    let keep = if own.version.is_empty() {
+    // Without a version, the node no longer has the plugin.
+    let keep = if on_node.version.is_empty() {
         SuggestedCommand::new("plugin remove")
             .arg(name)
             .all_nodes()
             .group(&node.group)
     } else {
-        install(&own.version)
+        install(&on_node.version)
     };
     Some(format!(
         "to keep the node's state: {keep}; to take the backup's: {}",
@@ -192,7 +196,8 @@ fn for_restore(plugins: &[PluginView], node: &NodeView, held: &[String]) -> Opti
     ))
 }
 
-/// The fix for the configuration that `arguments` name, or the command that lists all drift.
+/// The fix for a configuration that was changed without kctl. `arguments` name it for `kctl config
+/// set`. Without them, the fix lists the configurations, which shows those that differ.
 fn for_drift(arguments: &[String], group: &str) -> SuggestedCommand {
     if arguments.is_empty() {
         return SuggestedCommand::new("config list")
@@ -244,6 +249,7 @@ fn for_plugin_of_control_plane(
     node: &NodeView,
     missing: &[String],
 ) -> Remedy {
+    // A plugin that comes with Kong needs no install, only its entry in kong.conf.
     match missing.iter().find(|name| is_bundled(name)) {
         Some(name) => format!(
             "add {name} to `plugins` in the node's kong.conf and reload Kong, \

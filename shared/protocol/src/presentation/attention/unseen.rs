@@ -1,7 +1,8 @@
-//! Turns what kctl cannot see of a node's requests into items.
+//! Warns of a node's blind spots: what kctl cannot see of its requests, such as their status codes
+//! or hosts, mostly because the access log lacks them.
 //!
-//! These are no conditions of the node, because clients before 0.4.0 take a condition with an
-//! unknown code for an error.
+//! These are not sent among the node's `conditions` like other problems, because clients before
+//! 0.4.0 show a condition with an unknown code as an error.
 
 use super::AttentionItem;
 use crate::blind_spots::{self, Unseen};
@@ -14,6 +15,7 @@ pub fn find_blind_spots(node: &NodeView) -> Option<AttentionItem> {
         .iter()
         .filter_map(|spot| Some((Unseen::parse(&spot.unseen)?, &spot.cause)))
         .collect();
+    // The view lists the gravest first.
     let (gravest, _) = spots.first()?;
     let code = gravest.code();
     Some(AttentionItem {
@@ -22,12 +24,14 @@ pub fn find_blind_spots(node: &NodeView) -> Option<AttentionItem> {
         subject: None,
         message: blind_spots::describe(spots),
         details: Vec::new(),
+        // The standard advice for the code, as `kctl explain` shows it.
         remedy: code.todo().into(),
         code,
     })
 }
 
-/// Only unseen statuses need attention, and only where kctl manages plugins.
+/// Like [`find_blind_spots`], but only if kctl manages plugins on the node and sees no status
+/// codes there. Then it cannot tell whether a change harms clients.
 pub(super) fn find_unseen_statuses(node: &NodeView) -> Option<AttentionItem> {
     let lacks_statuses = node
         .blind_spots

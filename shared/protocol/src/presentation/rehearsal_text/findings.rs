@@ -1,4 +1,5 @@
-//! Lists the findings of a rehearsal: its differences, its gaps, and the lines that did not run.
+//! Lists the findings of a rehearsal: the requests that are treated differently after the change,
+//! and the gaps, which are what the rehearsal did not test.
 
 use super::lines;
 use super::summary::{count_differences, is_harmful_warning};
@@ -10,7 +11,7 @@ use crate::report::{Mark, ReportDetail, ReportLine};
 /// Begins a line that holds only a shell command. People copy it, so it has to stay whole.
 pub const PROMPT: &str = "$ ";
 
-/// A brief list is not followed by a summary, so it has the limits that only the summary names.
+/// One line for each difference, then one for each gap.
 pub fn list_findings(rehearsal: &RehearsalView, detail: ReportDetail) -> Vec<ReportLine> {
     let mut findings = Vec::new();
     let mut previous_place = "";
@@ -29,77 +30,83 @@ pub fn list_findings(rehearsal: &RehearsalView, detail: ReportDetail) -> Vec<Rep
         .map(|gap| gap.message.clone())
         .collect();
     gaps.extend(rehearsal.changed_lines.iter().flat_map(lines::list_not_run));
+    // A full report ends with a summary, which has these caveats already.
     if detail == ReportDetail::Brief {
-        gaps.extend(list_limits(rehearsal));
+        gaps.extend(list_caveats(rehearsal));
     }
     findings.extend(gaps.into_iter().map(|gap| ReportLine::new(Mark::Gap, gap)));
     findings
 }
 
-/// Like [`list_findings`], for an upgrade, whose changed lines should have been measured.
+/// Like [`list_findings`], for an upgrade. Its rehearsal should measure which changed lines of code
+/// ran, so a missing measurement is one more caveat.
 pub fn list_upgrade_findings(rehearsal: &RehearsalView, detail: ReportDetail) -> Vec<ReportLine> {
     let mut findings = list_findings(rehearsal, detail);
-    if detail == ReportDetail::Brief && rehearsal.rehearsed > 0 && rehearsal.changed_lines.is_none()
-    {
-        findings.push(ReportLine::new(Mark::Gap, lines::describe_share(None)));
+    let lacks_measurement = rehearsal.rehearsed > 0 && rehearsal.changed_lines.is_none();
+    if detail == ReportDetail::Brief && lacks_measurement {
+        findings.push(ReportLine::new(Mark::Gap, lines::NOT_MEASURED));
     }
     findings
 }
 
-fn list_limits(rehearsal: &RehearsalView) -> Vec<String> {
-    let mut limits = Vec::new();
+/// The reasons why the rehearsal as a whole may have missed differences.
+fn list_caveats(rehearsal: &RehearsalView) -> Vec<String> {
+    let mut caveats = Vec::new();
+    // If there are gaps, they already name what was left out.
     if rehearsal.rehearsed < rehearsal.configurations && rehearsal.gaps.is_empty() {
         let total = plural::count(rehearsal.configurations, "configuration");
-        limits.push(format!("rehearsed only {} of {total}", rehearsal.rehearsed));
+        caveats.push(format!("rehearsed only {} of {total}", rehearsal.rehearsed));
     }
     if !rehearsal.untested.is_empty() && count_differences(rehearsal) == 0 {
-        limits.push(format!("not really tested, because {}", rehearsal.untested));
+        caveats.push(format!("not really tested, because {}", rehearsal.untested));
     }
     if rehearsal.is_cut_short {
-        limits.push("the rehearsal was cut short by its time limit".to_owned());
+        caveats.push("the rehearsal was cut short by its time limit".to_owned());
     }
-    limits
+    caveats
 }
 
-/// A brief line has its request only if a status changes or it warns, and a command only for harm.
+/// A failure or a warning may be followed by the command that reproduces it. A brief report has
+/// that command only for a difference that harms clients.
 fn describe_difference(
     difference: &DifferenceView,
     previous_place: &str,
     detail: ReportDetail,
 ) -> ReportLine {
-    let DifferenceView {
-        place,
-        change,
-        message,
-        command,
-        ..
-    } = difference;
-    let changes_status = matches!(
-        DifferenceKind::parse(&difference.kind),
-        Some(DifferenceKind::Opened | DifferenceKind::Denied | DifferenceKind::Status)
-    );
     let mark = match Severity::parse(&difference.severity) {
+        Some(Severity::Note) => {
+            return ReportLine::new(Mark::Edit, word_note(difference, previous_place, detail));
+        }
         Some(Severity::Failure) => Mark::Failure,
         // A severity that this kctl does not know is shown as a warning.
         Some(Severity::Warning) | None => Mark::Warning,
-        Some(Severity::Note) if detail == ReportDetail::Full || changes_status => {
-            return ReportLine::new(Mark::Edit, message);
-        }
-        Some(Severity::Note) => {
-            let condition = describe_assumptions(&difference.assumptions);
-            let place = if place == previous_place {
-                "there too"
-            } else {
-                place
-            };
-            let others = match difference.repeats {
-                0 => String::new(),
-                repeats => format!(" (and {repeats} more like it)"),
-            };
-            return ReportLine::new(Mark::Edit, format!("{place}: {change}{condition}{others}"));
-        }
     };
-    let is_harm = mark == Mark::Failure || is_harmful_warning(difference);
-    let has_command = !command.is_empty() && (is_harm || detail == ReportDetail::Full);
-    ReportLine::new(mark, message).with_details(has_command.then(|| format!("{PROMPT}{command}")))
+    let command = &difference.command;
+    let is_harmful = mark == Mark::Failure || is_harmful_warning(difference);
+    let shows_command = !command.is_empty() && (is_harmful || detail == ReportDetail::Full);
+    ReportLine::new(mark, &difference.message)
+        .with_details(shows_command.then(|| format!("{PROMPT}{command}")))
+}
+
+/// The whole message names the place (such as `route pay`), the request and the change. A brief
+/// report omits the request and a repeated place, unless the response's status changes.
+fn word_note(note: &DifferenceView, previous_place: &str, detail: ReportDetail) -> String {
+    let changes_status = matches!(
+        DifferenceKind::parse(&note.kind),
+        Some(DifferenceKind::Opened | DifferenceKind::Denied | DifferenceKind::Status)
+    );
+    if detail == ReportDetail::Full || changes_status {
+        return note.message.clone();
+    }
+    let place = if note.place == previous_place {
+        "there too"
+    } else {
+        &note.place
+    };
+    let condition = describe_assumptions(&note.assumptions);
+    let others = match note.repeats {
+        0 => String::new(),
+        repeats => format!(" (and {repeats} more like it)"),
+    };
+    format!("{place}: {}{condition}{others}", note.change)
 }

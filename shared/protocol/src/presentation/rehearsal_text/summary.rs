@@ -1,14 +1,15 @@
 //! Sums up rehearsals, for the headline and the last line of a command or a plan.
 //!
-//! An opening, an error or a hang is harmful, but may be only a warning that stops no upgrade,
-//! because it rests on an assumption or because the user has accepted it.
+//! A harmful difference normally fails the rehearsal. It is only a warning if the user has accepted
+//! it, or if it rests on an assumption, such as an invented answer of the upstream. Summaries point
+//! out such warnings, so that a success does not hide them.
 
 use super::lines;
 use crate::plural;
 use crate::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use crate::rehearsal::{DifferenceKind, Severity, describe_assumptions};
 
-/// The kinds of warnings of harm, each with its noun.
+/// The kinds of harmful differences, each with its noun. `Opened`: a denied request now passes.
 const HARMFUL_KINDS: [(DifferenceKind, &str); 3] = [
     (DifferenceKind::Opened, "opening"),
     (DifferenceKind::Error, "error"),
@@ -19,12 +20,13 @@ const HARMFUL_KINDS: [(DifferenceKind, &str); 3] = [
 const MAX_CHANGE_CHARS: usize = 70;
 
 /// A sentence such as `Rehearsed 3 of 4 configurations: 1 difference, route pay: 401 → 200; ran 2
-/// of 2 changed lines.`
-/// Returns `None` without a result, and for an unused plugin.
+/// of 2 changed lines.` Returns `None` if the operation has no rehearsal, or if the plugin has no
+/// configuration to rehearse.
 pub fn summarize(operation: &OperationView) -> Option<String> {
     let rehearsal = operation.rehearsal.as_ref()?;
     let rehearsed = rehearsal.rehearsed;
     if rehearsed == 0 && count_differences(rehearsal) == 0 {
+        // A gap says what could not be tested, and why.
         if let Some(gap) = rehearsal.gaps.first() {
             return Some(format!("Not rehearsed, because {}.", gap.reason));
         }
@@ -45,8 +47,7 @@ pub fn describe_outcome(rehearsal: &RehearsalView) -> String {
     format!("{result}; {share}{}", describe_early_end(rehearsal))
 }
 
-/// The result has one of three forms: the sides differ, they are the same in what was tested, or
-/// they were not really tested.
+/// Counts the differences. Without any, says whether the test was thorough enough to mean much.
 pub(super) fn describe_result(rehearsal: &RehearsalView) -> String {
     match (count_differences(rehearsal), rehearsal.untested.as_str()) {
         (0, "") => "no differences in what was tested".to_owned(),
@@ -61,7 +62,7 @@ pub(super) fn describe_result(rehearsal: &RehearsalView) -> String {
     }
 }
 
-/// Continues [`describe_result`] with the most important difference, if there is one.
+/// Continues [`describe_result`] with the first difference, which is the most severe.
 pub(super) fn name_first_difference(rehearsal: &RehearsalView) -> String {
     match &rehearsal.differences[..] {
         [] => String::new(),
@@ -70,7 +71,7 @@ pub(super) fn name_first_difference(rehearsal: &RehearsalView) -> String {
     }
 }
 
-/// Such as `route pay: 401 → 200`. The line of the difference has its request and all of a quote.
+/// Such as `route pay: 401 → 200`. A long text is cut between words; the findings show all of it.
 fn name_briefly(difference: &DifferenceView) -> String {
     let mut change = difference.change.clone();
     if let Some((limit, _)) = change.char_indices().nth(MAX_CHANGE_CHARS) {
@@ -93,16 +94,15 @@ pub(super) fn count_differences(rehearsal: &RehearsalView) -> usize {
 }
 
 /// Such as `the rehearsal warns of 1 error, if the upstream answers 404 without a body`. Returns
-/// `None` without warnings of harm.
+/// `None` without harmful warnings.
 pub fn describe_warnings<'a>(
     rehearsals: impl IntoIterator<Item = &'a RehearsalView>,
 ) -> Option<String> {
     let warnings = list_harmful_warnings(rehearsals);
+    // Name only the assumptions of the first warning, and say so if the others differ.
     let assumptions = &warnings.first()?.assumptions;
-    let condition = if warnings
-        .iter()
-        .all(|other| other.assumptions == *assumptions)
-    {
+    let are_shared = warnings.iter().all(|w| w.assumptions == *assumptions);
+    let condition = if are_shared {
         describe_assumptions(assumptions)
     } else if assumptions.is_empty() {
         String::new()

@@ -1,4 +1,5 @@
-//! Turns a report into the view that the API returns, and that all texts are made from.
+//! Turns an agent's report of a rehearsal into the view that the API returns, and that all texts
+//! are made from.
 
 use crate::proto::v1::{ChangedLinesView, DifferenceView, GapView, LineRangeView, RehearsalView};
 use crate::rehearsal::{ChangedLines, Difference, LineRange, RehearsalGap, RehearsalReport};
@@ -7,6 +8,7 @@ impl From<&RehearsalReport> for RehearsalView {
     fn from(report: &RehearsalReport) -> Self {
         Self {
             finished: true,
+            // A report does not name the node that ran the rehearsal.
             node: String::new(),
             configurations: report.configurations,
             rehearsed: report.rehearsed,
@@ -20,6 +22,7 @@ impl From<&RehearsalReport> for RehearsalView {
     }
 }
 
+/// Why a lack of differences would mean little. Empty if the release was really tested.
 fn explain_untested(report: &RehearsalReport) -> &'static str {
     match report.changed_lines {
         _ if report.none_passed => "no request passed, before or after",

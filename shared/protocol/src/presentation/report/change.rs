@@ -1,12 +1,14 @@
 //! The report of a change that has succeeded or is paused, and the words for its outcome.
+//!
+//! A change consists of operations, which install or remove plugins, and of revisions, which write
+//! plugin configurations.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Mark, Report, ReportDetail, ReportLine, group_by_key, merge_lines, traffic};
 use crate::attention::join_names;
-use crate::change::Action;
-use crate::change::{ChangeOutcome, ChangeStepState};
+use crate::change::{Action, ChangeOutcome, ChangeStepState};
 use crate::codes::Code;
 use crate::operation::{NodeResult, OperationKind, StepKind, StepPhase};
 use crate::proto::v1::{
@@ -23,41 +25,34 @@ pub struct Achievement {
     pub revisions: Vec<ConfigRevisionView>,
     /// What the revisions have written.
     pub configs: Vec<ConfigChange>,
-    /// Of the whole change.
+    /// The rehearsal of the whole change. Each operation may have one of its own too.
     pub rehearsal: Option<RehearsalView>,
     /// What the user has to know or do, each with the name of its plugin.
     pub remarks: Vec<(ReportLine, String)>,
     pub duration: Option<Duration>,
+    /// The command that undoes the change.
     pub undo: Option<String>,
 }
 
 impl Achievement {
     pub fn to_report(&self, detail: ReportDetail) -> Report {
-        let is_whole = self
-            .operations
-            .iter()
-            .all(|view| !view.partial && view.refused.is_empty())
-            && self
-                .revisions
-                .iter()
-                .all(|view| !view.worse && view.refused.is_empty());
-        let mark = if is_whole {
+        let mark = if self.is_full_success() {
             Mark::Success
         } else {
             Mark::Warning
         };
 
-        let mut text = self.title.clone().unwrap_or_else(|| self.list_deeds());
+        let mut text = self.title.clone().unwrap_or_else(|| self.describe_work());
         if let Some(duration) = self.duration {
             text += &format!(" in {}s", duration.as_secs_f64().ceil());
         }
         let of_operations = self.operations.iter().map(|view| &view.traffic_notes);
         let of_revisions = self.revisions.iter().map(|view| &view.traffic_notes);
-        let watches: Vec<_> = of_operations.chain(of_revisions).flatten().collect();
-        if let Some(seen) = traffic::summarize(&watches) {
+        let traffic_notes: Vec<_> = of_operations.chain(of_revisions).flatten().collect();
+        if let Some(seen) = traffic::summarize(&traffic_notes) {
             text += &format!("; {seen}");
         }
-        text += &self.qualify();
+        text += &self.repeat_rehearsal_warnings();
 
         Report {
             lines: self.list_lines(detail),
@@ -66,61 +61,58 @@ impl Achievement {
         }
     }
 
-    /// The remarks, and what was and was not checked.
+    /// Whether it reached every node, Kong accepted every configuration, and no revision made the
+    /// responses to clients worse.
+    fn is_full_success(&self) -> bool {
+        let mut operations = self.operations.iter();
+        let mut revisions = self.revisions.iter();
+        operations.all(|view| !view.partial && view.refused.is_empty())
+            && revisions.all(|view| !view.worse && view.refused.is_empty())
+    }
+
+    /// The remarks, and what was and was not checked. Each line names its subjects, unless it holds
+    /// for all. Each operation is one subject, and all revisions together are another.
     pub fn list_lines(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let mut lines = self.remarks.clone();
         for view in &self.operations {
-            let mut own = traffic::list_lines(&view.checked, view.traffic_notes.as_ref(), detail);
-            if !view.absent.is_empty() {
-                let nodes = join_names(&view.absent);
-                own.push(ReportLine::new(
-                    Mark::Gap,
-                    format!("not checked: {nodes} (gone, or still starting)"),
-                ));
+            for line in list_checks(view, detail) {
+                lines.push((line, view.plugins.join(" ")));
             }
-            if detail == ReportDetail::Full {
-                own.extend(
-                    rehearsal_text::summarize(view).map(|text| ReportLine::new(Mark::Remark, text)),
-                );
-                own.push(ReportLine::new(Mark::Remark, format!("id {}", view.id)));
-            }
-            lines.extend(own.into_iter().map(|line| (line, view.plugins.join(" "))));
         }
         for view in &self.revisions {
-            let own = traffic::list_lines(&view.checked, view.traffic_notes.as_ref(), detail);
-            lines.extend(
-                own.into_iter()
-                    .map(|line| (line, "configurations".to_owned())),
-            );
+            for line in traffic::list_lines(&view.checked, view.traffic_notes.as_ref(), detail) {
+                lines.push((line, "configurations".to_owned()));
+            }
         }
-        merge_lines(lines, self.operations.len() + self.revisions.len().min(1))
+        let subject_count = self.operations.len() + usize::from(!self.revisions.is_empty());
+        merge_lines(lines, subject_count)
     }
 
-    /// Names the warnings of harm of the rehearsals again, because readers stop at a ✔.
-    fn qualify(&self) -> String {
-        // A sum would count an error twice that both have found.
-        match rehearsal_text::qualify_success(&self.rehearsal) {
-            warnings if !warnings.is_empty() => warnings,
-            _ => rehearsal_text::qualify_success(
-                self.operations.iter().flat_map(|view| &view.rehearsal),
-            ),
+    /// Ends the result with `, but the rehearsal warns of …`, because readers stop at a ✔.
+    fn repeat_rehearsal_warnings(&self) -> String {
+        // Use either the change's rehearsal or those of its operations: both may find one error.
+        let warnings = rehearsal_text::qualify_success(&self.rehearsal);
+        if !warnings.is_empty() {
+            return warnings;
         }
+        rehearsal_text::qualify_success(self.operations.iter().flat_map(|view| &view.rehearsal))
     }
 
     /// Such as `Installed gate 1.0.0 on 2 nodes, created 1 configuration of gate`.
-    fn list_deeds(&self) -> String {
-        let releases = self.operations.iter().map(|view| {
-            let (verb, release) = name_deed(view);
-            ((verb, describe_reach(view)), release)
+    fn describe_work(&self) -> String {
+        // Operations with the same verb and the same count of nodes share a clause.
+        let operations = self.operations.iter().map(|view| {
+            let (verb, release) = name_verb_and_release(view);
+            ((verb, describe_node_count(view)), release)
         });
-        let mut deeds = Vec::new();
-        for ((verb, nodes), releases) in group_by_key(releases) {
-            deeds.push(format!("{verb} {} {nodes}", join_names(&releases)));
+        let mut clauses = Vec::new();
+        for ((verb, nodes), releases) in group_by_key(operations) {
+            clauses.push(format!("{verb} {} {nodes}", join_names(&releases)));
         }
         if !self.revisions.is_empty() {
-            deeds.push(describe_configs(&self.configs));
+            clauses.push(describe_configs(&self.configs));
         }
-        let mut text = deeds.join(", ");
+        let mut text = clauses.join(", ");
         if let Some(initial) = text.get_mut(..1) {
             initial.make_ascii_uppercase();
         }
@@ -128,58 +120,67 @@ impl Achievement {
     }
 }
 
-/// The verb and its object.
-fn name_deed(view: &OperationView) -> (&'static str, String) {
+/// What an operation has and has not checked. `view.checked` is its sentence about traffic.
+fn list_checks(view: &OperationView, detail: ReportDetail) -> Vec<ReportLine> {
+    let mut lines = traffic::list_lines(&view.checked, view.traffic_notes.as_ref(), detail);
+    if !view.absent.is_empty() {
+        let nodes = join_names(&view.absent);
+        let text = format!("not checked: {nodes} (gone, or still starting)");
+        lines.push(ReportLine::new(Mark::Gap, text));
+    }
+    if detail == ReportDetail::Full {
+        if let Some(summary) = rehearsal_text::summarize(view) {
+            lines.push(ReportLine::new(Mark::Remark, summary));
+        }
+        lines.push(ReportLine::new(Mark::Remark, format!("id {}", view.id)));
+    }
+    lines
+}
+
+fn name_verb_and_release(view: &OperationView) -> (&'static str, String) {
     let plugin = view.plugins.join(" ");
-    let OperationView {
-        version,
-        previous_version,
-        ..
-    } = view;
+    let version = &view.version;
+    let previous = &view.previous_version;
+    let is_undo = view.undo_to != 0;
+    // The kind of a downgrade is `upgrade`; only its verb differs.
+    let is_downgrade = view.verb() != view.kind;
     if view.kind == OperationKind::Remove {
         ("removed", plugin)
-    } else if view.undo_to != 0 {
+    } else if is_undo {
         ("restored", format!("{plugin} {version}"))
-    } else if previous_version.is_empty() || previous_version == version {
+    } else if previous.is_empty() || previous == version {
         ("installed", format!("{plugin} {version}"))
-    } else if view.verb() != view.kind {
-        (
-            "downgraded",
-            format!("{plugin} {previous_version} → {version}"),
-        )
+    } else if is_downgrade {
+        ("downgraded", format!("{plugin} {previous} → {version}"))
     } else {
-        (
-            "upgraded",
-            format!("{plugin} {previous_version} → {version}"),
-        )
+        ("upgraded", format!("{plugin} {previous} → {version}"))
     }
 }
 
-/// Such as `on 2 nodes` or `from 1/2 nodes`. A retried wave counts once.
-fn describe_reach(view: &OperationView) -> String {
-    let (preposition, kind) = if view.kind == OperationKind::Remove {
+/// Such as `on 2 nodes` or `from 1/2 nodes`. Leaves out the ephemeral nodes that have gone.
+fn describe_node_count(view: &OperationView) -> String {
+    let (preposition, last_step) = if view.kind == OperationKind::Remove {
         ("from", StepKind::Purge)
     } else {
         ("on", StepKind::Enable)
     };
     let entries = view.steps.iter().flat_map(|step| &step.nodes);
-    let mut all: BTreeSet<_> = entries.map(|entry| &entry.node).collect();
-    all.retain(|node| !view.departed.contains(node));
-    let reached = list_verified_nodes(view, kind)
-        .iter()
-        .filter(|node| all.contains(*node))
-        .count();
-    // An old operation no longer lists the nodes on which nothing went wrong.
+    let mut listed: BTreeSet<_> = entries.map(|entry| &entry.node).collect();
+    listed.retain(|node| !view.departed.contains(node));
+    let verified = list_verified_nodes(view, last_step);
+    // An old operation keeps only a count, `forgotten`, of the nodes on which nothing went wrong.
     let done_steps = view
-        .steps_of(kind)
+        .steps_of(last_step)
         .filter(|step| step.phase == StepPhase::Done);
-    let forgotten: usize = done_steps.map(|step| step.forgotten as usize).sum();
+    let unlisted: usize = done_steps.map(|step| step.forgotten as usize).sum();
 
-    let nodes = plural::count(all.len() + forgotten, "node");
-    if reached == all.len() {
+    let total = listed.len() + unlisted;
+    let succeeded = listed.intersection(&verified).count() + unlisted;
+    let nodes = plural::count(total, "node");
+    if succeeded == total {
         format!("{preposition} {nodes}")
     } else {
-        format!("{preposition} {}/{nodes}", reached + forgotten)
+        format!("{preposition} {succeeded}/{nodes}")
     }
 }
 
@@ -196,7 +197,7 @@ fn describe_configs(configs: &[ConfigChange]) -> String {
         .map(|config| config.action.as_str())
         .collect();
     let verb = match Vec::from_iter(actions)[..] {
-        // The answer to a retry has none.
+        // The leader's answer to a retried request does not list the configurations.
         [] => return "wrote the configurations".to_owned(),
         [action] if action == Action::Create.as_str() => "created",
         [action] if action == Action::Delete.as_str() => "deleted",
@@ -210,37 +211,35 @@ fn describe_configs(configs: &[ConfigChange]) -> String {
     )
 }
 
-/// How an operation that waits for approval can go on. `None` for any other.
+/// Says where an operation has paused for approval, and how to go on. `None` if it has not.
 pub fn describe_pause(view: &OperationView) -> Option<Report> {
+    let mut waits = view.waiting_on.iter();
+    let (finished, verb) = waits.find_map(|wait| name_pause(view, &wait.reason))?;
+    let OperationView { id, version, .. } = view;
     let plugins = view.plugins.join(" ");
-    let nodes = Vec::from_iter(list_verified_nodes(view, StepKind::Enable));
-    let (state, verb) =
-        view.waiting_on
-            .iter()
-            .find_map(|wait| match Code::parse(&wait.reason) {
-                Code::CANARY_PAUSED | Code::WAVE_PAUSED if nodes.is_empty() => {
-                    Some(("after a wave".to_owned(), "promote"))
-                }
-                Code::CANARY_PAUSED | Code::WAVE_PAUSED => {
-                    Some((format!("after {}", join_names(&nodes)), "promote"))
-                }
-                Code::STEP_DONE => Some((
-                    format!("after {}", view.policy.as_ref()?.stop_after),
-                    "resume",
-                )),
-                _ => None,
-            })?;
-    let id = &view.id;
+    let kind = view.verb();
+    let text = format!("Paused after {finished}: {kind} {plugins} {version}");
     Some(Report {
         next: vec![
             format!("continue: kctl operation {verb} {id}"),
             format!("undo: kctl operation abort {id}"),
         ],
-        ..Report::of_result(
-            Mark::Paused,
-            format!("Paused {state}: {} {plugins} {}", view.verb(), view.version),
-        )
+        ..Report::of_result(Mark::Paused, text)
     })
+}
+
+/// If `reason` is a pause for approval: what the operation has finished, and the subcommand that
+/// continues it.
+fn name_pause(view: &OperationView, reason: &str) -> Option<(String, &'static str)> {
+    let nodes = Vec::from_iter(list_verified_nodes(view, StepKind::Enable));
+    match Code::parse(reason) {
+        Code::CANARY_PAUSED | Code::WAVE_PAUSED if nodes.is_empty() => {
+            Some(("a wave".to_owned(), "promote"))
+        }
+        Code::CANARY_PAUSED | Code::WAVE_PAUSED => Some((join_names(&nodes), "promote")),
+        Code::STEP_DONE => Some((view.policy.as_ref()?.stop_after.clone(), "resume")),
+        _ => None,
+    }
 }
 
 /// Whether the fix of the problem is to undo this change, or a part of it.
@@ -251,7 +250,8 @@ pub fn is_blamed(change: &ChangeView, problem: &AttentionView) -> bool {
         .is_some_and(|undo| undo.id == change.id && undo.group == change.group)
 }
 
-/// A change that succeeded loses its check mark while a problem suggests its undo.
+/// The symbol and the word for a change's outcome. A change that succeeded is "suspected" while the
+/// fix of a problem is to undo it.
 pub fn name_outcome<'a>(change: &'a ChangeView, problems: &[AttentionView]) -> (Mark, &'a str) {
     let blame = problems.iter().find(|problem| is_blamed(change, problem));
     let is_aborted = change
@@ -285,7 +285,8 @@ pub fn mark_step(state: &str) -> Mark {
 
 /// The change in one row, such as `gate 1.0.0 → 1.1.0, 2 more`.
 pub fn summarize(change: &ChangeView) -> String {
-    if change.undoes != 0 {
+    let is_undo = change.undoes != 0;
+    if is_undo {
         return format!("undo of change {}", change.undoes);
     }
     let mut lines = change.lines();

@@ -1,4 +1,5 @@
-//! The lines of a plan: what changes in releases and configurations.
+//! Words the plan that a user sees before confirming a change: one line for each release and each
+//! plugin configuration that would change.
 
 use super::{Mark, ReportLine};
 use crate::change::Action;
@@ -11,6 +12,9 @@ use crate::text::abbreviate;
 /// Enough to recognise a change. `kctl history` has the rest.
 const MAX_REASON_CHARS: usize = 32;
 
+/// Stands for a whole configuration among the paths of fields in [`ConfigChange::overwrites`].
+const WHOLE_CONFIG: &str = "";
+
 /// `from` is empty for a first install.
 pub fn describe_release(plugin: &str, from: &str, to: &str) -> ReportLine {
     match from {
@@ -19,38 +23,34 @@ pub fn describe_release(plugin: &str, from: &str, to: &str) -> ReportLine {
     }
 }
 
+/// Names the configuration. The details list its fields, unless it is deleted.
 pub fn describe_config(change: &ConfigChange) -> ReportLine {
-    let mark = match Action::parse(&change.action) {
-        Some(Action::Create) => Mark::Add,
-        Some(Action::Delete) => Mark::Remove,
-        _ => Mark::Edit,
-    };
-    let warn = |path: &str| {
-        if change.overwrites.iter().any(|marked| marked == path) {
-            "   ▲ overwrites a change made without kctl"
-        } else {
-            ""
+    let warning = warn_of_overwrite(change, WHOLE_CONFIG);
+    let title = format!("{}, {}{warning}", change.plugin, change.scope);
+    let fields = change.fields.iter();
+    match Action::parse(&change.action) {
+        Some(Action::Delete) => ReportLine::new(Mark::Remove, title),
+        Some(Action::Create) => {
+            let values = fields.map(|field| format!("{}: {}", field.path, field.new));
+            ReportLine::new(Mark::Add, title).with_details(values)
         }
-    };
-    let fields = change.fields.iter().filter_map(|field| match mark {
-        Mark::Edit => Some(format!(
-            "{}: {} → {}{}",
-            field.path,
-            field.old,
-            field.new,
-            warn(&field.path)
-        )),
-        Mark::Add => Some(format!("{}: {}", field.path, field.new)),
-        _ => None,
-    });
-    let whole_configuration = "";
-    let text = format!(
-        "{}, {}{}",
-        change.plugin,
-        change.scope,
-        warn(whole_configuration)
-    );
-    ReportLine::new(mark, text).with_details(fields)
+        Some(Action::Update) | None => {
+            let edits = fields.map(|field| {
+                let warning = warn_of_overwrite(change, &field.path);
+                format!("{}: {} → {}{warning}", field.path, field.old, field.new)
+            });
+            ReportLine::new(Mark::Edit, title).with_details(edits)
+        }
+    }
+}
+
+/// Empty unless another tool has set the present value at `path`.
+fn warn_of_overwrite(change: &ConfigChange, path: &str) -> &'static str {
+    if change.overwrites.iter().any(|marked| marked == path) {
+        "   ▲ overwrites a change made without kctl"
+    } else {
+        ""
+    }
 }
 
 /// Such as `Undo of change 12 by ci, "Raise the quota"`.
@@ -60,18 +60,17 @@ pub fn title_undo(undo: &ChangeView, undone: &ChangeView) -> String {
         title += &format!(" by {}", undone.author_name());
     }
     if !undone.reason.is_empty() {
-        title += &format!(
-            ", \"{}\"",
-            abbreviate(undone.reason.clone(), MAX_REASON_CHARS)
-        );
+        let reason = abbreviate(undone.reason.clone(), MAX_REASON_CHARS);
+        title += &format!(", \"{reason}\"");
     }
+    // `rescue` marks an undo that began while clients were harmed.
     if undo.rescue {
         title += ", which harms clients";
     }
     title
 }
 
-/// The lines of a step that has not begun.
+/// The lines of a step that has not begun. `details` is the result of the leader's dry run of it.
 pub fn describe_step(step: &ChangeStepView, details: &ChangeStepDetails) -> Vec<ReportLine> {
     let mut lines: Vec<_> = details
         .operations
@@ -79,27 +78,24 @@ pub fn describe_step(step: &ChangeStepView, details: &ChangeStepDetails) -> Vec<
         .filter_map(describe_operation)
         .collect();
     lines.extend(details.configs.iter().map(describe_config));
-    // The leader cannot try an abort, or a step that has to wait for one.
+    // A step that aborts running operations has no dry run, nor has one that waits for such an
+    // abort. Show the step's own description then.
     if lines.is_empty() {
-        lines.extend(
-            step.what
-                .iter()
-                .map(|task| ReportLine::new(Mark::Edit, task)),
-        );
+        for text in &step.what {
+            lines.push(ReportLine::new(Mark::Edit, text));
+        }
     }
     lines
 }
 
 fn describe_operation(plan: &OperationAccepted) -> Option<ReportLine> {
+    // Only a removal has a preview.
     let line = match &plan.preview {
         Some(preview) => preview::summarize_removal(preview),
         None => {
             let view = plan.operation.as_ref()?;
-            describe_release(
-                &view.plugins.join(" "),
-                &view.previous_version,
-                &view.version,
-            )
+            let plugin = view.plugins.join(" ");
+            describe_release(&plugin, &view.previous_version, &view.version)
         }
     };
     Some(line.with_details(plan.note.lines()))

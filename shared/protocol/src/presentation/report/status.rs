@@ -1,4 +1,8 @@
-//! The problems of a cluster, with one entry for each cause.
+//! Groups the problems of a cluster by their cause, and words them for `kctl status` and the
+//! dashboard.
+//!
+//! Problems count as having one cause if their fixes act on the same operation, or undo the same
+//! change. The worst of them stands for the cause, and the others are its symptoms.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +15,7 @@ use crate::plural;
 use crate::proto::v1::{AttentionView, ClusterView, OperationView, StatusView};
 use crate::suggestion::{before_commands, find_commands};
 
-/// A problem, and the others that end with the same step back.
+/// The worst problem of one cause, with the other problems of that cause.
 #[derive(Debug)]
 pub struct RootProblem<'a> {
     pub problem: &'a AttentionView,
@@ -20,27 +24,21 @@ pub struct RootProblem<'a> {
     pub operation: Option<&'a OperationView>,
 }
 
-/// `problems` has the worst first, and so has the result.
+/// Groups `problems`, which must be sorted worst first. The result keeps that order.
 pub fn list_causes<'a>(
     problems: impl IntoIterator<Item = &'a AttentionView>,
     operations: &'a [OperationView],
 ) -> Vec<RootProblem<'a>> {
     let mut causes: Vec<RootProblem<'_>> = Vec::new();
     for problem in problems {
+        // A fix is a command line, so it names its operation by id.
         let operation = operations
             .iter()
             .find(|view| problem.fix.contains(&view.id));
-        let is_same = |cause: &&mut RootProblem<'_>| match operation {
-            Some(view) => {
-                cause.problem.is_error() && cause.operation.is_some_and(|own| own.id == view.id)
-            }
-            None => cause.problem.undo == problem.undo,
-        };
-        let has_way_back = operation.is_some() || problem.undo.is_some();
-        let same = has_way_back
-            .then(|| causes.iter_mut().find(is_same))
-            .flatten();
-        match same {
+        let known_cause = causes
+            .iter_mut()
+            .find(|cause| cause.explains(problem, operation));
+        match known_cause {
             Some(cause) => cause.symptoms.push(problem),
             None => causes.push(RootProblem {
                 problem,
@@ -56,9 +54,10 @@ pub fn list_causes<'a>(
 /// does not hide a rare one.
 pub fn keep_foremost(causes: &mut Vec<RootProblem<'_>>, limit: usize) {
     if causes.len() > limit {
-        let mut codes = BTreeSet::new();
+        // Move the causes whose code has occurred before to the end.
+        let mut seen_codes = BTreeSet::new();
         let repeats: Vec<_> = causes
-            .extract_if(.., |cause| !codes.insert(&cause.problem.code))
+            .extract_if(.., |cause| !seen_codes.insert(&cause.problem.code))
             .collect();
         causes.extend(repeats);
         causes.truncate(limit);
@@ -66,7 +65,19 @@ pub fn keep_foremost(causes: &mut Vec<RootProblem<'_>>, limit: usize) {
 }
 
 impl RootProblem<'_> {
-    /// `None` if the message says what to do, as that of a waiting operation may.
+    /// Whether `other`, whose fix acts on `other_operation`, is a symptom of this problem.
+    fn explains(&self, other: &AttentionView, other_operation: Option<&OperationView>) -> bool {
+        match other_operation {
+            // Only an error explains the other problems of its operation; a warning does not.
+            Some(view) => {
+                self.problem.is_error() && self.operation.is_some_and(|own| own.id == view.id)
+            }
+            None => other.undo.is_some() && self.problem.undo == other.undo,
+        }
+    }
+
+    /// The fix to show. `None` if there is none, or if the message of a waiting operation already
+    /// has a command.
     pub fn fix(&self) -> Option<&str> {
         let AttentionView {
             code, message, fix, ..
@@ -76,7 +87,8 @@ impl RootProblem<'_> {
         (!is_in_message && !fix.is_empty()).then_some(fix)
     }
 
-    /// Each node may have figures of its own, so this names only a few.
+    /// Lists the first few symptoms, without the commands in their messages, and counts the rest.
+    /// There may be one for each node, because messages with different figures are not merged.
     pub fn describe_symptoms(&self) -> Vec<ReportLine> {
         let describe = |symptom: &&AttentionView| {
             let mut message = before_commands(&symptom.message).to_owned();
@@ -88,30 +100,23 @@ impl RootProblem<'_> {
         let mut lines: Vec<_> = self.symptoms.iter().take(MAX_NAMED).map(describe).collect();
         if self.symptoms.len() > MAX_NAMED {
             let more = self.symptoms.len() - MAX_NAMED;
-            lines.push(ReportLine::new(
-                Mark::Remark,
-                format!("and {more} more with this cause"),
-            ));
+            let text = format!("and {more} more with this cause");
+            lines.push(ReportLine::new(Mark::Remark, text));
         }
         lines
     }
 
     pub fn to_report(&self) -> Report {
-        let AttentionView {
-            code,
-            message,
-            nodes,
-            ..
-        } = self.problem;
-        let mut nodes = nodes.clone();
+        let problem = self.problem;
+        let mut nodes = problem.nodes.clone();
         // Shorter names first, so that kong-2 comes before kong-10.
         nodes.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
         let message = match nodes[..] {
-            [] => message.clone(),
-            _ => format!("{}: {message}", join_names(&nodes)),
+            [] => problem.message.clone(),
+            _ => format!("{}: {}", join_names(&nodes), problem.message),
         };
         let symptoms = self.describe_symptoms();
-        let line = ReportLine::of_problem(self.problem.mark(), &message, code)
+        let line = ReportLine::of_problem(problem.mark(), &message, &problem.code)
             .with_details(symptoms.iter().flat_map(ReportLine::to_rows));
         Report {
             lines: Vec::new(),

@@ -99,14 +99,16 @@ fn find_conditions(node: &NodeView, plugins: &[PluginView]) -> Vec<AttentionItem
             continue;
         }
 
-        // If the leader knows which change caused the condition, the fix is to undo that change.
         let facts = read_facts(condition.facts.as_ref(), &code, &condition.message);
         if facts.undo_command.is_empty() {
             let remedy = remedy::for_condition(plugins, node, &code, &facts);
             let mut item = condition_item(code, &condition.message, remedy);
+            // A warning becomes an error if it leaves routes without authentication.
             item.is_error |= facts.opens_routes;
             items.push(item);
         } else {
+            // The leader knows which change caused the condition, so the fix is to undo it.
+            // `symptom` is the condition's message without that command.
             let remedy = Remedy {
                 undo: facts.undo,
                 ..Remedy::from(facts.undo_command)
@@ -212,6 +214,7 @@ fn code_of(error: &PluginErrorView) -> Code {
     }
 }
 
+/// An item with the usual severity of its code, and the code's standard advice as its detail.
 fn condition_item(code: Code, message: &str, remedy: Remedy) -> AttentionItem {
     let todo = code.entry().map(|entry| entry.todo.to_owned());
     AttentionItem {

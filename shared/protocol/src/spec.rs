@@ -128,7 +128,7 @@ impl ReleaseRef {
 
     /// The settings that the agent adds to kong.conf for it: none without `set_nginx`.
     pub fn applied_nginx_settings(&self) -> impl Iterator<Item = &NginxSetting> {
-        self.nginx.iter().filter(move |_| self.set_nginx)
+        self.set_nginx.then_some(&self.nginx).into_iter().flatten()
     }
 
     /// Whether both are the same files, placed by the same method, with the same settings. Versions
@@ -143,7 +143,7 @@ impl ReleaseRef {
 }
 
 word_enum! {
-    /// How far a plugin is on a node.
+    /// How far a plugin is on a node. `plugins` is the setting of that name in kong.conf.
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum Stage {
         /// Neither files of ours nor an entry in `plugins`.

@@ -1,10 +1,11 @@
 //! The parts of spec and status for the plugin configurations that kctl manages.
 //!
 //! The leader gives one node of a group a [`ConfigTask`] for a numbered revision of the group's
-//! configurations. That node's agent answers with a [`ConfigReport`]. A [`Grant`] identifies one
-//! assignment of the task.
+//! configurations. That node's agent answers with a [`ConfigReport`]. Both carry the [`Grant`], the
+//! log position that assigned the task, so that the leader can ignore a stale report.
 //!
-//! Others may change these configurations in Kong. With `heal`, the agent writes kctl's values again.
+//! Other tools may change these configurations in Kong, which is called drift. To heal it, the
+//! agent writes kctl's values again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,8 +42,8 @@ pub struct ConfigTask {
     /// again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, Failure>,
-    /// Limits `heal` to the configurations that kctl has created and that the declarative file
-    /// lacks. From feature level 7.
+    /// Other tools' edits stay: `heal` only re-creates the configurations that kctl has created and
+    /// that the declarative file lacks. From feature level 7.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_edits: bool,
 }
@@ -60,7 +61,7 @@ pub struct ConfigReport {
     pub scans: u64,
     /// How many configurations the agent still has to write.
     pub pending: u32,
-    /// How many configurations differ from Kong's.
+    /// How many configurations differ from Kong's: drifted, rejected, or not written yet.
     pub differing: u32,
     /// Describes the first few differing configurations, one sentence each. The sentences contain
     /// no configured values.
@@ -77,19 +78,19 @@ pub struct ConfigReport {
     /// Data planes that do not run the current configuration yet.
     #[serde(default)]
     pub late: Vec<LatePlane>,
-    /// The rejected configurations of the plugins in [`Finishing`], whose operations will end
+    /// The rejected configurations that an operation waits for (see [`Finishing`]). It will end
     /// without them. Maps the configuration's id to its plugin.
     #[serde(default)]
     pub lacking: BTreeMap<String, String>,
-    /// The first of the differences that the agent leaves alone. From feature level 7.
+    /// The first few drifted configurations that the agent does not heal. From feature level 7.
     #[serde(default)]
     pub drift: Vec<Drift>,
-    /// The plugins of the configurations that another tool has written anew with the same values.
-    /// That is no drift, but no undo deletes them.
+    /// The plugins with a configuration that another tool has written again, with the same values
+    /// but without kctl's tag. That is no drift, but an undo must not delete such a configuration.
     #[serde(default)]
     pub untagged: BTreeSet<String>,
-    /// Other tools made these edits, which `drift` omits. The status does not show them, but offers
-    /// no undo that conflicts with one.
+    /// Edits by other tools beyond those in `drift`. Users do not see them. The leader reads them
+    /// so that it suggests no undo that would conflict with one.
     #[serde(default)]
     pub other_edits: Vec<Drift>,
 }
@@ -102,16 +103,17 @@ pub struct Drift {
     pub scope: String,
     /// The outermost fields, such as "config.minute". Empty for the whole configuration.
     pub fields: BTreeSet<String>,
-    /// A sentence without any value.
+    /// Describes the drift. It quotes no configured value, because that may be secret.
     pub text: String,
-    /// The arguments with which `kctl config set` names it. Empty if Kong would reject kctl's
-    /// version.
+    /// The arguments that name the configuration in `kctl config set --restore`. Empty if Kong
+    /// would reject kctl's version.
     pub restore: Vec<String>,
-    /// Routes have no authentication without it.
+    /// The drift leaves routes without authentication.
     pub opens_routes: bool,
 }
 
-/// So many configurations with drift are problems of their own. One more counts the rest.
+/// At most this many drifted configurations are shown as separate problems. One further problem
+/// counts the rest.
 const MAX_DRIFT_CONDITIONS: usize = 5;
 
 /// The plugins whose operation, such as an upgrade, has only their configurations left to wait for.
@@ -136,10 +138,10 @@ pub struct DroppedValues {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealReport {
     pub at: Timestamp,
-    /// A sentence about each configuration, without any value.
+    /// A sentence about each configuration. It quotes no configured value.
     pub what: Vec<String>,
-    /// The plugins among them that had drift. The other writes follow an operation or a revision.
-    /// From feature level 7.
+    /// The plugins whose drift was healed. `what` may also name configurations that were written
+    /// only to catch up with an operation or a revision. From feature level 7.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub plugins: BTreeSet<String>,
 }
@@ -224,6 +226,7 @@ impl ConfigReport {
             });
         }
         if self.drift.len() > MAX_DRIFT_CONDITIONS {
+            // `drift` lists only the first few, so estimate the total from `differing`.
             let drifted = (self.differing as usize).saturating_sub(self.refused.len());
             let rest = drifted.max(self.drift.len()) - MAX_DRIFT_CONDITIONS;
             let rest = plural::count(rest, "more configuration");

@@ -7,7 +7,7 @@
 //! so a new grant makes the leader send the spec again. A field that changes only together with a
 //! grant therefore reaches the agent even if it is not hashed.
 //!
-//! An agent's feature [`FeatureLevel`] says which fields its version knows.
+//! An agent's [`FeatureLevel`] says which fields its version knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,10 +37,11 @@ pub struct NodeSpec {
     /// Log index of the last entry that changed any spec. The agent rejects a lower one.
     pub generation: u64,
     pub plugins: BTreeMap<PluginName, PluginSpec>,
-    /// Work on a plugin's entities in Kong, if this node does it for its group.
+    /// Deleting or re-creating a plugin's configurations in Kong, if this node does it for its
+    /// group.
     pub task: Option<EntityTask>,
     /// The tasks of other operations, to work on together with `task`. An agent below level 6 gets
-    /// each of them as `task` in its turn.
+    /// them one after another, as `task`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_tasks: Vec<EntityTask>,
     /// Set while a person blocks changes to the node.
@@ -73,16 +74,17 @@ pub struct NodeSpec {
     /// only with a new grant.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rehearsals: BTreeMap<PluginName, RehearsalTask>,
-    /// Plugins whose new release may drop any value that it has no field for. Not hashed; a plugin
-    /// is added with the grant of its preflight.
+    /// Plugins whose new schema may lack fields that configurations have set to other values than
+    /// the default. Not hashed; a plugin is added with the grant of its preflight.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub may_drop_values: BTreeSet<PluginName>,
     /// Watched plugins that the agent rolls back by itself if they fail every request and no leader
     /// answers. Not hashed; it changes only with a grant.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub may_roll_back: BTreeSet<PluginName>,
-    /// Plugins whose grant is that of a wave which loads a release. That ends a hold after a restore,
-    /// even for the backup's own release. Not hashed; it changes only with a grant.
+    /// Plugins that a wave of an operation loads on this node now. After a restore from a backup,
+    /// the agent leaves a plugin alone if node and backup disagree about it; being listed here ends
+    /// that. Not hashed; it changes only with a grant.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub enabling: BTreeSet<PluginName>,
 }
@@ -240,7 +242,7 @@ pub struct PluginSpec {
     /// A release to test together with the node's other plugins. The test uses a second, temporary
     /// Kong, and does not touch the running one.
     pub preflight: Option<ReleaseRef>,
-    /// Start a scratch Kong for the preflight even if the list loads without an error.
+    /// Start the temporary Kong even if `kong config parse` loads the plugins without an error.
     #[serde(default)]
     pub boot: bool,
     /// Take over a plugin of this name that is already in `plugins`, without changing it.

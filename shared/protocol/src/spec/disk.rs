@@ -1,4 +1,4 @@
-//! The free space of a file system, and when a person has to hear of it.
+//! The free space of a file system, and the limits below which it counts as low or full.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub const MIN_FREE_BYTES: u64 = 4 << 20;
 /// of every small volume.
 const LOW_PERCENT: u64 = 15;
 const LOW_BYTES: u64 = 2 << 30;
-/// Each change of a figure is a new report, so only its leading bits are kept.
+/// Free space is rounded to this many bits, because every change of it causes a new report.
 const SIGNIFICANT_BITS: u32 = 7;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -28,8 +28,10 @@ pub struct FailureFacts {
     pub plugins: Vec<String>,
     /// The version of Kong that has replaced the running one on the disk.
     pub kong_on_disk: String,
-    /// This and the next field are as in [`Drift`](crate::configs::Drift).
+    /// For a configuration that was changed without kctl: the arguments that name it in `kctl
+    /// config set --restore`.
     pub restore: Vec<String>,
+    /// That change leaves routes without authentication.
     pub opens_routes: bool,
 }
 

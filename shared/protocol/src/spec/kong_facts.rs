@@ -97,9 +97,10 @@ impl KongFacts {
 /// `/config`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PostedConfig {
-    /// None has arrived yet, so Kong is unready by design.
+    /// No configuration has arrived yet, so Kong is unready by design.
     pub awaited: bool,
-    /// By plugin of [`KongFacts::in_use`]: a sentence that names the Kubernetes objects to delete.
+    /// For each plugin in [`KongFacts::in_use`]: a sentence that names the Kubernetes objects which
+    /// configure it. The user must delete them before the plugin can be removed.
     pub advice: BTreeMap<String, String>,
 }
 

@@ -56,9 +56,8 @@ impl Method {
     pub fn directory(&self) -> &str {
         match self {
             Self::Store => "",
-            Self::Luarocks { tree: place, .. } | Self::Path { dir: place } => {
-                place.as_deref().unwrap_or("")
-            }
+            Self::Luarocks { tree, .. } => tree.as_deref().unwrap_or(""),
+            Self::Path { dir } => dir.as_deref().unwrap_or(""),
         }
     }
 
@@ -84,25 +83,25 @@ impl Method {
         matches!(self, Self::Path { .. }) || self.shared_tree().is_some()
     }
 
-    /// Parses the fields of a message. An empty `name` is the default method. `place` is the tree
-    /// or directory, or empty.
+    /// Parses the fields of a message. An empty `name` is the default method. `directory` is the
+    /// LuaRocks tree or the plugin's directory, or empty.
     ///
     /// # Errors
     /// `METHOD_UNKNOWN`, `METHOD_INVALID`.
-    pub fn parse(name: &str, place: &str, make: bool) -> Result<Self, Fault> {
+    pub fn parse(name: &str, directory: &str, make: bool) -> Result<Self, Fault> {
         let invalid = |message: String| {
             Fault::new(Code::METHOD_INVALID, message).hint("see kctl plugin install --help")
         };
-        let place = match place {
+        let directory = match directory {
             "" => None,
-            place => Some(validate_directory(place).map_err(invalid)?),
+            directory => Some(validate_directory(directory).map_err(invalid)?),
         };
         if make && name != "luarocks" {
             return Err(invalid(
                 "only the method luarocks can build from sources".into(),
             ));
         }
-        match (name, place) {
+        match (name, directory) {
             ("" | "store", None) => Ok(Self::Store),
             ("" | "store", Some(_)) => Err(invalid(
                 "only the methods luarocks and path take a directory".into(),
@@ -123,22 +122,22 @@ impl Method {
 
 /// Checks that a directory is absolute and has no characters that are special to Lua, nginx or a
 /// shell.
-fn validate_directory(place: &str) -> Result<String, String> {
+fn validate_directory(directory: &str) -> Result<String, String> {
     let is_safe_char = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
-    let path = Path::new(place);
+    let path = Path::new(directory);
     let has_only_plain_components = path
         .components()
         .all(|c| matches!(c, Component::RootDir | Component::Normal(_)));
-    if place.len() > MAX_DIRECTORY_BYTES || !place.chars().all(is_safe_char) {
+    if directory.len() > MAX_DIRECTORY_BYTES || !directory.chars().all(is_safe_char) {
         return Err(format!(
-            "{place:?} is not a valid directory: use at most {MAX_DIRECTORY_BYTES} letters, \
+            "{directory:?} is not a valid directory: use at most {MAX_DIRECTORY_BYTES} letters, \
              digits and / . _ - + @"
         ));
     }
-    let trimmed = place.trim_end_matches('/');
+    let trimmed = directory.trim_end_matches('/');
     if !path.is_absolute() || !has_only_plain_components || trimmed.is_empty() {
         return Err(format!(
-            "{place} must be an absolute path without `..`, and not the root"
+            "{directory} must be an absolute path without `..`, and not the root"
         ));
     }
     Ok(trimmed.to_owned())
@@ -149,7 +148,7 @@ impl fmt::Display for Method {
         f.write_str(self.name())?;
         match self.directory() {
             "" => Ok(()),
-            place => write!(f, " ({place})"),
+            directory => write!(f, " ({directory})"),
         }
     }
 }

@@ -10,6 +10,6 @@ pub struct Migration {
     pub name: String,
     /// Hash over the code, without comments and white space.
     pub content: Digest,
-    /// Whether it has a second part, which deletes what former releases read.
+    /// Whether it has a `teardown`, the second phase, which deletes what former releases read.
     pub has_teardown: bool,
 }

@@ -172,12 +172,9 @@ fn check_value(key: &str, value: &str) -> Result<(), Fault> {
 pub fn find_contradiction<'a>(
     settings: impl IntoIterator<Item = &'a NginxSetting> + Clone,
 ) -> Option<(&'a NginxSetting, &'a NginxSetting)> {
-    let all = settings.clone();
-    settings.into_iter().find_map(|one| {
-        let other = all
-            .clone()
-            .into_iter()
-            .find(|other| one.contradicts(other))?;
+    settings.clone().into_iter().find_map(|one| {
+        let mut others = settings.clone().into_iter();
+        let other = others.find(|other| one.contradicts(other))?;
         Some((one, other))
     })
 }

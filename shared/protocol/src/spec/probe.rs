@@ -1,4 +1,5 @@
-//! A request that agents send through their own Kong's proxy after a change.
+//! A probe is a test request that the user gives with `--probe`. Agents send it through their own
+//! Kong's proxy after a change, and check the status of the response.
 
 use std::fmt;
 
@@ -20,7 +21,7 @@ pub struct Probe {
     pub path: String,
     /// Including `host`, if one was given.
     pub headers: Vec<(String, String)>,
-    /// `None`: any 2xx or 3xx.
+    /// The expected status. `None` accepts any 2xx or 3xx.
     pub status: Option<u16>,
 }
 

@@ -1,6 +1,7 @@
 //! Why a node gets a release. The more urgent the purpose, the fewer limits delay the change.
 //!
-//! A rescue waits only where it would lose data, keep Kong from starting or override a hold (I24).
+//! The most urgent, `Rescue`, waits only where it would lose data, keep Kong from starting, or
+//! change a node that a person has put on hold (I24).
 
 use serde::{Deserialize, Serialize};
 

@@ -15,6 +15,7 @@ use crate::word_enum;
 /// The request to rehearse the upgrade of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RehearsalTask {
+    /// The user's own test requests, from `--probe`.
     pub probes: Vec<Probe>,
     pub intended: IntendedEffects,
 }
@@ -24,7 +25,7 @@ pub struct RehearsalTask {
 pub struct IntendedEffects {
     /// Denied requests may pass.
     pub open: bool,
-    /// Probes may be denied.
+    /// The user's test requests may be denied.
     pub rejections: bool,
     /// Requests may exceed the rehearsal's time limit.
     pub slower: bool,
@@ -39,7 +40,7 @@ pub struct RehearsalReport {
     /// The plugin's enabled configurations in Kong. 0 for an unused plugin, and also if they could
     /// not be read; then `gaps` says so.
     pub configurations: u32,
-    /// How many of them were rehearsed, themselves or through an equal one.
+    /// How many of them were rehearsed. One rehearsal counts for all equal configurations.
     pub rehearsed: u32,
     /// The most severe first; at most [`Self::MAX_DIFFERENCES`].
     pub differences: Vec<Difference>,
@@ -63,7 +64,7 @@ pub struct RehearsalReport {
 pub struct ChangedLines {
     pub total: u32,
     pub ran: u32,
-    /// The others, in at most [`Self::MAX_RANGES`] ranges.
+    /// The lines that did not run, in at most [`Self::MAX_RANGES`] ranges.
     pub not_run: Vec<LineRange>,
 }
 
@@ -79,10 +80,10 @@ pub struct LineRange {
     pub last: u32,
     /// How many changed lines of code it has.
     pub count: u32,
-    /// The lines are those of the former release, which did not run them either.
+    /// The new release removes these lines, and the former release did not run them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
-    /// Not the request decides whether they run, but a service, a configuration or the phase.
+    /// No test request can reach them: they depend on a service, a configuration or Kong's phase.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_beyond_probes: bool,
 }
@@ -125,8 +126,8 @@ pub struct Difference {
     pub change: String,
     /// How many other requests show the same change.
     pub repeats: u32,
-    /// The invented parts on which it may depend. Each continues "if", as in `the upstream answers
-    /// 404 without a body`. A difference without any is certain.
+    /// What the rehearsal had to invent to get this result, such as `the upstream answers 404
+    /// without a body`. A difference without assumptions is certain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub assumptions: Vec<String>,
     /// A shell command that sends the request; empty if it concerns no single request.
@@ -184,7 +185,7 @@ word_enum! {
         /// A request that passed is now denied. `--accept 4xx` allows it.
         Denied = "denied",
         Status = "status",
-        /// The plugin sleeps much longer or shorter. A saved behaviour needs `--accept slower`.
+        /// The plugin sleeps much longer or shorter. `--accept slower` allows it.
         Wait = "wait",
         /// The plugin has another place among the plugins of a route.
         Order = "order",

@@ -6,7 +6,8 @@
 //! 2. During a change, the leader names the routes that it affects, in a [`RouteSelector`].
 //! 3. The agent looks them up in Kong, which gives a [`RouteSet`], and reports their figures as
 //!    [`WatchedRoutes`].
-//! 4. For some minutes after the change, it sends only a short [`LaterReport`].
+//! 4. Harm may show late. So for some minutes after the change, the agent still sends a short
+//!    [`LaterReport`].
 //!
 //! An access log may not tell some routes apart, for example without the host. Their requests are
 //! counted together, like those of one route. Reports never have anything from a request itself.
@@ -29,7 +30,7 @@ pub use protocol::RouteProtocol;
 pub use series::{MAX_SPANS, Span, SpanSeries};
 pub use trails::{LaterReport, MAX_LISTED_TRAILS, MAX_OVERTIME_MS, RouteTrail, WatchedSets};
 
-/// Most routes that a report lists for one change, and most pools.
+/// A report lists at most this many routes for one change, and as many [`Pool`]s of routes.
 pub const MAX_LISTED_ROUTES: usize = 64;
 /// By default, a change waits at most this many milliseconds for requests on its routes.
 pub const ROUTE_WATCH_MS: u64 = 30_000;
@@ -68,6 +69,7 @@ pub struct RouteSet {
     pub route_count: u32,
     /// How many of them serve TCP, TLS or UDP.
     pub stream_route_count: u32,
+    /// The selected routes.
     pub members: BTreeMap<RouteKey, RouteLabel>,
     pub pools: BTreeMap<RouteKey, Pool>,
 }
@@ -84,9 +86,11 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Turns the key of a route or a pool into that of the pool that also has the requests that
-    /// may have been theirs, and back. A log can be in doubt about failed requests only, and their
-    /// own key has no past to compare with.
+    /// Maps the key of a route or pool to the key of its candidate pool, and back.
+    ///
+    /// A log may fail to tell the routes of only the failed requests apart. These requests get a
+    /// shared key, which has no earlier traffic to compare with. So each route that they may belong
+    /// to gets a candidate pool: its own requests plus those of the shared key.
     pub fn flip_candidate_key(key: RouteKey) -> RouteKey {
         !key
     }
@@ -102,7 +106,8 @@ pub struct RouteLabel {
     pub is_ambiguous: bool,
     /// The change affects each of these requests. Otherwise it may affect any of them, or none.
     pub is_certain: bool,
-    /// Other routes have the same configuration and plugins, so their [`Pool`] speaks for it.
+    /// Other routes have the same configuration and plugins. Requests on any route of their
+    /// [`Pool`] test this one too.
     #[serde(default)]
     pub is_pooled: bool,
 }
@@ -130,7 +135,7 @@ pub struct WatchedRoutes {
     pub total: SpanSeries,
     /// Routes that have had requests: those whose answers changed most, and then the busiest.
     pub listed: BTreeMap<RouteKey, RouteTraffic>,
-    /// The same for each [`Pool`], which is certain if a member is. Empty from agents before 0.5.0.
+    /// Like `listed`, for [`Pool`]s. Empty from agents before 0.5.0.
     #[serde(default)]
     pub pools: BTreeMap<RouteKey, RouteTraffic>,
     /// More routes or pools have had requests than are listed.

@@ -40,8 +40,8 @@ impl Runtime {
         *self == Self::Lua
     }
 
-    /// Whether this version of Kong serves requests without a plugin in Go while its server is
-    /// down.
+    /// Whether this version of Kong skips the plugin while its server is down, and still serves the
+    /// requests. Kong before 3.8 does so.
     pub fn is_skipped_when_down(self, kong: &str) -> bool {
         self == Self::Go && kong_major_minor(kong).is_some_and(|version| version < (3, 8))
     }

@@ -37,7 +37,7 @@ pub struct NodeStatus {
     /// The same for the spec's `more_tasks`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_tasks: Vec<EntityReport>,
-    /// Things a person should know, as (code, sentence).
+    /// Problems and notes about the node as a whole.
     pub conditions: Vec<Failure>,
     /// Plugins on the node that this cluster does not manage.
     pub found: Vec<FoundPlugin>,
@@ -107,7 +107,7 @@ pub struct FoundPlugin {
     /// kctl wrote its nginx settings into kong.conf.
     #[serde(default)]
     pub set_nginx: bool,
-    /// Set if a release in Go can take its server over.
+    /// How its plugin server runs. Set if kctl could replace that server with a release in Go.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<FoundServer>,
 }
@@ -193,8 +193,8 @@ pub struct EntityReport {
     /// Entities that the latest complete scan found.
     pub entities: Vec<Entity>,
     pub waiting: Option<Failure>,
-    /// The digest of the copy that the control plane has saved, so that an undo can re-create
-    /// entities. The copy has those of `entities` that the task does not list yet.
+    /// Before entities are deleted, the control plane saves a copy for an undo. This is the digest
+    /// of the copy of those `entities` that the task does not yet ask to delete.
     pub saved: Option<Digest>,
     /// How many of the latest scans in a row showed every entity to re-create, or Kong's refusal to
     /// accept it.

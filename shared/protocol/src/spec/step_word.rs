@@ -12,14 +12,19 @@ word_enum! {
         Pending = "pending",
         Fetching = "fetching",
         Verifying = "verifying",
+        /// The release's files are on the node.
         Staged = "staged",
+        /// A temporary Kong tests whether the release loads.
         Preflight = "preflight",
         Linking = "linking",
         Configuring = "configuring",
         Reloading = "reloading",
+        /// The agent checks what the new workers run.
         Proving = "proving",
+        /// The node must stay healthy for some time before the next wave begins.
         Baking = "baking",
         Healthy = "healthy",
+        /// The plugin's configurations are being deleted.
         Detaching = "detaching",
         Disabling = "disabling",
         Purging = "purging",
@@ -31,7 +36,9 @@ word_enum! {
         Held = "held",
         Draining = "draining",
         Unreachable = "unreachable",
+        /// The operation goes on without this node.
         Excused = "excused",
+        /// The agent's state was restored from an older copy.
         Quarantined = "quarantined",
     }
 }

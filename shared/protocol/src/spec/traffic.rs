@@ -1,7 +1,7 @@
 //! What an agent sees of its Kong's traffic: what clients get, and the errors of plugins.
 //!
-//! The agent only counts. The leader decides whether a change has been watched for long enough, and
-//! whether it did harm.
+//! After a node has loaded a release, its agent watches the requests for a while. The agent only
+//! counts. The leader decides whether the watch has lasted long enough, and whether it shows harm.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::timeline::Timeline;
 pub const WATCH_REQUESTS: u64 = 100;
 /// A watch is complete after this many milliseconds, however few requests came.
 pub const WATCH_MS: u64 = 10_000;
-/// The highest value of `--max-watch`. A longer wait is a bake.
+/// The highest value of `--max-watch`. To wait longer between waves, users have `--bake`.
 pub const LONGEST_WATCH_MS: u64 = 600_000;
 /// Requests within this many milliseconds count as one burst.
 pub const BURST_MS: u64 = 900;
@@ -61,14 +61,16 @@ pub struct TrafficReport {
     /// The agent counts a request before it learns the status, from a buffered log or from metrics.
     #[serde(default)]
     pub are_statuses_delayed: bool,
-    /// The agent watches the routes of a change after its end. Not so with `--local`, or before 0.5.0.
+    /// The agent watches the routes of a change after its end. Not so with `--local`, or before
+    /// 0.5.0.
     #[serde(default)]
     pub watches_later: bool,
-    /// The counts have no gap from this time on, by the node's clock. Earlier, the agent or Kong did
-    /// not run, or a fault hid the logs. Zero from agents before 0.6.0.
+    /// The counts have no gap from this time on, by the node's clock. Earlier, the agent or Kong
+    /// did not run, or a fault hid the logs. Zero from agents before 0.6.0.
     #[serde(default)]
     pub complete_since: Timestamp,
-    /// The fault that hides Kong's logs now, such as a full disk. Kong's settings are no fault.
+    /// The fault that hides Kong's logs now, such as a full disk. Logs that Kong's settings turn
+    /// off do not count.
     #[serde(default)]
     pub log_fault: Option<String>,
 }
@@ -103,9 +105,10 @@ pub struct Watch {
     /// For how many milliseconds the agent has watched, up to [`WATCH_MS`]; `None` on a node that
     /// is known to be idle.
     pub watched_ms: Option<u64>,
-    /// Requests on all routes, without probes; `None` if the agent cannot count them.
+    /// Clients' requests on all routes; `None` if the agent cannot count them.
     pub requests: Option<u64>,
     pub errors: Vec<LuaError>,
+    /// How many of the user's test requests (`--probe`) got the expected status.
     pub probes_passed: u32,
     /// What was wrong with the first probe that failed.
     pub probe_failure: Option<String>,
@@ -131,7 +134,7 @@ pub struct LuaError {
     /// The latest error before that series.
     #[serde(default)]
     pub earlier: Option<Timestamp>,
-    /// When the node last served requests in a pause between two of these errors.
+    /// When these errors last paused for a while although the node served requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_at: Option<Timestamp>,
     /// This entry counts exits of a Go plugin's server instead of Lua errors. `words` then

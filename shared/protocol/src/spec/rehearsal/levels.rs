@@ -5,66 +5,47 @@
 
 use std::mem;
 
-use super::{Difference, DifferenceKind, RehearsalGap, RehearsalReport, describe_assumptions};
+use super::{DifferenceKind, RehearsalGap, RehearsalReport, describe_assumptions};
 use crate::level::FeatureLevel;
 
 impl RehearsalReport {
     /// The lowest level whose members store the whole report.
     pub fn level(&self) -> FeatureLevel {
-        if *self != self.clone().at_level_six() {
+        if *self != self.clone().lower_to_six() {
             FeatureLevel::SEVEN
-        } else if self.changed_lines.is_some()
-            || self.is_cut_short
-            || self.differences.iter().any(needs_level_six)
-        {
+        } else if *self != self.clone().lower_to_five() {
             FeatureLevel::SIX
         } else {
             FeatureLevel::FIVE
         }
     }
 
-    /// The report in the fields that members of `level` know. Below level 6, assumptions and an early
-    /// end move into its texts; commands and lines are dropped.
-    pub fn at_level(mut self, level: FeatureLevel) -> Self {
-        if level < FeatureLevel::SEVEN {
-            self = self.at_level_six();
-        }
-        if level >= self.level() {
-            return self;
-        }
-        for difference in &mut self.differences {
-            difference.change += &describe_assumptions(&difference.assumptions);
-            difference.assumptions.clear();
-            difference.command.clear();
-        }
-        if self.is_cut_short {
-            self.add_gap("further requests", "the time limit cut the rehearsal short");
-        }
-        Self {
-            changed_lines: None,
-            is_cut_short: false,
-            ..self
+    /// The report in the fields that members of `level` know. Rehearsals began with level 5.
+    pub fn at_level(self, level: FeatureLevel) -> Self {
+        if level >= FeatureLevel::SEVEN {
+            self
+        } else if level == FeatureLevel::SIX {
+            self.lower_to_six()
+        } else {
+            self.lower_to_six().lower_to_five()
         }
     }
 
-    /// Moves into its texts what level 6 has no fields for.
-    fn at_level_six(mut self) -> Self {
+    /// Clears what level 7 added, and keeps its meaning in texts where possible.
+    fn lower_to_six(mut self) -> Self {
         for difference in &mut self.differences {
-            if matches!(
-                difference.kind,
-                DifferenceKind::Wait | DifferenceKind::Output
-            ) {
+            // Level 6 lacks these kinds. The difference's text still says what has changed.
+            if let DifferenceKind::Wait | DifferenceKind::Output = difference.kind {
                 difference.kind = DifferenceKind::Body;
             }
         }
-        for range in self
-            .changed_lines
-            .iter_mut()
-            .flat_map(|lines| &mut lines.not_run)
-        {
-            range.is_beyond_probes = false;
-            if mem::take(&mut range.is_removed) {
-                range.file.insert_str(0, "the former ");
+        if let Some(lines) = &mut self.changed_lines {
+            for range in &mut lines.not_run {
+                range.is_beyond_probes = false;
+                // Removed lines are in the old release's file: "the former handler.lua".
+                if mem::take(&mut range.is_removed) {
+                    range.file.insert_str(0, "the former ");
+                }
             }
         }
         if mem::take(&mut self.none_passed) {
@@ -73,6 +54,21 @@ impl RehearsalReport {
         self
     }
 
+    /// Clears what level 6 added. Assumptions and an early end move into texts; the rest is lost.
+    fn lower_to_five(mut self) -> Self {
+        for difference in &mut self.differences {
+            difference.change += &describe_assumptions(&difference.assumptions);
+            difference.assumptions.clear();
+            difference.command.clear();
+        }
+        self.changed_lines = None;
+        if mem::take(&mut self.is_cut_short) {
+            self.add_gap("further requests", "the time limit cut the rehearsal short");
+        }
+        self
+    }
+
+    /// Notes that `place` was not rehearsed. In a full list, this replaces the last such note.
     fn add_gap(&mut self, place: &str, reason: &str) {
         self.gaps.truncate(Self::MAX_GAPS - 1);
         self.gaps.push(RehearsalGap {
@@ -80,8 +76,4 @@ impl RehearsalReport {
             reason: reason.to_owned(),
         });
     }
-}
-
-fn needs_level_six(difference: &Difference) -> bool {
-    !difference.assumptions.is_empty() || !difference.command.is_empty()
 }

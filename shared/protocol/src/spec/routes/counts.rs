@@ -1,4 +1,4 @@
-//! Counts answers by their status and by the time that they took.
+//! Counts Kong's answers to clients by their HTTP status and by the time that they took.
 
 use std::iter::Sum;
 use std::ops::AddAssign;
@@ -63,7 +63,7 @@ impl RouteCounts {
         self.server_errors.saturating_sub(self.upstream_errors)
     }
 
-    /// A `part` of these answers, from 0 to 1.
+    /// Multiplies every count by `part`, from 0 to 1. The mean time stays the same.
     #[must_use]
     pub fn scale(&self, part: f64) -> Self {
         let scale = |count: u32| (f64::from(count) * part).round() as u32;

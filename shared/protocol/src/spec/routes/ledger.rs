@@ -1,5 +1,8 @@
-//! Keeps a [`SpanSeries`] of recent responses for each route of a node, and reports on the routes of a
-//! change.
+//! Counts Kong's recent responses for each route of a node, and reports on the routes that a change
+//! affects.
+//!
+//! Each route has a series of [`Span`]s: counts of the responses in a stretch of time. Spans merge
+//! as they age, which bounds the memory. A [`Pool`] sums routes that run the same plugins.
 
 mod sums;
 
@@ -35,6 +38,7 @@ pub struct RouteLedger {
     /// Speeds up [`Self::report`]. Nothing can be subtracted from its sums, so it is emptied
     /// whenever `routes` drops answers, and the next [`Self::follow`] fills it again.
     cache: Vec<CachedChange>,
+    /// Longer, coarser series for the routes of changes that have ended.
     trails: Trails,
 }
 
@@ -76,7 +80,7 @@ impl RouteLedger {
         });
     }
 
-    /// Keeps the answers up to `at` apart from later ones.
+    /// Notes a change at `at`, so that no span mixes the answers before it with later ones.
     pub fn mark_change(&mut self, at: Timestamp) {
         let changes = &mut self.buckets.changes;
         if let Err(index) = changes.binary_search(&at) {
@@ -87,7 +91,7 @@ impl RouteLedger {
         }
     }
 
-    /// Adds answers of the time `at`, which may lie in the past.
+    /// Adds answers of the time `at`, which may lie in the past. An unknown `route` is `None`.
     pub fn record(&mut self, route: Option<RouteKey>, counts: RouteCounts, at: Timestamp) {
         if counts.answers() == 0 {
             return;
@@ -116,7 +120,8 @@ impl RouteLedger {
         self.routes.len() < MAX_ROUTES || self.routes.contains_key(&route)
     }
 
-    /// Drops the spans that reach beyond `time`.
+    /// Drops the answers after `time`, when Kong lost its database, so that no change is blamed for
+    /// them.
     pub fn forget_since(&mut self, time: Timestamp) {
         self.cache.clear();
         self.trails.forget_since(time);
@@ -153,12 +158,14 @@ impl RouteLedger {
         }
     }
 
-    /// Keeps a longer past for the routes of these changes, which have ended, and for no others.
+    /// Keeps `trails` for the routes of these changes, and for no others. The changes have ended,
+    /// but their harm may still show.
     pub fn follow_later(&mut self, sets: &WatchedSets<'_>) {
         self.trails.follow(sets, &self.routes);
     }
 
-    /// Reports on the routes of [`Self::follow_later`]. `sets` also has the changes in progress.
+    /// Reports which routes of [`Self::follow_later`] may be harmed. `sets` must also have the
+    /// changes in progress, because any of them may be the cause.
     pub fn report_later(&self, sets: &WatchedSets<'_>) -> LaterReport {
         LaterReport {
             spared: trails::list_spared(sets, &self.routes, self.all(), self.buckets.now),
@@ -211,11 +218,13 @@ impl RouteLedger {
 fn label_pool(set: &RouteSet, key: RouteKey) -> Option<RouteLabel> {
     let pool = set.pools.get(&key)?;
     let mut members = pool.members.iter().filter_map(|key| set.members.get(key));
-    let candidate = set.members.get(&Pool::flip_candidate_key(key));
+    // Some pools are one route plus the requests that the log cannot attribute for sure. Such a
+    // pool has the flipped key of that route, and inherits `is_pooled` from it.
+    let base_route = set.members.get(&Pool::flip_candidate_key(key));
     Some(RouteLabel {
         name: pool.name.clone(),
         is_certain: members.any(|route| route.is_certain),
-        is_pooled: candidate.is_some_and(|route| route.is_pooled),
+        is_pooled: base_route.is_some_and(|route| route.is_pooled),
         ..RouteLabel::default()
     })
 }

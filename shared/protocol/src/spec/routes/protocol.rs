@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::word_enum;
 
 word_enum! {
-    /// Routes that are counted together have the greatest of their protocols.
+    /// If routes of different protocols are counted together, the later variant stands for all.
     #[derive(Default, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum RouteProtocol {
         #[default]

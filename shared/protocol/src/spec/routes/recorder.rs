@@ -1,15 +1,15 @@
 //! Records a [`SpanSeries`] in bounded memory, by merging its spans as they age.
 //!
-//! The past is divided into [`Buckets`], which grow with their age. Spans that come to lie in the
-//! same bucket merge.
+//! A [`Span`] counts the responses from its `first` to its `last` time. The past is divided into
+//! [`Buckets`], which grow with their age. Spans that come to lie in the same bucket merge.
 //!
 //! ```text
 //! buckets |               |       |   |   | | |  now
 //! spans     ====   =====     ===        =    =       the first two merge
 //! ```
 //!
-//! A change, such as a reload, always ends a bucket. So the responses before it can be compared with
-//! those after it.
+//! A change, such as a reload, always ends a bucket. So the responses before it can be compared
+//! with those after it.
 
 use super::{MAX_SPANS, Span, SpanSeries};
 use crate::time::Timestamp;
@@ -24,14 +24,15 @@ const FINE_AGE_MS: u64 = 30_000;
 /// A new series is first compacted when it has this many spans.
 const FIRST_LIMIT: usize = 4;
 /// If compacting leaves room for fewer than `MIN_ROOM` spans, the limit is raised to twice their
-/// number, but to at most `MAX_ROOM` more. Otherwise nearly every new span would cause a compaction.
+/// number, but to at most `MAX_ROOM` more. Otherwise nearly every new span would cause a
+/// compaction.
 const MIN_ROOM: usize = 6;
 const MAX_ROOM: usize = 10;
 
 #[derive(Debug)]
 pub(super) struct SeriesRecorder {
     pub series: SpanSeries,
-    /// The series is compacted when it has this many spans.
+    /// The series is compacted when it has this many spans. Between calls, it always has fewer.
     limit: usize,
 }
 
@@ -58,11 +59,14 @@ impl SeriesRecorder {
             return;
         }
 
-        let bucket = buckets.find_start(span.last);
-        let index = count_ended_before(spans, bucket);
+        // Look at the first span that ends in the new span's bucket or later.
+        let bucket_start = buckets.find_start(span.last);
+        let index = count_ended_before(spans, bucket_start);
         match spans.get_mut(index) {
+            // It begins before the new span ends, so it reaches into that bucket.
             Some(earlier) if earlier.first <= span.last => earlier.absorb(&span),
-            Some(later) if buckets.find_start(later.last) == bucket => later.absorb(&span),
+            // It begins after the new span, but ends in the same bucket.
+            Some(later) if buckets.find_start(later.last) == bucket_start => later.absorb(&span),
             // The bucket has no span yet.
             _ => self.insert(index, span, buckets),
         }
@@ -117,7 +121,7 @@ pub(super) struct Buckets {
     pub now: Timestamp,
     /// When recent changes happened, oldest first.
     pub changes: Vec<Timestamp>,
-    /// When the oldest change in progress began.
+    /// When the oldest change in progress began; `None` if there is none.
     pub watched_since: Option<Timestamp>,
 }
 

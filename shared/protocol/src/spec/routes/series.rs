@@ -1,7 +1,7 @@
 //! Counts Kong's responses on one route over time.
 //!
-//! Most routes are idle most of the time. So a [`SpanSeries`] stores only the [`Span`]s of time that had
-//! responses.
+//! Most routes are idle most of the time. So a [`SpanSeries`] stores only the [`Span`]s of time
+//! that had responses.
 
 use std::ops::Range;
 
@@ -51,7 +51,7 @@ impl SpanSeries {
         self.split_at(time).1.iter().map(|span| span.counts).sum()
     }
 
-    /// Sums the spans that lie wholly within `times`.
+    /// Sums the spans that begin after `times.start`, and end no later than `times.end`.
     pub fn between(&self, times: Range<Timestamp>) -> RouteCounts {
         let spans = self.split_at(times.start).1.iter();
         let within = spans.filter(|span| span.last <= times.end);

@@ -1,8 +1,8 @@
-//! Keeps many minutes of a route's responses in a few spans: its *trail*.
+//! A [`Trail`] keeps many minutes of a route's answers in a few spans, to find harm that shows only
+//! after a change has ended.
 //!
-//! A [`Span`] counts the answers of a stretch of time. The spans of a [`SpanSeries`] merge by age, which
-//! blurs when an old harm began. A trail's spans merge by likeness, so the moments at which the
-//! answers changed stay sharp.
+//! A [`Span`] counts the answers of a stretch of time. When there are too many spans, the two most
+//! alike neighbours merge. So the moments at which the answers changed stay sharp, however old.
 //!
 //! The agent only rates its suspicion, to choose what it reports. The leader decides what is harm.
 
@@ -10,14 +10,14 @@ use super::{MAX_OVERTIME_MS, RouteCounts, Span, SpanSeries, TIME_BOUNDS_MS};
 use crate::statistics::Share;
 use crate::time::Timestamp;
 
-const TRAIL_SPANS: usize = 12;
+const MAX_TRAIL_SPANS: usize = 12;
 /// The newest span, and one for all others.
 const SUMMARY_SPANS: usize = 2;
-/// Covers the minutes after a change, its rollout, and its past.
+/// How long spans are kept: for the time before a change, its rollout, and the minutes after it.
 const KEPT_MS: u64 = 1_200_000;
-/// Of equally alike spans, the shortest merge. This length weighs like one answer of another kind.
-const MS_PER_ODD_ANSWER: f64 = 1_200_000.0;
-/// Times always vary. In a merge they weigh less, or they would crowd a change of statuses out.
+/// Breaks ties in favour of short spans: a merge loses one point for each such length of time.
+const MS_PER_LOSS_POINT: f64 = 1_200_000.0;
+/// Response times always vary, so they weigh less than statuses when spans are compared.
 const WEIGHT_OF_TIMES: f64 = 0.2;
 /// With at most this many answers, one node cannot tell what is usual on a route.
 const FEW_ANSWERS: u64 = 24;
@@ -34,26 +34,28 @@ const RISE_THRESHOLDS: [Threshold; 2] = [
 ];
 
 struct Threshold {
+    /// The least difference of the two shares; 0.2 is 20 percentage points.
     rise: f64,
-    /// See [`Share::g_statistic`].
+    /// The least result of the G-test. The higher it is, the less likely the rise is chance.
     g_statistic: f64,
 }
 
 /// Ordered from weak to strong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suspicion {
-    /// Of few answers, some may be harm.
+    /// There are too few answers for statistics, but some look harmful.
     Hint,
-    /// The share of such answers has risen.
+    /// The share of a harmful [`Kind`] of answers has risen significantly.
     Rise { g_statistic: u64 },
 }
 
 /// A kind of answers whose rise may be harm.
 #[derive(Clone, Copy)]
 enum Kind {
-    /// Any answer but 401 or 403.
-    Admissions,
+    /// Any answer but 401 or 403. These rise if authentication stops working.
+    NotDenied,
     ClientErrors,
+    /// The 5xx that no upstream explains.
     OwnErrors,
     UpstreamErrors,
     /// At least as slow as `TIME_BOUNDS_MS[bound]`.
@@ -65,7 +67,7 @@ enum Kind {
 impl Kind {
     fn list_all() -> impl Iterator<Item = Self> {
         let statuses = [
-            Self::Admissions,
+            Self::NotDenied,
             Self::ClientErrors,
             Self::OwnErrors,
             Self::UpstreamErrors,
@@ -78,7 +80,7 @@ impl Kind {
     fn share_in(self, counts: &RouteCounts) -> Share {
         let answers = counts.answers();
         match self {
-            Self::Admissions => Share::new(counts.denials.into(), answers).invert(),
+            Self::NotDenied => Share::new(counts.denials.into(), answers).invert(),
             Self::ClientErrors => Share::new(counts.client_errors.into(), answers),
             Self::OwnErrors => Share::new(counts.own_errors().into(), answers),
             Self::UpstreamErrors => Share::new(counts.upstream_errors.into(), answers),
@@ -86,13 +88,15 @@ impl Kind {
         }
     }
 
-    /// Among few answers, any error is a hint, because the route's past may lie on other nodes.
+    /// Whether a few answers are worth reporting. `hits` counts those of this kind.
     fn hints_at_harm(self, since: Share, before: Share) -> bool {
         match self {
+            // Any error counts, because only other nodes may know whether it is usual.
             Self::ClientErrors | Self::OwnErrors | Self::UpstreamErrors => since.hits > 0,
-            Self::Admissions | Self::Slow { .. } => {
+            // These are often normal. They count if they are new, and at least half of the answers.
+            Self::NotDenied | Self::Slow { .. } => {
                 let is_new = before.total > 0 && before.hits == 0 && since.hits > 0;
-                is_new && since.hits >= since.invert().hits
+                is_new && 2 * since.hits >= since.total
             }
         }
     }
@@ -131,16 +135,18 @@ impl Trail {
         }
         self.spans.insert(index, span);
         self.drop_old_spans(span.last);
-        if self.spans.len() > TRAIL_SPANS {
+        if self.spans.len() > MAX_TRAIL_SPANS {
             self.merge_most_alike();
         }
     }
 
     fn drop_old_spans(&mut self, now: Timestamp) {
+        // A shortcut, because `has_rise` is expensive.
         if self.spans.iter().all(|span| now.since(span.last) < KEPT_MS) {
             return;
         }
-        // Without its past, a lasting harm would look usual.
+        // The leader watches a route with a rise for up to `MAX_OVERTIME_MS` longer. Keep the spans
+        // from before the rise for that time, or a lasting harm would look usual.
         let kept_ms = if self.has_rise() {
             KEPT_MS + MAX_OVERTIME_MS
         } else {
@@ -150,12 +156,13 @@ impl Trail {
     }
 
     fn merge_most_alike(&mut self) {
-        // The newest span may still lack answers of its sample.
+        // Leave out the newest span, because more answers of its time may still arrive.
         let complete = &self.spans[..self.spans.len() - 1];
         let losses = complete
             .windows(2)
             .map(|pair| measure_loss(&pair[0], &pair[1]));
-        if let Some((index, _)) = losses.enumerate().min_by(|a, b| a.1.total_cmp(&b.1)) {
+        let least_loss = losses.enumerate().min_by(|(_, a), (_, b)| a.total_cmp(b));
+        if let Some((index, _)) = least_loss {
             let newer = self.spans.remove(index + 1);
             self.spans[index].absorb(&newer);
         }
@@ -186,16 +193,17 @@ impl Trail {
         (1..=FEW_ANSWERS).contains(&self.sum().answers())
     }
 
-    /// Compares the answers before each span with the rest, and returns the strongest suspicion.
+    /// Tries the start of each span as the moment at which harm began: compares the answers since
+    /// then with those before. Returns the strongest suspicion of all moments and kinds.
     pub fn rate_suspicion(&self) -> Option<Suspicion> {
         let all = self.sum();
         let has_few_answers = self.has_few_answers();
         let mut strongest = None;
-        let mut newest = RouteCounts::default();
+        let mut counts_since = RouteCounts::default();
         for span in self.spans.iter().rev() {
-            newest += span.counts;
+            counts_since += span.counts;
             for kind in Kind::list_all() {
-                let since = kind.share_in(&newest);
+                let since = kind.share_in(&counts_since);
                 let before = kind.share_in(&all).subtract(since);
                 strongest = rate_rise(since, before).max(strongest);
                 if has_few_answers && kind.hints_at_harm(since, before) {
@@ -216,7 +224,7 @@ impl Trail {
         }
     }
 
-    /// A short series, for a trail whose answers are all alike.
+    /// A series of at most [`SUMMARY_SPANS`], to report a trail that is not suspected.
     pub fn summarize(&self) -> SpanSeries {
         let mut trail = self.clone();
         while trail.spans.len() > SUMMARY_SPANS {
@@ -239,8 +247,8 @@ fn rate_rise(since: Share, before: Share) -> Option<Suspicion> {
     })
 }
 
-/// About how many answers a merge of two spans would mix with answers of another kind. This is
-/// Ward's criterion for clusters.
+/// How much information a merge of two spans would lose. This is Ward's criterion for clustering:
+/// the squared distance of their shares, weighted by their sizes.
 fn measure_loss(older: &Span, newer: &Span) -> f64 {
     let mut distance = 0.0;
     for kind in Kind::list_all() {
@@ -253,5 +261,6 @@ fn measure_loss(older: &Span, newer: &Span) -> f64 {
     let older_count = older.counts.answers() as f64;
     let newer_count = newer.counts.answers() as f64;
     let size = older_count * newer_count / (older_count + newer_count);
-    size * distance + newer.last.since(older.first) as f64 / MS_PER_ODD_ANSWER
+    let merged_ms = newer.last.since(older.first) as f64;
+    size * distance + merged_ms / MS_PER_LOSS_POINT
 }

@@ -1,8 +1,10 @@
-//! Keeps a [`Trail`] for each route and pool of the changes that have ended, and reports on those
-//! that may show harm.
+//! Looks for harm that shows only after a change has ended, and reports it to the leader.
 //!
-//! A route has one trail, however many changes affect it. A pool sums the routes that share a
-//! configuration. The leader names each change by the key of its watch.
+//! Each route of such a change has one [`Trail`], a compact history of its answers, however many
+//! changes affect it. So has each pool, the sum of several routes that share a configuration. A
+//! route or pool is a suspect if its trail suggests that its answers have become worse.
+//!
+//! The leader asks for one watch for each change, and names it by a key.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,27 +21,29 @@ use crate::time::Timestamp;
 pub const MAX_LISTED_TRAILS: usize = 24;
 /// A watch goes on for at most this long after its end, while one of its routes may be harmed.
 pub const MAX_OVERTIME_MS: u64 = 3_600_000;
-/// [`list_spared`] looks at the 5xx of this time.
+/// [`list_spared`] looks at the 5xx of these last milliseconds.
 const RECENT_MS: u64 = 30_000;
-/// It looks only if more than one in this many answers is a 5xx.
-const LOCATED_ONE_IN: u64 = 200;
-/// A change is spared if its routes have fewer than one in this many of the 5xx.
+/// It ignores them unless more than one in this many answers is a 5xx.
+const NOTABLE_ERRORS_ONE_IN: u64 = 200;
+/// A change is spared the blame if its routes have fewer than one in this many of the 5xx.
 const SPARED_ONE_IN: u64 = 10;
 
 /// The routes of changes, by the keys of their watches.
 pub type WatchedSets<'a> = BTreeMap<&'a str, &'a RouteSet>;
 
+/// The last minutes of answers of every route of the node, watched or not.
 type Recorders = FxHashMap<RouteKey, SeriesRecorder>;
 
-/// What a node reports in the minutes after changes. A busy route that is well adds nothing.
+/// What a node reports in the minutes after changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterReport {
-    /// Routes and pools that may be harmed. Then those with few answers, whose past other nodes
-    /// may lack.
+    /// The suspects. If there is room, also the routes and pools with few answers, which the leader
+    /// can judge only by adding up all nodes.
     pub trails: BTreeMap<RouteKey, RouteTrail>,
     /// The recent answers of all routes that are not suspected.
     pub usual: RouteCounts,
-    /// The watches whose routes have next to none of the node's present 5xx.
+    /// The watches whose changes are not to blame for the node's present 5xx, because nearly all of
+    /// these are on other routes.
     pub spared: BTreeSet<String>,
 }
 
@@ -50,8 +54,8 @@ pub struct RouteTrail {
     pub name: String,
     /// The watches that select it, whether their changes have ended or not.
     pub watches: BTreeSet<String>,
-    /// While it denied requests, the same changes had routes with successes. So if it denied
-    /// everybody, that was probably intended.
+    /// While this route denied requests, another route of the same changes served some. So even if
+    /// this one denied everybody, that was probably intended.
     pub has_open_neighbour: bool,
 }
 
@@ -78,14 +82,8 @@ impl Trails {
         let mut former = std::mem::take(self).by_key;
         let mut keep = |key: RouteKey, members: &[RouteKey]| {
             self.by_key.entry(key).or_insert_with(|| {
-                former.remove(&key).unwrap_or_else(|| {
-                    let past = members.iter().filter_map(|member| routes.get(member));
-                    Trail::of(
-                        past.flat_map(|route| &route.series.spans)
-                            .copied()
-                            .collect(),
-                    )
-                })
+                let kept = former.remove(&key);
+                kept.unwrap_or_else(|| start_trail(members, routes))
             });
         };
         for key in sets.values().flat_map(|set| set.members.keys()) {
@@ -118,6 +116,7 @@ impl Trails {
     }
 
     pub fn report(&self, sets: &WatchedSets<'_>, routes: &Recorders) -> LaterReport {
+        // Rank by suspicion, then by failed requests; the highest first.
         let mut suspects = BTreeSet::new();
         let mut ranked = Vec::new();
         for (key, trail) in &self.by_key {
@@ -135,25 +134,11 @@ impl Trails {
 
         let mut report = LaterReport::default();
         for (_, key) in ranked.into_iter().take(MAX_LISTED_TRAILS) {
-            let trail = &self.by_key[&key];
             let listed = if suspects.contains(&key) {
-                let suspect = describe_suspect(key, trail, sets, &suspects);
-                let mut neighbours = suspect
-                    .watches
-                    .iter()
-                    .flat_map(|watch| sets[watch.as_str()].members.keys())
-                    .filter(|route| !suspects.contains(route))
-                    .filter_map(|route| self.by_key.get(route));
-                // Without denials, the search would visit thousands of routes in vain.
-                let has_open_neighbour = trail.sum().denials > 0
-                    && neighbours.any(|neighbour| neighbour.has_served_during_denials_of(trail));
-                RouteTrail {
-                    has_open_neighbour,
-                    ..suspect
-                }
+                self.describe_suspect(key, sets, &suspects)
             } else {
                 RouteTrail {
-                    series: trail.summarize(),
+                    series: self.by_key[&key].summarize(),
                     ..RouteTrail::default()
                 }
             };
@@ -164,40 +149,67 @@ impl Trails {
         }
         report
     }
+
+    /// The suspect's whole trail, with the watches whose changes may have harmed it.
+    fn describe_suspect(
+        &self,
+        key: RouteKey,
+        sets: &WatchedSets<'_>,
+        suspects: &BTreeSet<RouteKey>,
+    ) -> RouteTrail {
+        let trail = &self.by_key[&key];
+        let (name, harmed_routes) = identify_suspect(key, sets, suspects);
+        let mut blamed = sets.clone();
+        blamed.retain(|_, set| selects_at_least_half(set, &harmed_routes));
+
+        let mut neighbours = blamed
+            .values()
+            .flat_map(|set| set.members.keys())
+            .filter(|route| !suspects.contains(route))
+            .filter_map(|route| self.by_key.get(route));
+        // Without denials, the search would visit thousands of routes in vain.
+        let has_open_neighbour = trail.sum().denials > 0
+            && neighbours.any(|neighbour| neighbour.has_served_during_denials_of(trail));
+        RouteTrail {
+            series: trail.to_series(),
+            name,
+            watches: blamed.keys().map(ToString::to_string).collect(),
+            has_open_neighbour,
+        }
+    }
 }
 
-/// Names the route or pool, and lists the watches that select it.
-fn describe_suspect(
+/// A trail with the answers that these routes have had so far.
+fn start_trail(keys: &[RouteKey], routes: &Recorders) -> Trail {
+    let recorders = keys.iter().filter_map(|key| routes.get(key));
+    let spans = recorders.flat_map(|route| &route.series.spans);
+    Trail::of(spans.copied().collect())
+}
+
+/// The name of a suspected route or pool, and its routes that may be harmed.
+fn identify_suspect(
     key: RouteKey,
-    trail: &Trail,
     sets: &WatchedSets<'_>,
     suspects: &BTreeSet<RouteKey>,
-) -> RouteTrail {
-    let mut listed = RouteTrail {
-        series: trail.to_series(),
-        ..RouteTrail::default()
-    };
-    let mut routes = vec![key];
+) -> (String, Vec<RouteKey>) {
     if let Some(label) = sets.values().find_map(|set| set.members.get(&key)) {
-        listed.name = format!("route {}", label.name);
-    } else if let Some(pool) = sets.values().find_map(|set| set.pools.get(&key)) {
-        listed.name.clone_from(&pool.name);
-        routes.clone_from(&pool.members);
-        // A change of the pool's healthy routes is not the cause.
-        if routes.iter().any(|route| suspects.contains(route)) {
-            routes.retain(|route| suspects.contains(route));
-        }
+        return (format!("route {}", label.name), vec![key]);
     }
-    for (watch, set) in sets {
-        let selected = routes
-            .iter()
-            .filter(|route| set.members.contains_key(*route));
-        let selects_half = selected.count() >= routes.len().div_ceil(2);
-        if selects_half {
-            listed.watches.insert((*watch).to_owned());
-        }
+    let Some(pool) = sets.values().find_map(|set| set.pools.get(&key)) else {
+        return (String::new(), vec![key]);
+    };
+    // If some of the pool's routes are suspects, a change of its healthy routes is not the cause.
+    let mut routes = pool.members.clone();
+    if routes.iter().any(|route| suspects.contains(route)) {
+        routes.retain(|route| suspects.contains(route));
     }
-    listed
+    (pool.name.clone(), routes)
+}
+
+/// A change that affects only a minority of the harmed routes does not explain the harm.
+fn selects_at_least_half(set: &RouteSet, routes: &[RouteKey]) -> bool {
+    let selected = routes.iter().filter(|key| set.members.contains_key(*key));
+    2 * selected.count() >= routes.len()
 }
 
 /// See [`LaterReport::spared`]. `all` has every answer of the node.
@@ -210,7 +222,7 @@ pub(super) fn list_spared(
     let from = now.minus_ms(RECENT_MS);
     let count_errors = |series: &SpanSeries| u64::from(series.since(from).server_errors);
     let errors = count_errors(all);
-    if errors * LOCATED_ONE_IN <= all.since(from).answers() {
+    if errors * NOTABLE_ERRORS_ONE_IN <= all.since(from).answers() {
         return BTreeSet::new();
     }
     let failing: Vec<_> = routes
@@ -220,7 +232,7 @@ pub(super) fn list_spared(
         .collect();
     let mut spared = BTreeSet::new();
     for (watch, set) in sets {
-        // An answer whose route is unknown may belong to any change.
+        // Subtract the errors that are surely elsewhere: one of an unknown route may be this set's.
         let elsewhere: u64 = failing
             .iter()
             .filter(|(key, _)| !set.members.contains_key(key))

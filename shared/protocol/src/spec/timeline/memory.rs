@@ -48,6 +48,7 @@ impl History<'_> {
         let is_large = increase >= MIN_GROWTH_BYTES.max(from / 4);
 
         // A leak rises in every third of the window, whereas a cache levels off once it is full.
+        // Each third must add more than an eighth of the whole increase.
         let min_step = increase / 8;
         let is_steady = after_one_third > from + min_step
             && after_two_thirds > after_one_third + min_step

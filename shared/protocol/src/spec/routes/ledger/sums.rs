@@ -1,7 +1,8 @@
 //! Sums the responses on the routes of one change, and chooses the routes that its report lists.
 //!
-//! A report has room for [`MAX_LISTED_ROUTES`]. It prefers the routes whose statuses or times differ
-//! most from those before the change, and then the busiest.
+//! A report has room for [`MAX_LISTED_ROUTES`]. It prefers the routes whose statuses or times
+//! differ most from those before the change, and then the busiest. It lists pools in the same way:
+//! groups of routes that run the same plugins, and whose responses are also counted together.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ struct RouteSums {
     since: RouteCounts,
     /// The change affects every request of the route, not only some.
     is_certain: bool,
+    /// The pools that the route belongs to.
     pools: Vec<RouteKey>,
 }
 
@@ -93,14 +95,12 @@ impl ChangeSums {
 
     /// Chooses the routes of the highest ranks among those that had answers.
     pub fn choose_routes(&self) -> RouteChoice {
-        let answered = self
-            .routes
-            .iter()
-            .zip(&self.keys)
-            .filter(|(route, _)| route.before.answers() > 0 || route.since.answers() > 0)
-            .map(|(route, key)| (Reverse(Rank::of(route.before, route.since)), *key));
         let mut ranked = Vec::with_capacity(self.routes.len());
-        ranked.extend(answered);
+        for (route, key) in self.routes.iter().zip(&self.keys) {
+            if route.before.answers() > 0 || route.since.answers() > 0 {
+                ranked.push((Reverse(Rank::of(route.before, route.since)), *key));
+            }
+        }
         RouteChoice::among(ranked)
     }
 

@@ -37,11 +37,11 @@ pub fn check_bind(address: SocketAddr, allow_remote: bool) -> Result<(), Fault> 
     }
 }
 
-/// Whether `url` (`https://host:port` or `http://host:port`) may be dialled. Names other than
-/// `localhost` count as remote.
+/// Checks that `url` (`https://host:port` or `http://host:port`) may be dialled. Names other than
+/// `localhost` count as remote. `insecure` permits `http://` to a remote host.
 ///
 /// # Errors
-/// `INSECURE_ADDRESS` as above, `ADDRESS_INVALID` when it is no such URL.
+/// `INSECURE_ADDRESS`, or `ADDRESS_INVALID` for another form of URL.
 pub fn check_dial(url: &str, insecure: bool) -> Result<(), Fault> {
     let host = host_of(url)?;
     let loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());

@@ -13,7 +13,9 @@ use crate::network::{IoFuture, Listener, Network};
 /// Bytes that a connection buffers in each direction.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A network in which only `address` can be dialled. Its connections queue until they are accepted.
+/// A network in which only the port of `address` can be dialled, under any host name. Its
+/// connections queue until they are accepted.
+///
 /// Listening on any other address succeeds, but never yields a connection.
 #[derive(Clone)]
 pub struct InProcess {
@@ -56,6 +58,7 @@ impl Network for InProcess {
         let listener = if address == self.address {
             self.clone()
         } else {
+            // A separate network, which no caller can dial.
             Self::new(address)
         };
         Box::pin(std::future::ready(Ok(

@@ -24,8 +24,7 @@ pub fn max_transfer_time(bytes: u64) -> Duration {
     Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)
 }
 
-/// Makes the connection fail after two ping intervals in which it has received nothing. A late ping
-/// adds at most a third.
+/// Makes the connection fail when it has received nothing for two to three ping intervals.
 pub fn close_when_silent(io: Io, ping_interval: Duration) -> Io {
     Box::new(WatchedConnection {
         io,
@@ -35,14 +34,18 @@ pub fn close_when_silent(io: Io, ping_interval: Duration) -> Io {
     })
 }
 
-/// Each stage is timed separately, and lasts at most one interval. So a process that was suspended
-/// still sends its ping, and gives the peer time to answer.
+/// The stages of a silence. Any received byte returns to `Traffic`.
+///
+/// Each stage gets a full interval from the moment it begins. So a process that was suspended still
+/// sends its ping, and gives the peer time to answer.
 #[derive(PartialEq)]
 enum WaitingFor {
+    /// Bytes from the peer. After an interval without any, a ping is due.
     Traffic,
-    /// hyper times its ping from when the application took the last bytes, which is late under
-    /// load. Any write counts as the ping. Without a write, it has probably gone out earlier.
+    /// Our own ping, which hyper may send late under load. Any write counts as that ping. If none
+    /// comes, the ping has probably gone out earlier and is unanswered, so the connection fails.
     Ping,
+    /// The answer to that ping. Without it, the connection fails.
     Answer,
 }
 
@@ -81,6 +84,7 @@ impl WatchedConnection {
         if result.is_ready() {
             return result;
         }
+        // Poll again after restarting the timer, so that it wakes this task.
         loop {
             ready!(self.timer.as_mut().poll(cx));
             match self.waiting_for {

@@ -69,9 +69,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Makes clients and servers call tonic through the module `unary` of `kctl-protocol`.
+/// Makes unary RPCs call tonic through the module `unary` of `kctl-protocol`, so that tonic's
+/// generic code is compiled once and not for each RPC.
 fn share_unary_code(source: &str) -> String {
-    // The code of each RPC creates its codec first, and then calls tonic.
+    // The code of each RPC creates its codec first, and then calls tonic. So the text up to the
+    // next codec shows whether the RPC is unary. Streaming RPCs keep the default codec.
     let default_codec = format!("{CODEC}::default()");
     let mut pieces = source.split(&default_codec);
     let mut rewritten = pieces.next().unwrap_or_default().to_owned();

@@ -3,8 +3,6 @@
 //!
 //! Only builds with debug assertions have them; in a release build [`Mutant::is_planted`] is a
 //! constant `false`.
-//!
-//! A *spec* is a node's desired state, and an *entity* is a plugin configuration in Kong.
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)+) => {
@@ -25,7 +23,8 @@ macro_rules! mutants {
 mutants! {
     /// A command is validated only when it is proposed, and not again when it is applied.
     GuardOnlyAtPropose,
-    /// No scan for entities follows after the last node with an Admin API dropped the plugin.
+    /// Kong is not searched again for the plugin's configurations after the last node with an Admin
+    /// API dropped the plugin.
     SkipFinalScan,
     /// Nodes without an Admin API drop a plugin first.
     DisableOrderReversed,
@@ -39,7 +38,7 @@ mutants! {
     FenceForgotten,
     /// Reports from before an agent's restart count.
     NoIncarnationCheck,
-    /// Entities are deleted that were not recorded.
+    /// A removal also deletes configurations that it has not recorded for an undo.
     DeleteByName,
     /// Nodes that join take no part in running operations.
     JoinersSkipOperations,
@@ -47,7 +46,7 @@ mutants! {
     AbortDuringPurge,
     /// Nodes that join take no part in running removals.
     JoinersSkipRemovals,
-    /// An outdated decision dispatches a held node.
+    /// An outdated decision lets a node act although a person has put it on hold.
     HeldNodeDispatched,
     /// A leaving node does not learn what was removed from the others.
     LeaverKeepsRemoved,
@@ -55,8 +54,8 @@ mutants! {
     LeaverWaitedFor,
     /// An agent with a restored old state is accepted.
     OldStateAccepted,
-    /// A new revision also overwrites other tools' changes to configurations that it does not
-    /// change.
+    /// A new revision of the configurations also overwrites other tools' edits of those that it
+    /// does not change.
     DriftOverwritten,
     /// A node writes configurations although another one has the task.
     ConfigTaskUnconfirmed,
@@ -64,7 +63,7 @@ mutants! {
     ConfigAnswerUnchecked,
     /// A revision that came during a hold is never written.
     HeldCountsAsApplied,
-    /// One operation of a batch rolls back and another does not.
+    /// Of the operations that started together, one rolls back and another does not.
     BatchInHalves,
     /// A wave passes although all its nodes have gone.
     EmptyWavePasses,
@@ -78,7 +77,7 @@ mutants! {
     HarmIgnored,
     /// A release is blamed for what unchanged nodes show too.
     PeersIgnored,
-    /// After a restart, the release's own errors count as the node's past.
+    /// After a restart, the release's own errors count as errors that the node had before.
     RestartForgetsChange,
     /// A wave passes although a fault hides its nodes' logs.
     BlindWavePasses,

@@ -7,7 +7,7 @@
 //! - [`convert`], [`saved_entities`]: the agent protocol, from domain types to messages and back.
 //! - [`change`], [`operation`], [`node_state`], [`member_state`]: the states that views carry as
 //!   strings.
-//! - [`traffic_notes`]: what a watch saw, as members store it and clients get it.
+//! - [`traffic_notes`]: what the leader saw of the traffic during a change.
 //! - [`open_enum`], [`word_enum!`](crate::word_enum): the macros that define such enums.
 //! - [`level`]: which features each build of kctl understands.
 

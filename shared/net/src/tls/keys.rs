@@ -47,8 +47,8 @@ impl Keys {
             .clone()
     }
 
-    /// New connections use `material` from now on. If it is the present one, session tickets stay
-    /// valid.
+    /// New connections use `material` from now on. Unchanged material is not loaded again, because
+    /// that would invalidate the TLS session tickets.
     ///
     /// # Errors
     /// `CERTIFICATE_INVALID`; nothing changes then.
@@ -117,10 +117,9 @@ impl Keys {
         self.loaded().material.clone()
     }
 
-    /// The [`fingerprint`] of the authority that issued this process's certificate; `None` without
-    /// one.
+    /// Identifies the authority behind this process's certificate: the hash of the last certificate
+    /// in its chain. `None` without a certificate.
     pub fn issuer(&self) -> Option<Digest> {
-        // This hashes the last certificate of the chain.
         fingerprint(&self.loaded().material.chain).ok()
     }
 

@@ -32,6 +32,7 @@ pub struct Material {
     pub pins: Vec<Digest>,
 }
 
+/// Hides the key.
 impl fmt::Debug for Material {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Material")

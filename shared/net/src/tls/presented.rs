@@ -18,16 +18,15 @@ use super::{invalid, parse, parse_holder, validity};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerifiedCertificate {
     pub holder: CertificateHolder,
-    /// The [`super::fingerprint`] of its chain. The client chooses the chain, so this shows the
-    /// progress of a rotation and grants nothing.
+    /// The hash of the last certificate in the chain. It shows which clients have moved to a new
+    /// authority. The client chooses its chain, so never base a permission on this.
     pub authority: Digest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificateStatus {
     Valid(VerifiedCertificate),
-    /// It was valid until `at`. It is good for its own renewal at most; `fault` rejects everything
-    /// else.
+    /// It was valid until `at`. The client may at most renew it; other requests fail with `fault`.
     Expired {
         shown: VerifiedCertificate,
         at: Timestamp,

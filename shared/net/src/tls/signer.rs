@@ -88,14 +88,16 @@ impl Signer {
         mut params: CertificateParams,
         key: &impl PublicKeyData,
     ) -> Result<String, Fault> {
-        let mut issuer_params = CertificateParams::default();
+        // The new certificate names the authority's key identifier, if there is one.
         params.use_authority_key_identifier_extension = self.key_id.is_some();
+        let mut issuer_params = CertificateParams::default();
         issuer_params.key_identifier_method =
             KeyIdMethod::PreSpecified(self.key_id.clone().unwrap_or_default());
         let draft = params
             .signed_by(key, &Issuer::new(issuer_params, Unsigned(self)))
             .map_err(invalid)?;
 
+        // rcgen has just written the draft, so it has all the positions that are indexed here.
         let parts = split_der_sequence(draft.der())?;
         let mut to_be_signed = split_der_sequence(&parts[SIGNED_FIELDS_PART])?;
         to_be_signed[ISSUER_FIELD].clone_from(&self.name);

@@ -23,8 +23,9 @@ pub(super) fn of_authorities(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
 ) -> Option<Validity> {
-    // The newest trusted ones first: the chain also has a copy of the present authority that a
-    // former one certified.
+    // `find_issuer` takes the first match, so the trusted authorities come first, the newest (the
+    // last in `trusted`) foremost. After a rotation, `chain` also has a cross-signed copy of the
+    // present authority. That copy would lead past the root, to the former authority.
     let authorities: Vec<_> = trusted
         .iter()
         .rev()

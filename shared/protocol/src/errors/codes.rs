@@ -1,7 +1,7 @@
 //! All stable codes with their class, meaning, cause and remedy, as `kctl explain` shows them.
 //!
 //! Each family has a text file under `codes/`, with one line for each code. The build script turns
-//! every line into a variant of [`Code`] and an [`CodeEntry`].
+//! every line into a variant of [`Code`], and a [`CodeEntry`] in `CATALOGUE`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -45,8 +45,7 @@ pub enum Topic {
     Certificate,
     /// The existing kong.conf, as opposed to an edit of it.
     ConfFile,
-    /// Configurations. On a node, such a problem breaks nothing, and the remedy of its code
-    /// applies.
+    /// Plugin configurations. On a node, such a problem is only a warning.
     Configs,
     Rockspec,
     Token,

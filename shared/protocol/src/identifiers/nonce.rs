@@ -1,9 +1,9 @@
-//! The nonce of an ephemeral node: `ephemeral/GROUP/RANDOM`. A nonce is the random value in an
-//! agent's state directory that distinguishes two machines with the same node id.
+//! A nonce is the random value in an agent's state directory that distinguishes two machines with
+//! the same node id. That of an ephemeral node, which joins and leaves without approval, also names
+//! its group: `ephemeral/GROUP/RANDOM`.
 //!
 //! A certificate is valid for one nonce, and a join token certifies only nonces of its own group.
-//! So the cluster can keep an ephemeral node in its group without storing anything about the nodes
-//! that have gone.
+//! So an ephemeral node cannot claim another group, even after the cluster has forgotten the node.
 
 use std::fmt::Display;
 
@@ -18,5 +18,6 @@ pub fn ephemeral(group: &GroupName, random: impl Display) -> String {
 
 /// The group that the nonce of an ephemeral node names; `None` for the nonce of another node.
 pub fn group(nonce: &str) -> Option<&str> {
-    Some(nonce.strip_prefix(PREFIX)?.split_once('/')?.0)
+    let (group, _random) = nonce.strip_prefix(PREFIX)?.split_once('/')?;
+    Some(group)
 }

@@ -5,9 +5,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The id of the request that started the operation, or one derived from that of its batch.
-/// Admission accepts only UUIDs; any text can be looked up. Empty for work that belongs to no
-/// operation.
+/// The id of the request that started the operation. If one request starts several, their ids are
+/// derived from it. Empty for work that belongs to no operation.
+///
+/// A new operation needs a UUID. This type does not check that, so that any text can be looked up.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct OperationId(String);

@@ -18,8 +18,8 @@ pub fn kong_major_minor(version: &str) -> Option<(u16, u16)> {
     Some((numbers.next()??, numbers.next()??))
 }
 
-/// `None` when the two cannot be compared: one of them has no numbers where SemVer needs them, or
-/// was generated for a plugin without a version (`0.0.0-ab12cd34`).
+/// Compares two versions of a plugin. `None` if one of them has no numbers where SemVer needs them,
+/// or was generated for a plugin without a version (`0.0.0-ab12cd34`).
 ///
 /// `1.2.0` and `1.2.0-1` differ by the revision only; `1.2.0-rc.1` and `1.2.0-rc.1-2` are before
 /// both.

@@ -28,9 +28,9 @@ word_enum! {
         Remove = "remove",
         /// Ends the running operations of the change that is being undone.
         Abort = "abort",
-        /// Brings former releases back.
+        /// Installs the former releases again, in an undo.
         Return = "return",
-        /// Takes configurations back.
+        /// Reverts edits of configurations, in an undo.
         Revert = "revert",
         /// An agent has restored configurations by itself. From feature level 7.
         Repair = "repair",
@@ -55,7 +55,7 @@ word_enum! {
     pub enum ChangeOutcome {
         Running = "running",
         Succeeded = "succeeded",
-        /// A part is in effect, and another is missing.
+        /// Only some of it is in effect.
         Partial = "partial",
         /// Nothing of it is in effect.
         Failed = "failed",

@@ -197,7 +197,7 @@ impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
     fn split(mut self) -> Result<(PluginName, PluginSpec), Fault> {
         let name = std::mem::take(&mut self.plugin);
         let spec = PluginSpec::from_wire(self)?;
-        // Kong can only load a release whose files are on the node (*staged*).
+        // Kong can only load a release whose files are on the node, which `staged` lists.
         if let Some(release) = &spec.enabled
             && !spec.staged.contains(release)
         {

@@ -1,9 +1,8 @@
 //! The kinds and phases of operations and their steps, as the state stores them and as views name
 //! them.
 //!
-//! An operation is a change of a plugin on a group of nodes. An *entity* is a configuration of the
-//! plugin in Kong, and a scan searches Kong for those. A plugin is *listed* if `plugins` in
-//! kong.conf names it. `word_enum!` gives each variant the word that stands for it in the API.
+//! An operation installs, upgrades or removes a plugin on a group of nodes. `word_enum!` gives each
+//! variant the word that stands for it in the API.
 
 use std::cmp::Ordering;
 
@@ -52,13 +51,13 @@ word_enum! {
     pub enum StepKind {
         /// The release's files are on disk, re-hashed.
         Stage = "stage",
-        /// The node's plugin list with the release in it loads in a scratch Kong.
+        /// A temporary Kong loads the release together with the node's other plugins.
         Preflight = "preflight",
-        /// The plugin is listed and proven to be loaded.
+        /// The plugin is in kong.conf's `plugins`, and proven to be loaded.
         Enable = "enable",
-        /// Two complete scans in sequence found no entity of the plugin.
+        /// Two complete scans of Kong in a row found no configuration of the plugin.
         Detach = "detach",
-        /// The plugin is not listed, and proven to be gone from every running worker.
+        /// The plugin is not in `plugins`, and proven to be gone from every running worker.
         Disable = "disable",
         /// No files left.
         Purge = "purge",
@@ -66,7 +65,7 @@ word_enum! {
         Restore = "restore",
         /// Undo of `Stage`: the node has only the files that it had before.
         Unstage = "unstage",
-        /// Undo of `Detach`: two complete scans in sequence found all recorded entities again.
+        /// Undo of `Detach`: two complete scans in a row found all deleted configurations again.
         Attach = "attach",
     }
 }
@@ -113,6 +112,7 @@ word_enum! {
     pub enum NodeResult {
         Verified = "verified",
         Failed = "failed",
+        /// The operation went on without this node.
         Excused = "excused",
     }
 }
@@ -147,7 +147,7 @@ impl OperationView {
         self.phase == Phase::Succeeded && (self.partial || !self.refused.is_empty())
     }
 
-    /// The id that names the operation together with those that started with it.
+    /// The id of its batch, the operations that started together; its own id if it started alone.
     pub fn batch_or_id(&self) -> &str {
         if self.batch.is_empty() {
             &self.id
@@ -156,7 +156,8 @@ impl OperationView {
         }
     }
 
-    /// The step at which a person has aborted is stored as failed, although nothing failed in it.
+    /// The phase to show for a step. The step that a person aborted is stored as `Failed`; it shows
+    /// as `Aborted` unless a node really failed in it.
     pub fn name_phase_of<'a>(&self, step: &'a StepView) -> &'a str {
         let is_aborted = self
             .error
@@ -176,7 +177,8 @@ impl OperationView {
 }
 
 impl RevisionView {
-    /// Like [`OperationView::verb`]. `history` has the plugin's revisions in this group.
+    /// Like [`OperationView::verb`], for one entry of a plugin's `history` in a group. `what` is
+    /// the kind of its operation.
     pub fn verb(&self, history: &[Self]) -> &str {
         let previous = history
             .iter()

@@ -55,7 +55,7 @@ pub(super) fn check_can_cross_sign(chain: &str, rotations: usize) -> Result<(), 
 }
 
 /// Names the restriction, if any, that forbids `needed_path_length` authorities of the cluster
-/// below this certificate.
+/// below this certificate. Any name constraint counts: the operator must then supply the successor.
 fn describe_restriction(
     certificate: &X509Certificate<'_>,
     needed_path_length: usize,

@@ -1,4 +1,5 @@
-//! Converts the traffic of routes to protobuf and back.
+//! Converts the traffic of routes to protobuf and back. Reading cuts the lists of routes and their
+//! time series to the length that an agent may send.
 //!
 //! In `message!`, the first list has the fields that struct and message share. `to_wire` fills the
 //! message's other fields, and `from_wire` the struct's. `entry!` makes the message an entry of a
@@ -50,10 +51,12 @@ message!(RouteReport {
     later
 });
 
+// The report in the minutes after a change. It has one `RouteTrail` for each route that it lists.
 message! {
     LaterReport { spared }
     to_wire(report) {
         trails: report.trails.to_wire(),
+        // Protobuf has no message for bare counts, so they travel as a span without times.
         usual: Some(Span { counts: report.usual, ..Span::default() }.to_wire()),
     }
     from_wire(proto) {
@@ -115,6 +118,7 @@ impl Wire<Vec<pb::RouteSpan>> for SpanSeries {
     }
 }
 
+/// A span counts the responses of a stretch of time. Its end travels as a length.
 impl Wire<pb::RouteSpan> for Span {
     fn to_wire(&self) -> pb::RouteSpan {
         let counts = self.counts;

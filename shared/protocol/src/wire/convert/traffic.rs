@@ -95,7 +95,8 @@ message!(BlindSpots {
     times
 });
 
-/// Bounds the length of a timeline, however many slices the agent sent.
+/// Bounds the length of a timeline, however many slices of time the agent sent. They come oldest
+/// first.
 fn newest_slices(slices: &[pb::Slice]) -> Vec<pb::Slice> {
     slices[slices.len().saturating_sub(MAX_SLICES)..].to_vec()
 }

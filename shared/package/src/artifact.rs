@@ -1,16 +1,16 @@
 //! The artifact: the canonical tar of a release.
 //!
 //! It is a plain ustar archive: first the plugin's files in the release's order, each as
-//! `kong/plugins/NAME/PATH`, then the extra modules, each by its path in a Lua root, then two empty
-//! blocks. Every entry is a regular file of mode 0644 with owner and time zero. There are no
-//! directories, no extensions and no compression. The same files give the same bytes on every
-//! machine and in every version. The reader rejects anything else that a tar could contain.
+//! `kong/plugins/NAME/PATH`, then its modules outside that directory, with paths such as
+//! `resty/jwt.lua`, then two empty blocks. Every entry is a regular file of mode 0644 with owner
+//! and time zero. There are no directories, no extensions and no compression. The same files give
+//! the same bytes on every machine and in every version. The reader rejects anything else that a
+//! tar could contain.
 
 use std::io::{self, Read, Write};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::name::PluginName;
 
 use super::error::{
     OTHER_BYTES, file_too_large, no_plugin_error, not_canonical, packing_error, parse_plugin_name,
@@ -109,7 +109,8 @@ impl Package {
             return go::read_artifact(plugin, &mut bytes.chain(artifact), sink);
         }
 
-        // With the header above, an oversized artifact exceeds the limit, and so is rejected.
+        // `bytes` has one block already. So if this cuts the artifact short, `bytes` is longer than
+        // the limit, and `from_lua_artifact` rejects it.
         artifact
             .take(MAX_LUA_ARTIFACT_BYTES)
             .read_to_end(&mut bytes)
@@ -127,17 +128,7 @@ impl Package {
         let mut tree = Tree::new();
         let mut rest = bytes;
         tar::read(&mut rest, &mut tree)?;
-        let ArtifactFiles {
-            plugin,
-            files,
-            extras,
-        } = split_artifact(tree)?;
-        let package = Self::new(plugin, files)?;
-        let package = if extras.is_empty() {
-            package
-        } else {
-            package.with_extras(extras)?
-        };
+        let package = package_of_tree(tree)?;
 
         // The artifact is canonical only if writing the package gives exactly the same bytes.
         let mut comparer = ComparingWriter { expected: bytes };
@@ -168,15 +159,10 @@ impl Write for ComparingWriter<'_> {
     }
 }
 
-/// The files of an artifact.
-struct ArtifactFiles {
-    pub plugin: PluginName,
-    pub files: Files,
-    pub extras: Files,
-}
-
-/// Splits the tree of an artifact into the files of its one `kong/plugins/NAME`, and extra modules.
-fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
+/// Makes a package of an unpacked artifact: the files of its one `kong/plugins/NAME`, and the
+/// modules outside that directory (`extras`).
+fn package_of_tree(tree: Tree) -> Result<Package, Fault> {
+    // The paths are sorted, so the handler and the schema of one plugin give adjacent names.
     let mut names: Vec<&str> = tree
         .nodes
         .keys()
@@ -210,15 +196,17 @@ fn split_artifact(tree: Tree) -> Result<ArtifactFiles, Fault> {
             }
         }
     }
-    Ok(ArtifactFiles {
-        plugin,
-        files,
-        extras,
-    })
+    let package = Package::new(plugin, files)?;
+    if extras.is_empty() {
+        return Ok(package);
+    }
+    package.with_extras(extras)
 }
 
 #[cfg(test)]
 mod tests {
+    use kctl_protocol::name::PluginName;
+
     use super::*;
     use kctl_protocol::digest::Digest;
 

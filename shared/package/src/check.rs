@@ -2,7 +2,7 @@
 //! that none is compiled Lua. The same checks apply to directories, archives and artifacts.
 //!
 //! An artifact is the tar in which kctl stores a release, so each path must fit into a ustar
-//! header. *Extra modules* are Lua files that a release brings outside `kong/plugins/NAME`.
+//! header. Extra modules are Lua files that a release brings outside `kong/plugins/NAME`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +126,7 @@ pub(super) fn check_copies<'a>(
     Ok(())
 }
 
-/// Checks one file, by its path below a Lua root.
+/// Checks one file, by its whole path in the artifact, such as `resty/jwt.lua`.
 pub(super) fn check_installed_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
     check_file(file, bytes)?;
     if split_ustar_path(file).is_some() {

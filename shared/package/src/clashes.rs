@@ -10,12 +10,12 @@ use kctl_protocol::proto::v1::PluginView;
 
 use super::package::{Package, PackagedFile};
 
-/// A release to compare a plugin with: from the catalogue, or from the same command.
+/// What the comparison needs of a release, which is in the cluster or in the same command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtherRelease {
     pub plugin: String,
     pub version: String,
-    /// (path below a Lua root, sha256) of its modules outside its own directory.
+    /// The path, such as `resty/jwt.lua`, and the SHA-256 of each module outside its own directory.
     pub modules: Vec<(String, String)>,
 }
 

@@ -35,6 +35,7 @@ pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
 
     let mut bytes_read = 0;
     while let Some(relative) = pending.pop() {
+        // This is already more than a release may hold, so packing will fail.
         if bytes_read > MAX_TOTAL_BYTES {
             break;
         }
@@ -43,6 +44,7 @@ pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
             .extra_modules
             .iter()
             .any(|module| module.path == installed_path);
+        // The check rejects the plugin's own modules, and those of Kong's bundled plugins.
         if is_already_added || extras::check_module_path(&chosen.plugin, &installed_path).is_err() {
             continue;
         }
@@ -58,8 +60,9 @@ pub(super) fn add_required(chosen: &mut ChosenPlugin, dir: &Path) {
     }
 }
 
-/// Names a module, such as `common/log.lua`, in the same way as the plugin's own sources. Their
-/// paths begin with `kong/plugins` if the plugin lies there, and else are relative to its folder.
+/// The path by which messages name a module such as `common/log.lua`. It matches the paths of the
+/// plugin's own files, which begin with `kong/plugins` if the plugin lies there, and else are
+/// relative to its folder.
 fn path_in_sources(plugins_dir: &Path, relative: &str) -> String {
     if plugins_dir.ends_with("kong/plugins") {
         format!("kong/plugins/{relative}")
@@ -96,6 +99,7 @@ fn is_plugin_folder(dir: &Path) -> bool {
     ENTRY_POINTS.iter().any(|file| dir.join(file).is_file())
 }
 
+/// Whether `dir` is no plugin itself, but is in a directory such as `plugins` or `my-plugins`.
 fn is_common_folder(dir: &Path) -> bool {
     let is_among_plugins = dir
         .parent()
@@ -116,6 +120,7 @@ pub(super) fn read_whole(source: &Path) -> Result<Vec<(String, Vec<u8>)>, Fault>
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
     let prefix = directory::read(&dir, &mut tree)?;
+    // All code is packed, so none of it may be unreadable.
     tree.skipped.ensure_no_code()?;
     let mut modules = Vec::new();
     for (tree_path, node) in tree.nodes {

@@ -41,7 +41,7 @@ impl FileChangeKind {
 
 #[derive(Debug, Serialize)]
 pub struct FileChange {
-    /// Relative to a Lua root.
+    /// As it is installed, such as `kong/plugins/x/handler.lua`.
     pub path: String,
     pub change: FileChangeKind,
     /// In the unified format.

@@ -1,9 +1,11 @@
 //! Reads a directory from disk into a [`Tree`].
 //!
 //! It follows symbolic links that stay inside the directory. An entry that no release can hold is
-//! [skipped](crate::skipped). Tests and vendored trees are read last and leniently. Each file has
-//! two paths here: `disk_path` has its links resolved, and `tree_path` is its name in the tree, as
-//! raw bytes.
+//! [skipped](crate::skipped): its error is kept, and counts only if the plugin needs the entry.
+//! Tests and vendored trees are read last, so that they cannot use up the limit of entries.
+//!
+//! Each file has two paths here: `disk_path` has its links resolved, and `tree_path` is its name in
+//! the tree, as raw bytes.
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
@@ -142,7 +144,8 @@ fn add_entry(
         read_file(&disk_path, tree_path, &metadata, tree)?;
         return Ok(None);
     }
-    // A Kong that ran in the repository leaves directories that only its user may read.
+    // A Kong that ran in the repository leaves directories that only its user may read. Failing
+    // here only skips such a directory; failing later would end the whole walk.
     fs::read_dir(&disk_path).map_err(to_fault)?;
     tree.add_directory(tree_path)?;
     Ok(Some(PendingDir {
@@ -222,7 +225,7 @@ fn read_file(
 ) -> Result<(), Fault> {
     let path_text = String::from_utf8_lossy(tree_path);
 
-    // The server of a plugin in Go often listens beside its executable.
+    // The server of a plugin in Go often leaves its socket beside its executable. Ignore that.
     if metadata.file_type().is_socket() && path_text.ends_with(".socket") {
         return Ok(());
     }

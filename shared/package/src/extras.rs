@@ -1,5 +1,6 @@
 //! Extra modules: Lua files outside `kong/plugins/NAME` that are installed with a plugin, including
-//! those of its dependencies. Their paths are relative to a Lua root, e.g. `resty/foo.lua`.
+//! those of its dependencies. Their paths are relative to a Lua root, a directory of Lua's search
+//! path: for example `resty/foo.lua`.
 
 mod shadow;
 
@@ -49,8 +50,8 @@ pub(super) fn check_module_path(plugin: &PluginName, file: &str) -> Result<(), F
         return invalid("is not a Lua module");
     };
     let is_in_plugin_dir = file.starts_with(&format!("kong/plugins/{plugin}/"));
-    // `require "foo.bar"` looks for `foo/bar.lua`, so it could never load `foo.bar.lua`. A repeated
-    // ending, as in `foo.lua.lua`, is tolerated.
+    // `require "foo.bar"` looks for `foo/bar.lua`, so it could never load `foo.bar.lua`. But
+    // `foo.lua.lua` has always passed, and must still, because stored artifacts are checked again.
     let has_dot_in_name = stem.trim_end_matches(".lua").contains('.');
     if is_in_plugin_dir || path::is_hidden(file) || has_dot_in_name {
         return invalid("cannot be a module beside the plugin");

@@ -35,7 +35,8 @@ impl ExecutableFormat {
                 Some(architecture) => Self::Linux(architecture),
                 None => Self::Other("another system than Linux on amd64 or arm64"),
             }),
-            // Mach-O for 64 bits, or a universal binary with a few architectures.
+            // Mach-O for 64 bits, or a universal binary. Java classes begin like the latter, but
+            // go on with a version that is far above its number of architectures.
             [0xcf, 0xfa, 0xed, 0xfe, ..] | [0xca, 0xfe, 0xba, 0xbe, 0, 0, 0, ..=8, ..] => {
                 Some(Self::Other("macOS"))
             }

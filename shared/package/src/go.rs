@@ -1,7 +1,8 @@
 //! Releases in Go: executables that are built with go-pdk, each of them a plugin server.
 //!
 //! ```text
-//! kctl-dump.json        what `-dump` prints; Kong reads this file, so no executable runs as root
+//! kctl-dump.json        the dump: the plugin's name and schema, as `NAME -dump` prints them.
+//!                       Kong reads this file, so no executable runs as root
 //! kctl-server.toml      optional; see [`ServerOptions`]
 //! kctl.toml             optional, as for Lua
 //! linux-amd64/NAME      at least one executable
@@ -12,8 +13,8 @@
 //! [`load`] packs such a release. This file checks its files, and reads and writes its artifact as
 //! a stream, because members and agents hold no executable in memory.
 //!
-//! The release is stored as a tar in which the same files always give the same bytes. A tar that
-//! differs from that form is rejected, with the reason [`OTHER_BYTES`].
+//! The artifact is canonical: a tar in which the same files always give the same bytes. A tar in
+//! any other form is rejected.
 
 mod data;
 mod dump;
@@ -64,7 +65,7 @@ pub(super) fn check_files(plugin: &PluginName, files: &[(String, Vec<u8>)]) -> R
     require_executable(plugin, files.iter().map(|(path, _)| path))
 }
 
-/// Checks a file against the size limit of its kind, and rejects files of any other kind.
+/// Checks the size of an executable, a data file or one of kctl's own files. Rejects any other.
 fn check_size(plugin: &PluginName, path: &str, size: u64) -> Result<(), Fault> {
     match Architecture::of_executable(plugin, path) {
         Some(_) => check_size_limit(path, size, MAX_EXECUTABLE),
@@ -94,8 +95,9 @@ fn check_size_limit(path: &str, size: u64, limit: u64) -> Result<(), Fault> {
         .hint("build it without symbols: go build -ldflags='-s -w'"))
 }
 
-/// Checks that the dump describes this plugin, and that an executable is built for the architecture
-/// in its path. The first [`HEAD_LEN`] bytes of an executable are enough.
+/// Checks that the dump describes this plugin, that the server's options are valid, and that an
+/// executable is built for the architecture in its path. The first [`HEAD_LEN`] bytes of an
+/// executable are enough. All but executables also pass the checks for the files of a Lua plugin.
 fn check_content(plugin: &PluginName, path: &str, bytes: &[u8]) -> Result<(), Fault> {
     if path == DUMP_FILE {
         let dump =
@@ -160,6 +162,7 @@ pub(super) fn read_artifact(
             return Err(not_canonical(OTHER_BYTES));
         }
         files.push(read_file(&plugin, path, size, input, sink)?);
+        // Check after each file, to bound the memory. Executables have no `bytes`, so do not count.
         check::check_totals(files.iter().map(|file| &file.bytes))?;
         expect_zeros(input, padding(size))?;
     }

@@ -27,9 +27,8 @@ const MAX_DEPTH: usize = 128;
 /// ```
 ///
 /// All numbers are big-endian. Each length precedes its data, so no two lists share an encoding.
-/// The plugin's name is part of it because the same files under another name are another release:
-/// the artifact's paths differ, and Kong accepts a schema that gives itself another name, so such
-/// twins do exist. The version is not part of it.
+/// The plugin's name is hashed too: the same files can be installed under two names, and these are
+/// two releases with different artifacts. The version is not hashed.
 pub fn digest_of<'a>(
     plugin: &PluginName,
     files: impl IntoIterator<Item = &'a FileEntry>,
@@ -38,9 +37,9 @@ pub fn digest_of<'a>(
     digest_with(plugin, files, no_extras)
 }
 
-/// Like [`digest_of`], for a release with extra modules. If there are any, the first line is
-/// `kctl release 2\n`, and a second list of the same form follows: the extra modules by their paths
-/// relative to a Lua root.
+/// Like [`digest_of`], for a release with extra modules, the Lua files outside the plugin's
+/// directory. If there are any, the first line is `kctl release 2\n`, and a second list of the same
+/// form follows, with paths such as `resty/jwt.lua`.
 pub fn digest_with<'a>(
     plugin: &PluginName,
     files: impl IntoIterator<Item = &'a FileEntry>,
@@ -89,17 +88,9 @@ pub fn hash_release(
     extras: &[String],
 ) -> io::Result<(Digest, Vec<FileEntry>, Vec<FileEntry>)> {
     let (_, files) = hash_tree(dir, plugin)?;
-    let hash_extra = |path: &String| {
-        let (sha256, size) = hash_file(&root.join(path))?;
-        Ok(FileEntry {
-            path: path.clone(),
-            sha256,
-            size,
-        })
-    };
     let extras = extras
         .iter()
-        .map(hash_extra)
+        .map(|path| hash_file(&root.join(path), path.clone()))
         .collect::<io::Result<Vec<_>>>()?;
     Ok((digest_with(plugin, &files, &extras), files, extras))
 }
@@ -162,12 +153,7 @@ fn walk(
                 files,
             )?;
         } else if kind.is_file() {
-            let (sha256, size) = hash_file(&real_path)?;
-            files.push(FileEntry {
-                path: relative,
-                sha256,
-                size,
-            });
+            files.push(hash_file(&real_path, relative)?);
         } else {
             return Err(invalid_entry(
                 "is neither a plain file nor a directory",
@@ -192,9 +178,9 @@ fn invalid_entry(problem: &str, path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Returns the file's SHA-256 and size.
-fn hash_file(path: &Path) -> io::Result<(Digest, u64)> {
-    let mut file = File::open(path)?;
+/// Hashes the file at `disk_path`, which a release calls `path`.
+fn hash_file(disk_path: &Path, path: String) -> io::Result<FileEntry> {
+    let mut file = File::open(disk_path)?;
     let mut hasher = Sha256::new();
     let mut buffer = [0; 16 * 1024];
     let mut size = 0;
@@ -202,7 +188,8 @@ fn hash_file(path: &Path) -> io::Result<(Digest, u64)> {
         hasher.update(&buffer[..n]);
         size += n as u64;
     }
-    Ok((Digest(hasher.finalize().into()), size))
+    let sha256 = Digest(hasher.finalize().into());
+    Ok(FileEntry { path, sha256, size })
 }
 
 #[cfg(test)]

@@ -55,14 +55,14 @@ pub fn import(
     let mut tree = Tree::new();
     let mut unpack_budget = MAX_UNPACKED;
     archive::read(Cursor::new(bytes), &mut tree, &mut unpack_budget)?;
-    let is_built = tree.is_built_rock();
+    let is_built_rock = tree.is_built_rock();
     let evaluator = ConstantEvaluator::default();
-    // Hold an error back for now: an unread rockspec may be its cause, and is reported first.
+    // No `?` yet: a rockspec that needs Lua may be the cause of an error, and is reported instead.
     let mut sources = source::find_in_archive(tree, unpack_budget, file_name, options, &evaluator);
 
     let mut warnings = Vec::new();
     if let Some(rockspec_error) = evaluator.first_error.into_inner() {
-        if !is_built {
+        if !is_built_rock {
             return Err(rockspec_error
                 .hint("import a built rock, from `luarocks pack NAME` or `kctl plugin pack`"));
         }
@@ -122,7 +122,8 @@ fn trust_version_of_unread_rockspec(sources: &mut FoundPlugins) {
     if let Outcome::Plugin(chosen) = &mut sources.outcome
         && let Some(version) = &mut chosen.version
     {
-        // Without this flag, the version counts as that of a rockspec that is merely nearby.
+        // With this flag, the newer of this version and the handler's counts. Without it, the
+        // handler's would always win.
         version.lists_plugin = true;
     }
 }

@@ -75,8 +75,9 @@ impl KnownKong {
 
     /// The Kong of a major and minor number, without a node.
     pub fn of_line(line: MajorMinor) -> Self {
+        let (major, minor) = line;
         Self {
-            version: format!("{}.{}", line.0, line.1),
+            version: format!("{major}.{minor}"),
             line,
             shipped: Arc::default(),
         }

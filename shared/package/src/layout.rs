@@ -5,12 +5,9 @@
 //!
 //! 1. [`search`] finds and runs the rockspecs; [`detect`] completes those that list no modules.
 //! 2. [`candidates`] finds every plugin in the tree, and picks the wanted one.
-//! 3. [`extract`] moves its files out of the tree, and finds its *extra modules*: the Lua outside
+//! 3. [`completeness`] checks that it needs no entry that reading the directory has skipped.
+//! 4. [`extract`] moves its files out of the tree, and finds its extra modules: the Lua outside
 //!    its directory that is installed with it.
-//!
-//! An *entry point* is a plugin's handler or schema. A *bare* plugin is a folder with an entry
-//! point that is in no `kong/plugins/NAME` and that no rockspec lists. A *Lua root* is a directory
-//! on Lua's search path; the plugin is installed as `kong/plugins/NAME` below it.
 
 mod bare;
 mod candidates;
@@ -53,9 +50,9 @@ pub(super) struct Query<'a> {
     pub stem: &'a str,
     pub kind: SourceKind,
     /// The only rockspec to use, if the user gave one.
-    pub rockspec: Option<RockspecFile>,
-    /// Rockspecs of the archive around this one.
-    pub outer: Vec<RockspecFile>,
+    pub given_rockspec: Option<RockspecFile>,
+    /// For an archive inside another, as in a source rock: the rockspecs of the outer one.
+    pub outer_rockspecs: Vec<RockspecFile>,
 }
 
 impl<'a> Query<'a> {
@@ -64,8 +61,8 @@ impl<'a> Query<'a> {
             options,
             stem,
             kind,
-            rockspec: None,
-            outer: Vec::new(),
+            given_rockspec: None,
+            outer_rockspecs: Vec::new(),
         }
     }
 }
@@ -75,7 +72,8 @@ impl<'a> Query<'a> {
 pub(super) struct ChosenPlugin {
     pub plugin: PluginName,
     pub files: Files,
-    /// (path below a Lua root, path in the tree) of `files`.
+    /// The installed path of each of `files`, such as `kong/plugins/x/handler.lua`, and its path in
+    /// the tree.
     pub origins: Listing,
     pub extra_modules: Vec<ExtraModule>,
     /// The tree paths of files outside the plugin that it may need, including `extra_modules`. The
@@ -83,7 +81,7 @@ pub(super) struct ChosenPlugin {
     pub nearby_files: Vec<String>,
     /// The plugin's rockspec.
     pub rockspec: Option<Rockspec>,
-    /// Whether it is a bare plugin, whose name had to be guessed or given by the user.
+    /// It is in no `kong/plugins/NAME` and in no rockspec, so its name is a guess or the user's.
     pub is_bare: bool,
     pub version: Option<RockspecVersion>,
 }
@@ -102,7 +100,7 @@ pub(super) enum Outcome {
     /// The names of several plugins, of which the query chooses none.
     Several(Vec<String>),
     /// No plugin, but one archive that may hold it.
-    Inner {
+    InnerArchive {
         stem: String,
         bytes: Vec<u8>,
         rockspecs: Vec<RockspecFile>,
@@ -111,13 +109,13 @@ pub(super) enum Outcome {
 
 /// Finds the wanted plugin in the tree, or else an inner archive that may contain it.
 pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<Outcome, Fault> {
-    let options = query.options;
     let wanted = query.options.name.as_ref();
     let search = Search::new(&tree, query.kind);
-    if !options.allow_native {
+    if !query.options.allow_native {
         reject_native_libraries(&tree, &search)?;
     }
 
+    // One of Kong's custom vaults has a schema.lua too, and would pass for a plugin.
     vault::ensure_no_vault(&tree)?;
 
     let rockspecs = collect_rockspecs(&tree, &search, &query, lua);
@@ -130,18 +128,10 @@ pub(super) fn find(tree: Tree, query: Query<'_>, lua: &dyn Evaluator) -> Result<
         ));
     }
     let Some(chosen) = candidates::pick(&tree, &candidates, wanted)? else {
-        // The tree has no plugin. Skipped code, a broken rockspec or an inner archive may be why.
-        tree.skipped.ensure_no_code()?;
-        return match own_rockspec::find_rockspec_error(&rockspecs) {
-            Some(error) => Err(error),
-            None if query.kind == SourceKind::Archive => {
-                take_inner_archive(tree, rockspecs, &search)
-            }
-            None => Err(explain_missing_plugin(&tree)),
-        };
+        return handle_missing_plugin(tree, rockspecs, &search, query.kind);
     };
 
-    completeness::check_places(&tree.skipped, &query, chosen)?;
+    completeness::check_chosen_plugin(&tree.skipped, &query, chosen)?;
     let other_folders = list_other_folders(&candidates, chosen);
     let plugin = extract_plugin(tree, &search, &query, &rockspecs, chosen, &other_folders)?;
     Ok(Outcome::Plugin(Box::new(plugin)))
@@ -166,13 +156,13 @@ fn collect_rockspecs(
 ) -> Vec<RockspecFile> {
     let mut rockspecs = if query.options.ignore_rockspec {
         Vec::new()
-    } else if let Some(rockspec) = &query.rockspec {
+    } else if let Some(rockspec) = &query.given_rockspec {
         vec![rockspec.clone()]
     } else {
         search.rockspecs(tree, lua)
     };
     let only_in_outer: Vec<RockspecFile> = query
-        .outer
+        .outer_rockspecs
         .iter()
         .filter(|outer| rockspecs.iter().all(|file| file.stem != outer.stem))
         .cloned()
@@ -195,7 +185,8 @@ fn find_candidates(
     rockspecs: &[RockspecFile],
 ) -> Result<Vec<Candidate>, Fault> {
     let wanted = query.options.name.as_ref();
-    let is_rockspec_given = query.rockspec.is_some() && !query.options.ignore_rockspec;
+    let is_rockspec_given = query.given_rockspec.is_some() && !query.options.ignore_rockspec;
+    // `collect_rockspecs` has then returned only that one.
     if is_rockspec_given && let [rockspec] = rockspecs {
         if let Some(spec) = rockspec.spec() {
             check_listed_files(&tree.skipped, spec)?;
@@ -216,12 +207,22 @@ fn list_other_folders<'c>(candidates: &'c [Candidate], chosen: &Candidate) -> Ve
         .collect()
 }
 
-/// The only archive inside this one, which may contain the plugin.
-fn take_inner_archive(
+/// For a tree without a plugin: fails if unreadable code or a rockspec's error may be the cause.
+/// Otherwise returns the only archive inside an archive, because that may contain the plugin.
+fn handle_missing_plugin(
     mut tree: Tree,
     rockspecs: Vec<RockspecFile>,
     search: &Search,
+    kind: SourceKind,
 ) -> Result<Outcome, Fault> {
+    tree.skipped.ensure_no_code()?;
+    if let Some(error) = own_rockspec::find_rockspec_error(&rockspecs) {
+        return Err(error);
+    }
+    if kind == SourceKind::Directory {
+        return Err(explain_missing_plugin(&tree));
+    }
+
     let files = tree
         .nodes
         .iter()
@@ -236,7 +237,7 @@ fn take_inner_archive(
 
     let path = only_archive.clone();
     let stem = naming::stem(path::file_name(&path)).to_owned();
-    Ok(Outcome::Inner {
+    Ok(Outcome::InnerArchive {
         stem,
         bytes: take_file(&mut tree, &path)?,
         rockspecs,
@@ -250,12 +251,14 @@ fn explain_missing_plugin(tree: &Tree) -> Fault {
             .keys()
             .any(|path| path.ends_with(end) && !path::is_in_ignored_dir(path))
     };
+    const WASM: &str = "Wasm";
+    // The first match counts.
     let languages_by_suffix = [
         ("go.mod", "Go"),
         (".go", "Go"),
         ("package.json", "JavaScript"),
         (".py", "Python"),
-        (".wasm", "a Wasm filter"),
+        (".wasm", WASM),
         (".js", "JavaScript"),
         (".ts", "JavaScript"),
     ];
@@ -263,7 +266,7 @@ fn explain_missing_plugin(tree: &Tree) -> Fault {
         .iter()
         .find(|(end, _)| has_file_ending(end))
     {
-        Some((_, "a Wasm filter")) => {
+        Some(&(_, WASM)) => {
             no_plugin_error("it contains no Lua plugin, only a Wasm filter")
                 .hint("Kong loads filters through `wasm_filters_path`, not through `plugins`")
         }

@@ -8,8 +8,8 @@
 //!  ◀─▶ artifact  the canonical tar, which the cluster stores
 //! ```
 //!
-//! A *Lua root* is a directory on Lua's search path: the plugin is installed as `kong/plugins/NAME`
-//! below it. *Extra modules* are the other Lua files that are installed with the plugin.
+//! A Lua root is a directory on Lua's search path: the plugin is installed as `kong/plugins/NAME`
+//! below it. Extra modules are the other Lua files that are installed with the plugin.
 //!
 //! All input counts as hostile until it is a [`Package`]: readers stream, stop at the first error
 //! and never hold more than [`limits`] allows. This crate runs no Lua. The caller's [`Evaluator`]

@@ -6,9 +6,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The directories from the root of a walk down to the current one, with all links resolved.
+/// The position of a walk through a directory.
 #[derive(Clone, Debug)]
-pub(super) struct Ancestors(Vec<PathBuf>);
+pub(super) struct Ancestors {
+    /// From the root of the walk down to the current directory, with all links resolved. Never
+    /// empty.
+    dirs: Vec<PathBuf>,
+}
 
 /// Where a link leads.
 #[derive(Debug)]
@@ -23,22 +27,23 @@ impl Ancestors {
     /// # Errors
     /// The directory does not exist.
     pub fn new(root: &Path) -> io::Result<Self> {
-        Ok(Self(vec![fs::canonicalize(root)?]))
+        let dirs = vec![fs::canonicalize(root)?];
+        Ok(Self { dirs })
     }
 
     pub fn root(&self) -> &Path {
-        self.0.first().map_or(Path::new("/"), PathBuf::as_path)
+        self.dirs.first().map_or(Path::new("/"), PathBuf::as_path)
     }
 
     pub fn depth(&self) -> usize {
-        self.0.len()
+        self.dirs.len()
     }
 
     /// Enters a subdirectory; `real_path` must have no links in it.
     pub fn descend(&self, real_path: PathBuf) -> Self {
-        let mut directories = self.0.clone();
-        directories.push(real_path);
-        Self(directories)
+        let mut dirs = self.dirs.clone();
+        dirs.push(real_path);
+        Self { dirs }
     }
 
     /// Finds where a link leads. A link to one of the ancestors would be a loop, so it leads
@@ -50,7 +55,7 @@ impl Ancestors {
         let written_target = fs::read_link(link)?;
         Ok(match fs::canonicalize(link) {
             Ok(real_path) if !real_path.starts_with(self.root()) => Target::Outside(written_target),
-            Ok(real_path) if !self.0.contains(&real_path) => Target::Inside(real_path),
+            Ok(real_path) if !self.dirs.contains(&real_path) => Target::Inside(real_path),
             Ok(_) | Err(_) => Target::Nowhere(written_target),
         })
     }

@@ -1,4 +1,7 @@
 //! Reads the database migrations of a release without running them.
+//!
+//! A plugin lists them as `return { "000_base", "001_add_ttl" }`. Each name is a module below
+//! `migrations/`, with the steps `up` or `up_f`, and perhaps a `teardown` that runs later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +58,7 @@ fn read_named(names: impl IntoIterator<Item = String>, files: &Files<'_>) -> Vec
     migrations
 }
 
-/// Whether code computes the names in the list.
+/// Whether code may compute the names, so that the list's string literals do not tell them.
 fn is_computed(list: &[u8]) -> bool {
     stream_tokens(list).any(|(token, _)| {
         matches!(
@@ -76,7 +79,8 @@ fn list_modules(files: &Files<'_>) -> Vec<String> {
 }
 
 fn read_migration(name: String, source: &[u8]) -> Migration {
-    // Indentation and line ends inside SQL do not count either.
+    // The digest ignores comments and white space, even in strings of SQL, so that reformatting
+    // does not count as a changed migration.
     let words = stream_tokens(source)
         .flat_map(|(_, span)| source[span.bytes].split(u8::is_ascii_whitespace))
         .filter(|word| !word.is_empty());
@@ -87,7 +91,7 @@ fn read_migration(name: String, source: &[u8]) -> Migration {
         }
         content.extend_from_slice(word);
     }
-    // If another module builds the migration, assume the worse case.
+    // A file without an `up` step gets its steps from another module, which may add a teardown.
     let is_built_elsewhere = !mentions(source, "up") && !mentions(source, "up_f");
     Migration {
         name,

@@ -42,6 +42,7 @@ pub(super) fn stem(file: &str) -> &str {
 
 /// The name `foo` in `foo-1.2.0-1`, `foo-v1.2` and `foo-main`.
 fn without_version(name: &str) -> &str {
+    // Try a rock's `NAME-VERSION-REVISION` first, which also covers `foo-scm-1`.
     if let Some(rock) = rock_name(name) {
         return rock;
     }

@@ -3,7 +3,7 @@
 //! FFI.
 //!
 //! Lua finds a C module through `lua_package_cpath`, which some of Kong's commands ignore. So each
-//! C module `a/b.so` gets a *loader* `a/b.lua`. That works wherever the release's Lua is found, and
+//! C module `a/b.so` gets a loader `a/b.lua`. That works wherever the release's Lua is found, and
 //! follows it through upgrades and rollbacks.
 
 use kctl_protocol::codes::Code;

@@ -15,11 +15,11 @@ pub struct LoadOptions {
     pub name: Option<PluginName>,
     /// Overrides what the code and the rock say.
     pub version: Option<String>,
-    /// Take shared libraries too.
+    /// Pack compiled libraries (`.so`) instead of rejecting them.
     pub allow_native: bool,
     /// Ignore rockspecs and take the files that are there.
     pub ignore_rockspec: bool,
-    /// Also take modules beside the plugin that replace Kong's own.
+    /// Also pack modules that have the name of one of Kong's own, and so replace it.
     pub allow_shadow: bool,
     /// The caller will rename the plugin, so it may have the name of a bundled one.
     pub will_rename: bool,
@@ -44,7 +44,8 @@ impl LoadOptions {
         }
     }
 
-    /// Parses the name that the sources give their plugin.
+    /// Parses the name that the sources give their plugin. With `will_rename`, it may be that of a
+    /// plugin that comes with Kong, which only `parse_original` accepts.
     ///
     /// # Errors
     /// Those of [`parse_plugin_name`].

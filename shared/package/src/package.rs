@@ -12,28 +12,27 @@ use crate::path::{full_path, is_native_library};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackagedFile {
     pub entry: FileEntry,
-    /// Empty for an executable of a [`Package::outline`].
+    /// Empty for a Go executable if the package was read with [`Package::outline`], to save memory.
     pub bytes: Vec<u8>,
 }
 
-/// A plugin's files, checked.
+/// A plugin's files, after their paths and sizes were checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Package {
     pub plugin: PluginName,
-    /// For people and for the catalogue; not part of the digest. [`crate::load`] takes it from its
-    /// options, the code or the rock. An artifact carries no version, so a package read from one
-    /// has the version in the code.
+    /// Not part of the digest. [`crate::load`] takes it from its options, the code or the rock. An
+    /// artifact carries no version, so a package read from one has the version in the code.
     pub version: String,
-    /// Sorted by path, bytewise.
+    /// The files below `kong/plugins/NAME`, sorted by path, bytewise.
     pub files: Vec<PackagedFile>,
-    /// Modules outside the plugin's own directory that are installed with it; paths relative to a
-    /// Lua root, sorted likewise.
+    /// Modules outside the plugin's own directory that are installed with it; sorted likewise.
+    /// Their paths are relative to a directory of Lua's search path, such as `resty/jwt.lua`.
     pub extras: Vec<PackagedFile>,
     /// Files beside the plugin that are not part of the release but may have been meant to be (at
     /// most 100): Lua outside `kong/plugins/NAME`, and files other than Lua around a handler.lua
     /// that is in no `kong/plugins`.
     pub left_out: Vec<String>,
-    /// The rock of a server that it was packed from; not part of the digest or the artifact.
+    /// The rock and the rocks server that it came from; not part of the digest or the artifact.
     pub origin: Option<RockOrigin>,
     /// The same for the rocks of its dependencies.
     pub libraries: Vec<RockOrigin>,
@@ -70,7 +69,7 @@ impl Package {
         )
     }
 
-    /// All files with their paths relative to a Lua root, in the order of the artifact.
+    /// All files with their paths on Lua's search path, in the order of the artifact.
     pub fn installed_files(&self) -> impl Iterator<Item = (String, &[u8])> {
         let plugin_files = self.files.iter().map(|file| {
             (

@@ -10,15 +10,15 @@ use super::limits::MAX_PATH;
 
 /// The files of a release that kctl itself reads.
 pub(super) const KCTL_FILES: [&str; 3] = [DUMP_FILE, SERVER_FILE, DECLARATION_FILE];
-/// A directory with one of these is a plugin's. Kong needs both parts and reports a missing one
-/// itself.
+/// A directory with any of these files is a plugin. Kong needs a handler and a schema, but itself
+/// reports a missing one.
 pub(super) const ENTRY_POINTS: [&str; 4] = [
     "handler.lua",
     "handler/init.lua",
     "schema.lua",
     "schema/init.lua",
 ];
-/// The file in which a plugin declares its needs, below `kong/plugins/NAME`.
+/// The file in which a plugin lists the nginx settings that it needs, below `kong/plugins/NAME`.
 pub const DECLARATION_FILE: &str = "kctl.toml";
 /// Directories of a repository that never hold the plugin itself: tests and installed dependencies.
 const IGNORED_DIRS: &[&str] = &[
@@ -62,7 +62,7 @@ pub(super) fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Whether the file is a plugin's declaration, in any directory.
+/// Whether the file is called [`DECLARATION_FILE`], in any directory.
 pub(super) fn is_declaration(path: &str) -> bool {
     file_name(path) == DECLARATION_FILE
 }
@@ -173,7 +173,8 @@ pub(super) fn split_plugin_path(path: &str) -> Option<PluginPath<'_>> {
     None
 }
 
-/// Like [`split_plugin_path`], but the path must begin with `kong/plugins`.
+/// Like [`split_plugin_path`], for a path relative to a directory of Lua's search path (a Lua
+/// root). So it must begin with `kong/plugins`.
 pub(super) fn split_at_lua_root(path: &str) -> Option<PluginPath<'_>> {
     split_plugin_path(path).filter(|place| place.base_dir.is_empty())
 }
@@ -194,8 +195,8 @@ pub(super) fn is_in_ignored_dir(path: &str) -> bool {
     parts(outer).any(|p| IGNORED_DIRS.contains(&p))
 }
 
-/// Whether a module that no rockspec lists is a test or vendored. Only the first directory tells:
-/// `api/spec/v3.lua` is neither.
+/// Whether a module's installed path shows a test or vendored code, as `spec/util.lua` does. Only
+/// the first directory counts, because `api/spec/v3.lua` is an ordinary module.
 pub(super) fn is_ignored_module(module: &str) -> bool {
     parts(module)
         .next()
@@ -231,7 +232,13 @@ pub(super) fn module_stem(path: &str) -> Option<&str> {
         .or_else(|| path.strip_suffix(".so"))
 }
 
-/// The plugin whose handler or schema has this path below a Lua root.
+/// The files in which `require` looks for a module such as `a.b`, in the order of its search.
+pub(super) fn module_files(module: &str) -> [String; 3] {
+    let stem = module.replace('.', "/");
+    [".lua", "/init.lua", ".so"].map(|ending| format!("{stem}{ending}"))
+}
+
+/// `NAME`, if the path is that of a handler or schema, such as `kong/plugins/NAME/handler.lua`.
 pub(super) fn plugin_of_entry_point(module: &str) -> Option<&str> {
     split_at_lua_root(module)
         .filter(|place| ENTRY_POINTS.contains(&place.rest))

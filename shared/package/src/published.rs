@@ -33,7 +33,7 @@ const MODULE_DIRS: [&str; 3] = ["src", "lua", "lib"];
 /// The modules that a rock installs, in Lua or compiled.
 #[derive(Clone, Debug)]
 pub struct RockContents {
-    /// (path below a Lua root, content)
+    /// The installed path of each module, such as `resty/jwt.lua`, and its content.
     pub modules: Vec<(String, Vec<u8>)>,
     /// Files that LuaRocks installs beside the modules, such as data and hidden files.
     pub left_out: Vec<String>,
@@ -56,6 +56,7 @@ impl RockContents {
             vault::ensure_no_vault(&tree)?;
             list_entry_points(&tree)
         };
+        // A rockspec may list one file as many modules, so limit the copies before they are made.
         check_copies(tree.list_contents(&listing))?;
 
         let mut modules = Vec::new();
@@ -181,6 +182,7 @@ fn point_at_sources(rockspec: &mut RockspecFile, tree: &Tree) {
     rockspec.dir.clone_from(&spec.dir);
     if spec.autodetects_modules {
         spec.modules = detect_modules(tree, &spec.dir);
+        // The rockspec now lists its modules, so no later step may detect them again.
         spec.autodetects_modules = false;
     }
 }
@@ -282,6 +284,7 @@ fn sources_root(tree: &Tree, spec: &Rockspec) -> String {
 /// Finds the modules of a rockspec that lists none. Returns each module's name and its file below
 /// `root`, such as `("resty.jwt", "lib/resty/jwt.lua")`.
 fn detect_modules(tree: &Tree, root: &str) -> Vec<(String, String)> {
+    // Both prefixes, `root` and `module_dir`, are empty or end with a slash.
     let root = if root.is_empty() {
         String::new()
     } else {

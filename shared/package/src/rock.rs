@@ -18,7 +18,8 @@ pub fn name(plugin: &PluginName) -> String {
     format!("kong-plugin-{}", plugin.as_str().to_lowercase())
 }
 
-/// A release's version in the form of LuaRocks: letters, digits and dots, then a revision.
+/// A release's version in the form of LuaRocks: letters, digits and dots, then a revision. `1.0-rc`
+/// gives `1.0.rc-1`. Only an ending of `-2` or higher counts as the release's own revision.
 pub fn version(version: &str) -> String {
     let (version, revision) = split_revision(version).unwrap_or((version, "1"));
     let plain: String = version

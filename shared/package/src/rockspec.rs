@@ -5,7 +5,7 @@
 //!
 //! The caller supplies the evaluator, so the control plane and the agents need no Lua.
 //!
-//! The *tree* is the directory or archive with the plugin's sources, read into memory.
+//! The tree is the directory or archive with the plugin's sources, read into memory.
 
 mod check;
 pub(super) mod constants;
@@ -51,7 +51,8 @@ impl Evaluator for NoEvaluator {
 /// The checked contents of a rockspec.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rockspec {
-    /// The directory it is in, within the tree; empty for the root.
+    /// The directory in the tree that its paths are relative to; empty for the root. At first this
+    /// is the rockspec's own directory; callers change it if they find the sources elsewhere.
     pub dir: String,
     /// `NAME-VERSION-REVISION`, its file name without the extension.
     pub stem: String,
@@ -66,7 +67,7 @@ pub(super) struct Rockspec {
     /// It lists no modules, so LuaRocks finds them by itself.
     pub autodetects_modules: bool,
     /// The name of a module that is built from C, if it has any.
-    pub native: Option<String>,
+    pub c_module: Option<String>,
     /// The installed path and the source file of each `.so`, such as `("a/c.so", "lib/c.so")`.
     pub libraries: Vec<(String, String)>,
     /// As LuaRocks writes them, e.g. `lua-resty-http ~> 0.11`.
@@ -75,7 +76,7 @@ pub(super) struct Rockspec {
     pub source_dir: Option<String>,
     /// Set if the rockspec's build or hooks run commands. kctl runs a build only with
     /// `--allow-build`.
-    pub refusal: Option<Fault>,
+    pub commands_error: Option<Fault>,
     /// The code and the message of each harmless mistake.
     pub warnings: Vec<(Code, String)>,
 }
@@ -230,11 +231,11 @@ impl Rockspec {
 
     /// Whether it lists no modules at all.
     pub fn lists_no_modules(&self) -> bool {
-        self.modules.is_empty() && self.native.is_none()
+        self.modules.is_empty() && self.c_module.is_none()
     }
 
-    /// The version, with its revision if that was raised. `None` for a development version, which
-    /// does not identify the contents.
+    /// The version of a release: `1.0-1` gives `1.0`, but a later revision stays, as in `1.0-2`.
+    /// `None` for a development version such as `scm-1`, which does not identify the contents.
     pub fn release_version(&self) -> Option<String> {
         release_version(&self.version)
     }

@@ -1,6 +1,6 @@
-//! The entries of a source directory that no release can hold, such as sockets, unreadable files and
-//! links that leave it. Tests and tools leave these in repositories, so reading skips them. Their
-//! errors count only if the plugin needs them.
+//! The entries of a source directory that no release can hold, such as sockets, unreadable files
+//! and links that leave it. Tests and tools leave these in repositories, so reading skips them.
+//! Their errors count only if the plugin needs them.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use kctl_protocol::fault::Fault;
 pub(super) struct SkippedEntry {
     /// Why it could not be read.
     pub error: Fault,
-    /// It has the name of code, or leads to a directory with Lua.
+    /// Its name is that of Lua, a library, a rockspec or kctl.toml; or it leads to a directory with
+    /// Lua.
     pub has_code: bool,
 }
 

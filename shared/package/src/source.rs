@@ -1,5 +1,5 @@
-//! Loads a package from a path on disk, in two steps: reading finds the [`FoundPlugins`], and packing
-//! makes a package of them.
+//! Loads a package from a path on disk, in two steps: reading finds the [`FoundPlugins`], and
+//! packing makes a package of them.
 //!
 //! Reading is the slow step. It needs neither the version nor the Kongs that will load the plugin,
 //! so a command can start it before it knows them.
@@ -154,10 +154,10 @@ fn read_rockspec(
     let (source_dir, mut rockspec) = rockspec_lookup::read_with_source_dir(path, lua)?;
     let stem = source_dir.file_name().unwrap_or_default().to_string_lossy();
     let mut tree = Tree::new();
-    // Reading returns the path that the directory has in the tree.
+    // `directory::read` returns the path of `source_dir` in the tree, such as `kong/plugins`.
     rockspec.dir = directory::read(&source_dir, &mut tree)?;
     let query = Query {
-        rockspec: Some(rockspec),
+        given_rockspec: Some(rockspec),
         ..Query::new(options, &stem, SourceKind::Directory)
     };
     Ok(FoundPlugins {
@@ -193,7 +193,8 @@ fn read_directory(
         && let Some(parent) = find_parent_rockspec(real_path, &prefix, chosen, lua)
     {
         // A bare plugin has no directory `kong/plugins/NAME` that tells its name. If the rockspec
-        // contradicts the guess, read again with the rockspec's name.
+        // contradicts the guess, read again with the rockspec's name. That read guesses nothing,
+        // so the recursion ends.
         let is_name_guessed = chosen.is_bare && options.name.is_none();
         if is_name_guessed && chosen.plugin.as_str() != parent.plugin {
             let with_name = LoadOptions {
@@ -237,7 +238,7 @@ pub(super) fn find_in_archive(
 
     let outcome = match layout::find(tree, Query::new(options, stem, SourceKind::Archive), lua)? {
         // The sources are in an inner archive, as in a source rock.
-        Outcome::Inner {
+        Outcome::InnerArchive {
             stem,
             bytes,
             rockspecs,
@@ -247,7 +248,7 @@ pub(super) fn find_in_archive(
             layout::find(
                 tree,
                 Query {
-                    outer: rockspecs,
+                    outer_rockspecs: rockspecs,
                     ..Query::new(options, &stem, SourceKind::Archive)
                 },
                 lua,
@@ -280,7 +281,7 @@ pub fn read_published(
     let outcome = layout::find(
         tree,
         Query {
-            rockspec: Some(rockspec),
+            given_rockspec: Some(rockspec),
             ..Query::new(options, &stem, SourceKind::Archive)
         },
         lua,

@@ -137,6 +137,7 @@ fn read_entry(
     if overrides.size.is_some_and(|pax_size| pax_size != size) {
         return Err(corrupt(format!("{} has two sizes", quote_path(&path))));
     }
+    // Old tars mark a directory only by a slash at the end of its name.
     let is_directory = kind.is_dir() || (kind.is_file() && path.ends_with(b"/"));
     check_mode(header, &path, is_directory)?;
     let must_be_empty = is_directory || kind == EntryType::Symlink;

@@ -52,7 +52,8 @@ pub(super) struct Tree {
     /// Directories that are links to others, whose files may also be in the tree under their real
     /// names.
     pub linked_dirs: BTreeSet<String>,
-    /// Only a directory has any. In an archive, an unusable entry is an error at once.
+    /// The entries of a directory that could not be read, such as sockets. In an archive, such an
+    /// entry is an error at once.
     pub skipped: SkippedEntries,
     /// How many entries the reader has reported. Unlike `nodes`, this counts repeated directories.
     entry_count: usize,
@@ -104,6 +105,7 @@ impl Category {
         match self {
             Self::Plugin | Self::OtherCode => MAX_TOTAL_BYTES,
             Self::InnerArchive => MAX_INNER,
+            // Few of these are ever packed, so all together get only the size of one file.
             Self::TestOrVendoredLua => MAX_FILE_BYTES,
         }
     }
@@ -175,6 +177,7 @@ impl Tree {
             })
     }
 
+    /// LuaRocks writes a `rock_manifest` only into a rock whose files are at their installed paths.
     pub fn is_built_rock(&self) -> bool {
         self.nodes.contains_key("rock_manifest")
     }
@@ -195,7 +198,8 @@ impl Tree {
         self.insert(path, Node::Directory)
     }
 
-    /// Adds a symbolic link. Rejects one that leads out of the tree, or is among a plugin's files.
+    /// Adds a symbolic link. Rejects one that leads out of the tree, or that would be packed with a
+    /// plugin. Hidden files are never packed.
     pub fn add_link(&mut self, raw_path: &[u8], target: &[u8]) -> Result<(), Fault> {
         let path = self.count_and_normalize(raw_path)?;
         if path::leads_out(&path, target) {
@@ -207,7 +211,8 @@ impl Tree {
         self.insert(path, Node::Link)
     }
 
-    /// Adds a file. Reads all of `content` and returns its length.
+    /// Adds a file. Reads all of `content` and returns its length; `size` is only what the source
+    /// claims.
     pub fn add_file(
         &mut self,
         raw_path: &[u8],
@@ -216,7 +221,10 @@ impl Tree {
     ) -> Result<u64, Fault> {
         let path = self.count_and_normalize(raw_path)?;
         if self.is_for_executables {
-            return self.add_go_file(path, content);
+            // Only the limit of the whole archive bounds what this keeps.
+            let (size, body) = read_go_file(&path, content).map_err(|e| read_error(&e, &path))?;
+            self.insert(path, Node::File(body))?;
+            return Ok(size);
         }
         let category = Category::of(&path);
         let max_bytes = category.map_or(0, |category| {
@@ -235,13 +243,6 @@ impl Tree {
         };
         self.insert(path, Node::File(body))?;
         Ok(bytes_read)
-    }
-
-    /// Adds a file of a plugin in Go. Only the limit of the whole archive bounds what this keeps.
-    fn add_go_file(&mut self, path: String, content: &mut dyn Read) -> Result<u64, Fault> {
-        let (size, body) = read_go_file(&path, content).map_err(|e| read_error(&e, &path))?;
-        self.insert(path, Node::File(body))?;
-        Ok(size)
     }
 
     /// Adds a file that was not read, because it is too large or its content does not matter.
@@ -363,7 +364,7 @@ fn read_go_file(path: &str, content: &mut dyn Read) -> io::Result<(u64, Body)> {
     let mut bytes = Vec::new();
     content.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     let is_large = bytes.len() as u64 > MAX_FILE_BYTES;
-    if is_large && !may_be_of_go_release(path, &bytes) {
+    if is_large && !is_compiled_or_kctl_file(path, &bytes) {
         let size = bytes.len() as u64 + io::copy(content, &mut io::sink())?;
         return Ok((size, Body::OverLimit(size)));
     }
@@ -399,7 +400,7 @@ pub(super) fn link_in_plugin_error(path: &str) -> Fault {
 
 /// Whether the file is compiled, or one of kctl's own files such as kctl.toml. `head` has its first
 /// bytes.
-pub fn may_be_of_go_release(path: &str, head: &[u8]) -> bool {
+pub fn is_compiled_or_kctl_file(path: &str, head: &[u8]) -> bool {
     !path::is_hidden(path) && (ExecutableFormat::of(head).is_some() || path::is_kctl_file(path))
 }
 

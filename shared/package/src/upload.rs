@@ -27,6 +27,7 @@ pub fn header(package: &Package, size: u64, signature: &str) -> UploadMessage {
         signature: signature.to_owned(),
         origin: package.origin.clone(),
         libraries: package.libraries.clone(),
+        // A provisional release gives up its version to other content, until it is installed.
         provisional: false,
     };
     UploadMessage {

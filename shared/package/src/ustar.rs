@@ -40,7 +40,7 @@ pub(super) fn canonical_header(path: &str, size: u64) -> Option<Header> {
     Some(header)
 }
 
-/// Writes an artifact. Each item of `files` is a path below a Lua root, a size and the content. The
+/// Writes an artifact. Each item of `files` is a path in the archive, a size and the content. The
 /// caller has to sort them.
 pub(super) fn write_files(
     files: impl Iterator<Item = io::Result<(String, u64, impl Read)>>,

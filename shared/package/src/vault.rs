@@ -9,7 +9,7 @@ use crate::lua::{LuaToken, stream_tokens};
 use crate::tree::{Body, Node, Tree};
 use crate::{naming, path};
 
-/// The vault whose schema has this path, in a source or below a Lua root.
+/// `NAME`, if the path ends in `vaults/NAME/schema.lua`.
 pub fn name_in_path(file: &str) -> Option<&str> {
     let (parent, name) = file.strip_suffix("/schema.lua")?.rsplit_once('/')?;
     (path::file_name(parent) == "vaults").then_some(name)
@@ -21,6 +21,7 @@ pub(super) fn ensure_no_vault(tree: &Tree) -> Result<(), Fault> {
         .nodes
         .keys()
         .filter(|file| !path::is_in_ignored_dir(file));
+    // Any part of a path counts, because a rockspec may install `my_handler.lua` as the handler.
     let has_handler = files.clone().any(|file| file.contains("handler"));
     if has_handler {
         return Ok(());
@@ -43,8 +44,9 @@ pub(super) fn ensure_no_vault(tree: &Tree) -> Result<(), Fault> {
     )))
 }
 
-/// The name in a schema, if an init.lua beside it has the function `get` of a vault. A rockspec
-/// may install an init.lua as a handler, which then has a priority.
+/// Recognizes a vault in a folder of any name, and returns the name in its schema. A vault has an
+/// init.lua with a function `get` beside the schema. With a `PRIORITY`, that file is instead a
+/// plugin's handler, which a rockspec installs under another name.
 fn name_in_code(tree: &Tree, schema_path: &str) -> Option<String> {
     let content = |file: &str| match tree.nodes.get(file) {
         Some(Node::File(Body::Kept(bytes))) => Some(bytes),

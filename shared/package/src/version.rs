@@ -1,4 +1,7 @@
 //! The syntax of a release's version, and the version in the name of a rock.
+//!
+//! A rock's version ends in a revision, as in `1.0-1`. It begins at 0 or 1, and the publisher
+//! raises it to publish the same version again, perhaps with other files.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -32,8 +35,8 @@ pub(super) fn version_of_rock(stem: &str) -> Option<String> {
     release_version(&stem[rock_name(stem)?.len() + 1..])
 }
 
-/// The version of a release from the rock `VERSION-REVISION`. It has the revision only if that was
-/// raised. `None` for a development version, which does not identify the contents.
+/// The version of the release that is packed from a rock: `1.0-1` gives `1.0`, but `1.0-2` keeps
+/// its raised revision. `None` for a development version, which does not identify the contents.
 pub(super) fn release_version(rock_version: &str) -> Option<String> {
     let (plain, _) = rock_version.rsplit_once('-')?;
     let version = if split_revision(rock_version).is_some() {
@@ -44,8 +47,7 @@ pub(super) fn release_version(rock_version: &str) -> Option<String> {
     (is_version(version) && !matches!(plain, "scm" | "dev" | "cvs")).then(|| version.to_owned())
 }
 
-/// Splits `1.0-2` into `1.0` and `2`. `None` unless it ends in a revision above 1: rocks begin with
-/// revision 0 or 1.
+/// Splits `1.0-2` into `1.0` and `2`. `None` unless it ends in a raised revision.
 pub(super) fn split_revision(version: &str) -> Option<(&str, &str)> {
     let (plain, revision) = version.rsplit_once('-')?;
     let is_raised = revision.parse::<u64>().is_ok_and(|number| number > 1);
@@ -53,8 +55,8 @@ pub(super) fn split_revision(version: &str) -> Option<(&str, &str)> {
     (is_raised && plain != "0.0.0").then_some((plain, revision))
 }
 
-/// The version without a raised revision. Up to 0.4.0, only rocks from a server kept theirs, so a
-/// cluster may know the same files under this version.
+/// `1.0` for `1.0-2`. Up to 0.4.0, kctl dropped even a raised revision, unless the rock came from a
+/// server. So a cluster may know the same files under this shorter version.
 pub fn without_revision(version: &str) -> &str {
     split_revision(version).map_or(version, |(plain, _)| plain)
 }

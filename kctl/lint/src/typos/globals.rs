@@ -130,7 +130,7 @@ fn expects_nil(name: &str, usage: &Usage<'_, '_>, is_local_elsewhere: bool) -> b
     }
     match usage.access {
         // `type(x)` or `x = x or 1`.
-        NameUse::Probe => true,
+        NameUse::AllowsNil => true,
         // A switch for tests, as in `if _UNIT_TEST then`.
         NameUse::Test if name.starts_with('_') => true,
         // `if tracer then tracer.start() end`: a test, and then a use. With a local of that name,

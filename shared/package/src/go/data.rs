@@ -4,7 +4,7 @@
 //! executable or the server's options name it. The others are reported as left out.
 //!
 //! The options of the plugin server come from [`SERVER_FILE`]. They have its command-line
-//! arguments, and the `files` that the author has declared as needed.
+//! arguments, and may list `files` that must be packed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,12 +44,13 @@ pub(super) struct DataFiles {
 }
 
 impl DataFiles {
-    /// Chooses among `others`: the files of a source that were not read as executables or as kctl's
-    /// own. If the user has named only an executable, nothing else was read. `others` then has
-    /// every file and folder beside it, marked as [`OtherFile::Excluded`].
+    /// Chooses among `others`, the files of a source besides its executables and kctl's own files.
+    ///
+    /// An [`OtherFile::Excluded`] cannot be packed, and is there only for warnings. It is a hidden
+    /// or compiled file, or any file or folder beside an executable that the user has named alone.
     ///
     /// # Errors
-    /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE` or `LINK_NOT_ALLOWED` for a declared file.
+    /// `DECLARATION_INVALID`, `ARCHIVE_TOO_LARGE` or `LINK_NOT_ALLOWED` for a listed file.
     pub fn choose(
         others: &BTreeMap<String, OtherFile>,
         executable: &[u8],
@@ -58,7 +59,7 @@ impl DataFiles {
     ) -> Result<Self, Fault> {
         let mut data = Self::default();
         for candidate in list_farthest_first(others, executable_dir) {
-            if candidate.is_declared(options) {
+            if candidate.is_listed(options) {
                 data.pack(&candidate)?;
             } else if candidate.is_in_args(options) || candidate.is_in_code(executable) {
                 // kctl only guesses that the file is needed, so an error does not fail the packing.
@@ -69,7 +70,7 @@ impl DataFiles {
                 data.left_out.insert(candidate.source_path.to_owned());
             }
         }
-        data.ensure_declared_files_exist(options)?;
+        data.ensure_listed_files_exist(options)?;
         Ok(data)
     }
 
@@ -79,7 +80,7 @@ impl DataFiles {
         Ok(())
     }
 
-    fn ensure_declared_files_exist(&self, options: &ServerOptions) -> Result<(), Fault> {
+    fn ensure_listed_files_exist(&self, options: &ServerOptions) -> Result<(), Fault> {
         match options
             .files
             .iter()
@@ -136,7 +137,7 @@ fn list_farthest_first<'a>(
 }
 
 impl Candidate<'_> {
-    fn is_declared(&self, options: &ServerOptions) -> bool {
+    fn is_listed(&self, options: &ServerOptions) -> bool {
         options
             .files
             .iter()

@@ -152,6 +152,7 @@ fn describes_one_plugin(dump: &Value) -> bool {
     plugin["Name"].is_string() && plugin["Priority"].is_number() && plugin["Schema"].is_object()
 }
 
+/// Retries while the file is busy, up to the poller's time limit, and once in another directory.
 fn spawn_with_retries(
     executable: &Path,
     args: &[String],
@@ -159,6 +160,7 @@ fn spawn_with_retries(
     variables: &BTreeMap<String, String>,
     poller: BlockingPoller,
 ) -> Result<Child, String> {
+    // The executable runs beside its data files, if it has any, and otherwise in `/`.
     let mut directory = working_dir(executable);
     loop {
         let error = match spawn(executable, args, directory, user, variables) {

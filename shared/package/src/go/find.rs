@@ -3,7 +3,8 @@
 //! go-pdk is Kong's library for plugins in Go. An executable that is built with it prints the
 //! plugin's name, version and schema when it is run with `-dump`.
 //!
-//! 1. Collect the executables that were built with go-pdk, and kctl's own files.
+//! 1. Read the source into [`GoFiles`]. Its `files` are the executables that were built with go-pdk
+//!    and kctl's own files; its `others` may be data.
 //! 2. Group the executables by plugin, and choose one plugin and its data files.
 //! 3. Get its [`Dump`], from a file or by running the executable. The dump names the plugin.
 
@@ -77,6 +78,7 @@ fn pack(
         server_options.override_args(args.clone());
     }
     let data = go_files.choose_data(&executables, &server_options)?;
+    // The release records the exact data files, in place of the folders that the author has listed.
     server_options.files = data.packed.keys().cloned().collect();
 
     let dump = match dump_file {
@@ -99,7 +101,7 @@ fn pack(
 
     let mut package = server_options.apply(Package::new(plugin, files)?)?;
     package.left_out = data.left_out.into_iter().take(MAX_LEFT_OUT).collect();
-    // Rejects an invalid kctl.toml.
+    // Reading the settings parses kctl.toml, and so rejects an invalid one.
     package.nginx_settings()?;
     Ok(LoadedPackage {
         origins,
@@ -138,7 +140,7 @@ pub fn list_plugins(path: &Path) -> BTreeSet<String> {
         .collect()
 }
 
-/// The error for a source with a plugin in the form of Kong 2.0.
+/// The error for a source whose plugin in Go is a shared object, as Kong 2.0 needed it.
 pub fn find_old_form(path: &Path) -> Option<Fault> {
     GoFiles::read(path, &[]).ok()?.explain_shared_object()
 }
@@ -214,22 +216,20 @@ impl GoFiles {
         options: &ServerOptions,
     ) -> Result<DataFiles, Fault> {
         let mut all = DataFiles::default();
-        let mut left_out_by_all: Option<BTreeSet<String>> = None;
+        let mut left_out_by_each = Vec::new();
         for executable in executables.values() {
             let dir = Path::new(executable).parent().unwrap_or(Path::new(""));
             let data = DataFiles::choose(&self.others, &self.files[executable], dir, options)?;
             all.packed.extend(data.packed);
-            left_out_by_all = match left_out_by_all {
-                None => Some(data.left_out),
-                Some(so_far) => Some(so_far.intersection(&data.left_out).cloned().collect()),
-            };
+            left_out_by_each.push(data.left_out);
         }
+        let left_out_by_all = left_out_by_each.into_iter().reduce(|a, b| &a & &b);
         all.left_out = left_out_by_all.unwrap_or_default();
         Ok(all)
     }
 
-    /// Chooses the plugin called `name`, or else the only one. Returns `None` if there is no
-    /// executable for Linux.
+    /// Chooses the plugin whose files are called `name`, or else the only one; [`read_plugin_name`]
+    /// compares `name` with its dump later. Returns `None` if there is no executable for Linux.
     fn choose_plugin(&self, name: Option<&PluginName>) -> Result<Option<PluginBuilds>, Fault> {
         let mut plugins = self.group_by_plugin();
         let chosen = name.and_then(|name| plugins.remove_entry(name.as_str()));
@@ -247,6 +247,7 @@ impl GoFiles {
         };
         let mut executables = BTreeMap::new();
         for (architecture, path) in paths {
+            // Two copies of one build do no harm.
             if let Some(other) = executables.insert(architecture, path.clone())
                 && self.files[&other] != self.files[path]
             {

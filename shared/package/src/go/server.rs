@@ -33,11 +33,11 @@ pub struct ServerOptions {
     /// Data files and folders, relative to the executable. Packing adds those that it finds.
     #[serde(default)]
     pub files: Vec<String>,
-    /// kctl has set `args`, for example from a running server. The sources of the next release will
-    /// lack it, so an upgrade inherits it.
+    /// `args` is an override: kctl has set it, for example from a running server. The sources of
+    /// the next release will lack it, so an upgrade inherits it.
     #[serde(default)]
     keep_args: bool,
-    /// `priority` is an override, for example from `--priority`.
+    /// Likewise, `priority` is an override, for example from `--priority`.
     #[serde(default)]
     keep_priority: bool,
 }
@@ -117,6 +117,7 @@ impl ServerOptions {
     /// # Errors
     /// `DECLARATION_INVALID`.
     pub fn apply(&self, mut package: Package) -> Result<Package, Fault> {
+        // Rewriting the file without need could change the release's digest.
         if *self == Self::of(&package) {
             return Ok(package);
         }

@@ -19,7 +19,7 @@ use crate::format::HEAD_LEN;
 use crate::limits::{MAX_ARTIFACT, MAX_ENTRIES, MAX_EXECUTABLE, MAX_FILE_BYTES, MAX_UNPACKED};
 use crate::path;
 use crate::path::is_kctl_file;
-use crate::tree::{Body, Node, Tree, link_in_plugin_error, may_be_of_go_release};
+use crate::tree::{Body, Node, Tree, is_compiled_or_kctl_file, link_in_plugin_error};
 
 /// The name of a command-line flag that every executable of go-pdk contains. Programs in a
 /// directory that lack these bytes are ignored, and so never run.
@@ -27,8 +27,8 @@ const GO_PDK_MARKER: &[u8] = b"kong-prefix";
 /// A part of the symbols that Go's linker writes only with `-buildmode=plugin`.
 const GO_SHARED_OBJECT_MARKER: &[u8] = b"link.pkghash";
 
-/// The one hidden file that programs commonly read. It is listed as excluded; other hidden files
-/// are skipped.
+/// The one hidden file that programs commonly read. It is never packed, but listed, so that the
+/// user gets a warning if the program names it. Other hidden files are skipped.
 const DOTENV: &str = ".env";
 
 /// The files of a source, by their paths within it.
@@ -38,7 +38,8 @@ pub(super) struct GoFiles {
     pub files: BTreeMap<String, Vec<u8>>,
     /// The remaining files. A folder beside a named executable is listed too, as `NAME/`.
     pub others: BTreeMap<String, OtherFile>,
-    /// A plugin for go-pluginserver, the form of Kong 2.0.
+    /// The path of a plugin that is built as a shared object, as for Kong 2.0. It only gets an
+    /// error.
     pub shared_object: Option<String>,
     /// How many directory entries were visited. Those beyond [`MAX_ENTRIES`] are ignored.
     entry_count: usize,
@@ -51,7 +52,8 @@ pub(super) enum OtherFile {
     InArchive(Vec<u8>),
     TooLarge(u64),
     Link,
-    /// It is hidden or compiled, or lies beside an executable that the user has named alone.
+    /// It cannot be packed: it is hidden or compiled, or lies beside an executable that the user
+    /// has named alone.
     Excluded,
 }
 
@@ -107,12 +109,12 @@ impl GoFiles {
         if path.is_dir() {
             go_files.walk(path, "")?;
         } else if path.is_file() {
-            match read_if_of_release(path, &name)? {
+            match read_if_compiled_or_kctl_file(path, &name)? {
                 // Any other file may be an archive.
                 None => go_files.add_archive(path),
-                // A library is never the plugin's executable, so `add_release_file` only notes it.
+                // A library is never the plugin's executable, even if the user names it.
                 Some(bytes) if path::is_native_library(&name) => {
-                    go_files.add_release_file(name, bytes)
+                    go_files.add_compiled_or_kctl_file(name, bytes)
                 }
                 // The user named this program, so skip the search for `GO_PDK_MARKER`. A
                 // compressed executable would hide it.
@@ -175,9 +177,9 @@ impl GoFiles {
     ) -> Result<(), Fault> {
         // `Path::is_file` follows links, so a link to a file counts as that file.
         if disk_path.is_file()
-            && let Some(bytes) = read_if_of_release(&disk_path, &path)?
+            && let Some(bytes) = read_if_compiled_or_kctl_file(&disk_path, &path)?
         {
-            self.add_release_file(path, bytes);
+            self.add_compiled_or_kctl_file(path, bytes);
             return Ok(());
         }
 
@@ -217,8 +219,8 @@ impl GoFiles {
 
     fn add_archive_entry(&mut self, path: String, node: Node) {
         let other = match node {
-            Node::File(Body::Kept(bytes)) if may_be_of_go_release(&path, &bytes) => {
-                self.add_release_file(path, bytes);
+            Node::File(Body::Kept(bytes)) if is_compiled_or_kctl_file(&path, &bytes) => {
+                self.add_compiled_or_kctl_file(path, bytes);
                 return;
             }
             Node::File(Body::Kept(bytes)) => OtherFile::InArchive(bytes),
@@ -230,7 +232,7 @@ impl GoFiles {
     }
 
     /// Keeps kctl's own files and the executables of go-pdk. Other compiled files are only noted.
-    fn add_release_file(&mut self, path: String, bytes: Vec<u8>) {
+    fn add_compiled_or_kctl_file(&mut self, path: String, bytes: Vec<u8>) {
         let has = |marker: &[u8]| memmem::find(&bytes, marker).is_some();
         let is_library = path::is_native_library(&path);
         if is_library && has(GO_SHARED_OBJECT_MARKER) {
@@ -249,8 +251,8 @@ impl GoFiles {
     }
 }
 
-/// Reads a file if its name or first bytes show that it may belong to the release.
-fn read_if_of_release(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
+/// Reads a file if its first bytes show that it is compiled, or its name that it is kctl's own.
+fn read_if_compiled_or_kctl_file(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, Fault> {
     let to_fault = |error: io::Error| read_error(&error, path);
     let Ok(file) = File::open(real_path) else {
         return Ok(None);
@@ -260,7 +262,7 @@ fn read_if_of_release(real_path: &Path, path: &str) -> Result<Option<Vec<u8>>, F
         .take(HEAD_LEN as u64)
         .read_to_end(&mut bytes)
         .map_err(to_fault)?;
-    if !may_be_of_go_release(path, &bytes) {
+    if !is_compiled_or_kctl_file(path, &bytes) {
         return Ok(None);
     }
 

@@ -1,4 +1,4 @@
-//! Finds *bare* plugins: folders with a handler.lua or schema.lua outside any `kong/plugins`.
+//! Finds bare plugins: folders with a handler.lua or schema.lua outside any `kong/plugins`.
 //!
 //! Only these files suggest that such a folder is a plugin. So if the tree has other plugins, a
 //! folder needs both files, and must not be a part, a copy or an example of the others.
@@ -58,6 +58,7 @@ fn list_outermost<'t>(folders: &BTreeMap<&'t str, Evidence>) -> Vec<&'t str> {
         let mut outer_folders = folder
             .match_indices('/')
             .map(|(slash, _)| &folder[..slash])
+            // The tree's root has the empty path, and is around every folder but itself.
             .chain([""]);
         let is_nested = outer_folders.any(|outer| outer != *folder && folders.contains_key(outer));
         if !is_nested {
@@ -83,6 +84,7 @@ fn collect_evidence<'t>(tree: &'t Tree, search: &'t Search) -> BTreeMap<&'t str,
             } else {
                 Evidence::Schema
             };
+            // A folder with a handler and a schema gets `Both`, which no later file changes.
             let of_folder = folders.entry(folder).or_insert(of_file);
             if *of_folder != of_file {
                 *of_folder = Evidence::Both;
@@ -129,6 +131,7 @@ fn is_separate_plugin(tree: &Tree, folder: &str, others: &[Candidate]) -> bool {
     let overlaps_other = others.iter().any(|other| {
         is_at_or_above(&other.folder, folder) || is_at_or_above(folder, &other.folder)
     });
+    // The name is empty if the path has only generic parts, such as `src/lua`.
     if overlaps_other || name.is_empty() || path::is_example(folder) {
         return false;
     }

@@ -1,12 +1,12 @@
 //! Finds every plugin in a source tree ([`find_all`]), and chooses the one to pack ([`pick`]).
 //!
-//! A folder is a plugin if it has an *entry point*: a handler or a schema. One tree may mix three
+//! A folder is a plugin if it has an entry point: a handler or a schema. One tree may mix three
 //! kinds of plugins. They are searched in this order, and each search skips earlier finds:
 //!
 //! 1. Listed in a rockspec: `["kong.plugins.auth.handler"] = "src/handler.lua"`. As for LuaRocks,
 //!    the rockspec decides the plugin's name, and which of several copies counts.
 //! 2. In the directory that Kong expects: `kong/plugins/auth/handler.lua`.
-//! 3. *Bare*, that is, in any other folder: `auth/handler.lua`.
+//! 3. Bare, that is, in any other folder: `auth/handler.lua`.
 
 mod listed;
 
@@ -39,8 +39,8 @@ pub(super) enum Layout {
 /// A plugin that was found in the tree.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
-    /// The name that Kong will look for. For a bare folder: a name that distinguishes it from
-    /// others.
+    /// The name that Kong will look for. A bare plugin gets that only later; here its name comes
+    /// from its folder, and just tells it from other candidates.
     pub name: String,
     pub layout: Layout,
     /// The folder of its handler.
@@ -135,7 +135,8 @@ fn find_in_kong_plugins(
     by_folder.into_values().collect()
 }
 
-/// Whether one of the `listed` plugins stands for `folder`, the `kong/plugins/NAME` of `place`.
+/// Whether one of the `listed` plugins stands for `folder`. `place` has the parts of its path,
+/// which is `{base_dir}/kong/plugins/{name}`.
 fn is_already_listed(
     place: PluginPath<'_>,
     folder: &str,
@@ -150,8 +151,8 @@ fn is_already_listed(
         });
     }
 
-    // A rockspec may install the folder under another name. The user can still ask for it by the
-    // folder's name.
+    // A rockspec may install the folder under another name, and then stands for it. But if the user
+    // asks for the folder's own name, the folder is a candidate of its own.
     let is_listed_under_other_name = listed.iter().any(|other| other.folder == folder);
     let is_wanted = wanted.is_some_and(|wanted| wanted.as_str() == place.name);
     is_listed_under_other_name && !is_wanted

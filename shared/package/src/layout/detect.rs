@@ -26,6 +26,7 @@ pub(super) fn detect_modules(tree: &Tree, search: &Search, rockspec: &mut Rocksp
 
 /// Each plugin module with its file relative to `base`; `None` without a handler or schema.
 fn find_plugin_modules(tree: &Tree, search: &Search, base: &str) -> Option<Vec<(String, String)>> {
+    // Module names begin below this prefix. It is empty if `base` has neither directory.
     let lua_root = ["src", "lua"]
         .into_iter()
         .find(|dir| matches!(tree.nodes.get(&join(base, dir)), Some(Node::Directory)))

@@ -2,7 +2,7 @@
 //! those in its rock or rockspec, and those that its code requires from the same Lua root. Modules
 //! that a release cannot hold are left out and reported.
 //!
-//! A *Lua root* is a directory on Lua's search path, here the one that contains `kong/plugins`.
+//! A Lua root is a directory on Lua's search path, here the one that contains `kong/plugins`.
 //! Each module has two paths: the one below that root (`resty/jwt.lua`), and its `tree_path` in the
 //! sources (`lib/resty/jwt.lua`).
 
@@ -19,18 +19,19 @@ use crate::rockspec::Rockspec;
 use crate::tree::{Body, Files, Node, Tree, list_built_rock};
 use crate::{check, extras};
 
-/// The sources to search. The *tree* is the user's directory or archive in memory. The contents of
-/// the plugin's own files have been moved from there to `files`.
+/// The sources to search. `tree` is the user's directory or archive in memory, without the plugin's
+/// own files, which were taken out of it.
 #[derive(Debug)]
 pub(super) struct Source<'a> {
     pub tree: &'a Tree,
     pub plugin: &'a PluginName,
-    /// The content of each of the plugin's files, by its tree path.
-    pub moved: BTreeMap<&'a str, &'a [u8]>,
+    /// The plugin's own files by their tree paths. A rockspec may list one as an extra module too.
+    pub own_files_by_tree_path: BTreeMap<&'a str, &'a [u8]>,
     /// The same files by their installed paths.
-    pub files: &'a Files,
-    /// The path before `kong/plugins/NAME` in the tree, with its slash; `None` in other layouts.
-    pub root: Option<&'a str>,
+    pub own_files: &'a Files,
+    /// The path before `kong/plugins/NAME` in the tree, with its slash; `None` if the plugin is not
+    /// in such a folder.
+    pub lua_root: Option<&'a str>,
     /// The directory around the plugin's folder. It stands for `kong/plugins`, whatever its name.
     pub plugins_dir: &'a str,
 }
@@ -51,13 +52,14 @@ pub(super) struct FoundModules {
     pub all_tree_paths: Vec<String>,
 }
 
-/// Finds the modules that the rock or rockspec declares, and those that the plugin's code requires.
+/// Finds the modules that the rock or rockspec lists, and those that the plugin's code requires.
 pub(super) fn find(
     source: &Source<'_>,
     search: &Search,
     spec: Option<&Rockspec>,
 ) -> Result<FoundModules, Fault> {
-    let mut candidates = source.find_declared(search, spec);
+    let mut candidates = source.find_listed(search, spec);
+    // A rockspec may list one file as many modules, so limit the copies before they are made.
     check::check_copies(
         candidates
             .values()
@@ -69,10 +71,12 @@ pub(super) fn find(
     let mut all_tree_paths = Vec::new();
     for (path, file) in candidates {
         all_tree_paths.push(file.tree_path.clone());
+        // No release can have a module at such a path, so it is only reported.
         if extras::check_module_path(source.plugin, &path).is_err() {
             continue;
         }
-        // A required module is kept even if it is invalid, so that packing fails with its error.
+        // An invalid file, such as bytecode, is left out too. But if the code requires it, it
+        // stays, so that packing fails with its error.
         if required.contains(&path) || check::check_installed_file(&path, file.bytes).is_ok() {
             packable.push(ExtraModule {
                 path,
@@ -96,20 +100,16 @@ struct TreeFile<'t> {
 type Candidates<'t> = BTreeMap<String, TreeFile<'t>>;
 
 impl<'t> Source<'t> {
-    fn content(&self, tree_path: &str) -> Option<&'t [u8]> {
-        match self.tree.nodes.get(tree_path) {
-            Some(Node::File(Body::Kept(bytes))) => Some(bytes),
-            _ => self.moved.get(tree_path).copied(),
-        }
-    }
-
     fn file(&self, tree_path: String) -> Option<TreeFile<'t>> {
-        let bytes = self.content(&tree_path)?;
+        let bytes = match self.tree.nodes.get(&tree_path) {
+            Some(Node::File(Body::Kept(bytes))) => bytes.as_slice(),
+            _ => *self.own_files_by_tree_path.get(tree_path.as_str())?,
+        };
         Some(TreeFile { tree_path, bytes })
     }
 
     /// The modules in the rock or rockspec, without the plugin's own and those of other plugins.
-    fn find_declared(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
+    fn find_listed(&self, search: &Search, spec: Option<&Rockspec>) -> Candidates<'t> {
         let modules = if self.tree.is_built_rock() {
             self.find_in_built_rock()
         } else if let Some(spec) = spec {
@@ -172,7 +172,7 @@ impl<'t> Source<'t> {
     fn add_required_modules(&self, candidates: &mut Candidates<'t>) -> BTreeSet<String> {
         let mut required = BTreeSet::new();
         let mut unscanned: Vec<&[u8]> = self
-            .files
+            .own_files
             .iter()
             .filter(|(path, _)| path.ends_with(".lua"))
             .map(|(_, bytes)| bytes.as_slice())
@@ -194,12 +194,7 @@ impl<'t> Source<'t> {
     /// The path that Lua would load for `module`. If that file is in the plugin's Lua root, but not
     /// yet among the `candidates`, this adds it.
     fn find_or_add_module(&self, module: &str, candidates: &mut Candidates<'t>) -> Option<String> {
-        let stem = module.replace('.', "/");
-        for path in [
-            format!("{stem}.lua"),
-            format!("{stem}/init.lua"),
-            format!("{stem}.so"),
-        ] {
+        for path in path::module_files(module) {
             if candidates.contains_key(&path) {
                 return Some(path);
             }
@@ -223,7 +218,7 @@ impl<'t> Source<'t> {
         }
         match file.strip_prefix("kong/plugins/") {
             Some(rest) => self.file(join(self.plugins_dir, rest)),
-            None => self.file(format!("{}{file}", self.root?)),
+            None => self.file(format!("{}{file}", self.lua_root?)),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Takes the chosen plugin out of a [`Tree`], the in-memory copy of the user's sources.
 //!
 //! A [`Listing`] pairs each file's installed path, such as `handler.lua`, with its path in the
-//! tree, such as `src/handler.lua`. *Extra modules* are installed with the plugin, but outside its
-//! directory. Other files that the plugin may need get a warning unless they are packed. A *bare*
+//! tree, such as `src/handler.lua`. Extra modules are installed with the plugin, but outside its
+//! directory. Other files that the plugin may need get a warning unless they are packed. A bare
 //! plugin is in no `kong/plugins/NAME` and in no rockspec, so it has no name of its own.
 
 use std::collections::BTreeMap;
@@ -39,9 +39,8 @@ pub(super) fn extract_plugin(
         rockspec,
         base_dir,
     } = plugin_files::list_sources(&tree, search, rockspecs, chosen)?;
-    // A rockspec has a `refusal` if its build or its hooks would run commands.
-    if let Some(refusal) = rockspec.as_ref().and_then(|r| r.refusal.clone()) {
-        return Err(refusal);
+    if let Some(error) = rockspec.as_ref().and_then(|r| r.commands_error.clone()) {
+        return Err(error);
     }
     // From here on, `tree` has only the files that are not the plugin's own. The searches for extra
     // modules and nearby files rely on that.
@@ -61,15 +60,17 @@ pub(super) fn extract_plugin(
     let source = extra_modules::Source {
         tree: &tree,
         plugin: &plugin,
-        moved: std::iter::zip(&list, &files)
+        // `take_listed` has kept the order of `list`.
+        own_files_by_tree_path: std::iter::zip(&list, &files)
             .map(|((_, tree_path), (_, bytes))| (tree_path.as_str(), bytes.as_slice()))
             .collect(),
-        files: &files,
-        root: lua_root.as_deref(),
+        own_files: &files,
+        lua_root: lua_root.as_deref(),
         plugins_dir: search::parent(&chosen.folder),
     };
     let modules = extra_modules::find(&source, search, rockspec.as_ref())?;
 
+    // For a bare plugin, `base_dir` is its own folder.
     let bare_dir = is_bare.then_some(base_dir.as_str());
     let mut nearby_files = find_nearby_files(&tree, search, bare_dir, other_folders);
     nearby_files.extend(modules.all_tree_paths);
@@ -89,6 +90,7 @@ pub(super) fn extract_plugin(
         is_bare,
         version,
     };
+    // The code must not require a file that could not be read into the tree.
     completeness::check_required_modules(
         &tree.skipped,
         &extracted,
@@ -146,7 +148,8 @@ fn name_bare_plugin(
     naming::guess_name(&dir_names, &enclosing_specs, files, query.options)
 }
 
-/// Takes the listed files out of the tree. One file may be listed as two modules.
+/// Takes the listed files out of the tree. One file may be listed as several modules, and is then
+/// copied; `check_copies` limits the size of these copies.
 fn take_listed(tree: &mut Tree, list: &Listing) -> Result<Files, Fault> {
     check_copies(tree.list_contents(list))?;
     let mut files: Files = Vec::new();

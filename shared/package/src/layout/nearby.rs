@@ -1,7 +1,7 @@
 //! Finds the source files near a plugin that are not its own, but that it may need. The user gets a
 //! warning for those that are not packed.
 //!
-//! This runs after the plugin's own files were taken out of the source tree. A *bare* plugin is in
+//! This runs after the plugin's own files were taken out of the source tree. A bare plugin is in
 //! no `kong/plugins/NAME`, and no rockspec lists it.
 
 use super::search::{self, Search};
@@ -31,7 +31,8 @@ pub(super) fn find_nearby_files(
     nearby_files
 }
 
-/// Whether the file is in a `kong/plugins/NAME` that has neither a handler nor a schema.
+/// Whether the file is in a `kong/plugins/NAME` that has neither a handler nor a schema. Such a
+/// folder has modules that plugins share.
 fn is_in_common_folder(tree: &Tree, file: &str) -> bool {
     let Some(place) = path::split_plugin_path(file).filter(|place| !place.rest.is_empty()) else {
         return false;
@@ -44,6 +45,7 @@ fn is_in_common_folder(tree: &Tree, file: &str) -> bool {
 
 /// Whether a file beside the plugin may have been meant to be part of it.
 fn may_belong_to_plugin(path: &str, bare_dir: Option<&str>) -> bool {
+    // `is_in_common_folder` decides about the files below `kong/plugins`.
     if path::split_plugin_path(path).is_some() {
         return false;
     }

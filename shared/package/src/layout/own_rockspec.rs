@@ -2,7 +2,7 @@
 //! why rockspecs lead to no plugin.
 //!
 //! `base_dir` is the directory that contains the plugin's `kong/plugins`, or else the plugin's own
-//! folder. A rockspec has a `refusal` if its build or its hooks would run commands.
+//! folder.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -65,7 +65,9 @@ fn may_be_for_any_plugin(file: &RockspecFile) -> bool {
     file.spec().is_none_or(Rockspec::lists_no_modules)
 }
 
-/// Finds the plugin's version in its own `rockspec`, or else in the only one that may be its own.
+/// Takes the version from the plugin's `rockspec` if that lists its modules. Otherwise takes it
+/// from the only one of `rockspecs` that may be the plugin's. A development version such as `scm-1`
+/// gives `None`.
 pub(super) fn find_version(
     rockspecs: &[RockspecFile],
     rockspec: Option<&Rockspec>,
@@ -100,7 +102,7 @@ pub(super) fn find_version(
 /// commands to make the files.
 pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
     rockspecs.iter().find_map(|file| match &file.parsed {
-        Ok(spec) => spec.refusal.clone(),
+        Ok(spec) => spec.commands_error.clone(),
         Err(error) if is_rockspec_at_fault(error) => Some(error.clone()),
         Err(_) => None,
     })
@@ -108,8 +110,9 @@ pub(super) fn find_rockspec_error(rockspecs: &[RockspecFile]) -> Option<Fault> {
 
 /// The error for a rockspec that the user named, if none of its plugins is in the tree.
 pub(super) fn explain_empty_rockspec(spec: &Rockspec) -> Fault {
-    if let Some(refusal) = &spec.refusal {
-        return refusal.clone();
+    // The files may be missing because the rockspec's commands would generate them.
+    if let Some(error) = &spec.commands_error {
+        return error.clone();
     }
 
     // No listed plugin was found, so name the first listed file as an example of what is missing.

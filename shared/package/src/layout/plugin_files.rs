@@ -54,6 +54,7 @@ pub(super) fn list_sources(
                 base_dir: folder.clone(),
             })
         }
+        // A listed plugin always has its rockspec, so only a bare one gets here.
         (Layout::Listed | Layout::Bare, _) => {
             let rockspec = find_rockspec(rockspecs, UNKNOWN_NAME, folder)?.cloned();
             Ok(PluginSources {
@@ -102,7 +103,8 @@ fn list_all_files(tree: &Tree, root: &str) -> Listing {
         .collect()
 }
 
-/// Only Lua, libraries and kctl.toml, without tests. Links stay, so that they are rejected later.
+/// The Lua files, compiled libraries and kctl.toml below `root`, without tests. Links are listed
+/// too, so that packing rejects them instead of silently leaving them out.
 fn list_code_files(tree: &Tree, root: &str) -> Listing {
     let mut list = list_all_files(tree, root);
     list.retain(|(installed_path, tree_path)| {
@@ -128,8 +130,9 @@ fn add_listed_files(
 ) -> Result<(), Fault> {
     let bases = search.base_dirs(tree, spec);
     for (installed_path, file) in spec.files(plugin) {
-        // Lua finds the module under either name.
-        let init_file = as_init_file(&installed_path);
+        // The folder's own file wins. Lua finds the module `a` as `a.lua` or as `a/init.lua`.
+        let stem = installed_path.strip_suffix(".lua");
+        let init_file = format!("{}/init.lua", stem.unwrap_or(&installed_path));
         if has_file(list, &installed_path) || has_file(list, &init_file) {
             continue;
         }
@@ -195,11 +198,8 @@ fn add_unlisted_lua(
     for (installed_path, tree_path) in list_code_files(tree, folder) {
         let is_module_or_declaration =
             path::module_stem(&installed_path).is_some() || installed_path == DECLARATION_FILE;
-        if !is_module_or_declaration {
-            continue;
-        }
         let is_listed = listed_sources.contains(&tree_path) || has_file(list, &installed_path);
-        if is_listed {
+        if is_listed || !is_module_or_declaration {
             continue;
         }
         // This leaves out hidden files, tests and vendored code.
@@ -230,14 +230,4 @@ fn is_in_nested_plugin(tree: &Tree, folder: &str, file: &str) -> bool {
         let has_schema = tree.nodes.contains_key(&format!("{dir}/schema.lua"));
         has_handler || (has_schema && !file.starts_with("handler/"))
     })
-}
-
-/// `a/b.lua` as `a/b/init.lua`.
-fn as_init_file(installed_path: &str) -> String {
-    format!(
-        "{}/init.lua",
-        installed_path
-            .strip_suffix(".lua")
-            .unwrap_or(installed_path)
-    )
 }

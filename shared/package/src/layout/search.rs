@@ -21,7 +21,8 @@ const MAX_ALL_ROCKSPECS: usize = 64;
 /// Most subdirectories that are searched for the sources of a rockspec.
 const MAX_BASES: usize = 16;
 
-/// Knows which parts of a tree may hold a plugin: not hidden files, tests or vendored trees.
+/// Searches the parts of a tree that may hold a plugin, which excludes hidden files, tests and
+/// vendored code.
 #[derive(Debug)]
 pub(crate) struct Search {
     /// An archive's only top-level directory, such as `my-plugin-1.0`; empty if there is none.
@@ -189,8 +190,9 @@ pub(super) fn descendants<'t>(
         })
 }
 
-/// Whether two directories have the same files. Files that were too large to be kept never count as
-/// the same.
+/// Whether two directories have the same files, apart from hidden ones. A link, or a file whose
+/// bytes the tree lacks, counts as different. Both lists are sorted, so they can be compared in
+/// pairs.
 pub(super) fn have_same_files(tree: &Tree, one: &str, other: &str) -> bool {
     let files = |root| {
         descendants(&tree.nodes, root).filter(|entry| {

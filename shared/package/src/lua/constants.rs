@@ -8,24 +8,29 @@ use std::rc::Rc;
 
 use super::program::{NodeId, Program, SyntaxKind, SyntaxNode};
 
-/// Bytes of a constant: a file may double one with each line, and no name or version is this long.
+/// The longest constant, in bytes. No name or version is this long, and without a limit each line
+/// `a = a .. a` would double the memory.
 pub(super) const MAX_CONSTANT: usize = 256;
 
-/// The text of each node that is a constant, or assigns one.
-pub(super) struct Constants(Vec<Option<Rc<str>>>);
+pub(super) struct Constants {
+    /// For each node of the parsed program: its text, if it is a constant or assigns one.
+    texts: Vec<Option<Rc<str>>>,
+}
 
 impl Constants {
     pub fn of(program: &Program<'_>) -> Self {
-        let mut constants = Self(Vec::with_capacity(program.nodes.len()));
+        let texts = Vec::with_capacity(program.nodes.len());
+        let mut constants = Self { texts };
+        // A node refers only to earlier nodes, so their texts are known when it is evaluated.
         for node in 0..program.nodes.len() {
             let text = constants.evaluate(program, node);
-            constants.0.push(text);
+            constants.texts.push(text);
         }
         constants
     }
 
     pub fn get(&self, node: NodeId) -> Option<&str> {
-        self.0[node].as_deref()
+        self.texts[node].as_deref()
     }
 
     fn evaluate(&self, program: &Program<'_>, node: NodeId) -> Option<Rc<str>> {
@@ -34,7 +39,7 @@ impl Constants {
             SyntaxKind::Text(ref text) if text.len() <= MAX_CONSTANT => Some(text.as_str().into()),
             SyntaxKind::Concat(ref parts) => self.join(parts),
             SyntaxKind::LocalUse { .. } | SyntaxKind::Global { .. } => {
-                self.0[program.last_assignment(node)?].clone()
+                self.texts[program.last_assignment(node)?].clone()
             }
             // After `if debug then version = version .. "-dev" end`, either value is possible.
             SyntaxKind::Assignment { target, value, .. }
@@ -42,7 +47,7 @@ impl Constants {
             {
                 None
             }
-            SyntaxKind::Assignment { value, .. } => self.0[value].clone(),
+            SyntaxKind::Assignment { value, .. } => self.texts[value].clone(),
             _ => None,
         }
     }

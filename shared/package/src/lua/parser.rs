@@ -183,7 +183,8 @@ impl<'a> Parser<'a, '_> {
         }
     }
 
-    /// Declares a local variable. Each links to the previous one that is still in scope (`outer`).
+    /// Declares a local variable. Its `outer` is the previous one that is still in scope, so that
+    /// the linter can list all visible variables.
     fn declare(&mut self, name: &'a str) -> NodeId {
         let outer = self.variables.last_local();
         let local = self.add(SyntaxKind::Local { name, outer });
@@ -191,6 +192,7 @@ impl<'a> Parser<'a, '_> {
         local
     }
 
+    /// Adds the node of `target = value`. `form` tells how the source writes it.
     fn assign(&mut self, target: NodeId, value: NodeId, form: Form) {
         // The target was parsed as a read, before it turned out to be assigned to.
         if let SyntaxKind::Global { access, .. } | SyntaxKind::Member { access, .. } =

@@ -1,4 +1,4 @@
-//! Parsed Lua: a flat list of expressions and assignments, the *nodes*.
+//! Parsed Lua: a flat list of expressions and assignments, the nodes.
 //!
 //! A node comes after all nodes that it refers to, and statements have the order of the source. So
 //! one loop over the nodes can evaluate them, without recursion. `local a = "x" f(a)` becomes:
@@ -55,7 +55,7 @@ pub enum NameUse {
     /// A read that only tests the value, as in `if x then`.
     Test,
     /// A read that allows for the value to be `nil`, as in `type(x)` or `x = x or 1`.
-    Probe,
+    AllowsNil,
     Write,
 }
 

@@ -1,9 +1,10 @@
 //! Finds a file's calls of `require`, and whether the file can go on without each module.
 //!
-//! A file can try a module in one of Lua's protected calls, `pcall` and `xpcall`.
+//! A file tries a module if it requires it in one of Lua's protected calls, `pcall` and `xpcall`.
 //!
-//! A [`Program`] is the parsed file, as a list of nodes. Each function has one [`SyntaxKind::Result`]
-//! node, which serves as its id: every node inside the function has it in `context.result`.
+//! A [`Program`] is the parsed file, as a list of nodes. Each function has one
+//! [`SyntaxKind::Result`] node, which serves as its id: every node inside the function has it in
+//! `context.result`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +45,7 @@ pub(super) fn find(program: &Program<'_>, constants: &Constants, limit: usize) -
         .filter_map(|node| read_call(program, &node.kind))
         .take(limit)
         .collect();
+    // A call's node comes after those of its arguments, but the node of its name comes before them.
     calls.sort_by_key(|call| call.function);
 
     let protected_functions = find_protected_functions(program);
@@ -163,7 +165,8 @@ fn find_protected_functions(program: &Program<'_>) -> BTreeSet<NodeId> {
         .collect()
 }
 
-/// Makes a plain `require` optional if the file tries its module first.
+/// Makes a plain `require` optional if the file tries its module first, as in
+/// `if pcall(require, "a") then require "a" end`. `calls` and `requires` have the same order.
 fn mark_tried_modules(program: &Program<'_>, calls: &[RequireCall], requires: &mut [Require]) {
     let first_tries = find_first_tries(program, calls, requires);
     for (index, require) in requires.iter_mut().enumerate() {

@@ -2,7 +2,7 @@
 //! its use of risky functions and `ngx.shared`. Packing takes a plugin's name, version and extra
 //! modules from this; the linter uses the rest.
 //!
-//! The chunk is parsed into a flat list of *nodes*, and each `read_…` function recognizes one
+//! The chunk is parsed into a flat list of nodes, and each `read_…` function recognizes one
 //! pattern at a node. A constant is a string literal, a variable that holds a constant, or `..`
 //! between constants.
 
@@ -156,6 +156,7 @@ fn split_member<'a>(
     }
 }
 
+/// Recognizes `X.KEY = …` with a single target. The parser records `{ KEY = … }` in that form too.
 fn read_field(program: &Program<'_>, constants: &Constants, node: NodeId) -> Option<Field> {
     let SyntaxNode { kind, context, .. } = &program.nodes[node];
     let SyntaxKind::Assignment {
@@ -191,7 +192,7 @@ fn read_defined_module(program: &Program<'_>, node: NodeId) -> Option<String> {
     }
 }
 
-/// Returns a mention if the node is one of the [`WATCHED_FUNCTIONS`].
+/// Recognizes a use of one of the [`WATCHED_FUNCTIONS`].
 fn read_mention(program: &Program<'_>, node: NodeId) -> Option<GlobalRead> {
     let name = match *program.kind(node) {
         SyntaxKind::Global { name, access, .. } if access != NameUse::Write => name.to_owned(),
@@ -229,7 +230,7 @@ fn value_origin(program: &Program<'_>, node: NodeId) -> Option<NodeId> {
     }
 }
 
-/// Returns a mention if the node is a member of one of the nodes in `shared`.
+/// Recognizes `ngx.shared.NAME`. `shared` has the nodes whose value is `ngx.shared`.
 fn read_dict(
     program: &Program<'_>,
     constants: &Constants,

@@ -33,6 +33,7 @@ pub(super) fn list_entry_points(tree: &Tree) -> Listing {
 /// and other files are listed only if they exist.
 pub(super) fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing, Fault> {
     ensure_needs_no_build(spec)?;
+    // If a listed file could not be read into the tree, report why.
     check_listed_files(&tree.skipped, spec)?;
 
     // The rockspec's paths may be relative to any of these directories.
@@ -81,12 +82,12 @@ pub(super) fn list_from_rockspec(tree: &Tree, spec: &Rockspec) -> Result<Listing
 
 fn ensure_needs_no_build(spec: &Rockspec) -> Result<(), Fault> {
     // The rockspec's build or hooks run commands, which kctl does not do here.
-    if let Some(refusal) = &spec.refusal {
-        return Err(refusal
+    if let Some(error) = &spec.commands_error {
+        return Err(error
             .clone()
             .hint("build it with luarocks, `luarocks pack` it, and give that rock"));
     }
-    if let Some(module) = &spec.native {
+    if let Some(module) = &spec.c_module {
         let message = format!("its module {} is built from C", quote_name(module));
         return Err(Fault::new(Code::NATIVE_NOT_ALLOWED, message).hint(
             "build it with `luarocks build --pack-binary-rock`, and name that file with \

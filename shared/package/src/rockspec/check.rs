@@ -127,10 +127,8 @@ fn read_format(globals: &RockspecGlobals) -> Result<Format, String> {
         .and_then(parse_format)
         .ok_or("rockspec_format is not the version of a rockspec format, such as \"3.0\"")?;
     if format > NEWEST {
-        return Err(format!(
-            "rockspec format {}.{} is not known",
-            format.0, format.1
-        ));
+        let (major, minor) = format;
+        return Err(format!("rockspec format {major}.{minor} is not known"));
     }
     Ok(format)
 }
@@ -157,11 +155,10 @@ fn check_known_fields(globals: &RockspecGlobals, format: Format) -> Result<(), S
 
     for (name, value) in &globals.globals {
         let Some(shape) = find_shape(name, format) else {
+            let (major, minor) = format;
             return Err(format!(
-                "unknown field {} in rockspec format {}.{}",
-                quote_name(name),
-                format.0,
-                format.1
+                "unknown field {} in rockspec format {major}.{minor}",
+                quote_name(name)
             ));
         };
         check_shape(name, value, shape)?;
@@ -174,6 +171,7 @@ fn check_required_fields(globals: &RockspecGlobals, format: Format) -> Result<()
     for field in ["package", "version", "source"] {
         globals.get(field).ok_or_else(|| missing(field))?;
     }
+    // Since format 3.0, LuaRocks has a default for `build`.
     if format < V3_0 {
         globals.get("build").ok_or_else(|| missing("build"))?;
     }

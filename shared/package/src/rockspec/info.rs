@@ -62,13 +62,12 @@ impl RockspecInfo {
             .get("description")
             .and_then(|d| d.get("license"))
             .and_then(RockspecValue::text);
-        let needs_compiler = spec.native.map(|module| {
+        let needs_compiler = spec.c_module.map(|module| {
             packing_error(
                 Code::NATIVE_NOT_ALLOWED,
                 format!("its module {} is built from C", quote_name(&module)),
             )
         });
-        let needs_commands = spec.refusal;
         let needs_patches = find_source_changes(&globals);
 
         Ok(Self {
@@ -89,7 +88,7 @@ impl RockspecInfo {
                 reference: source("tag").or_else(|| source("branch")),
             },
             files: spec.modules.into_iter().map(|(_, file)| file).collect(),
-            needs_build: needs_compiler.or(needs_commands).or(needs_patches),
+            needs_build: needs_compiler.or(spec.commands_error).or(needs_patches),
         })
     }
 }

@@ -29,7 +29,7 @@ pub(super) fn read(spec: &mut Rockspec, globals: &RockspecGlobals) {
         .get("type")
         .and_then(RockspecValue::text)
         .unwrap_or("builtin");
-    spec.refusal = reject_commands(&spec.stem, globals, build_type).err();
+    spec.commands_error = reject_commands(&spec.stem, globals, build_type).err();
 
     // Since format 3.0, LuaRocks searches for the modules itself if the rockspec lists none.
     let is_format_3 = globals
@@ -151,12 +151,13 @@ fn add_library(spec: &mut Rockspec, key: &Key, file: &str) {
     spec.libraries.push((installed_path, file.to_owned()));
 }
 
-/// Records files that give no Lua module. If they are C sources, `spec.native` names their module.
+/// Records files that give no Lua module. If they are C sources, `spec.c_module` names their
+/// module.
 fn add_c_sources_or_data(spec: &mut Rockspec, key: &Key, files: &[&str]) {
     if let Key::Name(name) = key
         && files.iter().any(|file| file.ends_with(".c"))
     {
-        spec.native = Some(name.clone());
+        spec.c_module = Some(name.clone());
     }
     spec.unnamed_files
         .extend(files.iter().map(|file| (*file).to_owned()));

@@ -119,7 +119,7 @@ fn build_commands_and_hooks_are_refused() {
     for kind in ["make", "cmake", "command", "rust-mlua"] {
         let spec = read(&[("build", Some(table(&[("type", text(kind))])))]).unwrap();
         assert_eq!(
-            spec.refusal.unwrap().code,
+            spec.commands_error.unwrap().code,
             Code::ROCKSPEC_BUILD_TYPE,
             "{kind}"
         );
@@ -128,7 +128,7 @@ fn build_commands_and_hooks_are_refused() {
     assert_eq!(
         read(&[("hooks", Some(hook))])
             .unwrap()
-            .refusal
+            .commands_error
             .unwrap()
             .code,
         Code::ROCKSPEC_HOOKS

@@ -1,6 +1,6 @@
 //! Makes a package of the [`FoundPlugins`] that were read from a directory or archive (the *tree*).
 //!
-//! This step chooses the version, and the *extra modules*: Lua files outside the plugin's directory
+//! This step chooses the version, and the extra modules: Lua files outside the plugin's directory
 //! that are installed with it.
 
 use std::cmp::Ordering;
@@ -52,7 +52,10 @@ impl FoundPlugins {
             .map(|module| (module.path.clone(), module.tree_path.clone()))
             .chain(origins)
             .collect();
-        let mut package = add_extra_modules(package, extra_modules)?;
+        let extra_files = extra_modules
+            .into_iter()
+            .map(|module| (module.path, module.bytes));
+        let mut package = package.with_extras(extra_files.collect())?;
 
         let source_version = choose_version(
             naming::version_of_code(&package),
@@ -88,7 +91,7 @@ fn require_single_plugin(outcome: Outcome) -> Result<ChosenPlugin, Fault> {
             Err(Fault::new(Code::MULTIPLE_PLUGINS, message).hint("choose one with --name"))
         }
         // Reading has already unpacked one inner archive.
-        Outcome::Inner { stem, .. } => {
+        Outcome::InnerArchive { stem, .. } => {
             let message = format!("{stem:?} is an archive in an archive in an archive");
             Err(packing_error(Code::ARCHIVE_NESTED, message))
         }
@@ -104,18 +107,9 @@ fn list_left_out(nearby_files: Vec<String>, extra_modules: &[ExtraModule]) -> Ve
         .collect()
 }
 
-fn add_extra_modules(package: Package, modules: Vec<ExtraModule>) -> Result<Package, Fault> {
-    if modules.is_empty() {
-        return Ok(package);
-    }
-    let files = modules
-        .into_iter()
-        .map(|module| (module.path, module.bytes));
-    package.with_extras(files.collect())
-}
-
-/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the hints,
-/// which come from outside the tree.
+/// Chooses among the versions in the handler's code, in a rockspec of the tree, and in the `hints`
+/// from outside the tree. A rockspec that lists the plugin competes with the handler. A less
+/// certain source only fills in for it.
 fn choose_version(
     handler: Option<String>,
     rockspec: Option<RockspecVersion>,
@@ -138,7 +132,8 @@ fn choose_version(
     }
 }
 
-/// If handler and rockspec differ, one of them was not updated, so the newer one counts.
+/// If handler and rockspec differ, one of them was not updated, so the newer one counts. The
+/// rockspec also counts if the two cannot be compared.
 fn newer_of(handler: Option<String>, rockspec: String) -> String {
     match handler {
         Some(handler) if is_same_but_for_revision(&handler, &rockspec) => {
@@ -149,7 +144,8 @@ fn newer_of(handler: Option<String>, rockspec: String) -> String {
     }
 }
 
-/// The handler's version, if it has one. It gets the revision of a rock with the same version.
+/// The handler's version, or else the rock's. If they differ only in LuaRocks' revision, the
+/// handler's gets that too: `1.2.0` and `1.2-3` give `1.2.0-3`, unless that is too long.
 fn prefer_handler(handler: Option<String>, rock: String) -> String {
     let Some(handler) = handler else {
         return rock;

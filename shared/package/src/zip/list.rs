@@ -72,6 +72,7 @@ fn read_end_record<R: Read + Seek>(input: &mut R) -> Result<EndRecord, Fault> {
 
 /// The offset of the end record: the last one whose comment ends exactly with the file.
 fn find_end_record(tail: &[u8]) -> Result<usize, Fault> {
+    // A signature without a fitting comment tells appended data from a missing end.
     let mut has_signature = false;
     for (at, record) in tail.windows(END_RECORD_LEN).enumerate().rev() {
         if record.starts_with(b"PK\x05\x06") {

@@ -13,7 +13,7 @@ use crate::format::ExecutableFormat;
 use crate::go::file_name::stem;
 use crate::go::source::GoFiles;
 
-/// How to replace a plugin that is built in an old form.
+/// How to rebuild a plugin that was made for an older Kong or go-pdk.
 pub(super) const REBUILD_HINT: &str = "build it as an executable with go-pdk 0.7 or later, \
     whose main calls server.StartServer: go get github.com/Kong/go-pdk@latest";
 
@@ -25,6 +25,7 @@ impl GoFiles {
             .or_else(|| self.explain_unbuilt_sources(path))
     }
 
+    /// `shared_object` is the path of a plugin that was built with `-buildmode=plugin`.
     pub(super) fn explain_shared_object(&self) -> Option<Fault> {
         let message = format!(
             "{} is a plugin in Go in the form of Kong 2.0, a shared object for go-pluginserver",

@@ -4,7 +4,7 @@
 //! build = { modules = { ["kong.plugins.auth.handler"] = "src/handler.lua" } }
 //! ```
 //!
-//! An *entry point* is a plugin's handler or schema. `source_root` is the directory that the
+//! An entry point is a plugin's handler or schema. `source_root` is the directory that the
 //! rockspec's paths are relative to. The path of the tree's own root is empty.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,18 +26,19 @@ struct ListedFile<'a> {
 
 /// Finds the plugins that rockspecs list and whose files are in the tree.
 pub(super) fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec]) -> Vec<Candidate> {
-    // In a built rock the files are already where the rockspec placed them.
+    // A built rock has its files at their installed paths, where the search in `kong/plugins` finds
+    // them. The source paths in its rockspec do not exist.
     if tree.is_built_rock() {
         return Vec::new();
     }
 
-    // Rockspecs of old versions often stay beside the current one. The newest comes first, so that
-    // its plugins supersede theirs.
+    // Rockspecs of old versions often stay beside the current one. This order has those nearest to
+    // the root first, and of those the newest, whose plugins then supersede the others.
     let mut rockspecs = rockspecs.to_vec();
     rockspecs.sort_by_cached_key(|rockspec| rockspec_sort_key(rockspec));
 
-    // Plugins with the same source root are versions of each other if they share their name or their
-    // package. Either may have been renamed in between.
+    // Plugins with the same source root are versions of each other if they share their name or
+    // their package. Either may have been renamed in between.
     let mut newer_names = BTreeSet::new();
     let mut newer_packages = BTreeSet::new();
     let mut candidates = Vec::new();
@@ -59,7 +60,8 @@ pub(super) fn find_listed(tree: &Tree, search: &Search, rockspecs: &[&Rockspec])
 
 fn locate_plugins(tree: &Tree, search: &Search, rockspec: &Rockspec) -> Vec<Candidate> {
     let nearby_dirs = search.base_dirs(tree, rockspec);
-    // A rockspec may list thousands of plugins, so they share its copies.
+    // Each plugin gets a copy of the rockspec whose `dir` is its source root. A rockspec may list
+    // thousands of plugins, so those with the same root share one copy.
     let mut copies_by_root = BTreeMap::new();
     let mut plugins = Vec::new();
     for (name, files) in list_files_by_plugin(rockspec) {
@@ -70,7 +72,6 @@ fn locate_plugins(tree: &Tree, search: &Search, rockspec: &Rockspec) -> Vec<Cand
             .entry(source_root.clone())
             .or_insert_with(|| {
                 Rc::new(Rockspec {
-                    // From here on, `dir` is the base of the rockspec's paths, wherever its file lies.
                     dir: source_root,
                     ..rockspec.clone()
                 })
@@ -106,8 +107,8 @@ fn locate_plugin(
     let (entry_point, entry_path) = find_entry_point(tree, rockspec, source_root, files)?;
     let folder = plugin_folder(&entry_path, entry_point);
 
-    // A folder in `kong/plugins` is packed as a whole, unless the rockspec installs one of its
-    // files under another name. Otherwise the rockspec's list decides.
+    // A folder `kong/plugins/NAME` is packed as a whole. But only the rockspec's list decides if it
+    // installs one of the folder's files under another name, or if the folder is elsewhere.
     let is_in_kong_plugins =
         path::split_plugin_path(&entry_path).is_some_and(|place| place.rest == entry_point);
     let renames_a_file = files.iter().any(|file| {

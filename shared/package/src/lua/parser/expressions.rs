@@ -145,8 +145,8 @@ impl<'a> Parser<'a, '_> {
         let after = [self.peek(0), self.peek(1)];
         match (before, after) {
             // `type(x)` and `x = x or …` expect that there may be no value.
-            (["type", "("], [")", _]) => NameUse::Probe,
-            ([target, "="], ["or", _]) if target == name => NameUse::Probe,
+            (["type", "("], [")", _]) => NameUse::AllowsNil,
+            ([target, "="], ["or", _]) if target == name => NameUse::AllowsNil,
             // `x == nil`, `if x then` and the like only test the value.
             (_, ["==" | "~=", "nil"]) => NameUse::Test,
             (
@@ -258,7 +258,8 @@ impl<'a> Parser<'a, '_> {
         table
     }
 
-    /// Records each field as an assignment: `{ a = 1, 2 }` is like `t.a = 1` and `t[?] = 2`.
+    /// Records each field as an assignment: `{ a = 1, 2 }` is like `t.a = 1` and `t[?] = 2`. Only
+    /// the first names its one target, and so has [`Form::Single`].
     fn read_table_fields(&mut self, table: NodeId) {
         // All items of a list share one node for `t[?]`, because data files have many of them.
         let mut any_element = None;

@@ -1,6 +1,6 @@
 //! Parses Lua's statements, to learn which values reach which variables.
 //!
-//! The parser adds a *node* to the program for each expression, declaration and assignment, but
+//! The parser adds a node to the program for each expression, declaration and assignment, but
 //! none for control flow. `return x` counts as an assignment of `x` to the `Result` node of its
 //! function or file. An assignment's [`Form`] tells how it was written.
 //!
@@ -124,6 +124,7 @@ impl<'a> Parser<'a, '_> {
         for (&target, &value) in targets.iter().zip(values) {
             self.assign(target, value, form);
         }
+        // In `a, b = f()`, the remaining targets get further results, which are not followed.
         if targets.len() > values.len() {
             self.assign_unknown(&targets[values.len()..]);
         }

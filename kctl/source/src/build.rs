@@ -37,17 +37,17 @@ const LUAROCKS_CONFIG: &str =
     "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Builds the plugin at `reference` and loads the result.
+/// Builds the plugin at `source_path` and loads the result.
 ///
 /// # Errors
 /// `BUILD_NEEDS_SOURCES`, `LUAROCKS_NOT_FOUND`, `BUILD_FAILED` with LuaRocks's output,
 /// `BUILD_HANGS`, `NATIVE_NOT_ALLOWED`, `ARCHIVE_TOO_LARGE`, and those of loading.
 pub fn build_and_pack(
-    reference: &Path,
+    source_path: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<LoadedPackage, Fault> {
-    let (sources, rock_version) = build_and_read(reference, options, lua)?;
+    let (sources, rock_version) = build_and_read(source_path, options, lua)?;
     let mut loaded = sources.pack(options)?;
     // `0.0.0-…` is the version that kctl generates for a plugin without one. The rock's is better.
     if loaded.package.version.starts_with("0.0.0-")
@@ -61,17 +61,18 @@ pub fn build_and_pack(
 
 /// Returns the built files, and the rock's version with its revision.
 pub fn build_and_read(
-    reference: &Path,
+    source_path: &Path,
     options: &LoadOptions,
     lua: &dyn Evaluator,
 ) -> Result<(FoundPlugins, String), Fault> {
-    let (sources, rockspec) = locate_sources(reference, lua)?;
+    let (sources, rockspec) = locate_sources(source_path, lua)?;
     let luarocks = find_luarocks()?;
 
     let scratch = tempfile::Builder::new()
         .prefix("kctl-build-")
         .tempdir()
         .map_err(build_error)?;
+    // LuaRocks builds in `sources` and installs into `tree`, from which kctl then makes `rock`.
     let in_scratch = |name: &str| scratch.path().join(name);
     copy(&sources, &in_scratch("sources"), &mut CopiedSize::default())?;
     let rockspec = place_rockspec(&rockspec, &sources, scratch.path())?;
@@ -83,7 +84,7 @@ pub fn build_and_read(
         convert_tree_to_rock(&in_scratch("tree"), &in_scratch("rock")).map_err(build_error)?;
     ensure_no_native_library(&in_scratch("tree/lib/lua/5.1"))?;
 
-    // Read the built files. The rockspec says how to build them, which is done.
+    // The build is done, so only the built files count now, and no rockspec.
     let read_options = LoadOptions {
         ignore_rockspec: true,
         ..options.clone()
@@ -119,17 +120,17 @@ fn ensure_no_native_library(directory: &Path) -> Result<(), Fault> {
 }
 
 /// The directory to build in, and its rockspec.
-fn locate_sources(reference: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, PathBuf), Fault> {
+fn locate_sources(source_path: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, PathBuf), Fault> {
     let sources_error = |why: String| {
         Fault::new(Code::BUILD_NEEDS_SOURCES, why)
             .hint("pass an unpacked directory with exactly one rockspec, or the rockspec itself")
     };
-    let real_path = fs::canonicalize(reference).map_err(build_error)?;
+    let real_path = fs::canonicalize(source_path).map_err(build_error)?;
     if real_path.is_file() {
         if !is_rockspec(&real_path) {
             return Err(sources_error(format!(
                 "{} is neither a directory nor a rockspec",
-                reference.display()
+                source_path.display()
             )));
         }
         return Ok((sources_of(&real_path, lua)?, real_path));
@@ -143,12 +144,12 @@ fn locate_sources(reference: &Path, lua: &dyn Evaluator) -> Result<(PathBuf, Pat
     match specs.len() {
         0 => Err(sources_error(format!(
             "no rockspec directly in {}",
-            reference.display()
+            source_path.display()
         ))),
         1 => Ok((real_path, specs.remove(0))),
         _ => Err(sources_error(format!(
             "several rockspecs in {}",
-            reference.display()
+            source_path.display()
         ))),
     }
 }

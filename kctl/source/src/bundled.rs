@@ -7,12 +7,14 @@ use kctl_rocks::Requirement;
 
 use crate::FetchError;
 
-/// A version or a user shows that a rock is meant.
+/// Whether `wanted` is just the name of one of Kong's plugins. With `@VERSION` or `USER/`, it
+/// clearly means a rock.
 fn names_bundled_plugin(wanted: &Requirement) -> bool {
     wanted.is_any() && wanted.namespace.is_none() && is_bundled(&wanted.name)
 }
 
-/// For the public server, where rocks such as `jwt` have nothing to do with Kong's plugins.
+/// Rejects the name of one of Kong's plugins. Call this before a search of the public server, where
+/// rocks such as `jwt` have nothing to do with them.
 pub fn ensure_rock_is_meant(wanted: &Requirement) -> Result<(), Fault> {
     if !names_bundled_plugin(wanted) {
         return Ok(());
@@ -26,7 +28,8 @@ pub fn ensure_rock_is_meant(wanted: &Requirement) -> Result<(), Fault> {
     Err(Fault::new(Code::PLUGIN_BUNDLED, message).hint(hint))
 }
 
-/// For the user's own servers, which kctl searches first because they may have a patched copy.
+/// Adds a hint if a rock was not found and Kong has a plugin of its name. kctl does search the
+/// user's own servers for such a name, because they may have a patched copy.
 pub fn explain_missing_rock(wanted: &Requirement, error: FetchError) -> FetchError {
     match error {
         FetchError::Fault(fault)

@@ -5,7 +5,8 @@
 //! 2. Collect the rocks that need not be packed: those of Kong, of installed plugins, of the
 //!    command, and of `--provided`.
 //! 3. Run the solver of `kctl-rocks`. It does no I/O, so it is called again after each download.
-//! 4. Add the chosen rocks to the plugins that need them.
+//!    The command's plugins are its `roots`.
+//! 4. Add the chosen rocks to the plugins that need them, as libraries.
 
 mod input;
 mod solver;
@@ -17,7 +18,7 @@ use kctl_package::{KnownKong, OtherRelease, Package, RockContents, without_revis
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::PluginView;
 use kctl_rocks::{
-    LockedRock, Provided, ProvidedRocks, Provider, Requirement, RockVersion, RootPlugin, Solution,
+    LockedRock, Provided, Provider, Requirement, RockVersion, RocksOfKong, RootPlugin, Solution,
     split_name,
 };
 
@@ -33,7 +34,7 @@ pub trait DependencyTarget {
     /// The installed plugins.
     fn plugins(&self) -> impl Future<Output = Result<Vec<PluginView>, Fault>>;
 
-    /// The release that the catalogue has with this version.
+    /// The release of this version that the cluster stores, whether or not it is installed.
     fn release(
         &self,
         plugin: &str,
@@ -45,12 +46,13 @@ pub trait DependencyTarget {
     fn may_fetch(&self, missing: &[String]) -> Result<bool, Fault>;
 }
 
-/// What the solver did not pack, and why.
+/// What the caller may report about the dependencies, mainly those that were not packed.
 #[derive(Debug, Default)]
 pub struct Resolution {
     /// What each plugin requires.
     pub roots: Vec<RootPlugin>,
-    pub kongs: Vec<ProvidedRocks>,
+    pub kongs: Vec<RocksOfKong>,
+    /// The rocks that need not be packed, each with what provides it.
     pub provided: Provided,
     /// The dependencies that the nodes have.
     pub on_nodes: Vec<String>,
@@ -63,17 +65,18 @@ impl FetchedSources {
     pub async fn add_dependencies(
         &mut self,
         plugins: &mut [PluginSource],
-        destination: &impl DependencyTarget,
+        target: &impl DependencyTarget,
     ) -> Result<Resolution, Fault> {
         let mut input = SolverInput::default();
         for plugin in plugins.iter() {
             self.add_root(plugin, &mut input);
         }
 
-        // Ask the cluster only if necessary, so that errors of a simple plugin show at once.
+        // The Kongs matter only for dependencies, and for modules that could replace Kong's own.
+        // Otherwise do not wait for the cluster, so that errors of a simple plugin show at once.
         let has_requirements = input.roots.iter().any(|root| !root.requirements.is_empty());
         let target_kongs = if input.has_modules || has_requirements {
-            destination.kongs().await?
+            target.kongs().await?
         } else {
             Vec::new()
         };
@@ -82,18 +85,18 @@ impl FetchedSources {
         }
         let kongs = rocks_of(&target_kongs);
 
-        // kctl resolves the dependencies of a local plugin only with a server that the user named,
-        // or with their consent: the nodes may have them already, and anyone may have published a
-        // rock of that name on the public server.
+        // The nodes may have the dependencies already, and anyone may have published a rock of the
+        // same name on the public server. So ask first, unless the user has named a server or a
+        // rock, and thus expects downloads.
         let names_rocks = !self.new_lock.requested.is_empty();
         let should_resolve = if self.catalog.servers.is_chosen_by_user() || names_rocks {
             // `resolve` reports an unreadable dependency.
             has_requirements || input.parse_error.is_some()
         } else {
-            self.ask_to_fetch_missing(&input, &kongs, destination)?
+            self.ask_to_fetch_missing(&input, &kongs, target)?
         };
         let resolution = if should_resolve {
-            self.resolve(plugins, input, kongs, destination).await?
+            self.resolve(plugins, input, kongs, target).await?
         } else {
             Resolution::default()
         };
@@ -106,39 +109,28 @@ impl FetchedSources {
         &mut self,
         plugins: &mut [PluginSource],
         mut input: SolverInput,
-        kongs: Vec<ProvidedRocks>,
-        destination: &impl DependencyTarget,
+        kongs: Vec<RocksOfKong>,
+        target: &impl DependencyTarget,
     ) -> Result<Resolution, Fault> {
         if let Some(fault) = input.parse_error.take() {
             return Err(fault);
         }
 
         let is_replaced = |plugin: &PluginView| input.version_by_plugin.contains_key(&plugin.name);
-        let (replaced, staying): (Vec<_>, Vec<_>) = destination
-            .plugins()
-            .await?
-            .into_iter()
-            .partition(is_replaced);
+        let (replaced, staying): (Vec<_>, Vec<_>) =
+            target.plugins().await?.into_iter().partition(is_replaced);
         // Unless a lock file names the servers, take each library of a replaced plugin from the
         // server that it came from before.
         if self.catalog.lock.is_none() {
             self.origins
-                .bind_libraries(&replaced, &mut self.catalog.servers)?;
+                .pin_libraries(&replaced, &mut self.catalog.servers)?;
         }
         let provided = self.collect_provided(&kongs, &staying, &input);
 
-        let same_version_releases = fetch_same_version_releases(&input, destination).await?;
-        let unrevised = list_unrevised_releases(&input, &replaced);
-        let preferred = [same_version_releases.as_slice(), &unrevised].concat();
-        let mut releases = ClusterReleases::new(preferred, &staying);
-        let mut result = self.solve(&input.roots, &provided, &mut releases).await;
-        if result.is_err() && !unrevised.is_empty() {
-            // The revision is new after all, and needs other libraries.
-            releases = ClusterReleases::new(same_version_releases, &staying);
-            result = self.solve(&input.roots, &provided, &mut releases).await;
-        }
-        let (solution, rocks) =
-            result.map_err(|fault| releases.add_conflict_hint(fault, &replaced))?;
+        let same_version = fetch_same_version_releases(&input, target).await?;
+        let (solution, rocks) = self
+            .solve_for_cluster(&input, &provided, same_version, &replaced, &staying)
+            .await?;
 
         self.attach_libraries(plugins, &solution, &rocks);
         let left_out = list_left_out_files(&rocks);
@@ -154,6 +146,28 @@ impl FetchedSources {
         })
     }
 
+    /// Runs the solver so that it chooses the same modules as the releases in the cluster: those of
+    /// the `staying` plugins, and those that are probably the command's own, packed earlier.
+    async fn solve_for_cluster(
+        &mut self,
+        input: &SolverInput,
+        provided: &Provided,
+        same_version: Vec<OtherRelease>,
+        replaced: &[PluginView],
+        staying: &[PluginView],
+    ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
+        let same_but_for_revision = list_same_but_for_revision(input, replaced);
+        let to_reproduce = [same_version.as_slice(), &same_but_for_revision].concat();
+        let mut releases = ClusterReleases::new(to_reproduce, staying);
+        let mut result = self.solve(&input.roots, provided, &mut releases).await;
+        if result.is_err() && !same_but_for_revision.is_empty() {
+            // The new revision may really differ, and need other libraries.
+            releases = ClusterReleases::new(same_version, staying);
+            result = self.solve(&input.roots, provided, &mut releases).await;
+        }
+        result.map_err(|fault| releases.add_conflict_hint(fault, replaced))
+    }
+
     /// Gives each plugin those of the chosen `rocks` that it needs.
     fn attach_libraries(
         &self,
@@ -167,14 +181,14 @@ impl FetchedSources {
                 if !needed.contains_key(&rock.entry.name) {
                     continue;
                 }
-                // The release records its `libraries`, and packs the modules of `dependencies`.
-                plugin.libraries.push(rocks::origin(&rock.entry));
+                // The release records every library, even if it has no modules to pack.
+                plugin.library_origins.push(rocks::origin(&rock.entry));
                 if !contents.modules.is_empty() {
-                    plugin.dependencies.push(rock.path.clone());
+                    plugin.library_paths.push(rock.path.clone());
                 }
             }
             // Record the libraries in the order of their servers, which a later upgrade reuses.
-            plugin.libraries.sort_by_key(|library| {
+            plugin.library_origins.sort_by_key(|library| {
                 self.servers().all().position(|s| s.label == library.server)
             });
         }
@@ -185,8 +199,8 @@ impl FetchedSources {
     fn ask_to_fetch_missing(
         &mut self,
         input: &SolverInput,
-        kongs: &[ProvidedRocks],
-        destination: &impl DependencyTarget,
+        kongs: &[RocksOfKong],
+        target: &impl DependencyTarget,
     ) -> Result<bool, Fault> {
         // The installed plugins are not known yet; only `resolve` asks for them.
         let provided = self.collect_provided(kongs, &[], input);
@@ -196,12 +210,13 @@ impl FetchedSources {
             .map(Requirement::full_name)
             .collect();
         let missing = Vec::from_iter(missing);
-        if !missing.is_empty() && destination.may_fetch(&missing)? {
+        if !missing.is_empty() && target.may_fetch(&missing)? {
             return Ok(true);
         }
         let names = missing
             .iter()
             .map(|name| without_namespace(name).to_owned());
+        // This list has the rocks of `--provided`.
         self.new_lock.provided.extend(names);
         Ok(false)
     }
@@ -209,7 +224,7 @@ impl FetchedSources {
     /// Collects the rocks that need not be packed, each with what provides it.
     fn collect_provided(
         &self,
-        kongs: &[ProvidedRocks],
+        kongs: &[RocksOfKong],
         installed: &[PluginView],
         input: &SolverInput,
     ) -> Provided {
@@ -243,8 +258,8 @@ impl FetchedSources {
     }
 
     /// Fails if the lock has a rock that the command did not pack: the release would differ from
-    /// the locked one. The lock inside a bundle may have spare rocks, because a bundle is meant for
-    /// any Kong.
+    /// the locked one. A bundle, an archive of rocks for offline use, is meant for any Kong, so its
+    /// lock may have spare rocks.
     fn ensure_all_locked_rocks_are_used(&self) -> Result<(), Fault> {
         let Some(file) = self.catalog.lock.as_ref().filter(|file| !file.is_bundled) else {
             return Ok(());
@@ -268,20 +283,20 @@ impl FetchedSources {
 /// dependency has a newer version now.
 async fn fetch_same_version_releases(
     input: &SolverInput,
-    destination: &impl DependencyTarget,
+    target: &impl DependencyTarget,
 ) -> Result<Vec<OtherRelease>, Fault> {
     let mut releases = Vec::new();
     for (name, version) in &input.version_by_plugin {
-        if let Some(release) = destination.release(name, version).await? {
+        if let Some(release) = target.release(name, version).await? {
             releases.push(OtherRelease::from(&release));
         }
     }
     Ok(releases)
 }
 
-/// The installed releases whose version lacks only the revision of the command's. They may have been
-/// packed from the same sources, so the solver chooses their modules again if it can.
-fn list_unrevised_releases(input: &SolverInput, installed: &[PluginView]) -> Vec<OtherRelease> {
+/// The installed releases with a version such as `1.0`, where the command has `1.0-2`. Older kctl
+/// dropped the rock's revision `-2`, so they may have been packed from the same sources.
+fn list_same_but_for_revision(input: &SolverInput, installed: &[PluginView]) -> Vec<OtherRelease> {
     let mut releases = Vec::new();
     for plugin in installed {
         if let Some(version) = input.version_by_plugin.get(&plugin.name)
@@ -326,12 +341,12 @@ fn list_rocks_on_nodes(solution: &Solution, input: &SolverInput) -> Vec<String> 
 }
 
 /// The rocks of these Kongs; without any, those of the newest version.
-fn rocks_of(kongs: &[KnownKong]) -> Vec<ProvidedRocks> {
+fn rocks_of(kongs: &[KnownKong]) -> Vec<RocksOfKong> {
     let newest = [KnownKong::of_line(KnownKong::NEWEST)];
     let kongs = if kongs.is_empty() { &newest } else { kongs };
     kongs
         .iter()
-        .map(|kong| ProvidedRocks {
+        .map(|kong| RocksOfKong {
             version: kong.version.clone(),
             reported: kong.shipped.rocks.clone(),
         })

@@ -73,8 +73,9 @@ impl Downloader {
         }
     }
 
-    /// Like [`Self::fetch_file`], but returns an error status such as 404 as an [`DownloadResponse`]. A
-    /// [`DownloadFailure`] is a [`Fault`] with a kind, which tells whether the server is down.
+    /// Like [`Self::fetch_file`], but returns an error status such as 404 as a
+    /// [`DownloadResponse`]. A [`DownloadFailure`] is a [`Fault`] with a kind, which tells whether
+    /// the server is down.
     pub async fn get(
         &self,
         url: &Url,
@@ -115,7 +116,8 @@ impl Downloader {
     ) -> Result<Response, DownloadFailure> {
         let mut url = first_url.clone();
         for redirects in 0..=MAX_REDIRECTS {
-            // A server that has sent a redirect is not down, whatever happens next.
+            // Callers may skip a server that is `Down`. One that has sent a redirect is not down,
+            // whatever happens next. `Refused` is also the kind of every plain `Fault` here.
             let failure_kind = if redirects == 0 {
                 FailureKind::Down
             } else {

@@ -1,11 +1,12 @@
 //! Turns the URLs, names, bundles and rockspecs of a command into files on disk.
 //!
 //! [`FetchedSources::new`] is the first step of packing; dependencies are resolved later. Each
-//! argument of the command is a [`SourceReference`], and what it yields on disk is a [`PluginSource`].
+//! argument of the command is a [`SourceReference`], and what it yields on disk is a
+//! [`PluginSource`].
 //!
 //! - A path stays where it is, and a URL is downloaded. If that file is a rockspec without its
 //!   sources, they are fetched too.
-//! - A bundle becomes the only rocks server.
+//! - A bundle, an archive of rocks with their lock file, becomes the only rocks server.
 //! - A named rock that has a plugin is downloaded. A library is only noted, because the dependency
 //!   solver chooses its version later.
 //!
@@ -45,7 +46,7 @@ pub struct FetchedSources {
     /// The servers from which the installed rocks came. Their upgrades come from there too.
     pub(super) origins: Origins,
     /// The libraries that the command names. The solver chooses their versions later.
-    pub(super) libraries: Vec<NamedLibrary>,
+    pub(super) named_libraries: Vec<NamedLibrary>,
     /// Where to write the lock, once the command has succeeded. `None` without `--lock`, or if the
     /// command follows an existing lock.
     pub lock_path: Option<PathBuf>,
@@ -122,8 +123,8 @@ impl FetchedSources {
     ) -> Result<Self, Fault> {
         let mut catalog = RockCatalog::new(Servers::open(&options.servers, host)?);
         catalog.allows_native = options.load.allow_native;
-        // The target is the installed plugin that the command replaces. Its server is preferred.
-        origins.set_target(&options.choice);
+        // Rocks preferably come from the same server as the installed plugin that they replace.
+        origins.set_replaced_plugin(&options.choice);
         let mut new_lock = Lock::default();
         // `provided` names the rocks that the nodes have already.
         new_lock.provided.extend(options.provided.iter().cloned());
@@ -135,7 +136,7 @@ impl FetchedSources {
             options,
             sources: Vec::new(),
             rocks: Vec::new(),
-            libraries: Vec::new(),
+            named_libraries: Vec::new(),
         })
     }
 
@@ -148,19 +149,17 @@ impl FetchedSources {
         role: RockRole,
     ) -> Result<(), FetchError> {
         if let Some(replaced_plugin) = chosen_plugins.first() {
-            self.origins.set_target(replaced_plugin);
+            self.origins.set_replaced_plugin(replaced_plugin);
         }
         match reference {
-            SourceReference::Path(path) => {
-                let downloaded_from = None;
-                self.add_file(path, downloaded_from).await?
-            }
+            SourceReference::Path(path) => self.add_file(path, None).await?,
             SourceReference::Url(url) => self.add_url(&url).await?,
             SourceReference::Rock(wanted) => self
                 .add_rock(wanted.clone(), role)
                 .await
                 .map_err(|error| bundled::explain_missing_rock(&wanted, error))?,
         }
+        // A library adds no source, but a reference with `chosen_plugins` is never a library.
         if let Some(added_source) = self.sources.last_mut() {
             added_source.choices.extend(chosen_plugins);
         }
@@ -184,7 +183,7 @@ impl FetchedSources {
     /// source.
     async fn begin_with_plugin(&mut self) -> Result<(), Fault> {
         let begins_with_named_library = self
-            .libraries
+            .named_libraries
             .first()
             .is_some_and(|library| library.owner.is_none());
         let has_plugin = self.put_plugins_first();
@@ -192,7 +191,7 @@ impl FetchedSources {
             self.treat_first_library_as_plugin().await?;
         }
 
-        for library in &mut self.libraries {
+        for library in &mut self.named_libraries {
             if library.owner.is_none() {
                 library.owner = self.sources.first().map(|source| source.path.clone());
             }
@@ -203,7 +202,7 @@ impl FetchedSources {
     /// For a command without any plugin: makes the first named rock the first source, so that
     /// packing explains why that rock is not a plugin.
     async fn treat_first_library_as_plugin(&mut self) -> Result<(), Fault> {
-        let library = self.libraries.remove(0);
+        let library = self.named_libraries.remove(0);
         self.add_plugin(&library.requirement, self.options.sha256)
             .await?;
         let added_at = self.sources.len() - 1;
@@ -219,12 +218,12 @@ impl FetchedSources {
         PluginSource::new(path, self.options.clone(), self.servers().host)
     }
 
-    /// Adds a downloaded rock as a source. `published` is set for a plugin, and has the version and
-    /// the origin that its release gets. It is `None` for a library.
-    fn push_rock(&mut self, rock: Rock, published: Option<PublishedRock>) {
+    /// Adds a downloaded rock as a source. `plugin_rock` has the version and the origin that a
+    /// plugin's release gets. It is `None` for a library.
+    fn push_rock(&mut self, rock: Rock, plugin_rock: Option<PublishedRock>) {
         let mut source = self.new_source(rock.path.clone());
         source.is_download = true;
-        source.published = published;
+        source.plugin_rock = plugin_rock;
         self.sources.push(source);
         self.rocks.push(rock);
     }

@@ -7,9 +7,9 @@
 //!    (`dependencies`).
 //! 4. [`PluginSource::pack`] makes the package.
 //!
-//! Rocks, rockspecs, manifests and namespaces (`USER/NAME`) are those of LuaRocks. A *library* is a
-//! rock without a plugin. A *bundle* is what `kctl plugin bundle` writes: an archive of rocks with
-//! their lock file. The *origin* of an installed rock is the server that it came from.
+//! Rocks, rockspecs, manifests and namespaces (`USER/NAME`) are those of LuaRocks. A library is a
+//! rock without a plugin. A bundle is what `kctl plugin bundle` writes: an archive of rocks with
+//! their lock file. The origin of an installed rock is the server that it came from.
 //!
 //! The crate knows neither the command line nor the terminal, and runs no Lua: its caller is the
 //! [`SourceHost`]. Each source is read once, however many steps look at it.

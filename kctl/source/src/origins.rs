@@ -1,7 +1,8 @@
 //! Keeps the rocks of an installed plugin on the servers that they came from, whichever command
 //! replaces the plugin.
 //!
-//! Another server may have an unrelated rock of the same name.
+//! Another server may have an unrelated rock of the same name. A release records an origin, which
+//! is a rock's name and server, for the plugin itself and for each of its libraries.
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{PluginView, RockOrigin};
@@ -32,10 +33,10 @@ pub(super) struct Origins {
     /// The plugins of the group.
     pub installed: Vec<PluginView>,
     /// The plugin that the command replaces, if it says so.
-    target: Option<String>,
+    replaced_plugin: Option<String>,
     /// Origins that the cluster has not recorded. For example, an upgrade searches the servers for
     /// the rock of an installed plugin, and notes here which server had it.
-    pub others: Vec<RockOrigin>,
+    pub unrecorded: Vec<RockOrigin>,
 }
 
 /// How closely an installed plugin is related to a rock, the closest first.
@@ -49,14 +50,14 @@ enum Relevance {
 }
 
 impl Origins {
-    /// Sets the plugin to replace. [`Self::bind_rock`] prefers the origin of that plugin.
-    pub fn set_target(&mut self, choice: &PluginChoice) {
+    /// Sets the plugin to replace. [`Self::pin_rock`] prefers the origin of that plugin.
+    pub fn set_replaced_plugin(&mut self, choice: &PluginChoice) {
         // With `--as`, the plugin is installed under that name.
-        self.target = choice.instance.clone().or(choice.name.clone());
+        self.replaced_plugin = choice.instance.clone().or(choice.name.clone());
     }
 
     /// If the `wanted` rock is installed already, makes `servers` fetch it from its origin.
-    pub fn bind_rock(&self, wanted: &Requirement, servers: &mut Servers) -> Result<(), Fault> {
+    pub fn pin_rock(&self, wanted: &Requirement, servers: &mut Servers) -> Result<(), Fault> {
         // --rocks-server is how a user moves a rock to another server.
         if servers.is_from_command_line() {
             servers.ignore_origin(&wanted.name);
@@ -76,7 +77,7 @@ impl Origins {
         let mut origins = plugins
             .iter()
             .flat_map(|plugin| &plugin.libraries)
-            .chain(&self.others);
+            .chain(&self.unrecorded);
         match origins.find(is_wanted) {
             Some(origin) => servers.pin_to_origin(origin),
             None => Ok(()),
@@ -84,11 +85,11 @@ impl Origins {
     }
 
     /// The installed plugins, in the order in which their origins count. The order matters because
-    /// instances of one rock may come from different servers.
+    /// one rock may be installed under several names, from different servers.
     fn sort_by_relevance(&self, wanted: &Requirement) -> Vec<&PluginView> {
         let mut plugins: Vec<&PluginView> = self.installed.iter().collect();
         plugins.sort_by_key(|plugin| {
-            if Some(&plugin.name) == self.target.as_ref() {
+            if Some(&plugin.name) == self.replaced_plugin.as_ref() {
                 Relevance::Replaced
             } else if wanted.name.ends_with(&plugin.name) {
                 Relevance::Namesake
@@ -100,7 +101,7 @@ impl Origins {
     }
 
     /// Makes `servers` take the libraries of the `replaced` plugins from their origins.
-    pub fn bind_libraries(
+    pub fn pin_libraries(
         &self,
         replaced: &[PluginView],
         servers: &mut Servers,
@@ -108,7 +109,7 @@ impl Origins {
         let mut origins = replaced
             .iter()
             .flat_map(|plugin| &plugin.libraries)
-            .chain(&self.others);
+            .chain(&self.unrecorded);
         origins.try_for_each(|origin| servers.pin_to_origin(origin))
     }
 }

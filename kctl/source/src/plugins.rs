@@ -46,8 +46,8 @@ impl FetchedSources {
         Ok(plugins)
     }
 
-    /// Joins sources that have executables of the same plugins, such as an archive for
-    /// each architecture.
+    /// Joins sources that have Go executables of the same plugins, such as an archive for each
+    /// architecture.
     pub(super) fn join_go_builds(&mut self) {
         let mut joined: Vec<PluginSource> = Vec::new();
         let mut index_by_plugins: BTreeMap<BTreeSet<String>, usize> = BTreeMap::new();
@@ -67,13 +67,12 @@ impl FetchedSources {
     }
 
     fn contains_plugin(&self, source: &PluginSource) -> bool {
-        source.is_marked_as_plugin()
-            || source.has_choices()
-            || self.inspect(source) == Content::Plugin
+        source.is_plugin_rock() || source.has_choices() || self.inspect(source) == Content::Plugin
     }
 
     /// This is not the opposite of [`Self::contains_plugin`]. A source that fails to pack may be
-    /// neither, and the mark as a plugin is ignored here, because the first source gets it unseen.
+    /// neither. And `is_plugin_rock` does not count here, because fetching sets it for the first
+    /// source without looking at its content.
     fn is_library(&self, source: &PluginSource) -> bool {
         !source.has_choices() && self.inspect(source) == Content::Library
     }
@@ -83,7 +82,7 @@ impl FetchedSources {
         let mut plugins: Vec<PluginSource> = Vec::new();
         for source in &self.sources {
             match plugins.last_mut() {
-                Some(last) if !is_plugin(source) => last.dependencies.push(source.path.clone()),
+                Some(last) if !is_plugin(source) => last.library_paths.push(source.path.clone()),
                 _ => plugins.push(source.clone()),
             }
         }
@@ -109,7 +108,7 @@ impl FetchedSources {
             let mut copy = source.clone();
             if index == 0 {
                 // Fetching has assumed that the first source is a plugin.
-                copy.unmark_as_plugin();
+                copy.plugin_rock = None;
             }
             if self.is_library(source) {
                 waiting_libraries.push(copy);

@@ -19,7 +19,7 @@ pub(super) struct ClusterReleases {
     same_version: Vec<OtherRelease>,
     /// The releases of the installed plugins that the command does not replace.
     unchanged: Vec<OtherRelease>,
-    /// For the hint about `conflicting_plugins`. Empty without `unchanged`, when there is no hint.
+    /// The group of nodes that has the `unchanged` plugins. Only the hint about them names it.
     group: String,
     /// The plugins of `unchanged` that have ruled out a version of a rock.
     conflicting_plugins: BTreeSet<String>,

@@ -36,7 +36,7 @@ pub struct SourceOptions {
     pub servers: Vec<String>,
     /// The file of `--lock`, which records the chosen version of each rock.
     pub lock: Option<PathBuf>,
-    /// Resolve again and replace the lock.
+    /// Choose the versions anew and replace the file of `lock`, as an upgrade does.
     pub renews_lock: bool,
     /// Rocks that the nodes have already.
     pub provided: Vec<String>,
@@ -90,22 +90,22 @@ impl FetchRequest {
         &mut self.options.load
     }
 
-    /// Names the origin of a rock for which the cluster has recorded none.
+    /// Names the server that an installed rock came from, if the cluster has not recorded it.
     pub fn add_origin(&mut self, origin: RockOrigin) {
-        self.origins.others.push(origin);
+        self.origins.unrecorded.push(origin);
     }
 
     /// Reads where the installed rocks came from, if the command names a rock.
     pub async fn with_installed_origins(
         mut self,
-        destination: &impl DependencyTarget,
+        target: &impl DependencyTarget,
     ) -> Result<Self, Fault> {
         if self
             .references
             .iter()
             .any(|(reference, _)| matches!(reference, SourceReference::Rock(_)))
         {
-            self.origins.installed = destination.plugins().await?;
+            self.origins.installed = target.plugins().await?;
         }
         Ok(self)
     }

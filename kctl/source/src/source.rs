@@ -32,18 +32,17 @@ pub struct PluginSource {
     pub is_download: bool,
     pub options: SourceOptions,
     /// Set if the source is a rock that was downloaded as a plugin; `None` for a library and for a
-    /// local source. It has the version and the origin that the release gets.
-    pub(crate) published: Option<PublishedRock>,
+    /// local source. It has the version and the origin (rock and server) that the release gets.
+    pub(crate) plugin_rock: Option<PublishedRock>,
     /// Which of its plugins to pack, and under which names. If this is empty, the command's general
     /// selection applies, which is `options.choice`.
     pub(crate) choices: Vec<PluginChoice>,
     /// Rocks, archives and directories whose modules become part of the release.
-    pub(crate) dependencies: Vec<PathBuf>,
+    pub(crate) library_paths: Vec<PathBuf>,
     /// Further sources with executables of the same plugin in Go.
     pub(crate) other_builds: Vec<PathBuf>,
-    /// Which libraries kctl chose from rocks servers to meet its requirements. The package records
-    /// them.
-    pub(crate) libraries: Vec<RockOrigin>,
+    /// The origins of the libraries that kctl chose from rocks servers. The package records them.
+    pub(crate) library_origins: Vec<RockOrigin>,
     host: &'static dyn SourceHost,
     /// The results of reading the Lua sources. Clones share them, so that a source is read once.
     lua_cache: Rc<RefCell<BTreeMap<ReadKey, Result<FoundPlugins, Fault>>>>,
@@ -74,11 +73,11 @@ impl PluginSource {
             path,
             is_download: false,
             options,
-            published: None,
+            plugin_rock: None,
             choices: Vec::new(),
-            dependencies: Vec::new(),
+            library_paths: Vec::new(),
             other_builds: Vec::new(),
-            libraries: Vec::new(),
+            library_origins: Vec::new(),
             host,
             lua_cache: Rc::default(),
             go_cache: Rc::default(),
@@ -87,7 +86,7 @@ impl PluginSource {
 
     /// Whether other sources add modules or executables to its release.
     pub fn has_additions(&self) -> bool {
-        !self.dependencies.is_empty() || !self.other_builds.is_empty()
+        !self.library_paths.is_empty() || !self.other_builds.is_empty()
     }
 
     pub(crate) fn has_choices(&self) -> bool {
@@ -95,12 +94,8 @@ impl PluginSource {
     }
 
     /// Whether it is a rock that was fetched as a plugin, and not as a library.
-    pub(crate) fn is_marked_as_plugin(&self) -> bool {
-        self.published.is_some()
-    }
-
-    pub(crate) fn unmark_as_plugin(&mut self) {
-        self.published = None;
+    pub(crate) fn is_plugin_rock(&self) -> bool {
+        self.plugin_rock.is_some()
     }
 
     /// The options for packing the chosen plugin.
@@ -125,7 +120,7 @@ impl PluginSource {
         })
     }
 
-    /// Packs the plugin with the modules of its dependencies and its settings for nginx. Builds it
+    /// Packs the plugin with the modules of its libraries and its settings for nginx. Builds it
     /// first if the rockspec needs that and the options allow it.
     ///
     /// # Errors
@@ -139,9 +134,13 @@ impl PluginSource {
         };
         let mut loaded = loaded.map_err(|error| self.add_source_name(error))?;
 
-        if !self.dependencies.is_empty() {
-            loaded.package =
-                add_dependencies(loaded.package, &self.dependencies, options, self.host.lua())?;
+        if !self.library_paths.is_empty() {
+            loaded.package = add_dependencies(
+                loaded.package,
+                &self.library_paths,
+                options,
+                self.host.lua(),
+            )?;
         }
         ensure_server_args_apply(&loaded, options)?;
         // Each C module needs a small Lua module that loads it. Add none to a rock that kctl may
@@ -150,13 +149,13 @@ impl PluginSource {
             loaded.package = native::add_loaders(loaded.package)?;
         }
         loaded.package = loaded.package.with_nginx(&self.options.nginx)?;
-        loaded.package.libraries.clone_from(&self.libraries);
+        loaded.package.libraries.clone_from(&self.library_origins);
         Ok(loaded)
     }
 
     /// Whether the source has the file name of the rocks that kctl writes, and nothing is added.
     fn may_be_packed_by_kctl(&self) -> bool {
-        self.dependencies.is_empty() && self.path.to_string_lossy().ends_with(".all.rock")
+        self.library_paths.is_empty() && self.path.to_string_lossy().ends_with(".all.rock")
     }
 
     /// The names of the plugins, after [`Self::pack`] has failed with `MULTIPLE_PLUGINS`.
@@ -178,7 +177,7 @@ impl PluginSource {
     /// Packs the plugin alone, and never builds it.
     pub(crate) fn load(&self, options: &LoadOptions) -> Result<LoadedPackage, Fault> {
         // Only a downloaded rock has these two. A version from the user wins over the rock's.
-        let PublishedRock { version, origin } = self.published.clone().unwrap_or_default();
+        let PublishedRock { version, origin } = self.plugin_rock.clone().unwrap_or_default();
         let options = LoadOptions {
             version: options.version.clone().or(version),
             ..options.clone()
@@ -206,7 +205,7 @@ impl PluginSource {
             ..
         } = options.clone();
         // A downloaded rock often has rockspecs of other versions, which `read_published` ignores.
-        let is_plugin_rock = self.is_marked_as_plugin();
+        let is_plugin_rock = self.is_plugin_rock();
         let read_files = if is_plugin_rock { read_published } else { read };
 
         let key = ReadKey {
@@ -233,8 +232,7 @@ impl PluginSource {
             Code::ARCHIVE_TOO_LARGE,
             Code::TOO_MANY_ENTRIES,
         ];
-        let is_plugin_rock = self.is_marked_as_plugin();
-        !is_plugin_rock && no_lua_codes.contains(&error.code)
+        !self.is_plugin_rock() && no_lua_codes.contains(&error.code)
     }
 
     /// The plugins in Go of a source that has none in Lua.
@@ -276,9 +274,9 @@ impl PluginSource {
         error.code == Code::ROCKSPEC_BUILD_TYPE && self.options.allow_build
     }
 
-    /// Says which of several sources has no plugin.
+    /// If libraries follow this source, adds its name to `NO_PLUGIN_FOUND`, to show which is meant.
     fn add_source_name(&self, mut error: Fault) -> Fault {
-        if error.code == Code::NO_PLUGIN_FOUND && !self.dependencies.is_empty() {
+        if error.code == Code::NO_PLUGIN_FOUND && !self.library_paths.is_empty() {
             let name = self.path.file_name().unwrap_or(self.path.as_os_str());
             error.message = format!("{}: {}", name.to_string_lossy(), error.message);
         }

@@ -17,7 +17,7 @@ mod version;
 
 pub use lock::{Lock, LockedDownload, LockedRock, LockedSource};
 pub use manifest::{MANIFESTS, MAX_MANIFEST, RockFile, ServerManifest};
-pub use provided::{Provided, ProvidedRocks, Provider};
+pub use provided::{Provided, Provider, RocksOfKong};
 pub use requirement::{Requirement, full_name, is_full_name, is_name, split_name};
 pub use solve::{Knowledge, NeededRock, NoSolution, RootPlugin, Solution, SolverStep, solve};
 pub use version::RockVersion;

@@ -116,7 +116,8 @@ impl ServerManifest {
     fn from_lua(bytes: &[u8]) -> Result<Self, String> {
         let mut manifest = Self::default();
         let globals = visit_strings(bytes, |keys, arch| {
-            // `keys` is the path through the nested tables to one string.
+            // `keys` is the path through the nested tables to one string, which is an architecture
+            // if the path has this form.
             if let ["repository", name, version, _index, "arch"] = keys {
                 manifest.insert(name, version, arch);
             }
@@ -196,6 +197,7 @@ impl ServerManifest {
             };
             files.extend(portable.chain(native).map(file));
         }
+        // The sort is stable, so the files of one version keep their order.
         files.sort_by(|a, b| b.version.cmp(&a.version));
         files
     }
@@ -283,6 +285,7 @@ impl RockKind {
 
 /// The edit distance of the names, or `None` if they differ too much for a suggestion.
 fn count_typos(name: &str, wanted: &str) -> Option<usize> {
+    // Allow one typo for every four letters.
     let max_typos = (wanted.len() / 4).clamp(1, 3);
     if name.len().abs_diff(wanted.len()) > max_typos {
         return None;

@@ -1,5 +1,5 @@
 //! The rocks that are on the nodes already, mostly because Kong or OpenResty ships them. If a
-//! plugin depends on such a *provided* rock, kctl checks its version, and never packs it.
+//! plugin depends on such a provided rock, kctl checks its version, and never packs it.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ const NEWEST_KNOWN: (u16, u16) = (3, 9);
 /// Kong's forks, and the rocks whose modules they have.
 const FORKS: [(&str, &str); 2] = [("kong-pgmoon", "pgmoon"), ("kong-lapis", "lapis")];
 
-/// One version of Kong, with the rocks that a node reported for it.
+/// Tells which rocks one version of Kong ships, from the tables and from a node's report.
 #[derive(Clone, Debug, Default)]
-pub struct ProvidedRocks {
+pub struct RocksOfKong {
     /// `3.9.1`, `3.9`, `3.4.3.5-enterprise-edition`.
     pub version: String,
     /// Name → version, as a node found them in Kong's LuaRocks tree. They override kctl's table.
@@ -47,7 +47,7 @@ pub struct Provided {
     namespaces: BTreeMap<String, String>,
 }
 
-impl ProvidedRocks {
+impl RocksOfKong {
     /// A version that cannot be parsed counts as the newest in the tables.
     fn major_minor(&self) -> (u16, u16) {
         kong_major_minor(&self.version).unwrap_or(NEWEST_KNOWN)
@@ -123,7 +123,7 @@ fn version_in_kong(history: &str, kong: (u16, u16)) -> Option<&str> {
 
 impl Provided {
     /// What these Kongs ship. A requirement has to hold on each of them.
-    pub fn from_kongs(kongs: &[ProvidedRocks]) -> Self {
+    pub fn from_kongs(kongs: &[RocksOfKong]) -> Self {
         let rocks_by_kong: Vec<_> = kongs
             .iter()
             .map(|kong| (format!("Kong {}", kong.version), kong.rocks()))

@@ -25,6 +25,7 @@ enum Operator {
     Less,
     AtLeast,
     AtMost,
+    /// `~> 1.2` admits `1.2` and `1.2.5`.
     StartsWith,
 }
 
@@ -54,7 +55,8 @@ pub fn is_name(text: &str) -> bool {
 /// Whether the text is `NAME` or `USER/NAME`.
 pub fn is_full_name(text: &str) -> bool {
     // `split_name` checks the user. It leaves an invalid one in the name, where its `/` fails.
-    is_name(split_name(text).1)
+    let (_user, name) = split_name(text);
+    is_name(name)
 }
 
 /// Splits `USER/NAME` into namespace and name.

@@ -5,7 +5,7 @@
 //! PubGrub searches all choices. [`solve`] does no input or output: it returns what it needs to
 //! know next, and the caller fetches that and calls it again.
 //!
-//! It begins at the plugins that the user installs, the `roots`. A *provided* rock is already on
+//! It begins at the plugins that the user installs, the `roots`. A provided rock is already on
 //! the nodes, so its version is fixed. For each other rock, the solver chooses among its versions,
 //! the candidates.
 //!
@@ -13,7 +13,7 @@
 //! same modules, so PubGrub sees one package `NAME` with the candidates of both.
 //!
 //! PubGrub needs ordered versions and ranges, but the constraints of LuaRocks form no intervals.
-//! So PubGrub sees a version as its *rank*: its index among the candidates of its name, the
+//! So PubGrub sees a version as its rank: its index among the candidates of its name, the
 //! preferred one first. A constraint becomes a set of ranks.
 
 mod explain;
@@ -98,7 +98,8 @@ pub fn solve(roots: &[RootPlugin], knowledge: &Knowledge) -> Result<SolverStep, 
     match pubgrub::resolve(&problem, START_PACKAGE.to_owned(), START_RANK) {
         Ok(ranks) => Ok(SolverStep::Done(problem.build_solution(ranks))),
         Err(PubGrubError::NoSolution(proof)) => Err(explain::explain_failure(&problem, &proof)),
-        // `Problem` interrupts PubGrub with a `NeededRock` when it reaches a rock that was not fetched.
+        // `Problem` interrupts PubGrub with a `NeededRock` when it reaches a rock that was not
+        // fetched.
         Err(
             PubGrubError::ErrorRetrievingDependencies { source, .. }
             | PubGrubError::ErrorChoosingVersion { source, .. }

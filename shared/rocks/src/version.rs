@@ -1,5 +1,5 @@
-//! Versions of rocks, with the order that LuaRocks gives them. Releases of plugins have another:
-//! [`kctl_protocol::version`].
+//! Versions of rocks, with the order that LuaRocks gives them. kctl orders the versions of its own
+//! releases differently, in [`kctl_protocol::version`].
 //!
 //! Like LuaRocks, this turns each part of a version into a float, and compares the floats. Words
 //! get weights: `1.0rc2` has a negative third part, so it comes before `1.0`.
@@ -14,6 +14,7 @@ const PRE_RELEASES: [(&str, f64); 4] =
     [("rc", -1e3), ("pre", -1e4), ("beta", -1e5), ("alpha", -1e6)];
 /// In `rc2`, the number is divided by this and added to the weight of the word.
 const NUMBER_AFTER_WORD_DIVISOR: f64 = 1e5;
+/// The same limit as for the version of a release.
 const MAX_LEN: usize = 64;
 
 /// A version such as `1.2.0`, with or without a revision (`1.2.0-1`).

@@ -1,8 +1,8 @@
 //! Collects the input of the dependency solver from a command's sources: the rocks that each plugin
 //! requires, and those that the command brings itself.
 //!
-//! A source's `dependencies` are the paths of the libraries that follow it on the command line;
-//! what they require counts for the plugin too.
+//! Each plugin is a root of the solver. It also requires what the libraries that follow it on the
+//! command line require.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,15 +23,15 @@ pub(super) struct SolverInput {
     pub command_rocks: Vec<(String, Provider)>,
     /// The version that the command packs of each plugin, by the name that it will have in Kong.
     pub version_by_plugin: BTreeMap<String, String>,
-    /// A source may bring Lua modules beside its plugin: as files, in libraries, or from a build.
-    /// They could be copies of Kong's own modules.
+    /// Whether any source may bring Lua modules beside its plugin: as files, in libraries, or from
+    /// a build. The caller then asks which Kongs there are, to detect copies of their modules.
     pub has_modules: bool,
     /// The first dependency that cannot be read. It matters only if kctl resolves them.
     pub parse_error: Option<Fault>,
 }
 
-/// What a plugin or library says about itself.
-struct Declaration {
+/// A plugin or library, and the rocks that it depends on.
+struct Dependent {
     /// Its name in messages.
     label: String,
     /// As a rockspec writes them, such as `lua-resty-http ~> 0.11`.
@@ -48,33 +48,30 @@ impl FetchedSources {
         let needs_build = loaded
             .as_ref()
             .is_err_and(|error| error.code == Code::ROCKSPEC_BUILD_TYPE);
-        input.has_modules |= needs_build || !plugin.dependencies.is_empty();
+        input.has_modules |= needs_build || !plugin.library_paths.is_empty();
         let mut root = match loaded {
             Ok(loaded) => input.add_package(plugin, loaded),
             // The error is ignored here, because packing reports it.
-            Err(_) => Declaration {
+            Err(_) => Dependent {
                 label: plugin.path.display().to_string(),
                 required_rocks: Vec::new(),
             },
         };
 
-        // For a rock or a source that needs a build, the rockspec replaces that declaration.
         let prefers_own_rockspec = self.prefers_own_rockspec(plugin, needs_build);
         if prefers_own_rockspec && let Some(own) = self.add_command_rock(&plugin.path, input) {
             root = own;
         }
-        let library_paths = &plugin.dependencies;
-        for library_path in library_paths {
+        for library_path in &plugin.library_paths {
             let Some(library) = self.add_command_rock(library_path, input) else {
                 continue;
             };
-            let is_plugin_named_twice = prefers_own_rockspec && *library_path == plugin.path;
-            if is_plugin_named_twice {
-                // Appending would list the plugin's own requirements twice.
-                root.required_rocks = library.required_rocks;
-            } else {
-                root.required_rocks.extend(library.required_rocks);
+            // If the command repeats the plugin's path, the repetition arrives here as a library.
+            // Start the list anew, so that it has the plugin's own requirements only once.
+            if prefers_own_rockspec && *library_path == plugin.path {
+                root.required_rocks.clear();
             }
+            root.required_rocks.extend(library.required_rocks);
         }
 
         let mut requirements = input.parse_or_record_error(&root.label, &root.required_rocks);
@@ -85,8 +82,9 @@ impl FetchedSources {
         });
     }
 
-    /// Whether to take the dependencies straight from the source's rockspec. By default they come
-    /// from the loaded plugin, because a directory may have the rockspecs of other plugins too.
+    /// Whether to take the dependencies straight from the source's rockspec: a rock has only one,
+    /// and a source that needs a build cannot be loaded. Otherwise they come from the loaded
+    /// plugin, because a directory may have the rockspecs of other plugins too.
     fn prefers_own_rockspec(&self, plugin: &PluginSource, needs_build: bool) -> bool {
         if self.options.load.ignore_rockspec {
             return false;
@@ -100,7 +98,7 @@ impl FetchedSources {
 
     /// Records that the command brings the rock at `path`, so that the solver need not find it.
     /// Returns `None`, and records nothing, if it has no readable rockspec.
-    fn add_command_rock(&self, path: &Path, input: &mut SolverInput) -> Option<Declaration> {
+    fn add_command_rock(&self, path: &Path, input: &mut SolverInput) -> Option<Dependent> {
         let info = rocks::describe(path, self.catalog.lua()).ok()?;
         let label = format!("{} {}", info.name, info.version);
         let provider = Provider {
@@ -113,7 +111,7 @@ impl FetchedSources {
             None => info.name,
         };
         input.command_rocks.push((full_name, provider));
-        Some(Declaration {
+        Some(Dependent {
             label,
             required_rocks: info.dependencies,
         })
@@ -123,9 +121,9 @@ impl FetchedSources {
     /// `owner` of such a library is the path that it follows there.
     fn list_named_libraries(&self, plugin: &PluginSource) -> Vec<Requirement> {
         let belongs_to_plugin = |path: &Path| {
-            path == plugin.path || plugin.dependencies.iter().any(|other| other == path)
+            path == plugin.path || plugin.library_paths.iter().any(|other| other == path)
         };
-        self.libraries
+        self.named_libraries
             .iter()
             .filter(|library| library.owner.as_deref().is_some_and(belongs_to_plugin))
             .map(|library| library.requirement.clone())
@@ -146,9 +144,10 @@ impl SolverInput {
     }
 
     /// Records the release of a plugin, which also satisfies a dependency on its own rock.
-    fn add_package(&mut self, source: &PluginSource, loaded: LoadedPackage) -> Declaration {
+    fn add_package(&mut self, source: &PluginSource, loaded: LoadedPackage) -> Dependent {
         let package = loaded.package;
         let label = format!("{} {}", package.plugin, package.version);
+        // `extras` are packed with the plugin; `left_out` are files near it that are not.
         self.has_modules |= !package.extras.is_empty() || !package.left_out.is_empty();
         let provider = Provider {
             label: label.clone(),
@@ -157,11 +156,11 @@ impl SolverInput {
         self.command_rocks
             .push((rock::name(&package.plugin), provider));
 
-        // `--as` installs the plugin as an instance, under another name.
-        let instance = source.options.choice.instance.clone();
-        let name = instance.unwrap_or(package.plugin.to_string());
+        // `--as` installs the plugin under another name.
+        let new_name = source.options.choice.instance.clone();
+        let name = new_name.unwrap_or(package.plugin.to_string());
         self.version_by_plugin.insert(name, package.version);
-        Declaration {
+        Dependent {
             label,
             required_rocks: loaded.dependencies,
         }

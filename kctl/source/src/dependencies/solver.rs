@@ -37,6 +37,7 @@ impl FetchedSources {
         provided: &Provided,
         releases: &mut ClusterReleases,
     ) -> Result<(Solution, Vec<(Rock, RockContents)>), Fault> {
+        // With a lock file, the `catalog` of rocks offers only the versions in that file.
         let locked_rocks = self.catalog.lock.iter().flat_map(|file| &file.lock.rocks);
         let locked = locked_rocks.map(|rock| rock.name.clone()).collect();
         let mut knowledge = Knowledge {
@@ -159,6 +160,7 @@ impl FetchedSources {
 
 /// The path of dependencies that leads from a plugin to the rock `name`, as text for messages.
 fn find_dependency_chain<'a>(solution: &'a Solution, name: &'a str) -> &'a str {
+    // `needed` has one map for each plugin of the command.
     for chain_by_rock in &solution.needed {
         if let Some(chain) = chain_by_rock.get(without_namespace(name)) {
             return chain;

@@ -15,9 +15,11 @@ use reqwest::header::HeaderValue;
 pub struct RocksCredentials(pub Vec<(Url, PathBuf)>);
 
 impl RocksCredentials {
-    /// Whether an entry is meant for this server. One with the wrong scheme is not sent, but still
-    /// marks the server as private.
+    /// Whether an entry is meant for this server, which is then private. The scheme does not matter
+    /// here, although a secret is never sent with another scheme than its entry's.
     pub fn has_entry_for(&self, url: &Url) -> bool {
+        // The first test matches `http://host` with `https://host`, the second `https://host` with
+        // `http://host:443`. `Url::port` is `None` for the scheme's default port.
         let has_port = |server: &Url| {
             server.port() == url.port()
                 || server.port_or_known_default() == url.port_or_known_default()

@@ -10,7 +10,7 @@ pub struct DownloadFailure {
     pub fault: Fault,
 }
 
-/// Of several failures, the one with the later kind is reported.
+/// From the least to the most serious. Of several failures, the most serious is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FailureKind {
     /// The server says that it does not have the file.
@@ -36,6 +36,7 @@ impl From<DownloadFailure> for Fault {
     }
 }
 
+/// An unclassified error gets the most serious kind, after which kctl tries no other server.
 impl From<Fault> for DownloadFailure {
     fn from(fault: Fault) -> Self {
         FailureKind::Refused.of(fault)

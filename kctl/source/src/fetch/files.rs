@@ -1,7 +1,8 @@
 //! Adds the sources that a command names by a path or a URL.
 //!
-//! Most files are used as they are. For a rockspec without its sources, kctl fetches them. A bundle
-//! is unpacked, and becomes the command's only rocks server.
+//! Most files are used as they are. For a rockspec without its sources, kctl fetches them. A
+//! bundle, an archive of rocks with their lock file, is unpacked and becomes the command's only
+//! rocks server.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -53,22 +54,22 @@ impl FetchedSources {
             .await
     }
 
-    /// Adds a directory, archive, rockspec or bundle. `server` is where it was downloaded from.
+    /// Adds a directory, archive, rockspec or bundle. `downloaded_from` is `None` for a local path.
     pub(super) async fn add_file(
         &mut self,
         path: PathBuf,
-        server: Option<RocksServer>,
+        downloaded_from: Option<RocksServer>,
     ) -> Result<(), FetchError> {
         if let Some(wanted) = self.required_digest() {
             download::check_file_digest(&path, wanted)?;
         }
 
         let mut source = self.new_source(path.clone());
-        source.is_download = server.is_some();
+        source.is_download = downloaded_from.is_some();
         if self.is_rockspec_without_sources(&source) {
             // The directory of a local rockspec acts as its server.
-            let server =
-                server.unwrap_or_else(|| RocksServer::directory(&path.with_file_name(".")));
+            let server = downloaded_from
+                .unwrap_or_else(|| RocksServer::directory(&path.with_file_name(".")));
             return Ok(self.add_rockspec(&path, server).await?);
         }
         match read_bundle(&path)? {
@@ -123,6 +124,8 @@ impl FetchedSources {
             })?;
         let name = file.name.clone();
         let version = file.version.clone();
+        // Put the rockspec into the catalog as if `server` had supplied it. The catalog then
+        // fetches only its sources.
         self.catalog.add(
             &name,
             Offer { server, file },
@@ -135,18 +138,13 @@ impl FetchedSources {
             .await?;
         // The first source must be a plugin. If it has none, packing reports that.
         let is_plugin = self.is_adding_first_source() || self.has_plugin(&rock);
-        let release_info = if is_plugin {
-            Some(PublishedRock {
-                // Only a rock that was found by its name on a rocks server has an origin. This one
-                // was given as a file.
-                origin: None,
-                ..rock.published()
-            })
-        } else {
-            // A library gets no release of its own.
-            None
-        };
-        self.push_rock(rock, release_info);
+        let plugin_rock = is_plugin.then(|| PublishedRock {
+            // Only a rock that was found by its name on a rocks server has an origin. This one was
+            // given as a file.
+            origin: None,
+            ..rock.published()
+        });
+        self.push_rock(rock, plugin_rock);
         Ok(())
     }
 
@@ -182,7 +180,7 @@ impl FetchedSources {
         }
 
         self.unpack_as_only_server(name, &files)?;
-        // Provided rocks are those that the nodes have already.
+        // The bundle lacks the rocks of `--provided`, which the nodes have already.
         self.note_provided_rocks(&lock_file.lock);
         // The file of `--lock` takes precedence over the bundle's own lock.
         self.catalog.lock.get_or_insert(lock_file);

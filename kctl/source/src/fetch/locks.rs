@@ -15,8 +15,8 @@ use crate::rocks::{self, RockLockFile, RocksServer};
 use crate::{PluginChoice, SourceReference};
 
 impl FetchedSources {
-    /// Reads the file of `--lock`, if it exists. An upgrade chooses new versions from its servers.
-    /// Any other command takes its versions.
+    /// Reads the file of `--lock`, if it exists. A command normally takes the versions in it. An
+    /// upgrade (`renews_lock`) keeps only its servers, and chooses new versions from them.
     pub(super) fn use_existing_lock(
         &mut self,
         references: &[(SourceReference, Vec<PluginChoice>)],
@@ -40,9 +40,8 @@ impl FetchedSources {
 
     /// Remembers the servers of the lock's rocks, for an upgrade that chooses new versions.
     fn keep_origins_of(&mut self, lock: &Lock) {
-        // `others` has the origins that do not come from the cluster's records.
         let locked_origins = lock.rocks.iter().map(rocks::origin);
-        self.origins.others.extend(locked_origins);
+        self.origins.unrecorded.extend(locked_origins);
     }
 
     /// Lets the lock decide the version of every rock. Its file is then not written again.
@@ -90,6 +89,7 @@ fn read_lock_file(path: Option<&Path>) -> Result<Option<RockLockFile>, Fault> {
     }))
 }
 
+/// `bytes` is the result of reading the lock, so that a failed read gets the same error.
 pub(super) fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<Lock, Fault> {
     bytes
         .and_then(|bytes| Lock::parse(&String::from_utf8_lossy(&bytes)))

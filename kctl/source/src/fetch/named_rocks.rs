@@ -32,7 +32,7 @@ impl FetchedSources {
         self.new_lock.requested.push(wanted.name.clone());
         // Take an installed rock from the server that it came from, unless a lock names a server.
         if self.catalog.lock.is_none() {
-            self.origins.bind_rock(&wanted, &mut self.catalog.servers)?;
+            self.origins.pin_rock(&wanted, &mut self.catalog.servers)?;
         }
 
         let is_plugin = match role {
@@ -44,7 +44,7 @@ impl FetchedSources {
         };
         if !is_plugin {
             // A library is packed with the source before it on the command line.
-            self.libraries.push(NamedLibrary {
+            self.named_libraries.push(NamedLibrary {
                 owner: self.sources.last().map(|source| source.path.clone()),
                 requirement: wanted,
             });
@@ -84,7 +84,7 @@ impl FetchedSources {
             .fetch_with_sources(&wanted.full_name(), &version, WantedBy::Command)
             .await?;
 
-        // For a bundle, `--sha256` was already checked against the archive.
+        // If the rock comes from a bundle, an archive of rocks, `--sha256` was for that archive.
         if !rock.server.is_bundle()
             && let Some(sha256) = required_digest
         {
@@ -139,7 +139,7 @@ impl FetchedSources {
 
     /// Downloads the preferred version of a rock to see whether it has a plugin.
     async fn download_and_detect_plugin(&mut self, wanted: &Requirement) -> Result<bool, Fault> {
-        // A rock that the lock does not list counts as a library that the nodes have.
+        // A lock file lists all plugins, but leaves out the libraries that the nodes have.
         if let Some(file) = &self.catalog.lock
             && file.lock.rock(&wanted.name).is_none()
         {
@@ -149,7 +149,8 @@ impl FetchedSources {
         let name = wanted.full_name();
         let version = self.choose_version(wanted).await?;
         let rock = self.catalog.fetch(&name, &version).await?;
-        // A rock that must be built counts as a library, without a look at its sources.
+        // Fetching the sources would fail for a rock that must be built. As a library, it may still
+        // be on the nodes already.
         if rock.info.needs_build.is_some() {
             return Ok(false);
         }

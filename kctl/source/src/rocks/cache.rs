@@ -46,8 +46,8 @@ pub fn read(url: &Url) -> Option<CachedFile> {
     })
 }
 
-/// Stores the answer, or deletes the old copy if the server could not confirm the new one later.
-/// Returns `None` after an I/O error, which callers may ignore.
+/// Stores the answer if its ETag or time lets the server confirm it later. Otherwise deletes the
+/// old copy. Returns `None` after an I/O error, which callers may ignore.
 pub fn write(url: &Url, answer: &DownloadResponse) -> Option<()> {
     let header = |name| {
         answer

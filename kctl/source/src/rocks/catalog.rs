@@ -124,13 +124,13 @@ impl RockCatalog {
     async fn fetch_unlocked(&mut self, name: &str, version: &RockVersion) -> Result<Rock, Fault> {
         let wanted = Requirement::exactly(name, version.clone());
         let any_offer = |_: &Offer| true;
-        let (offer, bytes) = self.servers.download(&wanted, any_offer).await?;
-        let first_offer = offer.clone();
-        let rock = self.add(name, offer, &bytes)?;
+        let (first_offer, bytes) = self.servers.download(&wanted, any_offer).await?;
+        let rock = self.add(name, first_offer.clone(), &bytes)?;
         if !self.allows_native {
             return Ok(rock);
         }
 
+        // A file's `arch` is `all`, `src`, `rockspec`, or a platform such as `linux-x86_64`.
         let platform = format!("linux-{}", std::env::consts::ARCH);
         let is_for_other_processor =
             first_offer.file.arch.starts_with("linux-") && first_offer.file.arch != platform;
@@ -215,6 +215,7 @@ impl RockCatalog {
         Ok(info)
     }
 
+    /// Ignores all other errors of the rock, which packing reports.
     fn find_forbidden_native_code(&self, path: &Path) -> Option<Fault> {
         let contents = RockContents::read(path, self.lua());
         match contents.and_then(|contents| contents.ensure_only_lua()) {
@@ -264,6 +265,7 @@ impl RockCatalog {
             ensure_source_matches_lock(lock, &source, locked_source)?;
         }
 
+        // From now on, a source rock of the rockspec and its sources stands for this version.
         rock.path = self.store(&format!("{}-{version}.src.rock", rock.entry.name), &bytes)?;
         rock.entry.source = Some(source);
         self.rocks

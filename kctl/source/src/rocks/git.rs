@@ -156,14 +156,13 @@ impl Repository {
                 "core.hooksPath=/dev/null",
             ])
             .args(args);
-        command.env(
-            "GIT_ALLOW_PROTOCOL",
-            if self.is_local() {
-                "https:file"
-            } else {
-                "https:http:git:ssh"
-            },
-        );
+        // This covers submodules too, so a remote repository cannot pull in local files.
+        let protocols = if self.is_local() {
+            "https:file"
+        } else {
+            "https:http:git:ssh"
+        };
+        command.env("GIT_ALLOW_PROTOCOL", protocols);
         // If kctl runs inside a git hook, these variables point to the user's own repository.
         for variable in [
             "GIT_DIR",

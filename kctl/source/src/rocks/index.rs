@@ -106,7 +106,7 @@ impl RockIndex {
         if !listed.is_empty() {
             return Ok(listed);
         }
-        probe_file_names(server, http, wanted).await
+        try_file_names(server, http, wanted).await
     }
 }
 
@@ -154,7 +154,7 @@ async fn fetch_full_manifest(
 }
 
 /// Requests each file name that the rock may have, and returns the first that exists.
-async fn probe_file_names(
+async fn try_file_names(
     server: &RocksServer,
     http: &Downloader,
     wanted: &Requirement,

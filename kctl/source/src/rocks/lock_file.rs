@@ -1,5 +1,5 @@
-//! A lock that a command has read, from `--lock` or from a bundle, and the errors for downloads
-//! that do not match it.
+//! A lock file that a command has read, and the errors for downloads that do not match it. It lists
+//! the exact version and digest of each rock.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -10,6 +10,7 @@ pub struct RockLockFile {
     /// How messages name it.
     pub label: String,
     pub lock: Lock,
+    /// It comes from a bundle, an archive of rocks for offline use, and not from `--lock`.
     pub is_bundled: bool,
 }
 

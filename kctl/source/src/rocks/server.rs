@@ -4,7 +4,8 @@
 //! From the least to the most serious, these are `Missing`, `Unclear` (a 403 or a web page, which
 //! may mean a missing file or a missing login), `Down` and `Refused`.
 //!
-//! An unpacked bundle is read like a directory. [`super::servers`] chooses which server to ask.
+//! A bundle, an archive of rocks for offline use, is unpacked and read like a directory.
+//! [`super::servers`] chooses which server to ask.
 
 use std::path::{Path, PathBuf};
 
@@ -283,11 +284,11 @@ impl RocksServer {
             FailureKind::Missing => true,
             FailureKind::Down | FailureKind::Refused => false,
             FailureKind::Unclear => {
-                let probe = self
+                let comparison = self
                     .with_namespace(None)
                     .fetch_file(http, NONEXISTENT_FILE, MAX_MANIFEST)
                     .await;
-                probe.is_err_and(|failure| failure.kind == FailureKind::Unclear)
+                comparison.is_err_and(|failure| failure.kind == FailureKind::Unclear)
             }
         }
     }

@@ -51,7 +51,7 @@ enum ListSource {
     CommandLine,
 }
 
-/// Where an installed rock came from.
+/// Where an installed rock came from, its origin. kctl fetches that rock only from there.
 #[derive(Debug, Default)]
 struct PinnedOrigin {
     namespace: Option<String>,

@@ -3,7 +3,7 @@
 //!
 //! The proof only tells which versions are involved. This module walks from the plugins through
 //! these versions, and writes a line for each requirement that fails, such as
-//! `my-plugin → a 1.0 needs b >= 2, but Kong 3.9 has b 1.5`. A *rank* is the index of a version
+//! `my-plugin → a 1.0 needs b >= 2, but Kong 3.9 has b 1.5`. A rank is the index of a version
 //! among those of its rock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -85,6 +85,7 @@ fn build_fault(reasons: &[&Reason]) -> Fault {
     };
     let list = lines + &more;
 
+    // If the walk has found no reason, the general hint for a missing rock must do.
     let Some(first) = reasons.first() else {
         return missing_rock_fault(&list, None);
     };

@@ -93,8 +93,8 @@ impl RockCatalog {
         servers
     }
 
-    /// The server that later upgrades will use. It stays the lock's server if a bundle has supplied
-    /// the file, or if the command still uses that server.
+    /// The server that later upgrades will use. It stays the lock's server if the command still
+    /// uses that, or if the `supplier` is only a bundle, an archive of rocks for offline use.
     pub(super) fn choose_server_to_record(
         &self,
         supplier: &RocksServer,

@@ -17,10 +17,11 @@ pub struct Rock {
     /// Its name, version, server and digest, as a lock records them.
     pub entry: LockedRock,
     pub info: RockspecInfo,
-    /// Where it was downloaded from. For a bundle, the entry names the server that the bundle was
-    /// made from.
+    /// Where it was downloaded from. If that is a bundle, an archive of rocks for offline use,
+    /// `entry` names the server that the bundle was made from.
     pub server: RocksServer,
-    /// A rock; or a rockspec, until [`super::RockCatalog::fetch_with_sources`] has fetched its sources.
+    /// A rock; or a rockspec, until [`super::RockCatalog::fetch_with_sources`] has fetched its
+    /// sources.
     pub path: PathBuf,
 }
 
@@ -51,7 +52,7 @@ impl Rock {
         }
     }
 
-    /// Reads the modules of a complete rock.
+    /// Reads its modules. If it is only a rockspec, its sources must have been fetched first.
     pub fn contents(&self, lua: &dyn Evaluator) -> Result<RockContents, Fault> {
         RockContents::read(&self.path, lua).map_err(|e| prefix_with_file(&self.entry.file, e))
     }

@@ -80,6 +80,7 @@ impl Servers {
             .iter()
             .map(|offer| offer.file.version.to_string())
             .collect();
+        // The files of one version on a server are adjacent.
         versions.dedup();
         versions.truncate(MAX_VERSIONS_SHOWN);
         versions

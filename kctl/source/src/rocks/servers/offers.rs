@@ -1,6 +1,11 @@
 //! Finds and downloads the files of a rock on the servers that may supply it.
 //!
-//! A server may have files that its manifest leaves out, so kctl also looks beyond it.
+//! An [`Offer`] is a file that a server has. A server may have files that its manifest leaves out,
+//! so kctl also looks beyond it.
+//!
+//! `walk_servers` goes through the manifests that are loaded, in the order of the servers. It stops
+//! with a `blocking_error` at a failed server that kctl must not skip, because a later one might
+//! have a stranger's rock of the same name.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +66,7 @@ impl Servers {
         for server in self.list_servers_for(wanted) {
             // Check this anew for each server: the search on the previous one may have failed,
             // which can exclude all later ones.
-            if !self.can_reach(&server, wanted) {
+            if !self.may_ask(&server, wanted) {
                 continue;
             }
             let Some(index) = self.indexes.get_mut(&server.address()) else {
@@ -146,7 +151,8 @@ impl Servers {
     /// Guesses the rock of a plugin: `kong-plugin-NAME`, `NAME` or `kong-NAME`.
     ///
     /// Anyone may have published such a name on the public server. So kctl uses that server only if
-    /// the user chose it. For an installed plugin, they must do so on the command line.
+    /// the user chose it. For an installed plugin, they must do so on the command line. Of several
+    /// matches, the one on the earliest server counts.
     pub async fn find_rock_for_plugin(
         &mut self,
         plugin: &str,

@@ -1,10 +1,11 @@
 //! Reads a command's rocks servers in order, as far as kctl may go for one rock.
 //!
-//! kctl asks only the origin for an installed rock, and all servers for any other. A failed server
-//! excludes the later ones, unless it looks like a dead mirror.
+//! For an installed rock, kctl asks only the server that it came from, its origin. For any other,
+//! it asks all. A failed server may have the rock, and a later one a stranger's rock of the same
+//! name. So a failure usually excludes the later servers; `forbid_fallback` knows the exceptions.
 //!
-//! An [`RockIndex`] holds a server's manifest, or the failure to read it, or both if a later request to
-//! that server has failed.
+//! A [`RockIndex`] holds a server's manifest, or the failure to read it, or both if a later request
+//! to that server has failed.
 
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{Requirement, ServerManifest};
@@ -93,7 +94,7 @@ impl Servers {
     }
 
     /// Whether kctl may ask `server` for the rock, and that server's manifest was read.
-    pub(super) fn can_reach(&self, server: &RocksServer, wanted: &Requirement) -> bool {
+    pub(super) fn may_ask(&self, server: &RocksServer, wanted: &Requirement) -> bool {
         self.walk_servers(wanted)
             .manifests
             .iter()

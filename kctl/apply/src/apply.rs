@@ -1,9 +1,12 @@
 //! `kctl apply`: makes a group's plugins and their configurations match decK files or a saved plan.
 //!
-//! If a change with the same [`intent`] runs, the command follows that one ([`join`]). If only
-//! configurations change, it writes them directly. Otherwise it makes the whole [`plan`], and turns
-//! that into [`steps`]. The leader runs them ([`by_leader`]), unless a member is too old
-//! ([`by_client`]). In all cases, [`results`] prints the output.
+//! If a running change has the same [`intent`], a hash of the wanted state, the command follows
+//! that one ([`join`]). If only configurations change, it writes them directly. Otherwise it makes
+//! the whole [`plan`], and turns that into [`steps`]. The leader runs them ([`by_leader`]), unless
+//! a member is too old ([`by_client`]). In all cases, [`results`] prints the output.
+//!
+//! If Konnect is the group's control plane, its copies of the plugins' schemas are updated before
+//! and after that work, by [`KonnectPlan::run_around`].
 
 mod by_client;
 mod by_leader;
@@ -126,9 +129,8 @@ impl Wanted {
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
 fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> MergedDeckFiles {
-    // A plan does not record whether its files had `_kctl.plugins`, but such a plan is always
-    // checked by its changes. A wrong flag does no harm: it only lets the command skip writing
-    // configurations when there are none to change.
+    // A plan does not record whether its files had `_kctl.plugins`. Such a plan is always checked
+    // by its changes, but so are some others. For those, a wrong `true` only skips an empty write.
     let may_list_plugins = saved.is_checked_by_changes();
     MergedDeckFiles {
         request: saved.request.clone(),
@@ -167,9 +169,9 @@ async fn join_or_start(
 
 /// `intent` is `None` if the leader cannot run the steps.
 ///
-/// A saved plan must make no change that it did not show. Usually it is enough that Kong's state is
-/// the one that was compared. If an install or decK changes Kong first, kctl plans again and
-/// compares the changes.
+/// A saved plan must make no change that it did not show. Usually its fingerprint, a hash of Kong's
+/// state, proves that. If an install or decK changes Kong first, the plan is checked by its changes
+/// instead: kctl plans again, and the saved changes must cover the new ones.
 async fn plan_and_start(
     results: &mut Results<'_>,
     mut wanted: Wanted,
@@ -227,7 +229,7 @@ async fn apply_only_configs(
 }
 
 fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
-    // Only these options also apply to configurations.
+    // Only these options also apply to configurations. A policy that differs has further ones.
     let watch = args.plugins.rollout.watch;
     let plain_policy = RolloutPolicy {
         no_traffic_check: watch.no_traffic_check,
@@ -263,12 +265,12 @@ async fn execute(
     if !steps.is_empty() {
         rehearse(results.ctx, changes, &mut plan, flow).await?;
     }
-    if flow.dry_run || plan.report.is_refused() {
+    if flow.dry_run || plan.report.is_stopped_by_rehearsal() {
         return results.show(plan.report);
     }
     if steps.is_empty() {
         results.show(plan.report)?;
-        // An interrupted run may have left only the upload of a schema.
+        // An interrupted run may have done everything but upload a schema to Konnect.
         return konnect.run_around(Box::pin(async { Ok(()) })).await;
     }
     confirm(&plan.report, flow)?;
@@ -277,7 +279,7 @@ async fn execute(
     results.report = Some(plan.report);
 
     match intent {
-        // A saved plan may have only configurations left, which are one request.
+        // Without installs and removals, as in a half-applied saved plan, one request is enough.
         Some(intent) if !changes.is_empty() => {
             run_by_leader(results, wanted, &steps, konnect, intent, flow).await
         }
@@ -321,7 +323,7 @@ async fn run_by_leader(
 }
 
 /// Adds the rehearsal of the whole change to the plan, if a person reads it or if it can stop the
-/// change. Without plugins to change, the write of the configurations does the latter itself.
+/// change. If no plugin changes, the leader's own rehearsal of the write stops it early enough.
 async fn rehearse(
     ctx: &CommandContext,
     changes: &PluginChanges,
@@ -347,7 +349,7 @@ async fn rehearse(
 
 /// Runs the checks of the later steps now, so that they cannot fail the command after its installs.
 fn ensure_can_finish(changes: &PluginChanges, plan: &ApplyPlan, flow: &FlowArgs) -> CommandOutcome {
-    // The id may not be used until the installs are done.
+    // This validates `--request-id`, which may get its first use only after the installs.
     choose_request_id(&flow.request_id)?;
     // `after_installs` counts the configurations that can be compared only after the installs.
     let has_uncompared_configs = plan.report.after_installs > 0;
@@ -381,6 +383,7 @@ async fn save_lock(
     let should_save = match &outcome {
         Ok(()) | Err(CliError::Unfinished | CliError::Interrupted) => true,
         Err(CliError::Usage(_)) => false,
+        // Only a later step may have failed, so ask the group what it has.
         Err(_) => {
             let installed = group_plugins(results.ctx, &results.group)
                 .await

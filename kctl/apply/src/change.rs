@@ -3,7 +3,7 @@
 
 use kctl_client::client::ConfigApi;
 use kctl_client::options::FlowArgs;
-use kctl_client::progress::{show_news, show_plan};
+use kctl_client::progress::{show_new_lines, show_plan};
 use kctl_client::request::{choose_request_id, new_request_id};
 use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_protocol::codes::Code;
@@ -38,11 +38,12 @@ pub async fn confirm_and_apply(
     }
 }
 
-/// Like [`confirm_and_apply`], but returns the report once the leader has the revision. It has none
-/// after a dry run, with problems, or without differences. `flow` gives `apply` its id and reason.
+/// Like [`confirm_and_apply`], but returns once the leader has stored the new revision of the
+/// configurations. The report has no revision after a dry run, with problems, or without
+/// differences.
 ///
-/// A fingerprint identifies the state of Kong that was compared. If `apply` has one, and Kong's
-/// differs by now, nothing is applied.
+/// A fingerprint identifies the state of Kong that was compared. `apply` has one if it comes from
+/// a plan. If Kong's differs by now, nothing is applied.
 pub(crate) async fn confirm_and_start(
     ctx: &CommandContext,
     apply: ApplyConfigsRequest,
@@ -89,7 +90,7 @@ pub(crate) async fn confirm_and_start(
 
     let comparison = match accepted.comparison {
         Some(comparison) => comparison,
-        // The answer to a retry has none.
+        // The leader answers a retried request without a comparison.
         None => compare_for_change(ctx, &apply).await?,
     };
     let report = DiffOutput::new(comparison, files);
@@ -106,7 +107,7 @@ pub fn confirm(report: &DiffOutput, flow: &FlowArgs) -> CommandOutcome {
         return Ok(());
     }
     ensure_can_ask()?;
-    show_news(report.to_question());
+    show_new_lines(report.to_question());
     confirmation::require_typed_word("yes")
 }
 
@@ -119,6 +120,7 @@ pub(crate) async fn preview(
     ctx: &CommandContext,
     apply: &ApplyConfigsRequest,
 ) -> Result<ConfigComparison, Fault> {
+    // `--no-traffic-check` turns the rehearsal off too.
     if apply.no_traffic_check {
         return compare_for_change(ctx, apply).await;
     }
@@ -131,6 +133,7 @@ pub(crate) async fn preview(
         ..apply.clone()
     };
     match send(ctx, &dry_run).await {
+        // A user who may not write may still compare.
         Err(fault) if fault.code == Code::ROLE_TOO_LOW => {
             let mut comparison = compare_for_change(ctx, apply).await?;
             if lacks_rehearsal(&comparison) {
@@ -146,15 +149,12 @@ pub(crate) async fn preview(
 async fn send(ctx: &CommandContext, apply: &ApplyConfigsRequest) -> Result<ConfigsAccepted, Fault> {
     let mut accepted =
         announce_long_wait(ctx.client.unary(ConfigApi::apply, apply.clone())).await?;
-    // An error in reading the level must not hide that the revision is stored.
     if !apply.no_traffic_check
         && let Some(comparison) = &mut accepted.comparison
         && lacks_rehearsal(comparison)
-        && ctx
-            .client
-            .level()
-            .await
-            .is_ok_and(|level| level < FeatureLevel::SIX)
+        // An error in reading the level must not hide that the revision is stored.
+        && let Ok(level) = ctx.client.level().await
+        && level < FeatureLevel::SIX
     {
         comparison.rehearsal = Some(report_not_rehearsed(OLDER_MEMBER));
     }

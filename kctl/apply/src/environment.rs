@@ -11,8 +11,8 @@ use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, R
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The minimum length in the values of fields, where even the shortest texts are masked if a file
-/// uses their variables.
+/// In the value of a field, even the shortest text is masked. In messages and names, that would
+/// hide ordinary words, so a text needs [`MIN_DISTINCTIVE_LENGTH`] there.
 const ANY_LENGTH: usize = 1;
 
 /// The texts to mask.
@@ -47,7 +47,8 @@ impl EnvValues {
         Self::new([])
     }
 
-    /// The texts that the request contains. The leader must not get the others, such as decK's token.
+    /// The texts that the request contains. The leader must not get the others, such as decK's
+    /// token.
     pub fn list_used_in(&self, request: &ConfigsRequest) -> Vec<String> {
         if self.0.values().is_empty() {
             return Vec::new();
@@ -130,7 +131,7 @@ impl EnvValues {
         }
     }
 
-    /// Also masks the values that have the signs of a secret.
+    /// Also masks the values that look like secrets, even if no variable has them.
     pub fn mask_changes(&self, changes: &mut [ConfigChange]) {
         for change in changes {
             change.scope = self.mask_text(&change.scope);
@@ -173,7 +174,8 @@ impl EnvValues {
 
     /// Masks each value in `text` that has at least `min_length` bytes.
     fn replace_values(&self, text: &str, min_length: usize) -> String {
-        let mut ranges = self.0.find_words(text, |_, _| true);
+        // The closure lets a short value match even inside a longer word.
+        let mut ranges = self.0.find_words(text, |_before, _after| true);
         ranges.retain(|range| range.len() >= min_length);
         mask_ranges(text, ranges)
     }

@@ -130,12 +130,8 @@ impl MergedDeckFiles {
         let Some(located) = self.entries.get(index as usize) else {
             return false;
         };
-        let Some((kind, target)) = located
-            .entry
-            .scope
-            .parts()
-            .find(|(kind, _)| kind.as_str() == field)
-        else {
+        let mut targets = located.entry.scope.parts();
+        let Some((kind, target)) = targets.find(|(kind, _)| kind.as_str() == field) else {
             return false;
         };
         self.objects.iter().any(|object| {

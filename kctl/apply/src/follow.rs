@@ -30,7 +30,8 @@ use result::RevisionResult;
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Within these limits, the pause is the time so far divided by this.
+/// Within these limits, the pause is the time so far divided by this. So a quick change is noticed
+/// at once, and a long one costs few requests.
 const POLL_DIVISOR: u32 = 60;
 
 /// The revision number with which the leader says that nothing had to be changed.
@@ -80,7 +81,7 @@ pub async fn wait_and_print(
         ..Achievement::default()
     };
     result.add_to(&mut done);
-    // Programs get the report of a harmful revision too. People get only the error.
+    // `add_to` leaves out a harmful revision. People then get only the error; scripts get both.
     ctx.printer
         .print_value(&inline_json(&report), &name, || match done.revisions[..] {
             [] => String::new(),
@@ -126,7 +127,7 @@ async fn wait_for_newest_revision(
             .map_err(|fault| CliError::from(fault).while_following(&history))?
             .revisions;
         let newest = revisions.last().cloned().unwrap_or_default();
-        // The watch for denials goes on after a newer revision has come.
+        // The leader watches a revision for new 4xx answers even after a newer one has come.
         let is_own_watched = revisions
             .iter()
             .any(|view| view.number == own_revision && view.watching);
@@ -134,10 +135,8 @@ async fn wait_for_newest_revision(
             return Ok(revisions);
         }
 
-        if let Some(wait) = newest
-            .waiting
-            .as_ref()
-            .filter(|wait| !wait.message.is_empty())
+        if let Some(wait) = &newest.waiting
+            && !wait.message.is_empty()
         {
             waits.show(wait);
             if flow.progress == ProgressStyle::Json && wait.message != last_message {
@@ -184,6 +183,7 @@ fn describe_harm(
     group: &str,
 ) -> Report {
     let (subject, undo) = match own_revision.change {
+        // The revision belongs to no recorded change, as in a cluster with older members.
         0 => (
             format!("revision {}", own_revision.number),
             SuggestedCommand::new("config undo"),
@@ -193,6 +193,8 @@ fn describe_harm(
             SuggestedCommand::new("undo").arg(change),
         ),
     };
+    // An undo is a new revision that restores the one before ours. Its `kept` lists the values that
+    // it left, because others had changed them.
     let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();
     let keep = format!(
         "to keep such a change, add {}",

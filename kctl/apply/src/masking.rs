@@ -1,5 +1,6 @@
-//! Masks the values of the reader's `DECK_` variables in changes. The leader has masked the secret
-//! fields, and the fields that had values from a writer's variables.
+//! Masks the values of this process's `DECK_` variables in the changes that the leader returns.
+//! The leader has already masked secret fields, and the values that the change's author took from
+//! variables.
 
 use kctl_protocol::proto::v1::{ChangeDetails, ChangeView};
 
@@ -19,12 +20,9 @@ pub fn mask_details(details: &mut ChangeDetails, values: &EnvValues) {
     }
     for step in &mut details.steps {
         values.mask_changes(&mut step.configs);
-        // A warning names the values that a former release drops.
-        for warning in step
-            .operations
-            .iter_mut()
-            .flat_map(|plan| &mut plan.warnings)
-        {
+        // A warning may quote configured values that a release has no field for.
+        let operations = step.operations.iter_mut();
+        for warning in operations.flat_map(|operation| &mut operation.warnings) {
             *warning = values.mask_text(warning);
         }
     }

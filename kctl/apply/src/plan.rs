@@ -50,24 +50,26 @@ pub struct ApplyPlan {
     pub before_installs: Option<MergedDeckFiles>,
     /// kctl may not write this group's configurations.
     pub is_read_only: bool,
-    /// What a [`rehearsal`] compares. It has the uncompared plugins too, because their
+    /// The request for the [`rehearsal`]. It includes the `uncompared` plugins, because their
     /// configurations may fit the schemas that Kong has now.
     request: ForecastRequest,
 }
 
 impl ApplyPlan {
-    /// The value for [`InstallOptions::drop_values`]. A plan without problems loses only values
-    /// that the user wants to lose.
+    /// The plugins whose installs may drop configured values that the new schema has no field for.
+    /// An unwanted loss is a problem of the plan, and stops it before any install.
     pub fn list_plugins_that_drop_values(&self) -> BTreeSet<String> {
         let installs = self.report.installs.iter();
         installs
-            // `dropped` does not cover the configurations that are written before the install.
+            // With `values_first`, configurations are written before the install. `dropped` lacks
+            // the values that those lose.
             .filter(|install| !install.dropped.is_empty() || install.values_first)
             .map(|install| install.plugin.clone())
             .collect()
     }
 }
 
+/// `timing` says whether the plan is applied at once, or later, after decK has run.
 pub async fn make(
     ctx: &CommandContext,
     files: &MergedDeckFiles,
@@ -82,15 +84,15 @@ pub async fn make(
     } = ReleasePlan::make(ctx, plugins, timing).await?;
 
     let mut schemas = Schemas::read(ctx, &plugins.installs, &installs, options).await?;
-    let answer = compare_with_new_schemas(ctx, files, &mut schemas, timing).await?;
-    schemas.mask_all_values_of(&answer.with_secret_fields);
+    let forecast = compare_with_new_schemas(ctx, files, &mut schemas, timing).await?;
+    schemas.mask_all_values_of(&forecast.with_secret_fields);
     let compared_files = select_comparable(files, &schemas);
     let uncompared_files = files.filter_by_plugin(|plugin| schemas.is_unknown(plugin));
     check_without_schemas(ctx, &uncompared_files, timing).await?;
 
     let uncompared = uncompared_files.list_configured_plugins();
-    let mut comparison = answer.comparison.unwrap_or_default();
-    // With `--prune`, it takes the configurations that it did not get for deletions.
+    let mut comparison = forecast.comparison.unwrap_or_default();
+    // The agent did not get the uncompared configurations, so `--prune` lists them as deletions.
     comparison
         .changes
         .retain(|change| !uncompared.contains(&change.plugin));
@@ -103,11 +105,12 @@ pub async fn make(
 
     // A release starts with the values that Kong has now. If it rejects one that the files replace
     // anyway, the new value can be written before the install.
-    let configs_in_kong = schemas.judge_configs_in_kong(&answer.inherited)?;
+    let configs_in_kong = schemas.judge_configs_in_kong(&forecast.inherited)?;
     let outdated = list_plugins_with_outdated_values(&configs_in_kong);
     let before_installs =
         select_configs_before_installs(ctx, files, &outdated, &comparison.changes).await?;
 
+    // Each new schema must accept the files' values, and those that Kong has when it starts.
     let mut findings = Findings::of_unknown_schemas(&schemas, &installs, files.request.prune);
     for install in &mut installs {
         let Some(schema) = schemas.known.get(&install.plugin) else {
@@ -126,7 +129,7 @@ pub async fn make(
     }
     findings.add_problems_to(&mut comparison);
     warnings.extend(findings.warnings);
-    if answer.read_only && !comparison.changes.is_empty() {
+    if forecast.read_only && !comparison.changes.is_empty() {
         warnings.push(READ_ONLY_WARNING.to_owned());
     }
 
@@ -135,7 +138,8 @@ pub async fn make(
         installs,
         removals,
         after_installs: uncompared_files.request.configs.len(),
-        from_deck: answer.awaited,
+        // The routes, services and consumers that decK has to create first.
+        from_deck: forecast.awaited,
         ..DiffOutput::new(comparison, Some(&compared_files))
     };
     for warning in warnings {
@@ -147,12 +151,13 @@ pub async fn make(
         changes,
         uncompared,
         before_installs,
-        is_read_only: answer.read_only,
+        is_read_only: forecast.read_only,
         request: comparison::build_request(files, &schemas, timing),
     })
 }
 
-/// The step that writes the values would refuse them only after the installs.
+/// Fails if the files bring back values that were undone for harming clients, unless the user gave
+/// `--accept harm`. The leader would reject them too, but only after the installs.
 fn ensure_no_return_to_harm(
     comparison: &ConfigComparison,
     files: &MergedDeckFiles,

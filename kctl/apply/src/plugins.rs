@@ -159,7 +159,8 @@ impl PluginChanges {
         options
     }
 
-    /// `listed` names all plugins of the files.
+    /// Plans the updates of the plugins' schemas in Konnect, if that is the group's control plane.
+    /// `listed` names all plugins of the files; `self.listed` is empty for a saved plan.
     pub async fn plan_konnect<'a>(
         &self,
         ctx: &'a CommandContext,
@@ -170,6 +171,7 @@ impl PluginChanges {
         else {
             return Ok(KonnectPlan::default());
         };
+        // The goal of an install or a removal replaces the default, which is to keep the release.
         let mut goals = konnect::list_installed(listed);
         goals.extend(konnect::list_releases(&self.installs));
         for plugin in &self.removals {
@@ -258,6 +260,7 @@ impl PluginChanges {
             plugin.loaded.package = self.adapt_to_group(ctx, plugin.loaded.package).await?;
 
             let package = &plugin.loaded.package;
+            // The entry may have the name of a rock, whose plugin is called otherwise.
             self.listed.insert(package.plugin.to_string());
             if self.needs_install(find_entry(&sources.entries, package), package)? {
                 changed.push(plugin);

@@ -82,6 +82,7 @@ pub(crate) fn skip(reason: &str) -> ConfigComparison {
 }
 
 pub fn report_not_rehearsed(reason: &str) -> RehearsalView {
+    // Only the leader knows how many configurations it would have rehearsed.
     let uncounted_configs = 0;
     RehearsalView::from(&RehearsalReport::not_rehearsed(uncounted_configs, reason))
 }

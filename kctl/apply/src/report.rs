@@ -43,7 +43,7 @@ pub struct DiffOutput {
     pub unlisted: Vec<String>,
     /// Routes, services and consumers that decK has to create first.
     pub from_deck: Vec<String>,
-    /// The rehearsals of the upgrades, with the values that Kong has now.
+    /// With `--rehearse`: one rehearsal for each upgrade, with the values that Kong has now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rehearsals: Option<RehearsalResults>,
     /// The rehearsal of the whole change, if that affects configurations.
@@ -60,7 +60,7 @@ pub struct DiffOutput {
     pub fingerprint: String,
     /// How many entities of other kinds the files have; they are left to decK.
     pub left_alone: BTreeMap<String, usize>,
-    /// The revision that a change made.
+    /// The number of the state of the configurations that the command has written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
     /// That revision, with the result of checking traffic for harm from it.
@@ -91,11 +91,11 @@ impl DiffOutput {
             .into_iter()
             .map(|problem| ProblemOutput::locate(problem, files))
             .collect();
-        for problem in problems
-            .iter_mut()
-            .filter(|problem| problem.awaits_deck && comparison.declarative)
-        {
-            problem.hint = "The files define it, but kctl writes only plugins: add it to each node's declarative file, and reload Kong.".to_owned();
+        for problem in &mut problems {
+            // decK cannot create the missing entity on nodes without a database.
+            if problem.awaits_deck && comparison.declarative {
+                problem.hint = "The files define it, but kctl writes only plugins: add it to each node's declarative file, and reload Kong.".to_owned();
+            }
         }
         problems.sort_by(|a, b| (&a.place.file, a.place.line).cmp(&(&b.place.file, b.place.line)));
         Self {
@@ -140,7 +140,7 @@ impl DiffOutput {
     pub fn ensure_no_problem(&self) -> CommandOutcome {
         if self.problems.is_empty() {
             Ok(())
-        } else if self.is_refused() {
+        } else if self.is_stopped_by_rehearsal() {
             Err(CliError::OperationFailed)
         } else {
             // As after the linter, this sets the exit code for errors that are already printed.
@@ -174,36 +174,26 @@ impl DiffOutput {
     /// Masks the values of variables in the parts that do not come from the comparison.
     pub fn mask_plan(&mut self) {
         let values = &self.masked_values;
-        for dropped in self
-            .installs
-            .iter_mut()
-            .flat_map(|install| &mut install.dropped)
-        {
+        let installs = self.installs.iter_mut();
+        for dropped in installs.flat_map(|install| &mut install.dropped) {
             let mut old = serde_json::from_str(&dropped.old).unwrap_or_default();
             mask_by_signs(&dropped.path, &mut old);
             dropped.old = values.mask_json(&old).to_string();
             dropped.scope = values.mask_text(&dropped.scope);
         }
-        for result in self
-            .rehearsals
-            .iter_mut()
-            .flat_map(|upgrades| &mut upgrades.results)
-        {
-            values.mask_rehearsal(result);
-        }
-        let rehearsed = self
-            .rehearsals
-            .iter_mut()
-            .flat_map(|rehearsals| rehearsals.lines.iter_mut().chain(&mut rehearsals.warning));
-        for text in self.from_deck.iter_mut().chain(rehearsed) {
+        for text in &mut self.from_deck {
             *text = values.mask_text(text);
         }
-        for line in self
-            .rehearsals
-            .iter_mut()
-            .flat_map(|upgrades| &mut upgrades.remarks)
-        {
-            line.text = values.mask_text(&line.text);
+        let Some(upgrades) = &mut self.rehearsals else {
+            return;
+        };
+        for result in &mut upgrades.results {
+            values.mask_rehearsal(result);
+        }
+        let remarks = upgrades.remarks.iter_mut().map(|line| &mut line.text);
+        let lines = upgrades.lines.iter_mut().chain(remarks);
+        for text in lines.chain(&mut upgrades.warning) {
+            *text = values.mask_text(text);
         }
     }
 }
@@ -230,7 +220,7 @@ impl ProblemOutput {
         let awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
             && entry.is_some_and(|(files, index)| files.defines_target_of(index, &problem.path));
         let mut message = problem.message;
-        // The name is right then, so word the message without the agent's suggestion.
+        // The agent's message may suggest a similar name, but this one is not misspelt.
         if awaits_deck
             && let Some((files, index)) = entry
             && let Some(plain) = describe_unknown_target(files, index, &problem.path)

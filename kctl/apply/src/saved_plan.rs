@@ -22,10 +22,10 @@ use crate::plan::ApplyPlan;
 use crate::plugins::PluginChanges;
 use crate::problem::{NEW_PLAN, outdated};
 
-/// A plan that changes only configurations. It holds while Kong has the same fingerprint.
+/// A plan that changes only configurations. It is valid while Kong has the same fingerprint.
 const FINGERPRINT_FORMAT: u32 = 1;
-/// A plan for a Kong that installs or decK may change first. It holds while a new plan has no other
-/// changes. It has its own number so that an older kctl rejects it.
+/// A plan before which installs or decK may change Kong, and so its fingerprint. It is valid while
+/// a new plan has no further changes. It has its own number so that an older kctl rejects it.
 const CHANGES_FORMAT: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -131,7 +131,7 @@ impl Client {
     /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
     pub fn new(context: ClusterContext) -> Result<Self, Fault> {
         let keys = context.keys()?;
-        // A token never travels in the clear, e.g. to another cluster that --server names.
+        // Leave the token out unless all connections use TLS: --server may name an http:// address.
         let token = if keys.always_encrypts() {
             context.token.as_deref()
         } else {
@@ -217,11 +217,8 @@ impl Client {
             if fault.code != Code::UNREACHABLE {
                 return fault;
             }
-            let cause = fault
-                .message
-                .strip_prefix(&format!("{url}: "))
-                .unwrap_or(&fault.message)
-                .to_owned();
+            let without_url = fault.message.strip_prefix(&format!("{url}: "));
+            let cause = without_url.unwrap_or(&fault.message);
             Fault::new(
                 Code::UNREACHABLE,
                 format!("no member answers at {url}: {cause}"),

@@ -7,9 +7,10 @@
 /// What a command does to Kong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandEffect {
-    /// Nothing, except that an interrupted change is finished.
+    /// The command changes nothing in Kong, but the agent finishes a change that was interrupted.
     Reads,
-    /// The command changes Kong, and repairs edits of kctl's files and settings.
+    /// The command changes Kong. The agent also restores kctl's files and settings if they were
+    /// edited by hand.
     Changes,
     /// The command shows or steers an operation, so it must not wait for that to end.
     Intervenes,
@@ -23,6 +24,7 @@ impl CommandEffect {
             | ("config", "set" | "delete" | "adopt" | "apply" | "undo")
             | ("node", "adopt" | "reconcile" | "unhold")
             | ("apply" | "undo", _) => Some(Self::Changes),
+            // Some of these, such as `pin` and `hold`, change kctl's own state, but not Kong.
             (
                 "plugin",
                 "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin"

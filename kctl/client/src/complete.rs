@@ -87,6 +87,7 @@ fn find_group(line: impl Iterator<Item = String>) -> String {
     value.unwrap_or_default().to_owned()
 }
 
+/// The command line that is being completed. The shell passes it as this process's arguments.
 fn read_line() -> impl Iterator<Item = String> {
     std::env::args_os().map(|word| word.to_string_lossy().into_owned())
 }

@@ -64,6 +64,7 @@ pub fn ask(prompt: &str) -> io::Result<String> {
     print_to_stderr(prompt);
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line)?;
+    // The duration in the command's result must not include the user's time to answer.
     progress::restart_clock();
     Ok(line.trim().to_owned())
 }

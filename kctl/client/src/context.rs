@@ -124,7 +124,8 @@ pub fn load_rocks_config() -> Result<kctl_source::RocksSettings, Fault> {
         servers,
         credentials,
         directory,
-        // A file that cannot be read may name servers, so pass its error on.
+        // A file that cannot be read may name servers. Pass its error on, for a command that
+        // turns out to need them.
         unreadable: if path.is_file() { text.err() } else { None },
     })
 }

@@ -50,9 +50,8 @@ pub fn choose_context(global: &Global) -> Result<ClusterContext, Fault> {
 /// # Errors
 /// `CONFIG_INVALID`.
 pub fn token_from_environment() -> Result<Option<String>, Fault> {
-    if let Some(token) = std::env::var("KCTL_TOKEN")
-        .ok()
-        .filter(|token| !token.trim().is_empty())
+    if let Ok(token) = std::env::var("KCTL_TOKEN")
+        && !token.trim().is_empty()
     {
         return Ok(Some(token.trim().to_owned()));
     }
@@ -126,10 +125,8 @@ pub fn choose_name_for_login(global: &Global, url: &str, token: &Token) -> Resul
     if is_named_by_user {
         return Ok(current);
     }
-    let is_taken_by_other_cluster = contexts
-        .get(&current)
-        .is_some_and(|context| !is_same_cluster(context));
-    if !is_taken_by_other_cluster {
+    let is_free_or_same_cluster = contexts.get(&current).is_none_or(is_same_cluster);
+    if is_free_or_same_cluster {
         return Ok(current);
     }
     if let Some((name, _)) = contexts

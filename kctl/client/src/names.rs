@@ -19,7 +19,8 @@ use crate::client::{AuthApi, GroupApi};
 use crate::query::{all_nodes, all_plugins, fetch_operations, get_cluster, list_releases};
 use crate::{CommandContext, complete, note};
 
-/// How many operations are searched for names, because `plugin undo` also takes a removed plugin.
+/// How many operations are searched for ids and for the names of removed plugins, which
+/// `plugin undo` takes too.
 const RECENT_OPERATIONS: u32 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,8 +63,8 @@ pub async fn add_suggestion(
     matches: &ArgMatches,
     fault: &mut Fault,
 ) {
-    for &kind in list_suspects(&fault.code) {
-        let words = list_typed(root, matches, kind);
+    for &kind in list_suspect_kinds(&fault.code) {
+        let words = list_given_names(root, matches, kind);
         // A failed lookup must not replace the command's own error.
         if let Ok(Some(suggestion)) = find_suggestion(ctx, kind, &words).await {
             fault.message += &suggestion;
@@ -90,7 +91,7 @@ pub async fn explain_empty_list(ctx: &CommandContext, kind: NameKind, word: &str
 
 /// The kinds of names whose misspelling gives this error. A wrong group hides its nodes and
 /// plugins, so it comes first.
-fn list_suspects(code: &Code) -> &'static [NameKind] {
+fn list_suspect_kinds(code: &Code) -> &'static [NameKind] {
     match code {
         Code::GROUP_NOT_FOUND | Code::NO_NODES => &[NameKind::Group],
         Code::NODE_NOT_FOUND => &[NameKind::Group, NameKind::Node],
@@ -107,11 +108,12 @@ fn list_suspects(code: &Code) -> &'static [NameKind] {
     }
 }
 
-fn list_typed(command: &Command, matches: &ArgMatches, kind: NameKind) -> Vec<String> {
+/// The values that the user gave to the innermost subcommand's arguments of this `kind`.
+fn list_given_names(command: &Command, matches: &ArgMatches, kind: NameKind) -> Vec<String> {
     if let Some((name, inner)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
     {
-        return list_typed(subcommand, inner, kind);
+        return list_given_names(subcommand, inner, kind);
     }
     command
         .get_arguments()

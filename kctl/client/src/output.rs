@@ -1,8 +1,9 @@
 //! Prints results on standard output in the requested format, and notes on standard error.
 //!
-//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`], which adapt the
-//! commands in them. Users' data goes through [`Printer::print_data`] and [`Printer::print_list`],
-//! which do not. All of these fit their text to a terminal; [`Printer::print_text`] changes nothing.
+//! kctl's own sentences go through [`Printer::print_value`], [`warn`] and [`note!`]. These adapt
+//! the commands that a sentence suggests: they add `--local` where needed, and name a change by its
+//! number. Users' data goes through [`Printer::print_data`] and [`Printer::print_list`], which do
+//! not. All of these wrap lines to fit a terminal; [`Printer::print_text`] changes nothing.
 
 mod attachments;
 mod fold;
@@ -138,7 +139,7 @@ impl Printer {
         matches!(self.format, OutputFormat::Table | OutputFormat::Wide)
     }
 
-    /// Whether descriptions summarise nothing.
+    /// Whether descriptions list every item, instead of summarising long lists.
     pub fn is_whole(&self) -> bool {
         self.format == OutputFormat::Wide || detail() == ReportDetail::Full
     }
@@ -176,6 +177,7 @@ impl Printer {
         name: &str,
         text: impl FnOnce() -> String,
     ) -> CommandOutcome {
+        // `merge` consumes the fields that [`attach`] has queued, so this recurses only once.
         if let Some(document) = attachments::merge(value) {
             return self.print_data(&document, name, text);
         }
@@ -228,7 +230,8 @@ pub fn write(bytes: &[u8]) -> CommandOutcome {
     }
 }
 
-/// The command with which a failed change ends. Each step that fails replaces it.
+/// The advice that [`report_error`] prints as the last line of a failed change. If several steps
+/// fail, that of the last one stays.
 static NEXT_COMMAND: Mutex<Option<String>> = Mutex::new(None);
 
 pub fn set_next_command(advice: Option<String>) {
@@ -282,7 +285,8 @@ pub fn prefix_lines(prefix: &str, items: impl IntoIterator<Item: Display>) -> St
 
 /// The symbol of a state, so that the state shows without colour too.
 pub fn symbol(word: &str) -> &'static str {
-    kctl_protocol::word::mark(word).1
+    let (_, symbol) = kctl_protocol::word::mark(word);
+    symbol
 }
 
 /// A state after its symbol: `✔ Live`.

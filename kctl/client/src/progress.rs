@@ -1,5 +1,6 @@
 //! Follows operations and shows their progress on standard error: in the status line of a terminal,
-//! and as [`lines`] for what needs a look. [`verdict`] explains an operation that did not succeed.
+//! and as [`lines`] that stay for findings, long waits and pauses.
+//! [`verdict`] explains an operation that did not succeed.
 
 pub mod description;
 mod dropped;
@@ -53,14 +54,14 @@ pub fn read_clock() -> Option<Duration> {
     start.map(|start| start.elapsed())
 }
 
-/// Whether the text is new to the user. From now on it is not.
-fn is_news(text: &str) -> bool {
+/// Records the text as shown. Returns whether it is new.
+fn mark_shown(text: &str) -> bool {
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     shown.insert(adapt_suggestions(text))
 }
 
 /// Prints a plan or findings, without the lines that the user has seen.
-pub fn show_news(mut report: Report) {
+pub fn show_new_lines(mut report: Report) {
     let mut shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     report
         .lines
@@ -70,26 +71,26 @@ pub fn show_news(mut report: Report) {
 }
 
 /// The operation is paused after the step that `--step` named.
-pub fn has_stopped(view: &OperationView) -> bool {
+pub fn is_paused_as_requested(view: &OperationView) -> bool {
     view.phase == Phase::Paused && view.waiting_on.iter().any(|w| w.reason == Code::STEP_DONE)
 }
 
 /// The operation has ended, or is paused after the requested step.
 pub fn is_done(view: &OperationView) -> bool {
-    view.has_ended() || has_stopped(view)
+    view.has_ended() || is_paused_as_requested(view)
 }
 
-/// Prints what a command is changing without having asked. Standard output is for its result.
+/// Prints the plan of a command that asks for no confirmation, on standard error.
 pub fn show_plan(style: ProgressStyle, plan: impl Into<Report>) {
     if matches!(style, ProgressStyle::Auto | ProgressStyle::Plain) {
-        show_news(plan.into());
+        show_new_lines(plan.into());
     }
 }
 
 /// Prints the leader's warnings about a change, each once. With `--progress json`, programs read
 /// standard error, so each is a line of JSON.
 pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item = &'a String>) {
-    for warning in warnings.into_iter().filter(|warning| is_news(warning)) {
+    for warning in warnings.into_iter().filter(|warning| mark_shown(warning)) {
         if style == ProgressStyle::Json {
             eprintln!(
                 "{}",
@@ -101,10 +102,10 @@ pub fn show_warnings<'a>(style: ProgressStyle, warnings: impl IntoIterator<Item 
     }
 }
 
-/// The leader's note on the access logs holds for every change, so it is a detail. `kctl doctor`
-/// has it too.
+/// Prints the leader's note on what the nodes' access logs cannot show. It is the same for every
+/// change, so people get it only with `-v`.
 pub fn show_log_note(style: ProgressStyle, text: &str) {
-    if text.is_empty() || !is_news(text) {
+    if text.is_empty() || !mark_shown(text) {
         return;
     }
     if style == ProgressStyle::Json {
@@ -171,7 +172,8 @@ pub async fn follow_all(
         views = try_join_all(watches) => {
             terminal::erase_status();
             let views = views.map_err(|error| error.while_following(&watch_again))?;
-            // The warning is plain text, so it must not go between the lines of `--progress json`.
+            // Warn of configured values that an upgrade has dropped. That is plain text, so it must
+            // not go between the lines of `--progress json`.
             if style != ProgressStyle::Json {
                 dropped::show(client, &views).await;
             }

@@ -59,17 +59,15 @@ pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), F
         return Err(Fault::new(Code::PLUGIN_BUSY, message)
             .hint(format!("kctl operation status {operation} -w")));
     }
-    match wanted.filter(|wanted| wanted != version) {
-        None => Ok(()),
-        Some(wanted) => {
-            let message = format!("group {group} runs {name} {version}, not {wanted}");
-            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(
-                SuggestedCommand::new("plugin history")
-                    .arg(name)
-                    .explicit_group(group),
-            ))
-        }
+    if let Some(wanted) = wanted
+        && wanted != version
+    {
+        let message = format!("group {group} runs {name} {version}, not {wanted}");
+        let history = SuggestedCommand::new("plugin history").arg(name);
+        let hint = history.explicit_group(group);
+        return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(hint));
     }
+    Ok(())
 }
 
 /// Whether a packed module has the name of one of Kong's own, which needs `--allow-shadow`.

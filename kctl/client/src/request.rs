@@ -53,6 +53,7 @@ pub async fn build_policy(
             .require_level(FeatureLevel::THREE, "--probe")
             .await?;
     }
+    // The highest level comes first, because it includes the lower ones.
     if args.accept.contains(&AcceptArg::Rehearsal) {
         ctx.client
             .require_level(FeatureLevel::SIX, "--accept rehearsal")

@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 use crate::operation::{self, follow_operations};
 use crate::summary;
 
-/// Makes a batch of answers that all have an operation. Also returns the names of their plugins.
+/// Makes a batch of the leader's answers, each of which must have started an operation. Also
+/// returns the names of their plugins.
 pub fn collect_started(operations: Vec<OperationAccepted>) -> (BatchAccepted, Vec<String>) {
     let views: Vec<_> = operations
         .iter()

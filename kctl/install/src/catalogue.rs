@@ -28,7 +28,8 @@ pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Op
         .find(|release| release.version == version)
 }
 
-/// Drops the revision from the package's version if the cluster has its files without one.
+/// Turns a rock's version such as `1.0-2` into `1.0` if the cluster has the same files under that
+/// version. kctl up to 0.4.0 uploaded most rocks without the revision.
 pub(crate) async fn keep_unrevised_version(ctx: &CommandContext, package: &mut Package) {
     let unrevised = without_revision(&package.version);
     if unrevised != package.version

@@ -3,7 +3,7 @@
 
 use kctl_client::options::LintPolicyArgs;
 use kctl_client::output::{detail, prefix_lines, print_to_stderr};
-use kctl_client::progress::show_news;
+use kctl_client::progress::show_new_lines;
 use kctl_client::query::{group_kongs, group_nodes, group_plugins};
 use kctl_client::request::group_name;
 use kctl_client::{CliError, CommandContext, CommandOutcome, plain_note};
@@ -62,6 +62,7 @@ pub async fn prepare(
         // A plugin in Go keeps the installed server options that its sources do not set.
         let options_in_sources = ServerOptions::of(&loaded.package);
         loaded.package = go_server::keep_options(ctx, loaded.package, &options.request).await?;
+        // A version from `--as-version` stays as the user gave it.
         if source.options.choice.as_version.is_none() {
             catalogue::keep_unrevised_version(ctx, &mut loaded.package).await;
         }
@@ -75,6 +76,7 @@ pub async fn prepare(
             })?;
         // This may add a suffix to the version. The signature names only the plugin and its digest.
         instances::avoid_version_conflict(ctx, &source, &mut loaded.package).await?;
+        // After a failed rehearsal, kctl suggests a `kctl plugin try` of this source.
         record_source(&source, &loaded.package);
         candidates.push(PackedPlugin { loaded, signature });
     }
@@ -141,11 +143,11 @@ async fn lint_candidates(
         let lines = reports.iter().filter_map(describe_lint);
         summaries.extend(lines.map(|line| (line, loaded.package.plugin.to_string())));
     }
-    show_news(merge_lines(summaries, candidates.len()).into());
+    show_new_lines(merge_lines(summaries, candidates.len()).into());
     Ok(())
 }
 
-/// The first warning. A clean result is a detail.
+/// A line with the first warning. A clean result gets a line only with `-v`.
 fn describe_lint(report: &LintReport) -> Option<ReportLine> {
     let Some(first) = report
         .findings
@@ -196,7 +198,7 @@ pub fn print_contents(verb: &str, package: &Package) {
     print_to_stderr(&describe_special_contents(package));
 }
 
-/// Like [`print_contents`], but an ordinary package is a detail.
+/// Like [`print_contents`], but prints nothing for an ordinary package without `-v`.
 fn print_special_contents(package: &Package) {
     if detail() == ReportDetail::Full {
         print_contents("packed", package);
@@ -265,8 +267,8 @@ fn describe_custom_vaults(package: &Package) -> String {
     text
 }
 
-/// Finds conflicts among the releases that the group will have, before the upload; the control
-/// plane would reject them after it.
+/// Fails if two releases that the group will have bring different files for the same Lua module.
+/// The control plane would reject that too, but only after the upload.
 pub fn ensure_no_clash(packages: &[&Package], installed: &[PluginView]) -> Result<(), Fault> {
     let is_being_installed = |name: &str| {
         packages

@@ -68,8 +68,8 @@ async fn complete_options(
     Ok(options)
 }
 
-/// Checks that a stored release has the running server's options. Its digest is fixed, so kctl
-/// cannot add them.
+/// Checks that a release that is already in the cluster has the running server's options. Its
+/// digest is fixed, so kctl cannot add them.
 ///
 /// # Errors
 /// `PLUGIN_NOT_OURS` if the group's server has options that the release lacks.

@@ -32,7 +32,7 @@ use kctl_source::FetchRequest;
 
 use crate::args::InstallArgs;
 use crate::check::{self, CheckedPlugin};
-use crate::konnect::{adapt_answer, around_install};
+use crate::konnect::{adapt_for_konnect, around_install};
 use crate::operation::finish;
 use crate::options::{InstallOptions, single_plugin_option};
 use crate::resolve::{ResolvedPlugin, resolve};
@@ -119,8 +119,8 @@ impl CheckedInstall {
     }
 }
 
-/// All plugins of an upgrade are packed with the same options, but the permission that one of them
-/// keeps must not pass to the others.
+/// An upgrade keeps `--allow-native` for the plugins in `kept.native`, whose installed releases had
+/// compiled libraries. Packing then allows them for all plugins, so this rejects the others.
 fn ensure_native_is_allowed(args: &InstallArgs, plugins: &[ResolvedPlugin]) -> Result<(), Fault> {
     if args.source.allow_native || args.kept.native.is_empty() {
         return Ok(());
@@ -208,7 +208,7 @@ async fn group_has_releases(ctx: &CommandContext, group: &str, plugins: &[Checke
     })
 }
 
-/// Uploads the artifacts, which binds each version to its files.
+/// Uploads the artifacts. From then on, the cluster accepts no other files for these versions.
 pub async fn upload(ctx: &CommandContext, plugins: &[CheckedPlugin]) -> Result<(), Fault> {
     let provisional = false;
     for plugin in plugins {
@@ -322,8 +322,8 @@ fn build_request(
         set_nginx: options.sets_nginx(package.plugin.as_str()),
         allow_shadow: options.allows_shadow(package.plugin.as_str()),
         drop_values: options.drop_values.contains(package.plugin.as_str()),
-        migrations: dry_run.then(|| declare_migrations(plugin)),
-        contents: dry_run.then(|| declare_files(package)),
+        migrations: dry_run.then(|| list_migrations(plugin)),
+        contents: dry_run.then(|| list_files(package)),
         // The leader reads the architectures from the uploaded artifact, which a dry run lacks.
         architectures: if dry_run {
             package
@@ -341,14 +341,14 @@ fn build_request(
 }
 
 /// Lists the files for a dry run, so that the leader checks them as it would after the upload.
-fn declare_files(package: &Package) -> DeclaredFiles {
+fn list_files(package: &Package) -> DeclaredFiles {
     DeclaredFiles {
-        files: package.files.iter().map(declare_file).collect(),
-        modules: package.extras.iter().map(declare_file).collect(),
+        files: package.files.iter().map(describe_file).collect(),
+        modules: package.extras.iter().map(describe_file).collect(),
     }
 }
 
-fn declare_file(PackagedFile { entry, .. }: &PackagedFile) -> FileView {
+fn describe_file(PackagedFile { entry, .. }: &PackagedFile) -> FileView {
     FileView {
         path: entry.path.clone(),
         sha256: entry.sha256.to_string(),
@@ -357,7 +357,7 @@ fn declare_file(PackagedFile { entry, .. }: &PackagedFile) -> FileView {
 }
 
 /// Describes the migrations for a dry run, which uploads no artifact to read them from.
-fn declare_migrations(plugin: &CheckedPlugin) -> DeclaredMigrations {
+fn list_migrations(plugin: &CheckedPlugin) -> DeclaredMigrations {
     let migrations = plugin.package.migrations().into_iter();
     let declared = migrations.map(|migration| DeclaredMigration {
         name: migration.name,
@@ -379,7 +379,7 @@ pub async fn request_dry_run(
     Ok(start(ctx, plugins, options, dry_run).await?.operations)
 }
 
-/// Like [`follow`], for answers that all have an operation.
+/// Like [`follow`], for a caller without the packages. Each answer must have an operation.
 pub async fn follow_started(
     ctx: &CommandContext,
     answers: Vec<OperationAccepted>,
@@ -399,7 +399,7 @@ async fn finish_one(
     name: &str,
     release: &str,
 ) -> CommandOutcome {
-    adapt_answer(&mut accepted);
+    adapt_for_konnect(&mut accepted);
     let resource = format!("plugin/{name}");
     let wording = Wording::of_install(release);
     let outcome = finish(ctx, accepted.clone(), flow, &resource, wording).await;
@@ -413,14 +413,15 @@ async fn finish_batch(
     flow: &FlowArgs,
     names: &[String],
 ) -> CommandOutcome {
-    accepted.operations.iter_mut().for_each(adapt_answer);
+    accepted.operations.iter_mut().for_each(adapt_for_konnect);
     let started = accepted.operations.clone();
     let outcome = batch::finish(ctx, accepted, flow, names, Wording::default()).await;
     reproduce::advise_on_outcome(ctx, &started, &outcome).await;
     outcome
 }
 
-/// `accepted` has an answer for each of `plugins`.
+/// Follows the installs and prints the result. `accepted` has an answer for each of `plugins`; one
+/// without an operation means that the release is installed already.
 pub async fn follow(
     ctx: &CommandContext,
     mut accepted: BatchAccepted,
@@ -440,7 +441,8 @@ pub async fn follow(
     finish_one(ctx, answer, &options.flow, name, &release).await
 }
 
-/// Like [`follow`], for a step of a change. That lists only the plugins that needed an operation.
+/// Like [`follow`], for a step of a change. `started` lacks the plugins that needed no operation,
+/// so these get an empty answer.
 pub async fn follow_step(
     ctx: &CommandContext,
     started: Vec<OperationAccepted>,

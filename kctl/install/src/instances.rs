@@ -3,8 +3,9 @@
 //! An instance is a copy of a plugin under another name; see [`kctl_lint::instance`]. Both options
 //! rewrite the plugin's files, so kctl downloads the installed release to see how it was installed.
 //!
-//! After `install auth --as auth-b --priority 5`, [`InstanceEdits::of`] finds the `original` name `auth`
-//! and the `priority` 5 in the package. In a [`PluginSource`], `choice.instance` is the value of `--as`.
+//! After `install auth --as auth-b --priority 5`, [`InstanceEdits::of`] finds the `original` name
+//! `auth` and the `priority` 5 in the package. In a [`PluginSource`], `choice.instance` is the
+//! value of `--as`.
 
 use kctl_client::query::group_plugins;
 use kctl_client::request::group_name;

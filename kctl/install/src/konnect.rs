@@ -1,8 +1,12 @@
-//! Turns installs and removals into goals for Konnect.
+//! Keeps Konnect in step with installs and removals, for a group whose control plane is Konnect.
+//!
+//! Konnect holds a copy of each plugin's schema. A goal says which release that copy must match in
+//! the end. A [`KonnectPlan`] changes the copies before and after `work`, the command's own change
+//! of the nodes. For any other group there is no [`KonnectSession`], and only `work` runs.
 
 use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
-use kctl_client::progress::{has_stopped, verdict};
+use kctl_client::progress::{is_paused_as_requested, verdict};
 use kctl_client::request::new_request_id;
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_konnect::execute::CommandWork;
@@ -35,13 +39,15 @@ pub async fn around_install(
             .run_around(Box::pin(join_installs(ctx, running, &options.flow, work)))
             .await;
     }
+    // Change nothing in Konnect for an install that the leader would reject.
     if plan.begins_in_konnect() {
         install::request_dry_run(ctx, plugins, options).await?;
     }
     plan.run_around(work).await
 }
 
-/// `work` still runs afterwards: it may name more nodes, or write a lock file.
+/// Follows the installs that an interrupted run of the command has started. `work` still runs
+/// afterwards: it may name more nodes, or write a lock file.
 async fn join_installs(
     ctx: &CommandContext,
     running: Vec<OperationAccepted>,
@@ -56,7 +62,8 @@ async fn join_installs(
     work.await
 }
 
-/// For a command that chooses no release, but may have to finish an interrupted one.
+/// Makes Konnect match the releases that the group runs after `work`. An interrupted install may
+/// have left an old schema there.
 pub async fn around_installed(
     ctx: &CommandContext,
     group: &str,
@@ -72,7 +79,8 @@ pub async fn around_installed(
     plan.run_around(work).await
 }
 
-/// Also returns the operations of an interrupted run of the same command.
+/// Plans the deletion of the schemas. Also returns the removals that an interrupted run of the same
+/// command has started.
 pub async fn plan_removals<'a>(
     ctx: &'a CommandContext,
     group: &str,
@@ -88,6 +96,7 @@ pub async fn plan_removals<'a>(
         .collect();
     let running = find_started(&session, &goals).await?;
     let plan = KonnectPlan::make(session, goals, ReleaseChecks::default()).await?;
+    // Change nothing in Konnect for a removal that the leader would reject.
     if running.is_empty() && plan.begins_in_konnect() {
         for request in requests {
             let dry_run = RemoveRequest {
@@ -101,8 +110,9 @@ pub async fn plan_removals<'a>(
     Ok((plan, running))
 }
 
-/// Corrects what the leader says about the control plane, because it does not know the settings.
-pub fn adapt_answer(answer: &mut OperationAccepted) {
+/// Corrects the leader's advice about Kong's control plane. Only the command line knows that this
+/// is Konnect, and that kctl updates it.
+pub fn adapt_for_konnect(answer: &mut OperationAccepted) {
     let Some(view) = &answer.operation else {
         return;
     };
@@ -114,7 +124,8 @@ pub fn adapt_answer(answer: &mut OperationAccepted) {
     } else if view.kind == OperationKind::Upgrade {
         answer.note.clear();
     } else if let Some(preview) = &mut answer.preview {
-        // The command would have stopped if the plugin had configurations.
+        // The leader cannot see the configurations of a plugin to remove. kctl has asked Konnect,
+        // and would have stopped if there were any.
         preview.unknown = None;
     }
 }
@@ -126,6 +137,7 @@ pub fn read_checks(options: &InstallOptions) -> ReleaseChecks<'_> {
     }
 }
 
+/// The goals for plugins that get these new releases.
 pub fn list_releases(plugins: &[CheckedPlugin]) -> KonnectGoals {
     let packages = plugins
         .iter()
@@ -135,6 +147,7 @@ pub fn list_releases(plugins: &[CheckedPlugin]) -> KonnectGoals {
         .collect()
 }
 
+/// The goals for plugins whose releases the command does not choose.
 pub fn list_installed<'a>(plugins: impl IntoIterator<Item = &'a String>) -> KonnectGoals {
     plugins
         .into_iter()
@@ -153,8 +166,10 @@ async fn find_started(
             KonnectGoal::Release(package) => Some(package.digest().to_string()),
             KonnectGoal::Installed | KonnectGoal::Absent => None,
         };
+        // The plugin's release once its operation, if any, has ended; `None` if it is absent then.
         let coming_digest = match session.find_operation(plugin).await? {
-            Some(view) if has_stopped(&view) => return Ok(Vec::new()),
+            // It is paused after the step of `--step`, and will not reach the goal by itself.
+            Some(view) if is_paused_as_requested(&view) => return Ok(Vec::new()),
             Some(view) => {
                 let digest = (view.kind != OperationKind::Remove).then(|| view.digest.clone());
                 running.push(to_answer(view));

@@ -9,7 +9,8 @@ use kctl_protocol::proto::v1::{InstallRequest, NodeView};
 
 use crate::check::target_nodes;
 
-/// A node that has not told its architecture checks this itself, when it gets the release.
+/// Fails if a library is built for another architecture than that of a target node. A node that has
+/// not reported its architecture checks this itself, when it gets the release.
 pub(crate) async fn ensure_libraries_fit(
     ctx: &CommandContext,
     package: &Package,
@@ -31,8 +32,9 @@ pub(crate) async fn ensure_libraries_fit(
     Ok(())
 }
 
-/// Leaves out the Lua files that kctl writes to load C modules, if the nodes have their own files,
-/// or run this release without them.
+/// Leaves out the Lua files that kctl adds to load C modules, in two cases. With `--method path`,
+/// the package must match the nodes' own files, which lack them. And if the group runs this release
+/// without them, they would turn a repeated install into an upgrade.
 pub async fn drop_unwanted_loaders(
     ctx: &CommandContext,
     package: Package,
@@ -41,13 +43,13 @@ pub async fn drop_unwanted_loaders(
     if !native::has_libraries(&package) {
         return Ok(package);
     }
-    let plain = native::remove_loaders(package.clone());
+    let without_loaders = native::remove_loaders(package.clone());
     let installed = group_plugins(ctx, group_name(&request.group)).await?;
     let is_installed = installed
         .iter()
-        .any(|view| view.digest == plain.digest().to_string());
+        .any(|view| view.digest == without_loaders.digest().to_string());
     Ok(if is_installed || request.method == "path" {
-        plain
+        without_loaders
     } else {
         package
     })

@@ -119,11 +119,12 @@ fn is_fully_restored(view: &OperationView) -> bool {
     view.phase == Phase::Aborted || is_undone_removal || is_rolled_back_install
 }
 
-/// Warns about the nodes that successful operations changed: checks that kctl could not run there,
-/// growing memory, and problems that may keep Kong's next start from loading the plugins.
-/// After any operation, it names a declarative file that the way back has edited, or would edit.
+/// Prints the warnings that agents report for the nodes of these operations. It always names a
+/// declarative file that a rollback has edited, or would edit.
 pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
-    const CODES: [Code; 9] = [
+    /// These matter only on a node that now runs the release: checks that could not run, growing
+    /// memory, and problems that may keep Kong's next start from loading the plugins.
+    const AFTER_SUCCESS: [Code; 9] = [
         Code::PLUGIN_SERVER_MAY_END,
         Code::PLUGIN_SERVER_SHARED,
         Code::MEMORY_GROWS,
@@ -151,14 +152,11 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
     for node in nodes.iter().filter(|node| target_nodes.contains(&node.id)) {
         for condition in &node.conditions {
             let code = Code::parse(&condition.code);
-            let is_about_success = CODES.contains(&code) && changed_nodes.contains(&node.id);
-            if !is_about_success && code != Code::DECLARATIVE_CONFIG_REVERTED {
-                continue;
+            let follows_success = AFTER_SUCCESS.contains(&code) && changed_nodes.contains(&node.id);
+            if follows_success || code == Code::DECLARATIVE_CONFIG_REVERTED {
+                let nodes = nodes_by_warning.entry(&condition.message).or_default();
+                nodes.push(&node.id);
             }
-            nodes_by_warning
-                .entry(&condition.message)
-                .or_default()
-                .push(&node.id);
         }
     }
     for (message, nodes) in nodes_by_warning {

@@ -46,12 +46,14 @@ impl InstallOptions {
             place,
             make: args.method.make,
             allow_shadow: args.source.allow_shadow,
+            // That is the request's name for `--replace`.
             adopt: args.replace,
             set_nginx: args.set_nginx,
             ..defaults.request
         };
         Ok(Self {
             request,
+            // An upgrade keeps the permission of each installed release.
             allow_shadow: args.kept.shadow.clone(),
             lint: args.linter.clone(),
             signature: args.signature.clone(),

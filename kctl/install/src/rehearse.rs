@@ -35,7 +35,7 @@ struct Selection {
     warnings: Vec<String>,
 }
 
-/// A plugin that is not rehearsed. The field names are part of the output.
+/// A plugin that is not rehearsed. The field names are answer of the output.
 #[derive(Serialize)]
 struct Skipped {
     plugin: String,
@@ -180,10 +180,10 @@ fn build_output(views: &[OperationView], skipped: &[Skipped], plugin_count: usiz
 pub struct RehearsalResults {
     /// Their ids.
     pub operations: Vec<String>,
-    /// What they found, for people.
+    /// What they found, as text for `-o json`. The text of a plan uses the last three fields.
     pub lines: Vec<String>,
     pub has_failed: bool,
-    /// Their errors, hangs and openings that stop no upgrade, for the plan's headline.
+    /// Their findings that may harm clients but stop no upgrade, for the plan's headline.
     pub warning: Option<String>,
     /// Their reports, with only the differences that `lines` has.
     #[serde(skip)]
@@ -197,14 +197,15 @@ pub struct RehearsalResults {
 }
 
 impl RehearsalResults {
-    /// Rehearses one batch of plugins, and adds the result. It leaves out the differences that
-    /// the plan shows as its `outcome`, unless they stop an upgrade.
+    /// Rehearses one batch of plugins, and adds the result. `already_shown` has the differences
+    /// from the plan's rehearsal of the whole change. They are left out, unless they stop an
+    /// upgrade.
     pub async fn add(
         &mut self,
         ctx: &CommandContext,
         plugins: Vec<CheckedPlugin>,
         options: &InstallOptions,
-        outcome: &[DifferenceView],
+        already_shown: &[DifferenceView],
     ) -> CommandOutcome {
         ctx.client
             .require_level(FeatureLevel::FIVE, "--rehearse")
@@ -225,7 +226,7 @@ impl RehearsalResults {
         let views = rehearse(ctx, &upgrades, options, &warnings).await?;
         let verdict = Verdict::of(&views);
         for view in &views {
-            let result = omit_outcome(&view.rehearsal.clone().unwrap_or_default(), outcome);
+            let result = omit_shown(&view.rehearsal.clone().unwrap_or_default(), already_shown);
             let text = describe_result(view, &result, verdict);
             self.lines.extend(text.lines().map(str::to_owned));
             self.operations.push(view.id.clone());
@@ -240,10 +241,10 @@ impl RehearsalResults {
     }
 }
 
-fn omit_outcome(rehearsal: &RehearsalView, outcome: &[DifferenceView]) -> RehearsalView {
+fn omit_shown(rehearsal: &RehearsalView, already_shown: &[DifferenceView]) -> RehearsalView {
     let mut rest = rehearsal.clone();
     rest.differences.retain(|difference| {
-        difference.severity == Severity::Failure || !is_among(difference, outcome)
+        difference.severity == Severity::Failure || !is_among(difference, already_shown)
     });
     rest
 }
@@ -305,11 +306,11 @@ async fn rehearse(
     upload_provisionally(ctx, plugins).await?;
     // With `rehearse` set in the request, a dry run starts operations that only rehearse.
     let started = request_dry_run(ctx, plugins, options).await?;
-    let warnings = started.iter().flat_map(|part| &part.warnings);
+    let warnings = started.iter().flat_map(|answer| &answer.warnings);
     warn(warnings.filter(|warning| !shown_warnings.contains(warning)));
     let operations: Vec<_> = started
         .into_iter()
-        .filter_map(|part| part.operation)
+        .filter_map(|answer| answer.operation)
         .collect();
     let flow = &options.flow;
     let views = progress::follow_all(
@@ -343,7 +344,8 @@ fn describe_result(view: &OperationView, shown: &RehearsalView, verdict: Verdict
     format!("{findings}{result}; nothing was changed.{summary}\n")
 }
 
-/// Each error has a code and the next command.
+/// A line for each error, with its code and the next command. The advice depends on the `--accept`
+/// values that the cluster's feature `level` knows.
 fn list_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<ReportLine> {
     let mut lines: Vec<_> = list_causes(views)
         .map(|(code, message)| match code {
@@ -360,7 +362,7 @@ fn list_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<ReportLine> 
     lines
 }
 
-/// The last lines.
+/// The errors, followed by the commands that reproduce a failed rehearsal on this machine.
 fn describe_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<String> {
     let errors = list_errors(level, views)
         .into_iter()

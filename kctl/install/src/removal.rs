@@ -8,7 +8,7 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use crate::batch;
 use crate::summary::{self, Wording};
 
-/// Follows removals that all have an operation, and prints their results.
+/// Follows the removals and prints their results. Each answer must have started an operation.
 pub async fn follow_started(
     ctx: &CommandContext,
     answers: Vec<OperationAccepted>,
@@ -29,9 +29,10 @@ pub async fn follow_batch(
     batch::finish(ctx, accepted, flow, names, word_result(names, target, "")).await
 }
 
-/// `note` says why there is nothing to do, if that is the case.
+/// The texts for the result of a removal. `note` is printed if the leader had nothing to remove.
 pub fn word_result(names: &[String], target: &TargetArgs, note: &str) -> Wording {
-    // A cluster with older members cannot undo several plugins at once.
+    // A cluster with older members has no `kctl undo`. Its `plugin undo` takes only one plugin, so
+    // suggest it for the first.
     let older_undo = names
         .first()
         .map(|name| target.add_to(SuggestedCommand::new("plugin undo").arg(name)));

@@ -1,5 +1,5 @@
-//! Suggests the `kctl plugin try` for a plugin of this command. Only the command line knows its
-//! source, so the leader's messages cannot.
+//! Suggests a `kctl plugin try` that reproduces a failed rehearsal on the user's machine. The
+//! leader's messages cannot, because only the command line knows the plugin's source.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -15,7 +15,8 @@ use kctl_protocol::spec::Runtime;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_source::{PluginSource, SourceOptions};
 
-/// The trial of each packed plugin. Global like the output streams: a process runs one command.
+/// The `kctl plugin try` of each packed plugin, by name. Global, because a process runs one
+/// command.
 static TRIALS: Mutex<BTreeMap<String, Trial>> = Mutex::new(BTreeMap::new());
 
 #[derive(Clone)]
@@ -90,7 +91,7 @@ pub(crate) fn suggest_comparison(view: &OperationView) -> Option<String> {
     }
     let plugin = view.plugins.first()?;
     let trial = find_trial(view)?;
-    // A release that throws needs no other one to show it.
+    // An uncaught error shows in the new release alone, so no comparison is needed.
     let differences = &view.rehearsal.as_ref()?.differences;
     if differences.first()?.kind == DifferenceKind::Error {
         return Some(format!("to debug it: {}", trial.command));
@@ -111,7 +112,8 @@ pub(crate) fn suggest_comparison(view: &OperationView) -> Option<String> {
     Some(format!("to reproduce it: {pull} && {compare}"))
 }
 
-/// Ends the command with [`suggest_comparison`] for the `started` operations, if following them has failed.
+/// If one of the `started` operations has failed its rehearsal, makes [`suggest_comparison`] the
+/// command's last line.
 pub(crate) async fn advise_on_outcome(
     ctx: &CommandContext,
     started: &[OperationAccepted],

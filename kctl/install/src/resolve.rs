@@ -22,11 +22,9 @@ pub async fn resolve(
     destination: &impl DependencyTarget,
     single_plugin_option: Option<&str>,
 ) -> CommandOutcome<(Vec<ResolvedPlugin>, Option<NewLock>)> {
-    let mut fetched = FetchedSources::new(
-        request.with_installed_origins(destination).await?,
-        &Terminal,
-    )
-    .await?;
+    // An installed rock keeps coming from the same server.
+    let request = request.with_installed_origins(destination).await?;
+    let mut fetched = FetchedSources::new(request, &Terminal).await?;
 
     let mut sources = fetched.each_plugin()?;
     if let Some(option) = single_plugin_option

@@ -1,7 +1,7 @@
 //! Builds the report with which a command ends once its operations are done.
 
 use kctl_client::output::{detail, render};
-use kctl_client::progress::{has_stopped, read_clock};
+use kctl_client::progress::{is_paused_as_requested, read_clock};
 use kctl_client::query::fetch_change;
 use kctl_client::{CommandContext, confirmation};
 use kctl_protocol::operation::{OperationKind, Phase};
@@ -31,8 +31,8 @@ impl Wording {
     }
 }
 
-/// Adds the operations that have succeeded, or have paused as requested. `answers` have the leader's
-/// notes about them.
+/// Adds the operations that have succeeded, or have paused as requested. `answers` have the
+/// leader's notes about them.
 pub fn add_operations(
     done: &mut Achievement,
     views: &[OperationView],
@@ -40,7 +40,7 @@ pub fn add_operations(
 ) {
     for view in views
         .iter()
-        .filter(|view| view.phase == Phase::Succeeded || has_stopped(view))
+        .filter(|view| view.phase == Phase::Succeeded || is_paused_as_requested(view))
     {
         let is_own = |answer: &&OperationAccepted| {
             answer
@@ -62,7 +62,8 @@ pub fn add_operations(
 fn list_remarks(view: &OperationView, note: &str) -> Vec<ReportLine> {
     let is_removal = view.kind == OperationKind::Remove;
     let mut lines = Vec::new();
-    // The question before a removal has named them.
+    // `configurations` counts those that a removal has deleted, or its undo has restored; Kong has
+    // rejected the `refused` ones. The confirmation of a removal has listed them already.
     if view.configurations > 0 && !(is_removal && confirmation::has_asked()) {
         let count = (view.configurations as usize).saturating_sub(view.refused.len());
         let configs = plural::count(count, "configuration");
@@ -80,6 +81,7 @@ fn list_remarks(view: &OperationView, note: &str) -> Vec<ReportLine> {
         .policy
         .as_ref()
         .is_some_and(|policy| policy.configs_gone);
+    // With Konnect, kctl sets `configs_gone` itself, after it has checked.
     if relies_on_user && !kctl_konnect::settings::applies_to(&view.group) {
         let gap = "kctl did not check the control plane for configurations of the plugin: \
                    it relied on --configs-gone";
@@ -116,11 +118,13 @@ pub async fn describe_operations(
     let Some(first) = done.operations.first() else {
         return String::new();
     };
+    // The operations of a command pause together, and belong to the same change.
     if let Some(mut pause) = describe_pause(first) {
         pause.lines = done.list_lines(detail());
         return render(&pause);
     }
     let undo = match first.change {
+        // The cluster has recorded no change.
         0 => wording.older_undo,
         change => find_undo(ctx, &first.group, change).await,
     };

@@ -1,7 +1,5 @@
-//! Runs the steps of an `apply` from this command. A leader below feature level 6 cannot run them.
-//!
-//! If the user has reviewed a plan, kctl must write no other changes. So the write can name
-//! the state of Kong that was compared with the files.
+//! Runs the steps of an `apply` from this command, one after the other. That is needed for a leader
+//! below feature level 6, and enough for a plan whose only step writes configurations.
 
 use kctl_client::client::PluginApi;
 use kctl_client::options::FlowArgs;
@@ -23,7 +21,7 @@ use crate::problem::outdated;
 
 pub(super) struct Runner<'a> {
     pub changes: &'a PluginChanges,
-    /// `None` below feature level 6.
+    /// The hash by which a repeated command finds this change. `None` below feature level 6.
     pub intent: Option<&'a str>,
     pub args: &'a ApplyArgs,
 }
@@ -34,7 +32,7 @@ impl Runner<'_> {
         for (index, step) in steps.iter().enumerate() {
             let later_steps = &steps[index + 1..];
             let mut flow = self.args.flow.clone();
-            // Each step must wait for the former.
+            // Only the last step may detach, because each step must wait for the one before it.
             flow.detach &= later_steps.is_empty();
             let work = Box::pin(self.run_step(results, step, flow));
             until_ctrl_c(ctx, work)
@@ -58,7 +56,7 @@ impl Runner<'_> {
                 results.follow_operations(accepted.operations, &flow).await
             }
             Step::ConfigureFirst(step) => {
-                // `--request-id` belongs to the other configurations.
+                // An id works only once, and `Step::Configure` gets that of `--request-id`.
                 flow.request_id = None;
                 self.write_step(results, step, flow).await
             }
@@ -83,8 +81,10 @@ impl Runner<'_> {
         mut flow: FlowArgs,
     ) -> CommandOutcome {
         let mut files = step.files.clone();
-        // With an intent, this is the only step, and its result must name the undo.
+        // With an intent, the leader would have run several steps itself. So this is the only one.
         files.is_one_step = self.intent.is_none();
+        // A removal must delete its plugin's configurations itself, so that its undo restores them.
+        // `--prune` would delete them first, so name the other deletions instead.
         let removals = &self.changes.removals;
         if !removals.is_empty() && files.request.prune {
             let mut due = compare(results.ctx, &files.request).await?.changes;
@@ -92,14 +92,18 @@ impl Runner<'_> {
             files.request.delete = spare_configs_of_removals(&mut due, removals);
         }
 
+        // The fingerprint, a hash of Kong's state, makes the leader write exactly the compared
+        // changes. An empty one turns that check off.
         let mut fingerprint = String::new();
         let review = &step.request;
-        if review.only_planned {
-            // Compare again, because the installs can take hours. Without `--yes`, the write asks again
-            // for what the plan has not shown.
+        let was_reviewed = review.only_planned;
+        if was_reviewed {
+            // Compare again, because the installs can take hours.
             let comparison = compare(results.ctx, &files.request).await?;
             if covers(&review.planned, &review.unplanned, &comparison.changes) {
                 fingerprint = comparison.fingerprint;
+                // The user has confirmed these changes, so `write_configs` need not ask again. The
+                // exception is a plugin whose schema the plan lacked, which an empty path marks.
                 let has_uncompared_plugins =
                     review.unplanned.iter().any(|field| field.path.is_empty());
                 flow.yes |= !has_uncompared_plugins;

@@ -2,7 +2,7 @@
 
 use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
-use kctl_client::progress::outcome::{ensure_whole, find_rejection};
+use kctl_client::progress::outcome::{ensure_change_succeeded, find_rejection};
 use kctl_client::progress::show_warnings;
 use kctl_client::progress::steps::{StartedStep, wait_for_end, wait_for_step};
 use kctl_client::request::choose_request_id;
@@ -29,7 +29,8 @@ pub(super) async fn is_supported(ctx: &CommandContext) -> Result<bool, Fault> {
     Ok(ctx.client.level().await? >= FeatureLevel::SIX)
 }
 
-/// Uploads the releases and starts the change, which is then in `results`.
+/// Uploads the releases and starts the change, which is then in `results`. `intent` is the hash by
+/// which a repeated command finds it.
 pub(super) async fn start(
     results: &mut Results<'_>,
     steps: Vec<ChangeStepRequest>,
@@ -78,6 +79,7 @@ pub(super) async fn follow(
                 .printer
                 .print_value(change, &format!("change/{id}"), || format!("change {id}\n"))
         }
+        // The document that `Results::finish` prints has the id.
         _ => Ok(()),
     }
 }
@@ -102,18 +104,18 @@ pub(super) async fn follow_from(
         } else {
             results.follow_operations(step.operations, flow).await
         };
-        leave_failure_to_change(outcome)?;
+        ignore_failed_step(outcome)?;
     }
     wait_for_end(ctx, &mut change, flow).await?;
     results.change = Some(change.clone());
     match find_rejection(&change) {
         Some(fault) => explain_rejection(results, &change, fault, files).await,
-        None => ensure_whole(&change),
+        None => ensure_change_succeeded(&change),
     }
 }
 
-/// A failed step has printed its details. The command goes on, to learn what is missing.
-pub(super) fn leave_failure_to_change(outcome: CommandOutcome) -> CommandOutcome {
+/// A failed step has printed its details. The command goes on, and the change's outcome fails it.
+pub(super) fn ignore_failed_step(outcome: CommandOutcome) -> CommandOutcome {
     match outcome {
         Err(CliError::OperationFailed) => Ok(()),
         outcome => outcome,
@@ -139,8 +141,8 @@ fn report_configs(step: StartedStep, files: &MergedDeckFiles) -> DiffOutput {
     }
 }
 
-/// The leader keeps Kong's objections out of its log, because they may quote values. So this
-/// compares again, to show them with file and line.
+/// Explains why the leader did not start a step. Its log lacks Kong's objections, which may quote
+/// values. So this compares again, to show them with file and line.
 async fn explain_rejection(
     results: &mut Results<'_>,
     change: &ChangeView,
@@ -150,7 +152,7 @@ async fn explain_rejection(
     // Without its release, Kong would object to a plugin's values for the wrong reason.
     let lacks_release = has_install(change, ChangeStepState::Skipped);
     let comparison = if fault.code == Code::REHEARSAL_FAILED {
-        report_refusal(results.ctx, change, &fault, files).await
+        explain_failed_rehearsal(results.ctx, change, &fault, files).await
     } else if lacks_release {
         ConfigComparison::default()
     } else {
@@ -159,11 +161,9 @@ async fn explain_rejection(
             .unwrap_or_default()
     };
     let mut report = DiffOutput::new(comparison, Some(files));
-    if !report
-        .problems
-        .iter()
-        .any(|problem| problem.code == fault.code)
-    {
+    let mut problems = report.problems.iter();
+    let shows_same_fault = problems.any(|problem| problem.code == fault.code);
+    if !shows_same_fault {
         fault.message = report.masked_values.mask_text(&fault.message);
         return Err(fault.into());
     }
@@ -173,7 +173,7 @@ async fn explain_rejection(
     results.show(report)
 }
 
-/// `None` unless it fails again.
+/// Rehearses the configurations again, to get the findings. `None` unless it fails again.
 async fn repeat_rehearsal(
     ctx: &CommandContext,
     files: &MergedDeckFiles,
@@ -188,15 +188,15 @@ async fn repeat_rehearsal(
 }
 
 /// The problem of a step whose rehearsal has failed, with its findings if kctl can get them again.
-async fn report_refusal(
+async fn explain_failed_rehearsal(
     ctx: &CommandContext,
     change: &ChangeView,
     fault: &Fault,
     files: &MergedDeckFiles,
 ) -> ConfigComparison {
-    if !has_install(change, ChangeStepState::Skipped)
-        && let Some(comparison) = repeat_rehearsal(ctx, files).await
-    {
+    // Without the new release, a second rehearsal would test other code.
+    let lacks_release = has_install(change, ChangeStepState::Skipped);
+    if !lacks_release && let Some(comparison) = repeat_rehearsal(ctx, files).await {
         return comparison;
     }
     let problem = ConfigProblem {

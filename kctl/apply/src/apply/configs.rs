@@ -11,7 +11,7 @@ use crate::change::{compare, confirm_and_start};
 use crate::files::MergedDeckFiles;
 use crate::report::DiffOutput;
 
-/// `intent` is `None` below feature level 6.
+/// `intent` is the hash by which a repeated command finds the change; `None` for an older leader.
 pub(super) fn build_request(
     files: &MergedDeckFiles,
     rollout: &RolloutArgs,
@@ -28,7 +28,7 @@ pub(super) fn build_request(
     }
 }
 
-/// The effects of `--accept` that a configuration is checked for.
+/// The values of `--accept`, without `open`: only a release is checked for that effect.
 pub(super) fn list_accepted(rollout: &RolloutArgs) -> Vec<String> {
     rollout
         .accept
@@ -44,7 +44,8 @@ pub(super) async fn write_configs(
     request: ApplyConfigsRequest,
     flow: &FlowArgs,
 ) -> CommandOutcome {
-    // Without configurations, no node needs an Admin API.
+    // There is nothing to write. Skip the request, which would fail in a group without an Admin
+    // API.
     if files.has_only_plugins() {
         return results.show(DiffOutput::new(Default::default(), Some(files)));
     }

@@ -1,4 +1,4 @@
-//! The *intent* of a command: a hash of the state that it wants.
+//! The intent of a command: a hash of the state that it wants.
 //!
 //! It does not depend on how far an earlier run has come, so a repeated command finds its change.
 
@@ -57,7 +57,7 @@ pub(super) async fn find_running(
     };
     match ctx.client.unary(ChangeApi::list, request).await {
         Ok(mut response) => Ok(response.changes.pop()),
-        // The request that changes something explains these better.
+        // The request that starts the change will fail for the same reason, with a better message.
         Err(fault) if matches!(fault.code, Code::ROLE_TOO_LOW | Code::GROUP_NOT_FOUND) => Ok(None),
         Err(fault) => Err(fault),
     }

@@ -71,6 +71,7 @@ fn warn(results: &mut Results<'_>, warning: String, flow: &FlowArgs) {
 /// This command has made no plan, so the change has to say what it installs and removes.
 fn add_started_steps(report: &mut DiffOutput, change: &ChangeView) {
     for step in &change.steps {
+        // Only a step that has written configurations has a revision number. Report the first.
         if step.revision != 0 {
             report.revision.get_or_insert(step.revision);
         }

@@ -41,7 +41,8 @@ pub(super) enum Layout {
 }
 
 impl Layout {
-    /// For the formats that have no single document.
+    /// Chooses between the two layouts without a document. With `--detach`, there is no end to
+    /// report on.
     pub fn choose(ctx: &CommandContext, flow: &FlowArgs) -> Self {
         if ctx.printer.is_table() && !flow.detach {
             Self::OneReport
@@ -55,12 +56,15 @@ pub(super) struct Results<'a> {
     pub ctx: &'a CommandContext,
     pub layout: Layout,
     pub group: String,
+    /// The plan. The results of the steps are merged into it.
     pub report: Option<DiffOutput>,
     /// The change of several steps that the leader runs for this command.
     pub change: Option<ChangeView>,
     operations: Vec<OperationView>,
-    /// What the revisions have changed. Unlike the plan, this includes uncompared plugins.
+    /// The configurations that the steps have changed. The plan lacks those of a plugin whose
+    /// schema was unknown before its install.
     written: Vec<ConfigChange>,
+    /// The operations and revisions that have succeeded, for [`Layout::OneReport`].
     done: Achievement,
 }
 
@@ -80,20 +84,21 @@ impl<'a> Results<'a> {
 
     /// Shows a plan or a comparison. Fails if it has problems.
     pub fn show(&mut self, report: DiffOutput) -> CommandOutcome {
-        // A step without differences is no result of the change.
-        if self.layout == Layout::OneReport && report.is_one_step && report.problems.is_empty() {
-            return Ok(());
+        let is_step_without_problems = report.is_one_step && report.problems.is_empty();
+        match self.layout {
+            // The step had nothing to write, so the final report leaves it out.
+            Layout::OneReport if is_step_without_problems => Ok(()),
+            Layout::OneReport | Layout::EachStep => report.print(self.ctx),
+            Layout::OneDocument => {
+                let outcome = report.ensure_no_problem();
+                self.merge(report);
+                outcome
+            }
         }
-        if self.layout != Layout::OneDocument {
-            return report.print(self.ctx);
-        }
-        let outcome = report.ensure_no_problem();
-        self.merge(report);
-        outcome
     }
 
     /// The rehearsal of the whole change.
-    pub fn find_rehearsal(&self) -> Option<&RehearsalView> {
+    fn find_rehearsal(&self) -> Option<&RehearsalView> {
         self.report.as_ref()?.rehearsal.as_ref()
     }
 
@@ -111,11 +116,13 @@ impl<'a> Results<'a> {
         }
         if step.revision.is_some() {
             report.revision = step.revision;
+            // It described an earlier revision.
             report.result = None;
         }
     }
 
-    /// Follows the revision of `report`, if it has one.
+    /// Follows the revision, the numbered state of the configurations that a write has made.
+    /// Without one, nothing was written, and this only shows `report`.
     pub async fn follow_configs(
         &mut self,
         mut report: DiffOutput,
@@ -125,18 +132,15 @@ impl<'a> Results<'a> {
         let Some(revision) = report.revision else {
             return self.show(report);
         };
-        // The leader stores no report with the steps that it runs.
+        // A step that the leader runs comes without its rehearsal, so use that of the plan.
         if report.rehearsal.is_none() {
             report.rehearsal = self.find_rehearsal().cloned();
         }
         let is_only_step =
             self.change.is_none() && self.operations.is_empty() && !report.is_one_step;
         if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && is_only_step) {
-            return until_ctrl_c(
-                ctx,
-                wait_and_print(ctx, &self.group, revision, report, flow),
-            )
-            .await;
+            let printing = wait_and_print(ctx, &self.group, revision, report, flow);
+            return until_ctrl_c(ctx, printing).await;
         }
         show_warnings(flow.progress, &report.describe_unlisted());
         self.written.extend_from_slice(&report.changes);
@@ -166,7 +170,8 @@ impl<'a> Results<'a> {
         if self.layout == Layout::EachStep {
             return self.follow_and_print(answers, flow).await;
         }
-        // The document needs the operations even if the command stops watching them.
+        // Record the operations now, because the document needs them even after Ctrl-C. Their final
+        // states replace these below.
         let earlier = self.operations.len();
         self.operations
             .extend(answers.iter().filter_map(|answer| answer.operation.clone()));
@@ -212,14 +217,14 @@ impl<'a> Results<'a> {
         if let (Some(change), Some(report)) = (&mut self.change, &self.report) {
             mask_change(change, &report.masked_values);
         }
-        if outcome.is_err() && self.layout == Layout::OneReport {
-            // The steps that have succeeded may have warnings.
-            show_report(&self.done.list_lines(detail()).into());
-        }
-        if let Some(change) = &self.change
-            && outcome.is_err()
-        {
-            print_remainder(self.ctx, change);
+        if outcome.is_err() {
+            if self.layout == Layout::OneReport {
+                // The steps that have succeeded may have warnings.
+                show_report(&self.done.list_lines(detail()).into());
+            }
+            if let Some(change) = &self.change {
+                print_remainder(self.ctx, change);
+            }
         }
         match self.layout {
             Layout::OneReport if outcome.is_ok() => self.print_success()?,
@@ -247,7 +252,8 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    /// `None` without a revision, and below feature level 6.
+    /// The change that the leader has recorded for a plain write. `None` without a revision, and
+    /// below feature level 6, where the id is 0.
     async fn find_change_of_revision(&self) -> CommandOutcome<Option<u32>> {
         let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
             return Ok(None);
@@ -270,11 +276,12 @@ impl<'a> Results<'a> {
                 .map(String::from),
             ..self.done
         };
-        match (self.change, done.operations.len() + done.revisions.len()) {
+        let finished_count = done.operations.len() + done.revisions.len();
+        match (self.change, finished_count) {
             // The only step has printed its own result.
             (None, 0) => return Ok(()),
             (Some(_), 0) => return print_folded("✔ Nothing to do.\n"),
-            // The plan has shown the parts.
+            // The plan has listed them all, so one word replaces that list.
             (Some(change), 2..) if change.kind == ChangeKind::Apply => {
                 done.title = Some("Applied".to_owned())
             }
@@ -284,7 +291,7 @@ impl<'a> Results<'a> {
     }
 
     fn print_document(self, outcome: &CommandOutcome) -> CommandOutcome {
-        // A check of the plan has printed its own report.
+        // `LintErrors` means that a check has printed a document with the problems already.
         if self.report.is_none() && matches!(outcome, Err(CliError::LintErrors)) {
             return Ok(());
         }
@@ -294,6 +301,7 @@ impl<'a> Results<'a> {
         }
         if outcome.is_ok() && !self.written.is_empty() {
             report.changes = self.written;
+            // `written` is complete, so no configuration is left to compare after the installs.
             report.after_installs = 0;
         }
         let mut document = inline_json(&report);

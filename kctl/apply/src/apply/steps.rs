@@ -71,17 +71,11 @@ pub(super) fn list<'a>(
 ) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
     if let Some(files) = &plan.before_installs {
-        let installs = &plan.report.installs;
-        steps.push(Step::ConfigureFirst(plan_configs(
-            files,
-            plan,
-            args,
-            |plugin| {
-                installs
-                    .iter()
-                    .any(|install| install.values_first && install.plugin == *plugin)
-            },
-        )));
+        let step = plan_configs(files, plan, args, |plugin| {
+            let mut installs = plan.report.installs.iter();
+            installs.any(|install| install.values_first && install.plugin == *plugin)
+        });
+        steps.push(Step::ConfigureFirst(step));
     }
     steps.extend(changes.installs.chunks(MAX_BATCH).map(Step::Install));
 
@@ -102,7 +96,9 @@ pub(super) fn list<'a>(
     steps
 }
 
-/// Builds the step that writes `files`, with what the plan has shown for the included plugins.
+/// Builds the step that writes `files`. If the user has reviewed the plan, the step may make only
+/// the changes that it showed (`planned`), and those that it could not foresee (`unplanned`): of
+/// schema fields that an install changes, and of plugins whose new schemas were unknown.
 fn plan_configs(
     files: &MergedDeckFiles,
     plan: &ApplyPlan,
@@ -115,7 +111,7 @@ fn plan_configs(
         .iter()
         .filter(|config| plan.uncompared.contains(&config.plugin));
     let mut planned = plan.changes.clone();
-    planned.extend(uncompared.map(announce));
+    planned.extend(uncompared.map(to_placeholder));
     planned.retain(|change| includes_plugin(&change.plugin));
 
     let mut unplanned = list_whole_plugins(&plan.uncompared);
@@ -128,7 +124,7 @@ fn plan_configs(
     unplanned.retain(|field| includes_plugin(&field.plugin));
 
     let mut rollout = args.plugins.rollout.clone();
-    // The rehearsal of the whole change stops no revert, so that of a step must not either.
+    // A downgrade brings old faults back, and no rehearsal may block that way back.
     if plan.report.installs.iter().any(Install::is_downgrade) {
         rollout.accept.push(AcceptArg::Rehearsal);
     }
@@ -159,13 +155,14 @@ pub(super) fn build_unreviewed(
         no_traffic_check: rollout.watch.no_traffic_check,
         max_watch_ms: rollout.watch.limit.max_watch_ms,
         accept: list_accepted(rollout),
-        planned: files.request.configs.iter().map(announce).collect(),
+        planned: files.request.configs.iter().map(to_placeholder).collect(),
         ..ConfigStepRequest::default()
     }
 }
 
-/// Stands for a configuration whose differences are unknown, so that the change can name its plugin.
-fn announce(config: &PluginConfig) -> ConfigChange {
+/// Stands for a configuration whose differences are unknown, so that the change can name its
+/// plugin.
+fn to_placeholder(config: &PluginConfig) -> ConfigChange {
     ConfigChange {
         plugin: config.plugin.clone(),
         ..ConfigChange::default()

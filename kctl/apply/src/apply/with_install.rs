@@ -1,5 +1,6 @@
 //! `kctl plugin install --config`: applies decK files once every node has the plugins.
 //!
+//! The leader runs both steps as one change if it can. Otherwise this command runs them in turn.
 //! Scripts get the output of the install, and then that of the configurations.
 
 use kctl_client::options::{AcceptArg, FlowArgs};
@@ -49,12 +50,13 @@ pub async fn install_and_apply(
     let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
     let changed = ChangedReleases::find(ctx, &checked.plugins, &checked.options).await?;
     if changed.has_downgrade() {
-        // The install has its options already, so this reaches only the step of the configurations.
+        // No rehearsal may block the way back to an older release. `checked` has copied its options
+        // already, so this affects only the write of the configurations.
         args.rollout.accept.push(AcceptArg::Rehearsal);
     }
-    let whole = changed.rehearse(ctx, &files, &checked.options).await?;
-    let report = DiffOutput::new(whole, Some(&files));
-    if report.is_refused() {
+    let comparison = changed.rehearse(ctx, &files, &checked.options).await?;
+    let report = DiffOutput::new(comparison, Some(&files));
+    if report.is_stopped_by_rehearsal() {
         return report.print(ctx);
     }
     show_plan(args.flow.progress, report.list_findings(detail()));
@@ -65,16 +67,17 @@ pub async fn install_and_apply(
     let mut results = Results::new(ctx, Layout::choose(ctx, &args.flow));
     results.group = group_name(&files.request.group).to_owned();
     results.report = Some(report);
-    // After an install on some nodes, the leader would wait in vain for the others to get the plugin.
+    // After an install on some nodes, the leader would wait in vain for the others to get the
+    // plugin.
     let outcome = if args.target.nodes.is_empty() && by_leader::is_supported(ctx).await? {
-        Box::pin(run_as_change(&mut results, &args, checked, &files)).await
+        Box::pin(run_by_leader(&mut results, &args, checked, &files)).await
     } else {
-        Box::pin(run_in_turn(&mut results, &args, checked, files)).await
+        Box::pin(run_by_client(&mut results, &args, checked, files)).await
     };
     results.finish(outcome).await
 }
 
-async fn run_as_change(
+async fn run_by_leader(
     results: &mut Results<'_>,
     args: &InstallArgs,
     checked: CheckedInstall,
@@ -128,7 +131,7 @@ async fn follow(
         } else {
             install::follow_step(ctx, step.operations, plugins, options).await
         };
-        by_leader::leave_failure_to_change(outcome)?;
+        by_leader::ignore_failed_step(outcome)?;
         if options.flow.detach {
             // The id stays the only output, even if the change is complete by now.
             results.change = None;
@@ -138,7 +141,7 @@ async fn follow(
     by_leader::follow_from(results, INSTALL_STEP + 1, files, flow).await
 }
 
-async fn run_in_turn(
+async fn run_by_client(
     results: &mut Results<'_>,
     args: &InstallArgs,
     checked: CheckedInstall,

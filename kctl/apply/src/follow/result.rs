@@ -1,4 +1,8 @@
-//! The result of a revision, for commands that print it as a part of their own output.
+//! The result of a write of plugin configurations, for commands that print it with their own
+//! output.
+//!
+//! Each write makes a numbered revision. The leader then watches the traffic, and undoes a revision
+//! that does `harm`. If requests that used to succeed get 4xx (`denials`), it may only warn.
 
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_report;
@@ -16,7 +20,9 @@ use crate::environment::EnvValues;
 #[derive(Debug)]
 pub struct RevisionResult {
     group: String,
+    /// The revision that this command made.
     own_revision: ConfigRevisionView,
+    /// The revision that Kong has now. It is a later one after an undo or another write.
     newest: ConfigRevisionView,
     masked_values: EnvValues,
 }
@@ -45,18 +51,19 @@ impl RevisionResult {
         mask_messages(self.own_revision.clone(), &self.masked_values)
     }
 
-    /// Adds the revision, unless it did harm.
+    /// Adds the revision to the command's successes, unless it did harm.
     pub fn add_to(&self, done: &mut Achievement) {
         let mut view = self.to_view();
         if view.checked.is_empty() && self.newest.number != view.number {
             view.checked = "not checked (a newer revision came during the watch)".to_owned();
         }
+        // Kong may get our revision only within the newest, which then has Kong's rejections.
         view.refused.clone_from(&self.newest.refused);
         done.revisions.extend(view.harm.is_none().then_some(view));
     }
 
-    /// The command that takes the revision back. `None` if the leader would reject it, or if a
-    /// warning of denials names it.
+    /// The undo command to show to people. `None` if the leader would reject it, or if
+    /// [`warn_of_denials`] prints it anyway.
     pub(crate) async fn find_undo(&self, ctx: &CommandContext) -> Option<SuggestedCommand> {
         let own = &self.own_revision;
         if own.denials.is_some() || !ctx.printer.is_table() {
@@ -66,6 +73,7 @@ impl RevisionResult {
             return summary::find_undo(ctx, &self.group, own.change).await;
         }
         // A cluster with older members records no changes, and can only undo its newest revision.
+        // `undo_to` marks a revision that is an undo itself.
         let is_undoable = own.number == self.newest.number && own.undo_to.is_none();
         is_undoable.then(|| SuggestedCommand::new("config undo").group(&self.group))
     }
@@ -82,8 +90,8 @@ impl RevisionResult {
             ));
             return Err(CliError::OperationFailed);
         }
-        if let Some(open) = &own_revision.denials {
-            warn_of_denials(open);
+        if let Some(denials) = &own_revision.denials {
+            warn_of_denials(denials);
         }
         ensure_none_rejected(&self.newest, &self.masked_values)
     }

@@ -22,7 +22,8 @@ pub(super) fn select_comparable(files: &MergedDeckFiles, schemas: &Schemas) -> M
     files.filter_by_plugin(|plugin| !schemas.is_unknown(plugin))
 }
 
-/// An older cluster compares only with Kong as it is now. Then all new `schemas` become unknown.
+/// Asks the leader for a forecast: a comparison as if Kong had the new `schemas`. An older cluster
+/// compares only with Kong as it is now. Then all new `schemas` become unknown.
 pub(super) async fn compare_with_new_schemas(
     ctx: &CommandContext,
     files: &MergedDeckFiles,

@@ -22,6 +22,7 @@ use crate::plugin_diff::{DroppedValue, Install};
 pub(super) struct ConfigInKong<'a> {
     /// Its field `requested` says whether the files replace or delete it.
     pub config: &'a InheritedConfig,
+    /// The JSON that the schema has validated.
     pub body: Value,
     pub verdict: ValueVerdict,
 }
@@ -47,6 +48,7 @@ pub(super) fn select_configs_at_start<'a>(
 ) -> Vec<&'a ConfigInKong<'a>> {
     let mut at_start = Vec::new();
     for judged in configs {
+        // With `values_first`, the files' configurations are written before the install.
         let is_replaced_first = install.values_first && judged.config.requested;
         if judged.config.plugin == install.plugin && !is_replaced_first {
             at_start.push(judged);
@@ -76,6 +78,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
+    /// Warns of the plugins whose new schemas the linter cannot read.
     pub fn of_unknown_schemas(schemas: &Schemas, installs: &[Install], prunes: bool) -> Self {
         let mut findings = Self::default();
         for (plugin, why) in &schemas.unknown {

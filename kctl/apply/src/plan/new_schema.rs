@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 pub(super) struct NewSchema {
     pub loaded: LoadedPackage,
     pub kong: KnownKong,
+    /// The schema itself.
     pub json: Value,
     /// What to mask in the messages of its validators.
     pub secrets: Secrets,
@@ -32,7 +33,7 @@ pub(super) fn find_value<'a>(body: &'a Value, path: &str) -> Option<&'a Value> {
 }
 
 impl NewSchema {
-    /// Returns a verdict for each body. Equal ones are validated once.
+    /// Returns a verdict for each result of [`build_body`]. Equal ones are validated once.
     pub(super) fn judge(&self, bodies: &[Value]) -> CommandOutcome<Vec<ValueVerdict>> {
         let texts: Vec<String> = bodies.iter().map(Value::to_string).collect();
         let distinct = Vec::from_iter(BTreeSet::from_iter(texts.clone()));

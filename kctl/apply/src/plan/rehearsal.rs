@@ -26,7 +26,8 @@ impl ApplyPlan {
         !self.uncompared.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
     }
 
-    /// The result has no rehearsal if only releases change: their upgrades show the whole effect.
+    /// Rehearses nothing if no configuration is written or deleted. The leader's rehearsal of each
+    /// upgrade then shows the whole effect.
     pub async fn rehearse(
         &self,
         ctx: &CommandContext,
@@ -43,7 +44,7 @@ impl ApplyPlan {
             removals: changes.removals.clone(),
             accept: changes.options.policy().accept,
         };
-        // A rehearsal stops no removal.
+        // A removal is meant to change the answers, so its findings only warn.
         if !edits_configs {
             change.accept_findings();
         }
@@ -115,7 +116,7 @@ pub(crate) fn skip_new_code(options: &InstallOptions, alternative: &str) -> Conf
     ))
 }
 
-/// Keeps the exceptions that the rehearsal of an upgrade has.
+/// Skips the rehearsal, or lets it only warn, in the same cases as the leader does for an upgrade.
 async fn rehearse_if_allowed(
     ctx: &CommandContext,
     mut change: ChangeToRehearse,

@@ -75,7 +75,7 @@ impl ReleasePlan {
             let configurations = match ctx.client.unary(PluginApi::preview_remove, request).await {
                 Ok(preview) => count_configurations(&preview),
                 Err(fault) => {
-                    plan.warnings.push(downgrade_to_warning(fault, timing)?);
+                    plan.warnings.push(fail_or_warn(fault, timing)?);
                     None
                 }
             };
@@ -128,7 +128,8 @@ async fn dry_run_batch(
     timing: Timing,
 ) -> CommandOutcome<Vec<String>> {
     let mut answers = request_dry_run(ctx, plugins, &options).await;
-    // A plan for later only warns of a release that a rescue has taken back.
+    // The leader rejects a release that was rolled back for harming clients. The later `apply` may
+    // have `--accept harm`, so ask again with that, which gives only a warning.
     if timing == Timing::Later
         && answers
             .as_ref()
@@ -153,7 +154,7 @@ async fn dry_run_batch(
             return Err(fault.hint(RAISE_VERSION).into());
         }
         Err(fault) => {
-            warnings.push(downgrade_to_warning(fault, timing)?);
+            warnings.push(fail_or_warn(fault, timing)?);
             ensure_versions_are_free(ctx, installs).await?;
         }
     }
@@ -174,7 +175,7 @@ async fn ensure_versions_are_free(ctx: &CommandContext, installs: &[Install]) ->
 
 /// Turns a rejected dry run into a warning if the real run may still succeed: a plan for later may
 /// be applied by a user with a higher role, or once the plugin is no longer busy.
-fn downgrade_to_warning(fault: Fault, timing: Timing) -> Result<String, Fault> {
+fn fail_or_warn(fault: Fault, timing: Timing) -> Result<String, Fault> {
     let may_pass_later = matches!(fault.code, Code::ROLE_TOO_LOW | Code::PLUGIN_BUSY);
     if timing == Timing::Now || !may_pass_later {
         return Err(fault);
@@ -232,6 +233,7 @@ pub fn build_removal(changes: &PluginChanges, plugin: &str) -> RemoveRequest {
     RemoveRequest {
         request_id: install.request_id,
         plugin: plugin.to_owned(),
+        // With Konnect, kctl itself checks first that the plugin has no configurations there.
         configs_gone: kctl_konnect::settings::applies_to(&install.group),
         group: install.group,
         target: install.target,

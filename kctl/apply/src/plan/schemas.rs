@@ -77,6 +77,7 @@ impl Schemas {
         Ok(schemas)
     }
 
+    /// Makes all schemas unknown, for a cluster that cannot use them.
     pub fn forget_all(&mut self, why: &str) {
         let known = std::mem::take(&mut self.known);
         self.unknown
@@ -96,7 +97,7 @@ impl Schemas {
         self.unknown.contains_key(plugin)
     }
 
-    /// Validates the configurations of the plugins with a known schema.
+    /// Validates the configurations that Kong has now against their plugins' new schemas, if known.
     pub fn judge_configs_in_kong<'a>(
         &self,
         configs: &'a [InheritedConfig],

@@ -26,8 +26,9 @@ fn is_version_or_revision(version: &str, other: &str) -> bool {
     version == other || without_revision(version) == other
 }
 
-/// `files` are the plugin's own. `modules` and `extras` both mean the modules packed with it.
-/// A release does not record which modules came from libraries, so a deleted one goes unnoticed.
+/// Whether the installed release has every file of `package`, and no further file of the plugin
+/// itself. It may have more modules (a package calls them `extras`), which count as libraries. So a
+/// module that the author has deleted goes unnoticed.
 fn has_same_files_except_libraries(package: &Package, current: &PluginView) -> bool {
     let installed: BTreeSet<_> = current
         .files

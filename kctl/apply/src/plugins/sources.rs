@@ -2,7 +2,8 @@
 //! that of `kctl plugin install`. Plugins may share libraries, so as many entries as possible go
 //! into the same request.
 //!
-//! A file or URL may turn out to be a bundle, which must be the first source of its request.
+//! A file or URL may turn out to be a bundle, an archive of rocks from `kctl plugin bundle`. That
+//! must be the first source of its request, so each file or URL gets its own.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -135,7 +136,7 @@ fn may_be_bundle(path: &Path) -> bool {
 }
 
 /// Finds the entry that asked for `package`, by the name of the plugin or of its rock. Falls back
-/// on the first entry.
+/// on the first entry; a request has at least one.
 pub fn find_entry<'a>(
     entries: &[&'a PluginRequirement],
     package: &Package,

@@ -22,6 +22,7 @@ pub fn render(plan: &DiffOutput) -> String {
     } else if !plan.problems.is_empty() {
         format!("✖ {}", plural::count(plan.problems.len(), "problem"))
     } else {
+        // A plan without problems has exactly one result, its summary.
         let ReportLine { mark, text, .. } = report.results.remove(0);
         let sign = if mark == Mark::Warning { "▲ " } else { "" };
         format!("{sign}{}", to_code_span(&text))
@@ -33,16 +34,14 @@ pub fn render(plan: &DiffOutput) -> String {
         .map(|text| ReportLine::new(Mark::Warning, text))
         .collect();
     lines.extend(report.lines.into_iter().chain(report.results));
-    // The end of a long plan is left out, and that must not hit a warning.
-    if lines
-        .iter()
-        .map(|line| line.to_string().len())
-        .sum::<usize>()
-        > MAX_BYTES / 2
-    {
+    // The end of a long plan is cut off, so move failures, warnings and untested spots to the
+    // front. Half the limit leaves a margin, because this only estimates the size of the code
+    // block.
+    let estimated_bytes: usize = lines.iter().map(|line| line.to_string().len()).sum();
+    if estimated_bytes > MAX_BYTES / 2 {
         lines.sort_by_key(|line| !matches!(line.mark, Mark::Failure | Mark::Warning | Mark::Gap));
     }
-    // Without an indent, the signs give the lines their colours.
+    // The rows get no indent, because a `diff` block colours a line by its leading `+` or `-`.
     let rows = lines
         .iter()
         .flat_map(ReportLine::to_rows)

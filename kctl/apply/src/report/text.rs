@@ -17,19 +17,18 @@ use crate::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED};
 
 impl DiffOutput {
     pub fn render(&self) -> String {
-        let note = if self.problems.is_empty()
-            || (self.has_refusal_with_findings() && self.failure_note == UNCHANGED)
-        {
-            ""
-        } else {
-            self.failure_note
-        };
-        render(&self.to_report()) + note
+        let text = render(&self.to_report());
+        // The report of a failed rehearsal says itself that nothing was written.
+        let would_repeat = self.is_stopped_with_findings() && self.failure_note == UNCHANGED;
+        if self.problems.is_empty() || would_repeat {
+            return text;
+        }
+        text + self.failure_note
     }
 
     /// The problems; or else the changes in the order in which they are made, and their rehearsals.
     pub(super) fn to_report(&self) -> Report {
-        if !self.problems.is_empty() && !self.has_refusal_with_findings() {
+        if !self.problems.is_empty() && !self.is_stopped_with_findings() {
             return Report {
                 results: self.list_problems(),
                 ..Report::default()
@@ -37,8 +36,8 @@ impl DiffOutput {
         }
         let mut report = Report::from(self.list_changes());
         report.lines.extend(self.list_findings(detail()));
-        report.lines.extend(self.describe_sameness());
-        if self.is_refused() {
+        report.lines.extend(self.describe_no_differences());
+        if self.is_stopped_by_rehearsal() {
             // The message of the problem would repeat the first finding.
             let message = "the lines with ✖ stop the change, so nothing was written";
             report.results.push(ReportLine::of_problem(
@@ -61,15 +60,15 @@ impl DiffOutput {
         report
     }
 
-    /// The plan before a question. A short one needs no sum.
+    /// The plan to show before asking for confirmation. A short one needs no summary line.
     pub fn to_question(&self) -> Report {
         let mut lines = self.list_changes();
-        let sum = is_many(lines.len()).then(|| ReportLine::new(Mark::Remark, self.summarize()));
+        let summary = is_many(lines.len()).then(|| ReportLine::new(Mark::Remark, self.summarize()));
         lines.extend(self.list_findings(detail()));
         lines.extend(self.list_notes(detail()));
         Report {
             lines,
-            results: Vec::from_iter(sum),
+            results: Vec::from_iter(summary),
             next: Vec::new(),
         }
     }
@@ -88,6 +87,7 @@ impl DiffOutput {
     /// The plan of a change that needs no confirmation. It has only examples of the usual changes,
     /// but every removal, downgrade, dropped or overwritten value and changed priority.
     pub fn list_briefly(&self) -> Vec<ReportLine> {
+        // The user has just seen the whole plan with the question.
         if confirmation::has_asked() {
             return self.list_findings(detail());
         }
@@ -119,8 +119,9 @@ impl DiffOutput {
         lines
     }
 
-    fn has_refusal_with_findings(&self) -> bool {
-        self.is_refused() && self.rehearsal.is_some()
+    /// Whether the only problem is a failed rehearsal, and its findings are there to explain it.
+    fn is_stopped_with_findings(&self) -> bool {
+        self.is_stopped_by_rehearsal() && self.rehearsal.is_some()
     }
 
     /// Of many problems with the same message, this lists only the first few.
@@ -187,11 +188,12 @@ impl DiffOutput {
             let later = plural::count(self.after_installs, "configuration");
             notes.push(format!("after the installs: {later} of these plugins"));
         }
-        // A change warns of them when it writes.
+        // A brief plan leaves the unlisted plugins out, because the write warns of them.
         if detail == ReportDetail::Full {
             notes.extend(self.describe_unlisted());
         }
-        let (first, rest) = if self.is_declarative {
+        // decK cannot write to nodes without a database.
+        let (missing_label, others_label) = if self.is_declarative {
             (
                 "add to each node's declarative file first, and reload Kong",
                 "left to the declarative file",
@@ -200,7 +202,7 @@ impl DiffOutput {
             ("decK must create first", "left to decK")
         };
         if !self.from_deck.is_empty() {
-            notes.push(format!("{first}: {}", join_names(&self.from_deck)));
+            notes.push(format!("{missing_label}: {}", join_names(&self.from_deck)));
         }
         if !self.left_alone.is_empty() && detail == ReportDetail::Full {
             // A kind is a key of the file, such as `routes`, so it is printed unchanged.
@@ -209,7 +211,7 @@ impl DiffOutput {
                 .iter()
                 .map(|(kind, n)| format!("{kind} ({n})"))
                 .collect();
-            notes.push(format!("{rest}: {}", others.join(", ")));
+            notes.push(format!("{others_label}: {}", others.join(", ")));
         }
         notes
             .into_iter()

@@ -23,7 +23,8 @@ pub(super) struct LeaderSearch<'a> {
     deadline: Instant,
     /// When the last connection was ready for the call.
     sent_at: Instant,
-    /// Extends the deadline, because a leader may work on a call for a minute before it is lost.
+    /// The time of the longest failed call, which is added to the deadline. A leader may work on a
+    /// call for a minute and then fail, and the election of the next one still needs its time.
     longest_call: Duration,
     /// The member that is being asked.
     url: String,

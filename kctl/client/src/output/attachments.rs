@@ -1,10 +1,12 @@
-//! Adds fields to the document that a command prints, for work that surrounds many commands.
+//! Adds fields to the JSON or YAML document that a command prints. So the code that updates Konnect
+//! can report its steps as `konnect`, without each command having to pass them on.
 
 use std::sync::{Mutex, PoisonError};
 
 use serde::Serialize;
 use serde_json::Value;
 
+/// Global like the output streams: a process runs one command.
 static FIELDS: Mutex<Vec<(&str, Value)>> = Mutex::new(Vec::new());
 
 /// The next document gets this field.

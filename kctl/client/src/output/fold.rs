@@ -7,7 +7,7 @@ use console::measure_text_width;
 use kctl_protocol::rehearsal_text::PROMPT;
 use kctl_protocol::suggestion::find_commands;
 
-/// Beyond that of the first row.
+/// How much further than its first row the other rows of a line are indented.
 const CONTINUATION_INDENT: usize = 2;
 
 /// Changes nothing without a `width`.
@@ -24,7 +24,8 @@ pub fn fold(text: &str, width: Option<usize>) -> String {
 
 fn fold_line(line: &str, width: usize) -> String {
     let text = line.trim_start_matches(' ');
-    if measure_text_width(line) <= width || text.starts_with(PROMPT) {
+    let is_shell_command = text.starts_with(PROMPT);
+    if measure_text_width(line) <= width || is_shell_command {
         return line.to_owned();
     }
     let indent = line.len() - text.len();
@@ -58,21 +59,24 @@ pub(super) fn split_pieces(text: &str) -> Vec<&str> {
     for (at, _) in text.match_indices(' ') {
         let (before, after) = text.split_at(at);
         let is_in_command = commands.iter().any(|command| command.contains(&at));
-        let is_beside_operator = ["=", "&&", "→"].iter().any(|operator| {
-            before.rsplit(' ').next() == Some(operator)
-                || after[1..].split(' ').next() == Some(operator)
-        });
-        // A symbol stays with its word, and an option with its value.
         let last_word = before.rsplit(' ').next().unwrap_or_default();
-        let is_prefix = last_word.starts_with("--") && !last_word.ends_with([',', ';', '.', ':'])
-            || !last_word.chars().any(char::is_alphanumeric);
-        if !is_in_command && !is_beside_operator && !is_prefix {
+        let next_word = after[1..].split(' ').next().unwrap_or_default();
+        if !is_in_command && !must_stay_together(last_word, next_word) {
             pieces.push(&text[start..at]);
             start = at;
         }
     }
     pieces.push(&text[start..]);
     pieces
+}
+
+/// An operator stays with both operands, an option with its value, and a symbol with its word.
+fn must_stay_together(word: &str, next_word: &str) -> bool {
+    const OPERATORS: [&str; 3] = ["=", "&&", "→"];
+    let has_operator = OPERATORS.contains(&word) || OPERATORS.contains(&next_word);
+    let is_option = word.starts_with("--") && !word.ends_with([',', ';', '.', ':']);
+    let is_symbol = !word.chars().any(char::is_alphanumeric);
+    has_operator || is_option || is_symbol
 }
 
 #[cfg(test)]

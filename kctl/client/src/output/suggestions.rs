@@ -3,6 +3,8 @@
 //!
 //! A command that takes `--local` gets it instead of its target. A command that only makes sense in
 //! a cluster is left out together with its clause, unless that clause is all that the line says.
+//!
+//! Text for people also gets the short number of a change in place of an operation's id.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,7 +35,8 @@ pub fn remember_changes<'a>(views: impl IntoIterator<Item = &'a OperationView>) 
     }
 }
 
-/// Like [`adapt_suggestions`], for text that no script reads.
+/// Like [`adapt_suggestions`], and names the remembered operations by the numbers of their changes.
+/// Scripts need the ids, so this is only for text that people read.
 pub fn adapt_for_people(text: &str) -> String {
     let known = OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
     let numbered = known
@@ -89,7 +92,9 @@ fn find_suggestions(line: &str) -> Vec<(Range<usize>, SuggestedCommand)> {
 fn takes_local(command: &SuggestedCommand) -> bool {
     match command.noun_and_verb() {
         _ if command.lacks_verb() || needs_cluster(command) => false,
+        // `CommandEffect` lists only the commands that run an agent, and `doctor` runs none.
         ("doctor", _) => true,
+        // With `--file`, it verifies an exported log.
         ("audit", "verify") => !command.has_argument("--file"),
         // Without `--installed`, these two read sources and need no Kong.
         ("plugin", "lint" | "export") => command.has_argument("--installed"),

@@ -33,6 +33,7 @@ fn render_within(table: &[Vec<String>], width: usize) -> String {
             text += parts.collect::<Vec<_>>().join(GAP).trim_end();
             text.push('\n');
         }
+        // The columns that did not fit have no width.
         let rest = row.get(widths.len()..).unwrap_or_default().join(GAP);
         if !rest.trim().is_empty() {
             text += &format!("{GAP}{GAP}{}\n", rest.trim());
@@ -41,29 +42,24 @@ fn render_within(table: &[Vec<String>], width: usize) -> String {
     text
 }
 
-/// The widths of the columns that fit side by side.
+/// The widths of the first columns, as many as fit side by side; at least one.
 fn choose_widths(table: &[Vec<String>], width: usize) -> Vec<usize> {
     let mut widths = Vec::new();
     let mut minima = Vec::new();
-    let measure_row =
-        |widths: &[usize]| widths.iter().map(|width| width + GAP.len()).sum::<usize>() - GAP.len();
     for column in 0..table.iter().map(Vec::len).max().unwrap_or(0) {
-        let cells = || table.iter().filter_map(|row| row.get(column));
-        let widest = cells()
-            .map(|cell| measure_text_width(cell))
-            .max()
-            .unwrap_or(0);
-        let pieces = cells().flat_map(|cell| split_pieces(cell));
-        let longest = pieces
-            .map(|piece| measure_text_width(piece.trim_start()))
-            .max();
-        minima.push(longest.unwrap_or(0).max(MIN_COLUMN_WIDTH).min(widest));
+        let cells = Vec::from_iter(table.iter().filter_map(|row| row.get(column)));
+        let widest_cell = measure_widest(cells.iter().map(|cell| cell.as_str()));
+        // A cell can be broken only between its pieces.
+        let pieces = cells.iter().flat_map(|cell| split_pieces(cell));
+        let widest_piece = measure_widest(pieces.map(str::trim_start));
+        minima.push(widest_piece.max(MIN_COLUMN_WIDTH).min(widest_cell));
         if column > 0 && measure_row(&minima) > width {
             break;
         }
-        widths.push(widest);
+        widths.push(widest_cell);
     }
 
+    // Narrow the widest column that is above its minimum, until the row fits.
     while !widths.is_empty() && measure_row(&widths) > width {
         let shrinkable = widths
             .iter_mut()
@@ -75,6 +71,15 @@ fn choose_widths(table: &[Vec<String>], width: usize) -> Vec<usize> {
         }
     }
     widths
+}
+
+fn measure_widest<'a>(texts: impl Iterator<Item = &'a str>) -> usize {
+    texts.map(measure_text_width).max().unwrap_or(0)
+}
+
+/// The width of one or more columns, with the gaps between them.
+fn measure_row(widths: &[usize]) -> usize {
+    widths.iter().sum::<usize>() + (widths.len() - 1) * GAP.len()
 }
 
 #[cfg(test)]

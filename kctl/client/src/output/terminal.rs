@@ -1,4 +1,4 @@
-//! Writes to standard error, and keeps the *status line*: one line of progress, which the next
+//! Writes to standard error, and keeps the status line: one line of progress, which the next
 //! output erases.
 
 use std::io::{self, Write as _};

@@ -28,6 +28,7 @@ pub fn describe(printer: &Printer, view: &OperationView) -> String {
             .flat_map(|rehearsal| rehearsal_text::list_findings(rehearsal, ReportDetail::Full));
         out.push_str(&prefix_lines("  ", findings));
     }
+    // `checked` says what the watch saw of the traffic. After a rollback, the heading tells that.
     if !view.checked.is_empty() && describe_rollback(view).is_none() {
         out.push_str(&format!("Traffic: {}.\n", view.checked));
     }
@@ -103,6 +104,7 @@ fn describe_heading(view: &OperationView) -> String {
 
 fn render_steps(view: &OperationView, limit: usize) -> String {
     let row = |step: &StepView| {
+        // Waves count from 1; other steps have 0.
         let wave = if step.wave > 0 {
             step.wave.to_string()
         } else {
@@ -188,15 +190,16 @@ fn describe_waits(waits: &[WaitingOn], limit: usize) -> String {
         return waits.iter().map(|wait| line(&wait.node, wait)).collect();
     }
 
-    let mut reasons: BTreeMap<&str, (&WaitingOn, Vec<&str>)> = BTreeMap::new();
+    let mut waits_by_reason: BTreeMap<&str, Vec<&WaitingOn>> = BTreeMap::new();
     for wait in waits {
-        let (_, nodes) = reasons.entry(&wait.reason).or_insert((wait, Vec::new()));
-        if !wait.node.is_empty() {
-            nodes.push(&wait.node);
-        }
+        waits_by_reason.entry(&wait.reason).or_default().push(wait);
     }
-    reasons
-        .values()
-        .map(|(first, nodes)| line(&join_names(nodes), first))
-        .collect()
+    let mut text = String::new();
+    for alike in waits_by_reason.values() {
+        let nodes = alike.iter().map(|wait| wait.node.as_str());
+        // A wait of the whole operation has no node.
+        let nodes = Vec::from_iter(nodes.filter(|node| !node.is_empty()));
+        text += &line(&join_names(&nodes), alike[0]);
+    }
+    text
 }

@@ -15,8 +15,8 @@ pub(super) async fn show(client: &Client, operations: &[OperationView]) {
     else {
         return;
     };
-    // Only a caller who may read the group's configurations gets them. An error here must not hide
-    // the operation's result.
+    // The operations of one command share a group, so one request covers them all. It fails for a
+    // user who may not read configurations, and that must not hide the operation's result.
     let Ok(history) = fetch_config_history(client, &upgrade.group).await else {
         return;
     };
@@ -37,6 +37,7 @@ fn describe(dropped: &DroppedValuesView) -> String {
         count,
         ..
     } = dropped;
+    // The leader has no examples if it could not read the values before the upgrade.
     let mut text = if examples.is_empty() {
         format!(
             "▲ {plugin} {version} has fewer fields, and Kong did not list their values in time.\n"

@@ -1,8 +1,9 @@
 //! Prints the progress of the operations of one command.
 //!
-//! A terminal has it in its status line. A line stays only for a finding of the rehearsal, a wait
-//! that needs a look, or a pause. With `-v` or `--progress plain`, each step gets one too, once all
-//! operations have ended it. What holds for several plugins shares a line.
+//! A terminal shows it in its status line, which each update overwrites. Only a finding of the
+//! rehearsal, an unusual or long wait, and a pause get a permanent line. With `-v` or
+//! `--progress plain`, each step gets one too, once all operations have ended it. Equal lines of
+//! several plugins are merged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +18,8 @@ use kctl_protocol::report::change::describe_pause;
 use kctl_protocol::report::{Mark, ReportLine, merge_lines};
 use kctl_state::state::operation::TRAFFIC_SEPARATOR;
 
-use super::waits::{WaitThrottle, has_all_steps};
-use super::{is_done, render_traffic_table, show_news};
+use super::waits::{WaitThrottle, prints_every_step};
+use super::{is_done, render_traffic_table, show_new_lines};
 use crate::note;
 use crate::options::ProgressStyle;
 use crate::output::{
@@ -30,14 +31,15 @@ pub(super) struct ProgressLines {
     style: ProgressStyle,
     operations: Vec<OperationProgress>,
     throttle: WaitThrottle,
-    /// The stages whose pause was printed, and those whose figures of traffic were.
+    /// The pauses that were printed, each as the number of steps that had finished before it.
     shown_pauses: BTreeSet<usize>,
+    /// Likewise, the pauses whose table of traffic was printed.
     shown_figures: BTreeSet<usize>,
 }
 
 struct OperationProgress {
     view: OperationView,
-    /// The indexes of the steps whose end was seen.
+    /// The indexes of the ended steps that are handled, so that none is printed twice.
     ended_steps: BTreeSet<usize>,
 }
 
@@ -64,12 +66,10 @@ impl ProgressLines {
         if self.style == ProgressStyle::Json {
             return eprintln!("{}", serde_json::to_string(view).unwrap_or_default());
         }
-        for operation in self
-            .operations
-            .iter_mut()
-            .filter(|known| known.view.id == view.id)
-        {
-            operation.view = view.clone();
+        for operation in &mut self.operations {
+            if operation.view.id == view.id {
+                operation.view = view.clone();
+            }
         }
         self.show_findings();
         self.show_ended_steps();
@@ -84,14 +84,14 @@ impl ProgressLines {
             let Some(rehearsal) = &view.rehearsal else {
                 continue;
             };
-            // Other plugins may report the same finding, and then share its line.
+            // Wait for all rehearsals, so that equal findings can share a line.
             if !rehearsal.finished && !is_done(view) {
                 return;
             }
             let own = list_upgrade_findings(rehearsal, detail());
             findings.extend(own.into_iter().map(|line| (line, view.plugins.join(" "))));
         }
-        show_news(merge_lines(findings, self.operations.len()).into());
+        show_new_lines(merge_lines(findings, self.operations.len()).into());
     }
 
     fn show_ended_steps(&mut self) {
@@ -116,7 +116,7 @@ impl ProgressLines {
         if !ended.is_empty() {
             self.throttle.note_progress();
         }
-        if has_all_steps(self.style) {
+        if prints_every_step(self.style) {
             show_report(&merge_lines(ended, self.operations.len()).into());
         }
     }
@@ -135,46 +135,43 @@ impl ProgressLines {
         let Some(first) = running.first() else {
             return;
         };
-        let stage = first
-            .steps
-            .iter()
-            .filter(|step| step.finished_at.is_some())
-            .count();
-        let pause = describe_pause(first);
+        // The operations of a command advance together, so the first one stands for all.
+        let steps = first.steps.iter();
+        let finished_steps = steps.filter(|step| step.finished_at.is_some()).count();
+        let stage = finished_steps.to_string();
 
         let waits = running
             .iter()
             .filter(|view| describe_pause(view).is_none())
             .flat_map(|view| &view.waiting_on);
-        // That reason only points to another operation, which has the real one.
+        // `BATCH_BEHIND` only points to another operation, which has the real reason.
         let due = waits.filter(|wait| {
-            wait.reason != Code::BATCH_BEHIND
-                && self.throttle.should_print_update(&stage.to_string(), wait)
+            wait.reason != Code::BATCH_BEHIND && self.throttle.should_print_update(&stage, wait)
         });
         for (_, alike) in group_by_key(due.map(|wait| (&wait.reason, wait))) {
             note!("{}", describe_wait(alike[0], alike.len() - 1));
         }
 
-        if first.phase != Phase::Paused {
-            if self.style == ProgressStyle::Auto {
-                terminal::show_status(&adapt_for_people(&describe_progress(first)));
-            }
-            return;
+        if first.phase == Phase::Paused {
+            self.show_pause(&(*first).clone(), finished_steps);
+        } else if self.style == ProgressStyle::Auto {
+            terminal::show_status(&adapt_for_people(&describe_progress(first)));
         }
+    }
+
+    fn show_pause(&mut self, view: &OperationView, finished_steps: usize) {
         terminal::erase_status();
         // The user needs the figures to decide whether to continue.
-        let has_traffic = first
-            .new_traffic
-            .as_ref()
-            .is_some_and(|traffic| traffic.requests > 0);
-        if has_traffic && self.shown_figures.insert(stage) {
-            print_to_stderr(&prefix_lines("  ", render_traffic_table(first).lines()));
-            // The ways on must stay the last lines.
-            self.shown_pauses.remove(&stage);
+        let traffic = view.new_traffic.as_ref();
+        let has_traffic = traffic.is_some_and(|traffic| traffic.requests > 0);
+        if has_traffic && self.shown_figures.insert(finished_steps) {
+            print_to_stderr(&prefix_lines("  ", render_traffic_table(view).lines()));
+            // Print the pause again below the table, so that its suggested commands come last.
+            self.shown_pauses.remove(&finished_steps);
         }
         // The reason of a pause may arrive after its phase.
-        if let Some(pause) = pause
-            && self.shown_pauses.insert(stage)
+        if let Some(pause) = describe_pause(view)
+            && self.shown_pauses.insert(finished_steps)
         {
             show_report(&pause);
         }
@@ -202,7 +199,7 @@ fn describe_result(step: &StepView) -> ReportLine {
     if step.phase != StepPhase::Done {
         return ReportLine::new(Mark::Gap, format!("{title}: not completed"));
     }
-    // The result has the traffic of all waves.
+    // Cut the step's traffic off its summary: the command's final report sums it up for all waves.
     let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
     let summary = step.summary.strip_suffix(&traffic).unwrap_or(&step.summary);
     ReportLine::new(Mark::Success, format!("{title}: {summary}"))

@@ -13,7 +13,7 @@ use crate::{CliError, CommandContext, CommandOutcome, note};
 /// Prints what is still to come, or is missing. Prints nothing for a change that has succeeded.
 pub fn print_remainder(ctx: &CommandContext, change: &ChangeView) {
     if let Some(text) = describe_remainder(change, ctx.client.is_local) {
-        // The text ends with the next command.
+        // The text suggests a command itself, so drop the one that a failed step has queued.
         set_next_command(None);
         note!("{text}");
     }
@@ -49,7 +49,7 @@ pub fn describe_remainder(change: &ChangeView, is_local: bool) -> Option<String>
     Some(format!("{text}.\n  {next}"))
 }
 
-/// The tasks have commas of their own.
+/// Joins the first tasks with semicolons, because they contain commas, and counts the others.
 fn join_tasks(tasks: &[String]) -> String {
     match tasks.split_at_checked(MAX_NAMED) {
         Some((named, others @ [_, ..])) => {
@@ -61,7 +61,7 @@ fn join_tasks(tasks: &[String]) -> String {
 
 /// Fails unless the ended change has succeeded. A step that the leader rejected has the exit code
 /// of its error, as if the command had sent the request itself.
-pub fn ensure_whole(change: &ChangeView) -> CommandOutcome {
+pub fn ensure_change_succeeded(change: &ChangeView) -> CommandOutcome {
     if change.outcome == ChangeOutcome::Succeeded {
         return Ok(());
     }
@@ -106,7 +106,7 @@ mod tests {
                 ..ChangeView::default()
             };
             assert_eq!(
-                ensure_whole(&change).map_err(|error| error.exit_code()),
+                ensure_change_succeeded(&change).map_err(|error| error.exit_code()),
                 Err(exit_code)
             );
         }

@@ -19,19 +19,21 @@ use crate::query::fetch_change;
 use crate::{CliError, CommandContext, CommandOutcome};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A step usually starts at once. After this time, an obstacle gets a line.
+/// A step usually starts at once. After this time, the command prints the error that holds it up.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// What a step has started. All of it is empty if the step had nothing to do.
 #[derive(Debug)]
 pub struct StartedStep {
     pub operations: Vec<OperationAccepted>,
+    /// The number of the state of the configurations that the step has written.
     pub revision: Option<u32>,
     /// What that revision changes.
     pub configs: Vec<ConfigChange>,
 }
 
-/// Keeps `change` up to date until step `index` has started. `None` if the change stopped before it.
+/// Keeps `change` up to date until step `index` has started. `None` if the change stopped before
+/// it.
 pub async fn wait_for_step(
     ctx: &CommandContext,
     change: &mut ChangeView,
@@ -47,11 +49,14 @@ pub async fn wait_for_step(
         group: change.group.clone(),
         id: change.id,
         brief: false,
-        // An `apply` masks them like its plan, which follows `--show-env-values`.
+        // The caller masks the values of `DECK_` variables itself, unless `--show-env-values` is
+        // set.
         with_variable_values: true,
     };
     let answer = ctx.client.unary(ChangeApi::get, request).await;
-    let all_steps = answer.map_err(|fault| explain_loss(fault, change))?.steps;
+    let all_steps = answer
+        .map_err(|fault| hint_at_history(fault, change))?
+        .steps;
     let details = all_steps.into_iter().nth(index).unwrap_or_default();
     Ok(Some(StartedStep {
         operations: details.operations,
@@ -85,7 +90,7 @@ async fn poll_while(
     let mut waits = WaitThrottle::new(flow.progress, flow.timeout);
     loop {
         let latest = fetch_change(&ctx.client, &change.group, change.id).await;
-        *change = latest.map_err(|fault| explain_loss(fault, change))?;
+        *change = latest.map_err(|fault| hint_at_history(fault, change))?;
         if !must_wait(change) {
             return Ok(());
         }
@@ -96,7 +101,8 @@ async fn poll_while(
     }
 }
 
-fn explain_loss(fault: Fault, change: &ChangeView) -> CliError {
+/// If no member answers any more, the hint says how to see the change later.
+fn hint_at_history(fault: Fault, change: &ChangeView) -> CliError {
     let history = SuggestedCommand::new("history")
         .arg(change.id)
         .group(&change.group);

@@ -14,7 +14,7 @@ use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::{evidence, rehearsal_text};
 
-use super::{has_stopped, show_news};
+use super::{is_paused_as_requested, show_new_lines};
 use crate::output::{detail, group_by_key, remember_changes, set_next_command, show_report};
 use crate::{CliError, Client, CommandOutcome, note, plain_note};
 
@@ -23,7 +23,7 @@ use crate::{CliError, Client, CommandOutcome, note, plain_note};
 /// The operations of a batch roll back together. Those that add no new error share one line.
 pub fn ensure_all_succeeded(client: &Client, views: &[OperationView]) -> CommandOutcome {
     let mut views = Vec::from_iter(views);
-    // Causes come first, so that they are printed in full.
+    // `false` sorts first, so the operations that caused the rollback are printed in full.
     views.sort_by_key(|view| is_caused_by_other_operation(view));
     let releases: Vec<_> = views
         .iter()
@@ -81,15 +81,28 @@ fn list_errors(view: &OperationView, releases: &[String]) -> BTreeSet<String> {
 /// Fails if the operation did, after printing the details to standard error.
 pub fn ensure_succeeded(client: &Client, view: &OperationView) -> CommandOutcome {
     let has_fully_succeeded = view.phase == Phase::Succeeded && !view.partial;
-    let has_paused_as_requested = has_stopped(view);
-    if has_fully_succeeded || has_paused_as_requested {
+    if has_fully_succeeded || is_paused_as_requested(view) {
         return Ok(());
     }
 
     remember_changes([view]);
     print_failures(view);
     print_rejected_configs(view);
+    print_final_state(view);
+    print_leftover_files(client, view);
+    let details = match view.change {
+        // The operation belongs to no recorded change, as in a cluster with older members.
+        0 => SuggestedCommand::new("operation status").arg(&view.id),
+        change => SuggestedCommand::new("history")
+            .arg(change)
+            .group(&view.group),
+    };
+    set_next_command(Some(format!("details: {details}")));
+    Err(CliError::OperationFailed)
+}
 
+/// Says what the nodes run now. An excused node is one that the operation went on without.
+fn print_final_state(view: &OperationView) {
     let unproven = find_nodes_awaiting_start(view);
     for (node, step) in &unproven {
         note!("▲ {node}: {}", step.message);
@@ -114,16 +127,6 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> CommandOutcome
     } else if view.phase == Phase::Compensated {
         print_aborted_removal(view);
     }
-
-    print_leftover_files(client, view);
-    let details = match view.change {
-        0 => SuggestedCommand::new("operation status").arg(&view.id),
-        change => SuggestedCommand::new("history")
-            .arg(change)
-            .group(&view.group),
-    };
-    set_next_command(Some(format!("details: {details}")));
-    Err(CliError::OperationFailed)
 }
 
 /// The nodes whose last step could not be proven, because Kong does not run there.
@@ -157,6 +160,7 @@ fn print_failures(view: &OperationView) {
             .push(ReportLine::of_problem(Mark::Failure, &message, code));
     }
 
+    // The operation's error may only quote that of a node.
     if let Some(error) = &view.error
         && !failures
             .iter()
@@ -166,10 +170,11 @@ fn print_failures(view: &OperationView) {
         if error.code == Code::REHEARSAL_FAILED
             && let Some(rehearsal) = &view.rehearsal
         {
-            let findings = rehearsal_text::list_upgrade_findings(rehearsal, detail());
+            // The progress of a batch has printed the findings with the names of their plugins.
             if view.batch.is_empty() {
-                show_news(findings.into());
+                show_new_lines(rehearsal_text::list_upgrade_findings(rehearsal, detail()).into());
             }
+            // The findings have lines of their own, so the error need not quote them.
             for difference in &rehearsal.differences {
                 message = message.replace(&format!(": {}", difference.message), "");
             }

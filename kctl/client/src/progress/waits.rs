@@ -1,8 +1,8 @@
 //! Decides when a command prints why it waits, so that a log gets no repeated lines.
 //!
-//! A wait that every healthy change has goes to the status line of a terminal, and to a log only
-//! after a long silence. Any other, such as for a held node, is printed at once. Each is printed
-//! once per `stage`, a text by which the caller names how far its work is.
+//! A routine wait, which every healthy change has, goes to the status line of a terminal, and to a
+//! log only after a long silence. Any other, such as for a node that a user has put on hold, is
+//! printed at once. Each is printed once per `stage`, the caller's name for how far its work is.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::output::{detail, terminal};
 const MAX_SILENCE: Duration = Duration::from_secs(20);
 
 /// Whether steps that went well get lines of their own.
-pub(super) fn has_all_steps(style: ProgressStyle) -> bool {
+pub(super) fn prints_every_step(style: ProgressStyle) -> bool {
     style == ProgressStyle::Plain
         || (style == ProgressStyle::Auto && detail() == ReportDetail::Full)
 }
@@ -29,12 +29,13 @@ pub struct WaitThrottle {
     style: ProgressStyle,
     max_silence: Duration,
     last_line_at: Instant,
-    /// Stage, reason, and the message of a routine wait or the node of any other.
+    /// Stage, reason and subject of each printed wait. The subject is the message of a routine
+    /// wait, and the node of any other.
     printed: BTreeSet<(String, Code, String)>,
 }
 
 impl WaitThrottle {
-    /// `timeout` is how long the command waits; it explains the wait before it gives up.
+    /// The silence lasts at most half of `timeout`, so the command says why before it gives up.
     pub fn new(style: ProgressStyle, timeout: Option<Duration>) -> Self {
         Self {
             style,
@@ -79,14 +80,15 @@ impl WaitThrottle {
                 .insert((stage.to_owned(), reason, wait.node.clone()));
         }
 
-        let is_watch = matches!(reason, Code::PROPAGATION | Code::WATCHING_TRAFFIC);
+        // Where every step gets a line, these two waits get one too.
+        let is_like_step = matches!(reason, Code::PROPAGATION | Code::WATCHING_TRAFFIC);
         // The advice on old workers does not fit into the status line.
         let is_in_status_line = self.style == ProgressStyle::Auto
             && terminal::can_show_status()
             && reason != Code::OLD_WORKERS;
         let is_long = !is_in_status_line && self.last_line_at.elapsed() >= self.max_silence;
-        let is_due = is_long || (is_watch && has_all_steps(self.style));
-        // Digits may be a counter.
+        let is_due = is_long || (is_like_step && prints_every_step(self.style));
+        // Without its digits, a message that counts up is printed only once.
         let message = wait.message.replace(|c: char| c.is_ascii_digit(), "");
         let is_new = is_due && self.printed.insert((stage.to_owned(), reason, message));
         if is_new {

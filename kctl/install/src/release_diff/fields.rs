@@ -64,14 +64,8 @@ impl SchemaFieldDiff {
 
     /// `None` for an unchanged attribute, and for `required: false` of an added or removed field.
     fn describe_attribute(&self, name: &str) -> Option<String> {
-        let old = self
-            .old
-            .as_ref()
-            .and_then(|attributes| attributes.get(name));
-        let new = self
-            .new
-            .as_ref()
-            .and_then(|attributes| attributes.get(name));
+        let old = self.old.as_ref().and_then(|old| old.get(name));
+        let new = self.new.as_ref().and_then(|new| new.get(name));
         if matches!(self.change, FileChangeKind::Changed) {
             if old == new {
                 return None;

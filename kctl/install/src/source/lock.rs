@@ -1,4 +1,4 @@
-//! The lock file (`--lock`) with the exact rocks of a command. It is written only after a success.
+//! The lock file (`--lock`) with the exact rocks of a command. The caller decides when to save it.
 
 use std::path::PathBuf;
 

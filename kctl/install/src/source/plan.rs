@@ -9,7 +9,7 @@ use kctl_protocol::plural;
 use kctl_rocks::Requirement;
 use kctl_source::{FetchedSources, Resolution, Rock, Servers};
 
-/// Lines about the dependencies that are not packed.
+/// Lines about the dependencies that are not packed, because the nodes already provide them.
 fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
     let Resolution {
         on_nodes,
@@ -46,7 +46,8 @@ fn describe_provided_rocks(resolution: &Resolution) -> Vec<String> {
     lines
 }
 
-/// Lines about each dependency `USER/NAME` that a rock `NAME` of an unknown owner satisfies.
+/// Warns of each dependency `USER/NAME` for which the nodes provide a rock `NAME`, which may be
+/// another user's. `roots` has the requirements of the command's own sources.
 fn describe_unknown_owners(resolution: &Resolution, rocks: &[Rock]) -> BTreeSet<String> {
     let Resolution {
         roots, provided, ..

@@ -75,5 +75,5 @@ pub fn ensure_succeeded(ctx: &CommandContext, followed: &Followed) -> CommandOut
         result = result.and(revision.ensure_succeeded());
     }
     outcome::print_remainder(ctx, &followed.change);
-    outcome::ensure_whole(&followed.change).and(result)
+    outcome::ensure_change_succeeded(&followed.change).and(result)
 }

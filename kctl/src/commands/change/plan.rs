@@ -4,7 +4,7 @@ use kctl_apply::environment::EnvValues;
 use kctl_apply::inline_json::inline_json;
 use kctl_apply::masking::mask_details;
 use kctl_client::output::adapt_suggestions;
-use kctl_install::konnect::adapt_answer;
+use kctl_install::konnect::adapt_for_konnect;
 use kctl_install::operation::plan_to_json;
 use kctl_protocol::proto::v1::{ChangeDetails, ChangeStepDetails, ChangeView, OperationView};
 use kctl_protocol::report::plan::{describe_step, title_undo};
@@ -24,7 +24,7 @@ impl Plan {
     pub fn new(mut details: ChangeDetails) -> Self {
         mask_details(&mut details, &EnvValues::without_files());
         for step in &mut details.steps {
-            step.operations.iter_mut().for_each(adapt_answer);
+            step.operations.iter_mut().for_each(adapt_for_konnect);
         }
         let operations = details.steps.iter().flat_map(|step| &step.operations);
         let warnings = operations

@@ -7,7 +7,7 @@ use kctl_apply::masking::mask_change;
 use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::output::{adapt_for_people, adapt_suggestions, detail, render};
-use kctl_client::progress::{read_clock, show_news, show_plan, show_warnings};
+use kctl_client::progress::{read_clock, show_new_lines, show_plan, show_warnings};
 use kctl_client::request::choose_request_id;
 use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, note};
 use kctl_protocol::codes::Code;
@@ -81,7 +81,7 @@ async fn confirm(
         ..request.clone()
     };
     let plan = Plan::new(send(ctx, dry_run, flow).await?);
-    show_news(plan.to_report());
+    show_new_lines(plan.to_report());
     show_warnings(flow.progress, &plan.warnings);
     let is_retry = plan.change.id != 0;
     if !is_retry {

@@ -99,7 +99,7 @@ async fn rehearse(
 
     plan.report.add_rehearsal(whole);
     // Scripts read the verdict of `--rehearse` from this field.
-    rehearsals.has_failed |= plan.report.is_refused();
+    rehearsals.has_failed |= plan.report.is_stopped_by_rehearsal();
     plan.report.rehearsals = Some(rehearsals);
     // The new lines may quote the values of variables, which may be secrets.
     plan.report.mask_plan();

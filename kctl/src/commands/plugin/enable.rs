@@ -11,7 +11,7 @@ use kctl_client::progress::description::describe;
 use kctl_client::query::{self, fetch_operation, get_plugin};
 use kctl_client::request::choose_request_id;
 use kctl_client::{CommandContext, CommandOutcome, progress};
-use kctl_install::konnect::{adapt_answer, around_installed};
+use kctl_install::konnect::{adapt_for_konnect, around_installed};
 use kctl_install::operation::{finish, follow_rollback};
 use kctl_install::options::build_install_request;
 use kctl_install::summary::Wording;
@@ -124,7 +124,7 @@ async fn install_on_more_nodes(
     };
 
     let mut accepted = ctx.client.unary(PluginApi::install, request).await?;
-    adapt_answer(&mut accepted);
+    adapt_for_konnect(&mut accepted);
     let release = format!("{} {}", plugin.name, plugin.version);
 
     finish(
@@ -150,7 +150,7 @@ async fn find_nodes_with_release(
 fn ensure_single_paused_removal(view: &OperationView) -> CommandOutcome<()> {
     let id = &view.id;
     let plugins = view.plugins.join(" ");
-    if view.kind != OperationKind::Remove || !progress::has_stopped(view) {
+    if view.kind != OperationKind::Remove || !progress::is_paused_as_requested(view) {
         let message = format!(
             "the {} of {plugins} is running, and the plugin is not disabled",
             view.kind

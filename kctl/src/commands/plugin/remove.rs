@@ -10,7 +10,7 @@ use kctl_client::client::PluginApi;
 use kctl_client::options::{ProgressStyle, value_name};
 use kctl_client::output::{detail, print_to_stderr, render};
 use kctl_client::progress::description::describe;
-use kctl_client::progress::{show_news, show_remarks, show_warnings};
+use kctl_client::progress::{show_new_lines, show_remarks, show_warnings};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
 use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_install::operation::{finish, plan_to_json};
@@ -103,7 +103,7 @@ async fn remove_all(
     accepted
         .operations
         .iter_mut()
-        .for_each(konnect::adapt_answer);
+        .for_each(konnect::adapt_for_konnect);
     if args.flow.dry_run {
         return print_batch_dry_run(ctx, args, &accepted).await;
     }
@@ -129,7 +129,7 @@ async fn remove_one(
     request: &RemoveRequest,
 ) -> CommandOutcome {
     let mut accepted = ctx.client.unary(PluginApi::remove, request.clone()).await?;
-    konnect::adapt_answer(&mut accepted);
+    konnect::adapt_for_konnect(&mut accepted);
 
     if args.flow.dry_run
         && let Some(preview) = &accepted.preview
@@ -205,12 +205,12 @@ async fn confirm(
         if detail() == ReportDetail::Full || request.step != StepKind::Purge.as_str() {
             print_to_stderr(&preview::describe_removal_until(&preview, &request.step));
         } else {
-            show_news(vec![preview::summarize_removal(&preview)].into());
+            show_new_lines(vec![preview::summarize_removal(&preview)].into());
         }
         previews.push(preview);
     }
     let effect = RemovalEffect::rehearse(ctx, args, &previews).await;
-    show_news(effect.list_findings(detail()).into());
+    show_new_lines(effect.list_findings(detail()).into());
     confirmation::require_typed_word(&args.names.join(" "))
 }
 
@@ -225,7 +225,7 @@ async fn fetch_preview(
         ..request.clone()
     };
     let mut response = ctx.client.unary(PluginApi::remove, dry_run).await?;
-    konnect::adapt_answer(&mut response);
+    konnect::adapt_for_konnect(&mut response);
     show_warnings(style, &response.warnings);
     if let Some(preview) = response.preview {
         return Ok(preview);

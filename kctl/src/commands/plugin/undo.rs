@@ -3,7 +3,7 @@
 use kctl_client::client::{ChangeApi, PluginApi};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
 use kctl_client::{CommandContext, CommandOutcome, plain_note};
-use kctl_install::konnect::adapt_answer;
+use kctl_install::konnect::adapt_for_konnect;
 use kctl_install::operation::{finish, follow_rollback};
 use kctl_install::summary::Wording;
 use kctl_protocol::evidence::describe_migrations_left;
@@ -71,7 +71,7 @@ async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> Co
         return undo_several(ctx, args, request).await;
     }
     let mut accepted = ctx.client.unary(PluginApi::undo, request).await?;
-    adapt_answer(&mut accepted);
+    adapt_for_konnect(&mut accepted);
 
     if let Some(aborted) = find_aborted_operation(&accepted)
         && !args.flow.detach

@@ -66,17 +66,18 @@ pub struct MessageContent {
 }
 
 impl RequestReport {
+    /// `staged` has the tried plugins, and `intended` the effects that `--accept` allows.
     pub fn new(
         plan: &RehearsalPlan,
         request: &PlannedRequest,
         exchange: &Exchange,
-        release: &Staged<'_>,
+        staged: &Staged<'_>,
         intended: IntendedEffects,
     ) -> Self {
         let mut problems = match exchange.answer {
             // Kong throws when it loses a plugin server, which would hide the crash.
             ClientResponse::Crashed => Vec::new(),
-            _ => verdict::find_errors(&exchange.calls, release),
+            _ => verdict::find_errors(&exchange.calls, staged),
         };
         // After an uncaught error, a bad answer is only its consequence.
         if problems.is_empty() {
@@ -107,22 +108,22 @@ impl RequestReport {
             login: is_authenticated.then(|| explore::describe(request)),
             response,
             upstream,
-            outputs: list_outputs(exchange.outputs.list_recorded(), release),
-            log: log::select(&exchange.log, &exchange.calls, release),
+            outputs: list_outputs(exchange.outputs.list_recorded(), staged),
+            log: log::select(&exchange.log, &exchange.calls, staged),
             problems,
         }
     }
 }
 
-/// The report shows the log and the upstream's query by themselves.
-fn list_outputs(outputs: &[PluginOutput], release: &Staged<'_>) -> Vec<OutputReport> {
+/// Leaves out log lines and reordered query arguments, which `log` and `upstream` show already.
+fn list_outputs(outputs: &[PluginOutput], staged: &Staged<'_>) -> Vec<OutputReport> {
     outputs
         .iter()
         .filter(|output| !matches!(output.channel, Channel::Log | Channel::Reordering))
         .map(|output| OutputReport {
             channel: output.channel,
             address: output.address.clone(),
-            text: release.quote(&output.text),
+            text: staged.quote(&output.text),
             times: output.times,
         })
         .collect()

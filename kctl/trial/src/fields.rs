@@ -9,7 +9,8 @@ use serde_json::{Map, Value};
 use crate::staged::StagedPlugin;
 
 /// Returns the values for each of `plugins`. A field goes to the first plugin that has it, and
-/// `PLUGIN.FIELD` to that plugin. An unknown field goes to the first plugin, so that Kong reports it.
+/// `PLUGIN.FIELD` to that plugin. An unknown field goes to the first plugin, so that Kong reports
+/// it.
 pub fn distribute(config: &Value, plugins: &[StagedPlugin<'_>]) -> Vec<Value> {
     let config = unwrap_config(config, plugins[0].schema.as_ref());
     let mut configs = vec![Value::Object(Map::new()); plugins.len()];
@@ -60,10 +61,12 @@ pub fn list_names(schema: &InspectedSchema) -> impl Iterator<Item = &str> {
         .fields
         .keys()
         .filter_map(|path| path.strip_prefix("config."))
+        // These characters lead into a record, an array or a map.
         .filter(|field| !field.contains(['.', '[', '{']))
 }
 
-/// Says how to correct the first misspelt field or unquoted value in `values`, the record at `path`.
+/// Says how to correct the first misspelt field or unquoted value in `values`, the record at
+/// `path`.
 pub fn suggest_correction(schema: &InspectedSchema, path: &str, values: &Value) -> Option<String> {
     let prefix = format!("{path}.");
     values.as_object()?.iter().find_map(|(name, value)| {
@@ -138,7 +141,7 @@ pub fn remove_foreign_fields(
     removed
 }
 
-/// Whether the plugin surely declares no `config`.
+/// Whether the plugin's schema is known to have no `config` record.
 pub fn lacks_config(plugin: &StagedPlugin<'_>) -> bool {
     let schema = plugin.schema.as_ref();
     schema.is_some_and(|schema| !may_have_field(schema, "config"))
@@ -147,6 +150,7 @@ pub fn lacks_config(plugin: &StagedPlugin<'_>) -> bool {
 /// The schema comes from the linter, which only simulates some of Kong's modules. The parts that
 /// depend on those may have any field.
 fn may_have_field(schema: &InspectedSchema, path: &str) -> bool {
+    // `simulated` has their paths, which may end in a wildcard.
     let mut unknown_parts = schema
         .simulated
         .iter()

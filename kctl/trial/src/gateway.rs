@@ -12,6 +12,7 @@ pub const NAME: &str = "try";
 // Fixed ids make the entities equal in every run.
 const SERVICE_ID: &str = "00000000-0000-4000-8000-000000000001";
 pub const ROUTE_ID: &str = "00000000-0000-4000-8000-000000000002";
+/// The ids of the plugins' entities continue after those two.
 const FIRST_PLUGIN_NUMBER: usize = 3;
 /// Those of Kong and Kong Enterprise.
 const PROTOCOLS: [&str; 10] = [
@@ -42,7 +43,8 @@ pub fn build(files: Option<&Value>, plugins: &[StagedPlugin<'_>], config: &Value
     let configs = fields::distribute(config, plugins);
     for (position, (plugin, values)) in plugins.iter().zip(&configs).enumerate() {
         let name = plugin.name().as_str();
-        // A further plugin may be named only because the first one uses its modules.
+        // A further plugin may be named only because the first one uses its modules. If it has
+        // required fields and got no values, Kong loads it without a configuration.
         let is_only_loaded = position > 0 && lacks_values(plugin, values);
         if !configures(&gateway, name) && !is_only_loaded {
             append(&mut gateway, "plugins", build_entity(plugin, position));
@@ -104,7 +106,7 @@ pub fn fill_in_protocols(gateway: &mut Value) {
 }
 
 /// Describes each field that should name a protocol and does not, such as `url: ${URL}`. The
-/// planner takes such an entity for one without HTTP, so Kong never gets to reject it.
+/// planner of requests skips such an entity as not HTTP, so Kong never gets to reject it.
 pub fn list_unknown_protocols(gateway: &Value) -> Vec<String> {
     let mut mistakes = Vec::new();
     for entity in DeclaredEntities::new(gateway).iter() {
@@ -151,7 +153,7 @@ pub fn list_configs_mut<'a>(gateway: &'a mut Value, plugin: &str) -> Vec<&'a mut
         .collect()
 }
 
-/// Kong rejects even an empty `config` for a plugin that declares none.
+/// Kong rejects even an empty `config` for a plugin whose schema has none.
 pub fn drop_undeclared_configs(gateway: &mut Value, plugins: &[StagedPlugin<'_>]) {
     for plugin in plugins.iter().filter(|plugin| fields::lacks_config(plugin)) {
         for entity in list_mut(gateway, "plugins") {

@@ -28,8 +28,9 @@ const FIRST_PLUGIN: usize = 0;
 pub struct TrialInput {
     /// The values of `FIELD=VALUE`.
     pub config: Value,
+    /// The requests of `--probe`.
     pub probes: Vec<ProbeWithBody>,
-    /// The heads of the probes, and the effects that `--accept` allows.
+    /// The requests of `--probe` without their bodies, and the effects that `--accept` allows.
     pub task: RehearsalTask,
     /// Whether the plugin may use the network.
     pub confinement: Confinement,

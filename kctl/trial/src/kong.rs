@@ -20,6 +20,7 @@ const STAND_IN_WARNING: &str =
 
 pub struct TrialKong {
     pub is_stand_in: bool,
+    /// Kong's version, and what depends on it.
     pub dialect: Dialect,
     cli: KongCli,
     /// As `KONG_*` variables.
@@ -29,7 +30,8 @@ pub struct TrialKong {
 
 impl TrialKong {
     /// Fails for a Kong that is broken or too old. Using the stand-in then would hide the problem.
-    pub async fn find(has_files: bool) -> CommandOutcome<Self> {
+    /// `has_deck_files` decides whether the user's `KONG_ROUTER_FLAVOR` applies.
+    pub async fn find(has_deck_files: bool) -> CommandOutcome<Self> {
         let installed = locate::bin().ok();
         let is_stand_in = installed.is_none();
         let kong = match installed {
@@ -45,7 +47,8 @@ impl TrialKong {
             let message = format!("{}: {}", cli.bin.display(), failure.message);
             Fault::new(failure.code, message).hint("put a Kong 3.x that works first in PATH")
         })?;
-        let settings = settings::select(utf8_variables(std::env::vars_os()).collect(), has_files);
+        let variables = utf8_variables(std::env::vars_os()).collect();
+        let settings = settings::select(variables, has_deck_files);
         if !settings.is_empty() {
             let names = Vec::from_iter(settings.keys().map(String::as_str));
             plain_note!("Using {} from the environment", names.join(", "));
@@ -69,6 +72,7 @@ impl TrialKong {
         &self.cli.variables
     }
 
+    /// What starts this Kong and sends it requests. `confinement` says if it may use the network.
     pub fn rehearser(&self, confinement: Confinement) -> Rehearser<'_> {
         Rehearser {
             launcher: self

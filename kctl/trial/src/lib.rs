@@ -1,5 +1,5 @@
 //! `kctl plugin try`: sends requests through plugins in a temporary Kong. One such run is a
-//! *trial*. It uses the code with which an agent rehearses an upgrade.
+//! trial. It uses the code with which an agent rehearses an upgrade.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | [`requests`], [`verdict`], [`reach`], [`start_error`] | Decide what fails a trial |
 //! | [`report`], [`exchange`], [`log`], [`lines`] | Select what the author sees |
 //! | [`output`], [`text`], [`summary`] | Format it |
-//! | [`saved`] | Saves the behaviour to a file, and compares with it |
+//! | [`saved`] | Saves requests and their results to a file, and compares with it |
 //! | [`watch`] | Waits for edits |
 //!
 //! May use: `kctl-apply`, `kctl-client`, `kctl-conf-editor`, `kctl-export`, `kctl-install`,
@@ -107,7 +107,7 @@ struct Trial<'a> {
     printer: &'a Printer,
     args: &'a TryArgs,
     input: TrialInput,
-    /// The file of `--against`.
+    /// Set if `--against` names a file of `--save`, rather than a release.
     saved_file: Option<SavedFile>,
     kong: TrialKong,
 }
@@ -166,6 +166,7 @@ impl Trial<'_> {
         if self.args.strict {
             report.fail_for_invented_errors();
         }
+        // That is `--accept rehearsal`.
         if self.input.task.intended.findings {
             report.accept_problems();
         }
@@ -204,7 +205,7 @@ impl Trial<'_> {
         })
     }
 
-    /// Explores the plugins, or repeats the requests of a saved file.
+    /// Runs one release: sends the planned requests and variants of them, or those of a saved file.
     async fn run_alone(&self, prepared: &Prepared<'_>) -> CommandOutcome<TrialReport> {
         let explain = |error: StartError| start_error::explain(error, prepared);
         let session = TrialSession {

@@ -47,6 +47,7 @@ impl FileLines {
     /// Such as `handler.lua:12-14, 30`. A range includes comments and empty lines.
     pub fn describe_not_run(&self) -> String {
         let lines = Vec::from_iter(self.not_run.iter().copied());
+        // Two lines belong to one range if no line between them ran.
         let ranges = lines
             .chunk_by(|line, next| self.ran.range(*line..*next).next().is_none())
             .map(|range| match range {

@@ -61,8 +61,8 @@ fn quotes_uncaught_error(entry: &ErrorLogEntry<'_>, calls: &[Call]) -> bool {
     errors.any(|error| entry.message.contains(error.expose()))
 }
 
-/// Splits the log at every header. The agent's own reader distrusts some headers, because clients
-/// can forge them. Here that would only lose entries.
+/// Splits the log at every line that begins like an entry. A client could forge such a line, but a
+/// trial has no clients except kctl.
 fn split_entries(log: &str) -> Vec<ErrorLogEntry<'_>> {
     let mut starts = Vec::new();
     let mut position = 0;
@@ -79,7 +79,7 @@ fn split_entries(log: &str) -> Vec<ErrorLogEntry<'_>> {
         .collect()
 }
 
-/// The output of a plugin server follows the last entry.
+/// What the server of a plugin in Go has printed. `log` has that after Kong's last entry.
 fn find_server_output(log: &str, staged: &Staged<'_>) -> Option<LogLine> {
     let mut lines: Vec<&str> = log
         .lines()

@@ -1,5 +1,5 @@
-//! Prints the report of `kctl plugin try` without the values of `DECK_` variables. A test runs in
-//! CI, which passes its secrets that way and keeps its logs.
+//! Prints the report of `kctl plugin try` without the values of `DECK_` variables. The command
+//! often runs in CI, which passes its secrets that way and keeps its logs.
 
 use kctl_apply::environment::EnvValues;
 use kctl_client::output::Printer;

@@ -1,5 +1,6 @@
-//! Plans the requests of `kctl plugin try`: those of `--probe`, and generated ones. Each plugin
-//! gets its own copy of a request, which the explorer varies for it. Pure.
+//! Plans the requests of `kctl plugin try`: the probes, which the user gives with `--probe`, and
+//! generated ones. Each plugin gets its own copy of a request, from which kctl later derives
+//! variants for that plugin. A plan's `document` is the declarative configuration for Kong. Pure.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -73,6 +74,7 @@ pub async fn for_files(
     // The planner drops a probe without a route, but a test must check its status. Probes come
     // first, so that they find a plugin's counters and caches untouched.
     let mut requests = build_probe_requests(plugins, probes);
+    // Only the planner knows whether a probe's route needs HTTPS.
     for request in &mut requests {
         request.is_https = plan
             .requests
@@ -91,22 +93,22 @@ pub async fn for_files(
     // The planner takes only the consumers that Kong's own plugins need. A plugin may look up any.
     for kind in EntityKind::ALL {
         if kind.is_credential() || matches!(kind, EntityKind::Consumers | EntityKind::Acls) {
-            add_missing_rows(&store, kind, &mut plan.document).await?;
+            add_missing_entities(&store, kind, &mut plan.document).await?;
         }
     }
     Ok(plan)
 }
 
-async fn add_missing_rows(
+async fn add_missing_entities(
     store: &EntityStore,
     kind: EntityKind,
     document: &mut Value,
 ) -> Result<(), Failure> {
-    let read_id = |row: &Value| row["id"].to_string();
+    let read_id = |entity: &Value| entity["id"].to_string();
     let known_ids = BTreeSet::from_iter(gateway::list(document, kind.table()).iter().map(read_id));
-    let mut add = |row: Value| {
-        if !known_ids.contains(&read_id(&row)) {
-            gateway::append(document, kind.table(), planner::to_declarative(row));
+    let mut add = |entity: Value| {
+        if !known_ids.contains(&read_id(&entity)) {
+            gateway::append(document, kind.table(), planner::to_declarative(entity));
         }
         ControlFlow::Continue(())
     };
@@ -120,18 +122,18 @@ pub fn leave_out_missing_plugins(plan: &mut RehearsalPlan, is_available: impl Fn
         entities.retain(|entity| entity["name"].as_str().is_some_and(&is_available));
     }
     for route in plan.routes.values_mut() {
-        for plugin in route
-            .plugins
-            .iter()
-            .filter(|plugin| !is_available(plugin.as_str()))
-        {
-            route.left_out.entry(plugin.clone()).or_default();
+        for plugin in &route.plugins {
+            if !is_available(plugin) {
+                // The value is the plugin's priority, if that is known.
+                route.left_out.entry(plugin.clone()).or_default();
+            }
         }
     }
 }
 
 /// Whether the planner found a route for none of the enabled configurations of some plugin.
 pub fn has_plugin_without_route(plan: &RehearsalPlan) -> bool {
+    // `gaps` has a reason for each configuration that got no request.
     plan.coverage.iter().any(|(plugin, coverage)| {
         let mut generated = plan.requests.iter().filter(|request| !request.is_probe());
         !coverage.gaps.is_empty() && !generated.any(|request| request.plugin == *plugin)

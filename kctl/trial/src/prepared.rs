@@ -17,13 +17,15 @@ use crate::staged::Staged;
 use crate::text::escape;
 use crate::{fields, gateway, plan};
 
-/// The stub stands for these kinds of entities, so a trial does not miss them.
+/// kctl's fake upstream replaces these kinds of entities, so leaving them out needs no warning.
 const STUBBED_KINDS: [&str; 2] = ["upstreams", "targets"];
 
 pub struct Prepared<'a> {
+    /// The plugins, in a temporary Lua tree.
     pub staged: Staged<'a>,
+    /// What Kong starts with: its kong.conf, and a copy of the plan's declarative `document`.
     pub setup: Setup,
-    /// Without variants. Its document is that of `setup`.
+    /// The first requests to send. The run derives further ones from them.
     pub plan: RehearsalPlan,
     /// How the temporary Kong differs from the user's files.
     pub warnings: BTreeSet<String>,
@@ -114,6 +116,8 @@ impl<'a> Prepared<'a> {
             if gateway::configures(&self.plan.document, plugin) {
                 continue;
             }
+            // The planner leaves out some of Kong's own plugins. Any other is missing for lack of
+            // its source.
             self.warnings.insert(if kong.dialect.bundles(plugin) {
                 format!("Kong runs without {plugin}, as in a rehearsal")
             } else {
@@ -133,7 +137,8 @@ impl<'a> Prepared<'a> {
         }
     }
 
-    /// Removes the first plugin's fields that only its `other` release has, and returns their paths.
+    /// For `--against`: removes the configured values for which only the `other` release of the
+    /// first plugin has fields. Returns their paths.
     pub fn remove_foreign_fields(&mut self, other: &Staged<'_>) -> BTreeSet<String> {
         let plugin = self.staged.first();
         let mut removed = BTreeSet::new();

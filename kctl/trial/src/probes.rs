@@ -49,7 +49,7 @@ fn read_body(argument: &str) -> Result<String, Fault> {
         })
 }
 
-/// The probe's own status, headers and body replace the shared ones.
+/// Its own status, headers and body replace the `shared` ones of `--probe-status` and the like.
 fn parse(text: &str, shared: &ProbeArgs, shared_body: &str) -> Result<ProbeWithBody, Fault> {
     let mut lines = text.trim_start().split_inclusive('\n');
     let (request, status) = split_status(lines.next().unwrap_or_default().trim());
@@ -77,6 +77,7 @@ fn parse(text: &str, shared: &ProbeArgs, shared_body: &str) -> Result<ProbeWithB
     Ok(ProbeWithBody { head, body })
 }
 
+/// Splits the expected status off `GET /path 401`. A 0 would mean "not given", so it is no status.
 fn split_status(line: &str) -> (&str, Option<u32>) {
     if let Some((request, last_word)) = line.rsplit_once(' ')
         && let Ok(status @ 1..) = last_word.parse::<u32>()

@@ -13,6 +13,7 @@ pub enum ConfigReach {
     Reached,
     /// No request reached it, which may be intended. The text is a warning.
     Excused(String),
+    /// No request reached it, and that fails the trial.
     Missed(Fault),
 }
 
@@ -25,6 +26,8 @@ pub fn check(plugin: &PluginName, plan: &RehearsalPlan, run: &Run) -> ConfigReac
     {
         return ConfigReach::Reached;
     }
+    // If another plugin, such as key-auth, answers a request, kctl repeats it without that plugin.
+    // That second exchange is the `bypass`.
     let mut bypasses = exchanges
         .iter()
         .filter_map(|exchange| exchange.bypass.as_deref());
@@ -34,6 +37,8 @@ pub fn check(plugin: &PluginName, plan: &RehearsalPlan, run: &Run) -> ConfigReac
             "{name} ran only after kctl had turned off {skipped}; add a --probe that gets through"
         ));
     }
+    // The plan covers only configured plugins. kctl configures each, unless it lacks required
+    // values.
     let Some(coverage) = plan.coverage.get(plugin) else {
         return ConfigReach::Excused(format!(
             "{name} did not run, because it has required fields; add {name}.FIELD=VALUE"
@@ -50,16 +55,16 @@ pub fn check(plugin: &PluginName, plan: &RehearsalPlan, run: &Run) -> ConfigReac
             "enable one in the files",
         );
     }
+    // A gap says why the planner found no request for a configuration.
     if let Some(gap) = coverage.gaps.first() {
         return miss(
             &gap.reason,
             "add an HTTP route with the plugin to the files",
         );
     }
-    if !exchanges
-        .iter()
-        .any(|exchange| exchange.bypassed().upstream.is_some())
-    {
+    let mut last_tries = exchanges.iter().map(|exchange| exchange.bypassed());
+    let has_reached_upstream = last_tries.any(|exchange| exchange.upstream.is_some());
+    if !has_reached_upstream {
         let reason = match exchanges.iter().find_map(|exchange| exchange.status()) {
             Some(status) => format!("Kong answered {status} before its turn"),
             None => "Kong answered no request".to_owned(),
@@ -67,11 +72,8 @@ pub fn check(plugin: &PluginName, plan: &RehearsalPlan, run: &Run) -> ConfigReac
         return miss(&reason, "add a --probe that reaches it");
     }
     // Some plugins do all their work in `init_worker`.
-    if run
-        .background
-        .iter()
-        .any(|call| call.plugin == name && call.phase != PluginPhase::Load)
-    {
+    let mut calls_outside_requests = run.background.iter();
+    if calls_outside_requests.any(|call| call.plugin == name && call.phase != PluginPhase::Load) {
         return ConfigReach::Excused(format!(
             "{name} did not run for any request, because {NO_HTTP_PHASE}"
         ));

@@ -1,7 +1,8 @@
 //! The result of one run of `kctl plugin try`, as `-o json` prints it.
 //!
-//! `intended` has the effects that the user allows with `--accept`. [`requests`] says which
-//! requests the report shows, and which it only counts as invented.
+//! It shows the user's `--probe` requests, or without any, the basic ones that kctl generates.
+//! kctl invents many more, such as variants with other headers. The report only counts those, and
+//! lists their errors as warnings. `intended` has the effects that the user allows with `--accept`.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +71,7 @@ pub struct PluginReport {
 }
 
 impl TrialReport {
-    /// `plan` is that of `run`, with its variants.
+    /// `plan` has all requests that `run` sent. Unlike `prepared.plan`, it includes the variants.
     pub fn new(
         kong: &TrialKong,
         prepared: &Prepared<'_>,
@@ -92,17 +93,14 @@ impl TrialReport {
         };
         // `background` has the plugin's calls outside of requests, such as `init_worker`.
         report.add_problems(&verdict::find_errors(&run.background, staged));
-        report.warn_of_needs(&run.background);
+        report.warn_of_missing_parts(&run.background);
 
         let shown = requests::list_shown(plan, run);
         for &position in &shown {
             report.add_shown(position, plan, run, staged, intended);
         }
-        report.invented_requests = run
-            .exchanges
-            .keys()
-            .filter(|position| !shown.contains(position))
-            .count();
+        let sent = run.exchanges.keys();
+        report.invented_requests = sent.filter(|position| !shown.contains(position)).count();
         report.invented_errors = requests::find_invented_errors(plan, run, &shown);
         report.warn_of_early_end(run);
         report.add_comparison(comparison);
@@ -110,7 +108,8 @@ impl TrialReport {
         report
     }
 
-    /// For `--strict`.
+    /// For `--strict`: turns the first error or hang of an invented request into a problem. With
+    /// `--against`, the comparison has these as warnings.
     pub fn fail_for_invented_errors(&mut self) {
         let compared = self
             .comparison
@@ -136,12 +135,13 @@ impl TrialReport {
             TrialReference::Nothing => {}
             TrialReference::Release(report) => {
                 if let Some(problem) = verdict::check_comparison(&report) {
+                    // The first problem becomes the command's error.
                     self.problems.insert(0, problem);
                 }
                 self.comparison = Some(report);
             }
             TrialReference::Saved(comparison) => {
-                // The file decides: an error that it has too is no failure.
+                // Only a difference from the file fails the trial, not an error that it has too.
                 self.accept_problems();
                 self.problems.extend(comparison.find_problem());
                 self.saved_comparison = Some(*comparison);
@@ -188,7 +188,7 @@ impl TrialReport {
             }
         }
         self.add_problems(&request_report.problems);
-        self.warn_of_needs(&exchange.calls);
+        self.warn_of_missing_parts(&exchange.calls);
         self.requests.push(request_report);
     }
 
@@ -210,10 +210,10 @@ impl TrialReport {
     }
 
     /// Warns of what the plugin asked for and the temporary Kong lacks, such as the network.
-    fn warn_of_needs(&mut self, calls: &[Call]) {
+    fn warn_of_missing_parts(&mut self, calls: &[Call]) {
         let needs = calls.iter().flat_map(|call| &call.needs).copied();
         self.warnings
-            .extend(needs.filter_map(verdict::describe_need));
+            .extend(needs.filter_map(verdict::describe_missing_part));
     }
 
     /// Reports a request that was not sent, after a hang or at the time limit. That is only a

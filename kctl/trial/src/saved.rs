@@ -1,5 +1,6 @@
-//! `--save FILE` and `--against FILE`: runs the Kongs for a file of requests and their results.
-//! `kctl_rehearsal::behaviour` decides what it holds and what differs.
+//! `--save FILE` records a trial's requests and their results, its [`Behaviour`], in a file.
+//! `--against FILE` repeats them later. This module runs the Kongs for both;
+//! `kctl_rehearsal::behaviour` decides what the file holds and what differs.
 
 mod arguments;
 mod comparison;
@@ -34,7 +35,7 @@ const HOSTNAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 /// The gateway of one trial, and the means to run it.
 pub struct TrialSession<'a> {
-    /// After [`SavedFile::complete`].
+    /// Includes the arguments that [`SavedFile::complete`] has restored from a file.
     pub args: &'a TryArgs,
     pub kong: &'a TrialKong,
     pub rehearser: Rehearser<'a>,
@@ -61,7 +62,7 @@ impl TrialSession<'_> {
         run.map_err(self.explain_start_error)
     }
 
-    /// Sends the requests through the gateway without the tried plugins.
+    /// The control run: the same requests without the tried plugins, to see what Kong itself does.
     async fn run_control(&self, plan: &RehearsalPlan) -> Result<Run, Fault> {
         let setup = Setup {
             document: behaviour::remove_plugins(&self.setup.document, &self.list_plugins()),
@@ -71,8 +72,10 @@ impl TrialSession<'_> {
     }
 }
 
-/// Saves the result of `Rehearser::explore`, also if requests have problems. Fresh Kongs get just
-/// the chosen requests, so that caches and counters are as in a later comparison.
+/// Saves a selection of the trial's requests, even if some have problems.
+///
+/// Fresh Kongs get just these requests, so that caches and counters are as in a later comparison.
+/// They run twice, to find the values that vary by chance or with the clock.
 pub async fn save(
     path: &Path,
     session: &TrialSession<'_>,
@@ -85,6 +88,7 @@ pub async fn save(
     let (control, ()) = tokio::join!(session.run_control(&plan), tokio::time::sleep(CLOCK_TICK));
     let control = control?;
     let second_plan = match session.rehearser.confinement {
+        // Without `--network`, the second run sends its first requests again at its end.
         Confinement::Sealed => behaviour::add_repeats(&plan),
         // The repeats would reach real services.
         Confinement::Open => plan.clone(),
@@ -100,6 +104,7 @@ pub async fn save(
         control: &control,
     };
     let arguments = arguments::save(session.args, &secrets);
+    // Results may contain the host's name, which differs on the next machine.
     let hostname = std::fs::read_to_string(HOSTNAME_FILE).unwrap_or_default();
     write_and_report(
         path,

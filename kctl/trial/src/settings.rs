@@ -1,5 +1,5 @@
-//! Selects the settings that the Kong of `kctl plugin try` takes from the user's `KONG_*` variables,
-//! and names the setting that an error lacks. Pure.
+//! Selects the settings that the Kong of `kctl plugin try` takes from the user's `KONG_*`
+//! variables, and suggests the setting that would avoid an error. Pure.
 
 use kctl_kong::conf::inheritance::key_of;
 use kctl_kong::environment::Environment;
@@ -25,14 +25,15 @@ const ROUTER_FLAVOR: &str = "router_flavor";
 /// The plugins that run code from their configuration in Kong's sandbox.
 const FUNCTION_PLUGINS: [&str; 2] = ["pre-function", "post-function"];
 
-pub fn select(mut variables: Environment, has_files: bool) -> Environment {
-    variables.retain(|name, _| key_of(name).is_some_and(|key| is_taken(&key, has_files)));
+pub fn select(mut variables: Environment, has_deck_files: bool) -> Environment {
+    variables.retain(|name, _| key_of(name).is_some_and(|key| is_taken(&key, has_deck_files)));
     variables
 }
 
-fn is_taken(key: &str, has_files: bool) -> bool {
-    // kctl's own route has a path, which the flavor `expressions` rejects before Kong 3.7.
-    let is_needed = has_files || key != ROUTER_FLAVOR;
+fn is_taken(key: &str, has_deck_files: bool) -> bool {
+    // Without decK files, the only route is kctl's own. It has a path, which the router flavor
+    // `expressions` rejects before Kong 3.7.
+    let is_needed = has_deck_files || key != ROUTER_FLAVOR;
     is_needed && TAKEN_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 

@@ -69,6 +69,7 @@ impl StagedPlugin<'_> {
         )
     }
 
+    /// The path within the author's source of the file that the Lua tree has at `installed`.
     fn find_origin(&self, installed: &str) -> Option<&str> {
         let (_, origin) = self
             .loaded
@@ -127,6 +128,7 @@ impl<'a> Staged<'a> {
         let mut settings = self.tree.settings(&self.dir, &BaseImage::default())?;
         // The code that runs this setup starts the servers of `go_plugins` itself.
         settings.retain(|key, _| !key.starts_with("pluginserver_"));
+        // Kong starts much faster if it loads only the plugins in use.
         if !self.packages().any(may_use_bundled_plugins) {
             let mut names = list_needed_plugins(document);
             names.extend(self.packages().map(|package| package.plugin.as_str()));
@@ -138,6 +140,7 @@ impl<'a> Staged<'a> {
             .filter(|package| !package.runtime().is_lua())
             .map(|package| self.locate_go_plugin(&package.plugin, variables))
             .collect::<Result<_, _>>()?;
+        // Kong records which lines of these modules run.
         let tested = self.packages().map(|package| {
             let paths = package.installed_files().map(|(path, _)| path);
             (package.plugin.clone(), name_lua_modules(paths))
@@ -194,7 +197,7 @@ impl<'a> Staged<'a> {
         )
     }
 
-    /// Prepares the words of a plugin for the report.
+    /// Prepares a text from Kong or a plugin for the report: masks secrets, and translates paths.
     pub fn quote(&self, text: &KongText) -> String {
         self.with_source_paths(&self.secrets.mask(text.expose()))
     }
@@ -218,8 +221,7 @@ impl<'a> Staged<'a> {
     }
 }
 
-/// Whether the code may use the tables, modules or shared memory of a bundled plugin. Kong starts
-/// much faster without those plugins.
+/// Whether the code may use the tables, modules or shared memory of a bundled plugin.
 fn may_use_bundled_plugins(package: &Package) -> bool {
     const SIGNS: [&str; 3] = ["kong.db", "kong.plugins.", "prometheus"];
 
@@ -232,6 +234,7 @@ fn may_use_bundled_plugins(package: &Package) -> bool {
             .replace("kong.db.schema", "");
         SIGNS.iter().any(|sign| code.contains(sign))
     };
+    // A plugin's own tables may refer to those of a bundled plugin.
     package.file("daos.lua").is_some()
         || package
             .installed_files()

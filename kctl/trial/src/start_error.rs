@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::prepared::Prepared;
 use crate::staged::{Staged, StagedPlugin};
 use crate::text::escape;
-use crate::verdict::{FIX_HINT, describe_need};
+use crate::verdict::{FIX_HINT, describe_missing_part};
 use crate::{fields, gateway, settings};
 
 const FILES_HINT: &str = "correct the files of -f";
@@ -23,9 +23,10 @@ pub fn explain(error: StartError, prepared: &Prepared<'_>) -> Fault {
             format!("kctl cannot cut Kong off from the network: {reason}"),
         )
         .hint("to run the plugin anyway: kctl plugin try … --network"),
-        StartError::Needs(need) => {
+        // While loading, a plugin asked for something that this Kong lacks, such as the network.
+        StartError::Needs(missing) => {
             let message = format!("Kong does not load {}", join_names(&prepared.staged));
-            let hint = describe_need(need).unwrap_or_else(|| FIX_HINT.to_owned());
+            let hint = describe_missing_part(missing).unwrap_or_else(|| FIX_HINT.to_owned());
             Fault::new(Code::PREFLIGHT_FAILED, message).hint(hint)
         }
         StartError::Failed(failure) => explain_failure(failure, prepared),

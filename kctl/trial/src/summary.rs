@@ -8,6 +8,8 @@ use crate::report::TrialReport;
 
 /// Such as `✔ gate 1.0.0 on Kong 3.9.1: 2 requests, no errors`.
 pub fn describe_success(report: &TrialReport, comparison: Option<&RehearsalView>) -> String {
+    // With `--against`, `untested` says why a lack of differences means little, such as "no changed
+    // line ran".
     let is_untested = comparison
         .is_some_and(|result| result.differences.is_empty() && !result.untested.is_empty());
     let symbol = if report.plugins.iter().all(|plugin| plugin.reached) && !is_untested {
@@ -25,7 +27,7 @@ pub fn describe_success(report: &TrialReport, comparison: Option<&RehearsalView>
         ""
     };
     let mut result = match list_caveats(report, comparison).as_slice() {
-        [] if report.has_accepted_problems => describe_passed_problems(report).to_owned(),
+        [] if report.has_accepted_problems => describe_accepted_problems(report).to_owned(),
         [] => "no errors".to_owned(),
         caveats => format!("but {}", caveats.join(", and ")),
     };
@@ -47,8 +49,9 @@ fn count_requests(report: &TrialReport) -> usize {
     }
 }
 
-fn describe_passed_problems(report: &TrialReport) -> &'static str {
+fn describe_accepted_problems(report: &TrialReport) -> &'static str {
     match &report.saved_comparison {
+        // `intended.findings` is `--accept rehearsal`. Without it, the file has excused them.
         Some(saved) if saved.result.differences.is_empty() && !saved.intended.findings => {
             "with the same problems as the saved file"
         }
@@ -62,6 +65,7 @@ fn list_caveats(report: &TrialReport, comparison: Option<&RehearsalView>) -> Vec
     for plugin in report.plugins.iter().filter(|plugin| !plugin.reached) {
         caveats.push(format!("no request reached {}", plugin.name));
     }
+    // kctl makes up further requests, such as with other headers. Their errors only warn.
     if !report.invented_errors.is_empty() {
         let errors = plural::count(report.invented_errors.len(), "error");
         caveats.push(format!(

@@ -78,7 +78,7 @@ fn describe_context(request: &RequestReport) -> String {
     format!("   ({})", parts.join(", "))
 }
 
-/// Such as `udp 127.0.0.1:8125 requests:1|c`.
+/// One side effect of a plugin, such as `udp 127.0.0.1:8125 requests:1|c`.
 fn format_output(output: &OutputReport) -> String {
     let times = format!("({} times)", output.times);
     let text = match (output.channel, output.text.trim_end()) {
@@ -92,7 +92,8 @@ fn format_output(output: &OutputReport) -> String {
     words.join(" ") + "\n"
 }
 
-/// Such as `Added 40 invented requests; ran 12 of 13 lines.`
+/// Counts the further requests that kctl made up, and the lines of Lua that ran: `Added 40 invented
+/// requests; ran 12 of 13 lines.`
 fn describe_exploration(report: &TrialReport) -> String {
     let requests = plural::count(report.invented_requests, "invented request");
     let sent = match (report.invented_requests, &report.saved_comparison) {

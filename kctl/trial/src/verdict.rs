@@ -1,7 +1,8 @@
 //! Decides what makes `kctl plugin try` fail, and what the author can do next. Pure.
 //!
-//! A [`MissingPart`] is something that the plugin asked for and that the temporary Kong lacks, such as the
-//! network. `intended` has the effects that the author allows with `--accept`.
+//! A [`MissingPart`] is something that the plugin asked for and that the temporary Kong lacks, such
+//! as the network. `intended` has the effects that the author allows with `--accept`. A probe is a
+//! request from `--probe`.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -40,7 +41,8 @@ fn describe_error(call: &Call, error: &str) -> Fault {
     let timer = if call.is_timer { "a timer of " } else { "" };
     let phase = phase_name(call.phase);
     let message = format!("{} throws in {timer}{phase}: {error}", call.plugin);
-    let hint = describe_first_need(call).or_else(|| suggest_for_error(&call.plugin, &error));
+    let hint =
+        describe_first_missing_part(call).or_else(|| suggest_for_error(&call.plugin, &error));
     Fault::new(code, message).hint(hint.unwrap_or_else(|| FIX_HINT.to_owned()))
 }
 
@@ -78,9 +80,9 @@ pub fn check_answer(
             "crashed Kong's worker or the plugin's server",
         ),
     };
-    // An unmet need is the likely cause, so it replaces the hint.
-    match exchange.calls.iter().find_map(describe_first_need) {
-        Some(need) => problem.map(|problem| problem.hint(need)),
+    // A missing part is the likely cause, so it replaces the hint.
+    match exchange.calls.iter().find_map(describe_first_missing_part) {
+        Some(hint) => problem.map(|problem| problem.hint(hint)),
         None => problem,
     }
 }
@@ -119,7 +121,7 @@ pub fn check_comparison(report: &RehearsalReport) -> Option<Fault> {
     Some(Fault::new(Code::REHEARSAL_FAILED, message).hint(hint))
 }
 
-/// The problem that `--strict` makes of an invented request's error or hang.
+/// With `--strict`, an error or a hang fails the trial even in a request that kctl made up.
 pub fn check_strictly(difference: &Difference) -> Option<Fault> {
     let code = match difference.kind {
         DifferenceKind::Error => Code::PLUGIN_THROWS,
@@ -130,13 +132,13 @@ pub fn check_strictly(difference: &Difference) -> Option<Fault> {
     Some(Fault::new(code, message).hint("correct the plugin, or leave out --strict"))
 }
 
-fn describe_first_need(call: &Call) -> Option<String> {
-    call.needs.iter().copied().find_map(describe_need)
+fn describe_first_missing_part(call: &Call) -> Option<String> {
+    call.needs.iter().copied().find_map(describe_missing_part)
 }
 
-/// Returns `None` for the parts that a trial plainly invents, such as the upstream's answer.
-pub fn describe_need(need: MissingPart) -> Option<String> {
-    let lacking = match need {
+/// Returns `None` for the parts that kctl fakes in every trial, such as the upstream's answer.
+pub fn describe_missing_part(part: MissingPart) -> Option<String> {
+    let lacking = match part {
         MissingPart::Network | MissingPart::Service => format!("the network; {NETWORK_HINT}"),
         MissingPart::Files => format!("this machine's files or sockets; {NETWORK_HINT}"),
         MissingPart::Database => {

@@ -1,5 +1,7 @@
-//! Keeps the arguments that make the gateway in a behaviour file, so that `--against` needs only
-//! the secret ones again.
+//! Stores the arguments of `kctl plugin try` in the file of `--save`, and restores them for
+//! `--against`. Secrets are masked, so the user has to give those again.
+//!
+//! The file may come from another person, so it must not widen what the plugins can reach.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -45,6 +47,7 @@ pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String
     let mut missing = restore_fields(&saved.fields, args);
     if args.files.is_empty() {
         for name in saved.files.iter().filter(|name| stays_in_directory(name)) {
+            // Look in the working directory, and then beside the saved file.
             let places = [PathBuf::from(name), file.with_file_name(name)];
             args.files
                 .extend(places.into_iter().find(|path| path.exists()));
@@ -54,7 +57,7 @@ pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String
         }
     }
     missing.extend(restore_probes(saved, &mut args.probes));
-    // A file must not be able to lift the seal.
+    // Only the user may give the plugins access to the network.
     if saved.network && !args.network {
         missing.push("--network".into());
     }
@@ -92,6 +95,7 @@ fn restore_fields(saved: &[String], args: &mut TryArgs) -> Vec<String> {
             words.push(PathBuf::from(word));
         }
     }
+    // clap keeps the `FIELD=VALUE` words in `dependencies`. The user's come last, and so win.
     words.append(&mut args.source.dependencies);
     args.source.dependencies = words;
     missing
@@ -106,7 +110,8 @@ fn is_same_field(saved: &str, given: &str) -> bool {
     }
 }
 
-/// The probes decide which routes and consumers the gateway gets.
+/// Restores the `--probe` requests, unless the user gave some. If a secret is masked in any of
+/// their options, restores none and returns them all.
 fn restore_probes(saved: &Arguments, args: &mut ProbeArgs) -> Vec<String> {
     if !args.probe.is_empty() {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Words how a trial differs from a behaviour file. Pure.
+//! Words how a trial differs from the requests and results that `--save` has recorded. Pure.
 
 use kctl_client::output::replace_controls;
 use kctl_protocol::codes::Code;
@@ -22,6 +22,7 @@ pub struct SavedComparison {
     #[serde(flatten)]
     pub result: BehaviourComparison,
     pub warnings: Vec<String>,
+    /// The differences that the user allows with `--accept`.
     #[serde(skip)]
     pub intended: IntendedEffects,
 }
@@ -67,7 +68,7 @@ impl SavedComparison {
         )
     }
 
-    /// An error or a 5xx that the file has too is no problem.
+    /// The first difference that fails the trial, or else that saved requests were not sent.
     pub fn find_problem(&self) -> Option<Fault> {
         let file = &self.file;
         if let Some(failure) = self.result.find_failure() {

@@ -1,4 +1,5 @@
-//! Repeats the requests of the file of `--save` that `--against` names.
+//! `kctl plugin try --against FILE`: repeats the requests that `--save` has recorded in that file,
+//! and compares the results.
 
 use std::path::{Path, PathBuf};
 
@@ -18,6 +19,7 @@ use crate::args::TryArgs;
 
 pub struct SavedFile {
     path: PathBuf,
+    /// The file's content: the arguments, the requests and their results.
     behaviour: Behaviour,
 }
 
@@ -31,7 +33,7 @@ pub struct SavedReplay {
 impl SavedFile {
     /// Returns `None` if `against` names a release.
     pub fn find(against: &Path) -> CommandOutcome<Option<Self>> {
-        if !storage::is_meant(against) {
+        if !storage::names_saved_file(against) {
             return Ok(None);
         }
         Ok(Some(Self {
@@ -57,21 +59,23 @@ impl SavedFile {
             .into())
     }
 
-    /// Repeats the saved requests on the gateway of `present`. A failure must repeat in a second run.
+    /// Sends the saved requests through the gateway of `current_plan`, which kctl has made for this
+    /// trial. A difference fails the trial only if a second run confirms a failure.
     pub async fn compare(
         &self,
         session: &TrialSession<'_>,
-        present: &RehearsalPlan,
+        current_plan: &RehearsalPlan,
         intended: IntendedEffects,
     ) -> CommandOutcome<SavedReplay> {
         self.check_session(session)?;
         let kong = session.describe_kong();
         let plugins = session.list_plugins();
-        let secrets = session.staged.collect_secrets(present);
-        let restored = behaviour::restore_plan(&self.behaviour, present, &secrets)
+        let secrets = session.staged.collect_secrets(current_plan);
+        let restored = behaviour::restore_plan(&self.behaviour, current_plan, &secrets)
             .map_err(|missing| self.explain_missing(&missing))?;
         let plan = &restored.plan;
         let run = session.replay(session.setup, plan).await?;
+        // The same requests without the tried plugins show what Kong itself does.
         let control = session.run_control(plan).await?;
         let recording = Recording {
             kong: &kong,
@@ -83,17 +87,14 @@ impl SavedFile {
         };
 
         let mut result = behaviour::compare(&restored, &recording, intended);
-        let mut warnings = self.list_warnings(session, present, plan);
+        let mut warnings = self.list_warnings(session, current_plan, plan);
         if result.find_failure().is_some() {
             let rerun = session.replay(session.setup, plan).await?;
-            let second = behaviour::compare(
-                &restored,
-                &Recording {
-                    run: &rerun,
-                    ..recording
-                },
-                intended,
-            );
+            let second_recording = Recording {
+                run: &rerun,
+                ..recording
+            };
+            let second = behaviour::compare(&restored, &second_recording, intended);
             if second.find_failure().is_none() && second.unsent == 0 {
                 warnings.push("the differences showed in only one of two runs".into());
                 for difference in &mut result.differences {
@@ -117,7 +118,7 @@ impl SavedFile {
 
     fn check_session(&self, session: &TrialSession<'_>) -> Result<(), Fault> {
         let saved_kong = &self.behaviour.kong;
-        // A pass would look like a statement about the next Kong.
+        // A pass on the stand-in says nothing about a real Kong, but would look as if it did.
         if session.kong.is_stand_in && !saved_kong.stand_in {
             return Err(self.explain(
                 &format!("was saved on {saved_kong}, and this machine has only the stand-in"),
@@ -125,12 +126,8 @@ impl SavedFile {
             ));
         }
         let tried = session.list_plugins();
-        match self
-            .behaviour
-            .plugins
-            .keys()
-            .find(|plugin| !tried.contains(*plugin))
-        {
+        let mut saved_plugins = self.behaviour.plugins.keys();
+        match saved_plugins.find(|plugin| !tried.contains(*plugin)) {
             Some(plugin) => Err(self.explain(
                 &format!("was saved with the plugin {plugin}"),
                 "name its source: kctl plugin try SOURCE… --against FILE",
@@ -142,7 +139,7 @@ impl SavedFile {
     fn list_warnings(
         &self,
         session: &TrialSession<'_>,
-        present: &RehearsalPlan,
+        current_plan: &RehearsalPlan,
         saved: &RehearsalPlan,
     ) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -159,7 +156,11 @@ impl SavedFile {
                 .iter()
                 .any(|other| has_same_target(request, other))
         };
-        if let Some(new) = present.requests.iter().find(|request| !is_saved(request)) {
+        if let Some(new) = current_plan
+            .requests
+            .iter()
+            .find(|request| !is_saved(request))
+        {
             warnings.push(format!(
                 "new requests such as {} for {} were not sent; add them with --save",
                 new.head, new.plugin
@@ -179,7 +180,7 @@ impl SavedFile {
         )
     }
 
-    /// Both texts may quote the file.
+    /// Both texts may quote the untrusted file, so their control characters are replaced.
     fn explain(&self, problem: &str, hint: &str) -> Fault {
         let message = replace_controls(&format!("{} {problem}", self.path.display()));
         Fault::new(Code::BEHAVIOUR_INPUT_MISSING, message).hint(replace_controls(hint))

@@ -1,4 +1,5 @@
-//! Recognises, reads and writes behaviour files.
+//! Recognises, reads and writes the files of `kctl plugin try --save`. Each holds a [`Behaviour`]:
+//! requests and their results, as YAML.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -24,17 +25,24 @@ const FILE_EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "snap", "txt"];
 const SOURCE_EXTENSIONS: [&str; 4] = ["rockspec", "lua", "go", "mod"];
 const RENEW_HINT: &str = "restore it, or write a new file: kctl plugin try … --save FILE";
 
-/// Whether the argument of `--against` means a behaviour file, rather than a release.
-pub fn is_meant(path: &Path) -> bool {
+/// Whether the argument of `--against` means a saved file, rather than a release. Any text that
+/// cannot be a release counts, so that [`read`] can say what is wrong with it.
+pub fn names_saved_file(path: &Path) -> bool {
     let extension = path.extension().and_then(OsStr::to_str).unwrap_or_default();
     if path.is_dir() || path.to_string_lossy().contains("://") {
         return false;
     }
-    // Archives and executables have zeros.
-    let is_text = |head: String| {
-        is_behaviour_file(&head) || !(head.contains('\0') || SOURCE_EXTENSIONS.contains(&extension))
-    };
-    FILE_EXTENSIONS.contains(&extension) || (path.is_file() && read_head(path).is_ok_and(is_text))
+    if FILE_EXTENSIONS.contains(&extension) {
+        return true;
+    }
+    if path.is_file()
+        && let Ok(head) = read_head(path)
+    {
+        // Archives and executables have zero bytes.
+        let may_be_release = head.contains('\0') || SOURCE_EXTENSIONS.contains(&extension);
+        return is_behaviour_file(&head) || !may_be_release;
+    }
+    false
 }
 
 pub fn read(path: &Path) -> Result<Behaviour, Fault> {
@@ -87,13 +95,14 @@ pub fn write(path: &Path, behaviour: &Behaviour) -> CommandOutcome {
             .hint("use a smaller --probe-body, or fewer routes")
             .into());
     }
+    // `read` would reject a file whose requests take far more memory than its text.
     if behaviour.grows_too_much(text.len()) {
         let message = format!("the requests for {} are too large", path.display());
         return Err(Fault::new(Code::NOT_WRITTEN, message)
             .hint("use a smaller --probe-body, or fewer routes")
             .into());
     }
-    // With `--watch`, the first check may be hours old.
+    // The command has checked this at its start, but with `--watch` that may be hours ago.
     check_target(path)?;
     file::write(path, text.as_bytes(), OPTION)
 }

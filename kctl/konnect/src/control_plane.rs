@@ -1,4 +1,5 @@
-//! The calls to one control plane. It changes only schemas.
+//! Calls the REST API of one control plane in Konnect. It reads plugin schemas, plugin
+//! configurations and data planes, and changes only schemas.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,7 +22,8 @@ const MAX_SILENCE_SECONDS: i64 = 120;
 /// How a kind of list is split into pages.
 struct Paging {
     items_field: &'static str,
-    size: (&'static str, &'static str),
+    /// The name and the value of the query parameter for the size of a page.
+    size_parameter: (&'static str, &'static str),
     cursor_parameter: &'static str,
     /// JSON pointers to the cursor, or to a link that contains it.
     cursors: [&'static str; 2],
@@ -29,7 +31,7 @@ struct Paging {
 
 const ENTITY_PAGING: Paging = Paging {
     items_field: "data",
-    size: ("size", "1000"),
+    size_parameter: ("size", "1000"),
     cursor_parameter: "offset",
     cursors: ["/offset", "/next"],
 };
@@ -37,7 +39,7 @@ const ENTITY_PAGING: Paging = Paging {
 /// Kong's own client and the OpenAPI file disagree on the cursor's name.
 const NODE_PAGING: Paging = Paging {
     items_field: "items",
-    size: ("page[size]", "100"),
+    size_parameter: ("page[size]", "100"),
     cursor_parameter: "page[after]",
     cursors: ["/page/next_cursor", "/page/next"],
 };
@@ -98,14 +100,16 @@ struct Workspace {
 
 /// Every call can fail with `KONNECT_DENIED` or `KONNECT_FAILED`.
 #[derive(Debug)]
-pub struct ControlPlane(KonnectTransport);
+pub struct ControlPlane {
+    transport: KonnectTransport,
+}
 
 impl ControlPlane {
     /// # Errors
     /// `KONNECT_GROUP` for a group of control planes and for its members: their data planes also
     /// get configurations that kctl would not see.
     pub async fn open(transport: KonnectTransport) -> Result<Self, Fault> {
-        let plane = Self(transport);
+        let plane = Self { transport };
         let kind: String = plane.read_field(&[], "/config/cluster_type").await?;
         let relation = if kind == "CLUSTER_TYPE_CONTROL_PLANE_GROUP" {
             "a group"
@@ -121,7 +125,7 @@ impl ControlPlane {
     }
 
     async fn is_group_member(&self) -> Result<bool, Fault> {
-        let url = self.0.address.join(&["group-member-status"]);
+        let url = self.url(&["group-member-status"]);
         Ok(self.find_field(&url, "/is_member").await? == Some(true))
     }
 
@@ -133,20 +137,22 @@ impl ControlPlane {
     pub async fn put_schema(&self, plugin: &str, text: &str) -> Result<(), Fault> {
         let url = self.schema_url(plugin);
         let body = json!({"lua_schema": text});
-        let answer = self.0.send(Method::PUT, &url, Some(&body)).await?;
+        let answer = self.transport.send(Method::PUT, &url, Some(&body)).await?;
+        // `send` returns `None` for 404.
         answer.map(drop).ok_or_else(|| not_found(&url))
     }
 
     /// Konnect refuses this while the plugin has configurations. A missing schema is no error.
     pub async fn delete_schema(&self, plugin: &str) -> Result<(), Fault> {
         let url = self.schema_url(plugin);
-        self.0.send(Method::DELETE, &url, None).await.map(drop)
+        self.transport.send(Method::DELETE, &url, None).await?;
+        Ok(())
     }
 
     /// The plugin's configurations in all workspaces, including disabled ones.
     pub async fn list_configurations(&self, plugin: &str) -> Result<Vec<Configuration>, Fault> {
         let mut configurations = self.scan(&[("filter[name][eq]", plugin)]).await?;
-        // No document promises the filter for workspaces.
+        // Filter again: Konnect's documentation does not promise that workspaces apply the filter.
         configurations.retain(|configuration| configuration.entity["name"] == plugin);
         Ok(configurations)
     }
@@ -155,12 +161,13 @@ impl ControlPlane {
         self.scan(&[]).await
     }
 
+    /// Lists the configurations of every workspace. `filter` has query parameters.
     async fn scan(&self, filter: &[(&str, &str)]) -> Result<Vec<Configuration>, Fault> {
         let mut configurations = Vec::new();
         for workspace in self.list_workspaces().await? {
             let mut url = match workspace.as_str() {
-                DEFAULT_WORKSPACE => self.0.address.join(&[ENTITIES, "plugins"]),
-                name => self.0.address.join(&[ENTITIES, name, "plugins"]),
+                DEFAULT_WORKSPACE => self.url(&[ENTITIES, "plugins"]),
+                name => self.url(&[ENTITIES, name, "plugins"]),
             };
             url.query_pairs_mut().extend_pairs(filter);
             let entities = self.list::<Value>(&url, &ENTITY_PAGING).await?;
@@ -173,7 +180,7 @@ impl ControlPlane {
     }
 
     async fn list_workspaces(&self) -> Result<BTreeSet<String>, Fault> {
-        let url = self.0.address.join(&[ENTITIES, "workspaces"]);
+        let url = self.url(&[ENTITIES, "workspaces"]);
         // Not every organization has workspaces.
         let listed = self.list::<Workspace>(&url, &ENTITY_PAGING).await?;
         let names = listed.into_iter().flatten().map(|workspace| workspace.name);
@@ -191,36 +198,42 @@ impl ControlPlane {
     }
 
     pub async fn list_connected_data_planes(&self) -> Result<Vec<KonnectDataPlane>, Fault> {
-        let url = self.0.address.join(&["nodes"]);
+        let url = self.url(&["nodes"]);
         let listed = self.list::<KonnectDataPlane>(&url, &NODE_PAGING).await?;
         let mut planes = listed.ok_or_else(|| not_found(&url))?;
         let oldest_ping = Timestamp::now().as_second() - MAX_SILENCE_SECONDS;
+        // A data plane without a time counts as connected.
         planes.retain(|plane| plane.last_ping.is_none_or(|ping| ping >= oldest_ping));
         Ok(planes)
     }
 
-    fn schema_url(&self, plugin: &str) -> Url {
-        self.0.address.join(&[ENTITIES, "plugin-schemas", plugin])
+    fn url(&self, segments: &[&str]) -> Url {
+        self.transport.address.join(segments)
     }
 
+    fn schema_url(&self, plugin: &str) -> Url {
+        self.url(&[ENTITIES, "plugin-schemas", plugin])
+    }
+
+    /// Like [`Self::find_field`], but 404 is an error.
     async fn read_field<T: DeserializeOwned>(
         &self,
         path: &[&str],
         pointer: &str,
     ) -> Result<T, Fault> {
-        let url = self.0.address.join(path);
+        let url = self.url(path);
         self.find_field(&url, pointer)
             .await?
             .ok_or_else(|| not_found(&url))
     }
 
-    /// `None` for 404.
+    /// Gets `url`, and reads the field at the JSON `pointer`. `None` for 404.
     async fn find_field<T: DeserializeOwned>(
         &self,
         url: &Url,
         pointer: &str,
     ) -> Result<Option<T>, Fault> {
-        let Some(body) = self.0.send(Method::GET, url, None).await? else {
+        let Some(body) = self.transport.send(Method::GET, url, None).await? else {
             return Ok(None);
         };
         let field = body.pointer(pointer).ok_or_else(|| malformed(url))?;
@@ -234,18 +247,17 @@ impl ControlPlane {
         paging: &Paging,
     ) -> Result<Option<Vec<T>>, Fault> {
         let mut first_url = url.clone();
-        first_url.query_pairs_mut().extend_pairs([paging.size]);
-        let Some(mut page) = self.0.send(Method::GET, &first_url, None).await? else {
+        first_url
+            .query_pairs_mut()
+            .extend_pairs([paging.size_parameter]);
+        let Some(mut page) = self.transport.send(Method::GET, &first_url, None).await? else {
             return Ok(None);
         };
         let mut items = Vec::new();
         let mut seen_cursors = BTreeSet::new();
         loop {
-            items.extend(
-                paging
-                    .read_items::<T>(&page)
-                    .ok_or_else(|| malformed(url))?,
-            );
+            let page_items = paging.read_items::<T>(&page);
+            items.extend(page_items.ok_or_else(|| malformed(url))?);
             let Some(cursor) = paging.find_cursor(&page, url) else {
                 return Ok(Some(items));
             };
@@ -253,10 +265,11 @@ impl ControlPlane {
             next_url
                 .query_pairs_mut()
                 .append_pair(paging.cursor_parameter, &cursor);
+            // A repeated cursor would make this loop endless.
             if !seen_cursors.insert(cursor) {
                 return Err(malformed(url));
             }
-            let next_page = self.0.send(Method::GET, &next_url, None).await?;
+            let next_page = self.transport.send(Method::GET, &next_url, None).await?;
             page = next_page.ok_or_else(|| not_found(url))?;
         }
     }
@@ -271,7 +284,8 @@ impl Paging {
         }
     }
 
-    /// Takes only the cursor from a link, because the link may name another host.
+    /// The cursor of the next page; `None` on the last. If the page has a link instead, this takes
+    /// only the cursor from it, because the link may name another host.
     fn find_cursor(&self, page: &Value, base: &Url) -> Option<String> {
         let text = self
             .cursors

@@ -1,4 +1,7 @@
-//! Runs the steps in Konnect before and after a command changes the nodes.
+//! Runs the planned steps in Konnect before and after a command changes the nodes.
+//!
+//! Konnect stores a schema for each custom plugin. It must match the release on the nodes, because
+//! a data plane rejects its whole configuration for one unknown field.
 
 use std::pin::Pin;
 
@@ -14,46 +17,42 @@ use crate::plan::{KonnectGoal, KonnectPlan, PluginSteps, describe_misfits};
 use crate::release::{find_misfits, schema_text};
 use crate::session::KonnectSession;
 
-/// What a command does without Konnect. It is boxed, because such futures are large.
+/// The command's own work: changing the nodes. It is boxed, because such futures are large.
 pub type CommandWork<'a> = Pin<Box<dyn Future<Output = CommandOutcome> + 'a>>;
 
 impl KonnectPlan<'_> {
+    /// Runs the steps that come before the nodes change, then `work`, then the final uploads.
+    /// Without Konnect, and in a dry run, only `work` runs.
     pub async fn run_around(&self, work: CommandWork<'_>) -> CommandOutcome {
         let session = match &self.session {
             Some(session) if !session.flow.dry_run => session,
             _ => return work.await,
         };
+
         let mut begun = Vec::new();
-        for plugin in self
-            .plugins
-            .iter()
-            .filter(|plugin| plugin.begins_in_konnect())
-        {
-            begun.push(plugin.plugin.as_str());
-            until_ctrl_c(session.ctx, Box::pin(prepare(session, plugin)))
+        for planned in self.plugins.iter().filter(|p| p.begins_in_konnect()) {
+            begun.push(planned.plugin.as_str());
+            until_ctrl_c(session.ctx, Box::pin(prepare(session, planned)))
                 .await
-                .inspect_err(|_| name_way_back(session, &begun))?;
+                .inspect_err(|_| warn_of_changed_schemas(session, &begun))?;
         }
 
         let outcome = work.await;
+        // The operation goes on without this command, so the nodes' final release is unknown.
         if matches!(outcome, Err(CliError::Interrupted | CliError::Unfinished)) {
             session.warn("Konnect's schemas follow only if you repeat the command".to_owned());
             return outcome;
         }
+
+        // A failure for one plugin does not stop the others. The command returns the first error.
         let mut completion = Ok(());
-        for plugin in &self.plugins {
+        for planned in &self.plugins {
             let result =
-                until_ctrl_c(session.ctx, Box::pin(complete(session, plugin, &outcome))).await;
-            if matches!(result, Err(CliError::Interrupted)) {
-                return result;
-            }
-            if let Err(CliError::Fault(fault)) = &result {
-                let name = &plugin.plugin;
-                let command = session.suggest_upload(name);
-                session.warn(format!(
-                    "Konnect may lack the schema of the running {name} ({}); to upload it: {command}",
-                    fault.code
-                ));
+                until_ctrl_c(session.ctx, Box::pin(complete(session, planned, &outcome))).await;
+            match &result {
+                Err(CliError::Interrupted) => return result,
+                Err(CliError::Fault(fault)) => warn_of_failure(session, &planned.plugin, fault),
+                _ => {}
             }
             completion = completion.and(result);
         }
@@ -61,7 +60,15 @@ impl KonnectPlan<'_> {
     }
 }
 
-fn name_way_back(session: &KonnectSession<'_>, plugins: &[&str]) {
+fn warn_of_failure(session: &KonnectSession<'_>, plugin: &str, fault: &Fault) {
+    let command = session.suggest_upload(plugin);
+    session.warn(format!(
+        "Konnect may lack the schema of the running {plugin} ({}); to upload it: {command}",
+        fault.code
+    ));
+}
+
+fn warn_of_changed_schemas(session: &KonnectSession<'_>, plugins: &[&str]) {
     for plugin in plugins {
         session.warn(format!(
             "Konnect's schema of {plugin} may have changed already; to give up and restore it: {}",
@@ -82,11 +89,13 @@ async fn prepare(session: &KonnectSession<'_>, planned: &PluginSteps) -> Command
             (KonnectStep::CheckConfigurations, KonnectGoal::Release(package)) => {
                 ensure_fit(session, package).await?
             }
+            // The only other goal with this step is a removal.
             (KonnectStep::CheckConfigurations, _) => session.ensure_unconfigured(plugin).await?,
             (KonnectStep::WaitForDataPlanes, _) => {
                 session.wait_for_data_planes().await?;
                 session.report("the data planes are current");
             }
+            // Without a release in the goal, `complete` uploads the one that the nodes end up with.
             (KonnectStep::ChangeNodes | KonnectStep::PutSchema, _) => break,
         }
     }
@@ -100,38 +109,42 @@ async fn complete(
     outcome: &CommandOutcome,
 ) -> CommandOutcome {
     let view = session.find_plugin(&planned.plugin).await?;
-    let settled = view.as_ref().filter(|view| view.operation.is_empty());
+    // Only an upload that is the last step is left; `prepare` has made any earlier one.
     let is_upload_planned = planned.steps.last() == Some(&KonnectStep::PutSchema);
-    match (&planned.goal, settled) {
-        (KonnectGoal::Release(package), Some(view))
-            if view.digest == package.digest().to_string() =>
+    let wants_any_release = matches!(planned.goal, KonnectGoal::Installed);
+
+    // The nodes' release is final only if no operation is changing the plugin.
+    if let Some(view) = &view
+        && view.operation.is_empty()
+    {
+        if let KonnectGoal::Release(package) = &planned.goal
+            && view.digest == package.digest().to_string()
         {
             if is_upload_planned {
                 upload_if_everywhere(session, view, package).await?;
             }
+            return Ok(());
         }
-        // A rejected command changes nothing.
-        (KonnectGoal::Installed, Some(view))
-            if matches!(outcome, Ok(()) | Err(CliError::OperationFailed)) =>
-        {
-            follow_release(session, view).await?;
+
+        // Any other error means that the command was rejected, and the nodes are unchanged.
+        let has_run = matches!(outcome, Ok(()) | Err(CliError::OperationFailed));
+        // `prepare` has changed Konnect, but the nodes have kept the former release.
+        let must_restore = outcome.is_err() && planned.begins_in_konnect();
+        if (wants_any_release && has_run) || must_restore {
+            return upload_running_schema(session, view).await;
         }
-        // The nodes have kept the former release, so Konnect returns to it too.
-        (_, Some(view)) if outcome.is_err() && planned.begins_in_konnect() => {
-            follow_release(session, view).await?;
-        }
-        (goal, _) => {
-            let may_need_upload =
-                is_upload_planned || (matches!(goal, KonnectGoal::Installed) && view.is_some());
-            if outcome.is_ok() && may_need_upload {
-                warn_of_pending_upload(session, &planned.plugin);
-            }
-        }
+    }
+
+    // The command may have succeeded before its operation has ended, as with `--detach`.
+    let may_need_upload = is_upload_planned || (wants_any_release && view.is_some());
+    if outcome.is_ok() && may_need_upload {
+        warn_of_pending_upload(session, &planned.plugin);
     }
     Ok(())
 }
 
-async fn follow_release(session: &KonnectSession<'_>, view: &PluginView) -> CommandOutcome {
+/// Uploads the schema of the release that the group runs, unless Konnect has it already.
+async fn upload_running_schema(session: &KonnectSession<'_>, view: &PluginView) -> CommandOutcome {
     let package = session.download(view).await?;
     if session.compare_schema(&package).await? == SchemaState::Same {
         return Ok(());
@@ -140,6 +153,8 @@ async fn follow_release(session: &KonnectSession<'_>, view: &PluginView) -> Comm
     upload_if_everywhere(session, view, &package).await
 }
 
+/// Uploads only if every node runs the release. An install on some nodes is the user's choice, and
+/// only gets a warning. A node that has missed the release is an error.
 async fn upload_if_everywhere(
     session: &KonnectSession<'_>,
     view: &PluginView,
@@ -169,21 +184,17 @@ fn warn_of_pending_upload(session: &KonnectSession<'_>, plugin: &str) {
 }
 
 async fn upload(session: &KonnectSession<'_>, package: &Package) -> CommandOutcome {
-    let Package {
-        plugin, version, ..
-    } = package;
-    session
-        .konnect()
-        .await?
-        .put_schema(plugin.as_str(), schema_text(package))
-        .await?;
+    let plugin = package.plugin.as_str();
+    let version = &package.version;
+    let konnect = session.konnect().await?;
+    konnect.put_schema(plugin, schema_text(package)).await?;
     session.report(&format!("uploaded the schema of {plugin} {version}"));
     Ok(())
 }
 
 async fn delete_schema(session: &KonnectSession<'_>, plugin: &str) -> CommandOutcome {
     if let Err(fault) = session.konnect().await?.delete_schema(plugin).await {
-        // Konnect's refusal does not name a configuration that was created after the scan.
+        // The cause may be a new configuration. Konnect's error would not name it; this one does.
         session.ensure_unconfigured(plugin).await?;
         return Err(fault.into());
     }
@@ -191,7 +202,8 @@ async fn delete_schema(session: &KonnectSession<'_>, plugin: &str) -> CommandOut
     Ok(())
 }
 
-/// Konnect applies a new schema to a configuration only when that is written.
+/// Fails if a stored configuration has fields that the release lacks. The upload does not remove
+/// them: Konnect applies a new schema to a configuration only when the user writes that again.
 async fn ensure_fit(session: &KonnectSession<'_>, package: &Package) -> CommandOutcome {
     let plugin = package.plugin.as_str();
     let configurations = session.konnect().await?.list_configurations(plugin).await?;

@@ -50,16 +50,18 @@ pub enum SchemaFieldChanges {
     AddsAndDrops,
 }
 
-/// How a stored configuration suits the wanted release, from best to worst.
+/// How a configuration in Konnect suits the wanted release, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfigFit {
     Fits,
     /// It has values for fields that the release lacks. Without them, both releases accept it.
     Outdated,
+    /// One of the two releases rejects it even without such fields.
     Rejected,
 }
 
-/// The steps towards a release. `None` if data planes would reject a configuration in any order.
+/// The steps towards a release. `worst` is the fit of the plugin's worst configuration. `None` if
+/// data planes would reject a configuration in any order.
 pub fn plan_release(
     schema: SchemaState,
     fields: SchemaFieldChanges,
@@ -73,17 +75,20 @@ pub fn plan_release(
         ChangeNodes,
     ];
     let steps: &[KonnectStep] = match (worst, fields) {
-        // A write under the new schema would add fields that the running release lacks.
-        (ConfigFit::Rejected, _)
-        | (ConfigFit::Outdated, SchemaFieldChanges::Adds | SchemaFieldChanges::AddsAndDrops) => {
+        (ConfigFit::Rejected, _) => return None,
+        // The user must write an outdated configuration again, under the new schema. That would
+        // fill in the added fields, which the running release rejects.
+        (ConfigFit::Outdated, SchemaFieldChanges::Adds | SchemaFieldChanges::AddsAndDrops) => {
             return None;
         }
+        // Under the new schema, the user can rid it of the dropped fields before the nodes change.
         (ConfigFit::Outdated, _) => &schema_first,
-        // Under the former schema, any write during the rollout could bring the field back.
+        // Under the former schema, a write during the rollout could bring a dropped field back.
+        // Without any schema, Konnect accepts no write.
         (ConfigFit::Fits, SchemaFieldChanges::Drops) if schema != SchemaState::Missing => {
             &schema_first
         }
-        // In this order, a rollback needs no call to Konnect.
+        // The nodes come first, so a rollback needs no call to Konnect.
         (ConfigFit::Fits, _) => &[ChangeNodes, PutSchema],
     };
     Some(skip_done(steps, schema))
@@ -94,7 +99,8 @@ pub fn plan_forced_release(schema: SchemaState) -> Vec<KonnectStep> {
     skip_done(&[KonnectStep::PutSchema, KonnectStep::ChangeNodes], schema)
 }
 
-/// The steps for a plugin without configurations.
+/// The steps that remove a plugin. It has no configurations now, but one may be created until the
+/// schema is deleted, so the check follows the deletion.
 pub fn plan_removal(schema: SchemaState) -> Vec<KonnectStep> {
     use KonnectStep::{ChangeNodes, CheckConfigurations, DeleteSchema, WaitForDataPlanes};
     skip_done(

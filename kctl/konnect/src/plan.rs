@@ -1,4 +1,5 @@
-//! Observes Konnect and the group, and plans the steps for each plugin. It changes nothing.
+//! Reads Konnect and the group, and plans for each plugin when its schema in Konnect changes:
+//! before the nodes do, or after them. It changes nothing. [`order`] has the rules.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ use crate::session::KonnectSession;
 #[derive(Debug)]
 pub enum KonnectGoal {
     Release(Box<Package>),
-    /// The release that the group runs after the command's work.
+    /// Konnect gets the schema of whichever release the group runs after the command. So the upload
+    /// is decided only then, and just a dry run plans it.
     Installed,
     Absent,
 }
@@ -40,6 +42,11 @@ pub(crate) struct PluginSteps {
 }
 
 impl PluginSteps {
+    fn uploads_schema(&self) -> bool {
+        self.steps.contains(&KonnectStep::PutSchema)
+    }
+
+    /// Whether Konnect changes before the nodes.
     pub fn begins_in_konnect(&self) -> bool {
         !matches!(self.goal, KonnectGoal::Installed)
             && self.steps.first() != Some(&KonnectStep::ChangeNodes)
@@ -60,6 +67,8 @@ impl<'a> KonnectPlan<'a> {
         goals: KonnectGoals,
         checks: ReleaseChecks<'_>,
     ) -> CommandOutcome<Self> {
+        // Planning a removal may wait for the data planes, and that wait warns of the new plugins.
+        // So list them first.
         for (plugin, goal) in &goals {
             if matches!(goal, KonnectGoal::Release(_))
                 && session.find_plugin(plugin).await?.is_none()
@@ -83,10 +92,7 @@ impl<'a> KonnectPlan<'a> {
                 steps,
             });
         }
-        if plugins
-            .iter()
-            .any(|plugin| plugin.steps.contains(&KonnectStep::PutSchema))
-        {
+        if plugins.iter().any(PluginSteps::uploads_schema) {
             session.warn_of_other_data_planes().await?;
         }
         if session.flow.dry_run {
@@ -100,9 +106,7 @@ impl<'a> KonnectPlan<'a> {
 
     /// For `KonnectGoal::Installed`, only a dry run plans the upload ahead.
     pub fn uploads_schema(&self) -> bool {
-        self.plugins
-            .iter()
-            .any(|plugin| plugin.steps.contains(&KonnectStep::PutSchema))
+        self.plugins.iter().any(PluginSteps::uploads_schema)
     }
 
     /// Whether Konnect changes before the nodes. The leader should then accept a dry run first.
@@ -117,6 +121,7 @@ async fn plan_release(
     checks: ReleaseChecks<'_>,
 ) -> CommandOutcome<Vec<KonnectStep>> {
     session.lint(wanted, checks.lint)?;
+    // The user uploads the schema of a plugin in Go.
     if !wanted.runtime().is_lua() {
         return Ok(vec![KonnectStep::ChangeNodes]);
     }
@@ -124,6 +129,8 @@ async fn plan_release(
     let schema = session.compare_schema(wanted).await?;
     let running = download_running(session, plugin).await?;
 
+    // Find the misfits, the configurations in Konnect that the wanted release rejects. There are
+    // none if Konnect has no schema, or if the release keeps the running one's schema.
     let mut fields = SchemaFieldChanges::None;
     let mut misfits = Vec::new();
     let keeps_schema = running.as_ref().map(schema_text) == Some(schema_text(wanted));
@@ -139,6 +146,7 @@ async fn plan_release(
     let objection = describe_misfits(session, wanted, misfits);
     match order::plan_release(schema, fields, worst.unwrap_or(ConfigFit::Fits)) {
         Some(steps) => {
+            // These steps upload the schema first, and then stop until the misfits are corrected.
             if worst.is_some() && session.flow.dry_run {
                 session.warn(format!(
                     "the command will stop after the upload while {objection}"
@@ -160,6 +168,7 @@ async fn plan_release(
     }
 }
 
+/// The release that the group runs. `None` if it has none, or if the members have lost its files.
 pub async fn download_running(
     session: &KonnectSession<'_>,
     plugin: &str,
@@ -197,12 +206,14 @@ async fn plan_removal(
     }
     session.wait_until_removable(plugin).await?;
     let schema = match session.konnect().await?.find_schema(plugin).await? {
+        // A removal wants no schema, so any schema differs.
         Some(_) => SchemaState::Different,
         None => SchemaState::Missing,
     };
     Ok(order::plan_removal(schema))
 }
 
+/// The steps that a dry run shows for [`KonnectGoal::Installed`], judged by today's release.
 async fn preview_upload(
     session: &KonnectSession<'_>,
     plugin: &str,
@@ -238,6 +249,7 @@ fn show(session: &KonnectSession<'_>, plugins: &[PluginSteps]) -> CommandOutcome
     if printer.is_table() {
         return print_folded(&text);
     }
+    // This adds a field to the JSON or YAML that the command prints later.
     attach("konnect", entries.into());
     Ok(())
 }

@@ -24,6 +24,7 @@ pub fn schema_text(package: &Package) -> &str {
     std::str::from_utf8(package.file("schema.lua").unwrap_or_default()).unwrap_or_default()
 }
 
+/// Reports no changes if the linter cannot read one of the schemas.
 pub(crate) fn compare_fields(
     running: &Package,
     wanted: &Package,
@@ -31,15 +32,18 @@ pub(crate) fn compare_fields(
     let (Some(old), Some(new)) = (list_fields(running)?, list_fields(wanted)?) else {
         return Ok(SchemaFieldChanges::None);
     };
-    Ok(match (new.is_subset(&old), old.is_subset(&new)) {
-        (true, true) => SchemaFieldChanges::None,
-        (false, true) => SchemaFieldChanges::Adds,
-        (true, false) => SchemaFieldChanges::Drops,
-        (false, false) => SchemaFieldChanges::AddsAndDrops,
+    let adds = !new.is_subset(&old);
+    let drops = !old.is_subset(&new);
+    Ok(match (adds, drops) {
+        (false, false) => SchemaFieldChanges::None,
+        (true, false) => SchemaFieldChanges::Adds,
+        (false, true) => SchemaFieldChanges::Drops,
+        (true, true) => SchemaFieldChanges::AddsAndDrops,
     })
 }
 
-/// Every plugin has the fields outside `config`, even if its schema does not name them.
+/// The paths of the fields below `config`; `None` if the schema is unreadable. The other fields are
+/// the same for every plugin.
 fn list_fields(package: &Package) -> io::Result<Option<BTreeSet<String>>> {
     let Ok(schema) = kctl_lint::inspect(&package.clone().into())?.schema else {
         return Ok(None);
@@ -50,7 +54,10 @@ fn list_fields(package: &Package) -> io::Result<Option<BTreeSet<String>>> {
     ))
 }
 
-/// What the linter cannot judge is left to the preflight on the nodes.
+/// Finds the configurations that `wanted` rejects. One is `Outdated` if both releases accept it
+/// once the fields that `wanted` lacks are removed, and otherwise `Rejected`.
+///
+/// Whatever the linter cannot judge passes here, and is left to the preflight on the nodes.
 pub(crate) fn find_misfits(
     configurations: &[Configuration],
     running: Option<&Package>,
@@ -60,12 +67,14 @@ pub(crate) fn find_misfits(
         return Ok(Vec::new());
     };
     let stored: Vec<Value> = configurations.iter().map(to_payload).collect();
+    // The same configurations without the fields that `wanted` lacks, which `fit` removes.
     let mut trimmed = stored.clone();
     for entity in &mut trimmed {
         if let Some(Value::Object(config)) = entity.get_mut("config") {
             fit(&schema, config);
         }
     }
+    // Each of these has one list of fields for each configuration, in the same order.
     let rejected_now = list_rejected_fields(wanted, &stored)?;
     let rejected_by_wanted = list_rejected_fields(wanted, &trimmed)?;
     let rejected_by_running = list_rejected_fields(running.unwrap_or(wanted), &trimmed)?;
@@ -94,33 +103,28 @@ fn newest_kong() -> KnownKong {
 }
 
 fn read_schema(package: &Package) -> io::Result<Option<Schema>> {
-    Ok(
-        match kctl_lint::read_schema(&package.clone().into(), &newest_kong())? {
-            SchemaReading::Known(known) => Schema::parse(&known.schema).ok(),
-            SchemaReading::Unknown(_) => None,
-        },
-    )
+    match kctl_lint::read_schema(&package.clone().into(), &newest_kong())? {
+        SchemaReading::Known(known) => Ok(Schema::parse(&known.schema).ok()),
+        SchemaReading::Unknown(_) => Ok(None),
+    }
 }
 
-/// One list for each entity.
+/// For each entity, the fields that the release's schema certainly rejects.
 fn list_rejected_fields(package: &Package, entities: &[Value]) -> io::Result<Vec<Vec<String>>> {
     let texts: Vec<String> = entities.iter().map(Value::to_string).collect();
     let verdicts = kctl_lint::validate_values(&package.clone().into(), &newest_kong(), &texts)?;
     let mut lists = vec![Vec::new(); entities.len()];
     for (list, verdict) in lists.iter_mut().zip(verdicts) {
         if verdict.is_certain {
-            list.extend(
-                verdict
-                    .objections
-                    .into_iter()
-                    .map(|objection| objection.path),
-            );
+            let objections = verdict.objections.into_iter();
+            list.extend(objections.map(|objection| objection.path));
         }
     }
     Ok(lists)
 }
 
-/// What a plugin's schema checks. By Konnect's manual, null fields do not affect data planes.
+/// The parts of a configuration that a plugin's schema checks. Null fields are removed, because
+/// Konnect's manual says that they do not affect data planes.
 fn to_payload(configuration: &Configuration) -> Value {
     let entity = &configuration.entity;
     let mut payload = json!({"config": entity["config"], "protocols": entity["protocols"]});

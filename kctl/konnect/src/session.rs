@@ -1,4 +1,5 @@
-//! The checks and waits of one command that concern both a group and its control plane in Konnect.
+//! One command's access to Konnect, and to the group whose nodes are Konnect's data planes. It
+//! checks schemas and configurations, and waits for the data planes.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::{Configuration, ControlPlane, settings};
 
 /// Konnect limits the rate of requests, and publishes no figure.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Longer than a data plane that has just stopped counts as connected.
+/// kctl counts a stopped data plane as connected for two minutes. A wait must outlast that.
 const DEFAULT_WAIT: Duration = Duration::from_secs(180);
 
 #[derive(Debug)]
@@ -36,13 +37,14 @@ pub struct KonnectSession<'a> {
     pub ctx: &'a CommandContext,
     pub flow: &'a FlowArgs,
     pub group: String,
-    /// The plugins that the command installs for the first time, after its waits.
+    /// The plugins that the command will install for the first time. If Konnect configures one
+    /// already, the data planes reject every update until it is installed, so a wait warns of them.
     pub new_plugins: Vec<String>,
     connection: OnceCell<ControlPlane>,
 }
 
 impl<'a> KonnectSession<'a> {
-    /// `None` unless the settings name this group.
+    /// `None` unless `KCTL_KONNECT_URL` is set, and `KCTL_KONNECT_GROUP` stands for this group.
     pub async fn open(
         ctx: &'a CommandContext,
         group: &str,
@@ -55,6 +57,7 @@ impl<'a> KonnectSession<'a> {
         let nodes = group_nodes(ctx, &group).await?;
         let has_admin_api = nodes.iter().any(|node| node.has_admin_api);
         if konnect_group != group {
+            // These nodes may be Konnect's data planes, so the variable may be wrong.
             if !has_admin_api {
                 let warning = format!(
                     "Konnect stays unchanged: KCTL_KONNECT_GROUP is {konnect_group}, not {group}"
@@ -104,7 +107,7 @@ impl<'a> KonnectSession<'a> {
         download(&self.ctx.client, &view.digest, &view.version).await
     }
 
-    /// Whether the plugin was installed for the whole group.
+    /// Whether the plugin was installed for the whole group. No `target_nodes` means `--all-nodes`.
     pub async fn targets_all_nodes(&self, view: &PluginView) -> CommandOutcome<bool> {
         if view.target_nodes.is_empty() {
             return Ok(true);
@@ -123,23 +126,18 @@ impl<'a> KonnectSession<'a> {
             .group(&self.group)
     }
 
-    /// The user uploads the schema of a plugin in Go, so kctl has nothing to change there.
+    /// Compares Konnect's schema with the release's. A plugin in Go counts as `Same`, because the
+    /// user uploads its schema.
     pub async fn compare_schema(&self, package: &Package) -> Result<SchemaState, Fault> {
         if !package.runtime().is_lua() {
             return Ok(SchemaState::Same);
         }
-        Ok(
-            match self
-                .konnect()
-                .await?
-                .find_schema(package.plugin.as_str())
-                .await?
-            {
-                None => SchemaState::Missing,
-                Some(stored) if stored.equals(schema_text(package)) => SchemaState::Same,
-                Some(_) => SchemaState::Different,
-            },
-        )
+        let konnect = self.konnect().await?;
+        match konnect.find_schema(package.plugin.as_str()).await? {
+            None => Ok(SchemaState::Missing),
+            Some(stored) if stored.equals(schema_text(package)) => Ok(SchemaState::Same),
+            Some(_) => Ok(SchemaState::Different),
+        }
     }
 
     /// Checks Konnect's rules. `args` is `None` for a release that the group has accepted before.
@@ -162,15 +160,12 @@ impl<'a> KonnectSession<'a> {
         Ok(())
     }
 
-    /// The order protects only the group's nodes. This is no error, because Konnect also counts
-    /// data planes that have just stopped.
+    /// Warns if Konnect has more data planes than the group has nodes: the others would get a
+    /// schema without its release. This is no error, because Konnect also counts data planes that
+    /// have just stopped.
     pub async fn warn_of_other_data_planes(&self) -> CommandOutcome {
-        let connected = self
-            .konnect()
-            .await?
-            .list_connected_data_planes()
-            .await?
-            .len();
+        let konnect = self.konnect().await?;
+        let connected = konnect.list_connected_data_planes().await?.len();
         let managed = group_nodes(self.ctx, &self.group).await?.len();
         if connected > managed {
             self.warn(format!(
@@ -182,6 +177,8 @@ impl<'a> KonnectSession<'a> {
         Ok(())
     }
 
+    /// Fails if Konnect has a configuration of the plugin, or names it in the `ordering` of
+    /// another.
     pub async fn ensure_unconfigured(&self, plugin: &str) -> CommandOutcome {
         let all = self.konnect().await?.list_all_configurations().await?;
         let (configurations, others): (Vec<_>, Vec<_>) = all
@@ -218,7 +215,8 @@ impl<'a> KonnectSession<'a> {
             .into())
     }
 
-    /// The leader rejects even the plan of a removal while a node has cached a configuration.
+    /// Fails if Konnect still uses the plugin. Then waits until no node has one of its
+    /// configurations in its cache, because until then the leader rejects even a dry run.
     pub async fn wait_until_removable(&self, plugin: &str) -> CommandOutcome {
         self.ensure_unconfigured(plugin).await?;
         let request = RemoveRequest {
@@ -234,12 +232,9 @@ impl<'a> KonnectSession<'a> {
         };
         let poller = self.start_polling();
         loop {
-            match self
-                .ctx
-                .client
-                .unary(PluginApi::preview_remove, request.clone())
-                .await
-            {
+            let client = &self.ctx.client;
+            let preview = client.unary(PluginApi::preview_remove, request.clone());
+            match preview.await {
                 Err(fault) if fault.code == Code::DATA_PLANE_BEHIND => {
                     self.pause(&poller, fault.message).await?;
                 }
@@ -272,6 +267,7 @@ impl<'a> KonnectSession<'a> {
         Poller::every(POLL_INTERVAL).for_at_most(self.flow.timeout.unwrap_or(DEFAULT_WAIT))
     }
 
+    /// Says why the command waits, and sleeps until the next poll. Fails once the time is up.
     async fn pause(&self, poller: &Poller, reason: String) -> Result<(), Fault> {
         self.warn(format!("waiting: {reason}"));
         if !self.new_plugins.is_empty() {

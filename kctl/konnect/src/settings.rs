@@ -61,13 +61,8 @@ pub async fn connect(style: ProgressStyle) -> Result<ControlPlane, Fault> {
     let address = KonnectAddress::parse(&read_variable(URL).unwrap_or_default())?;
     let proxies = kctl_source::read_proxies(read_variable)?;
     let report_pause = move |text: String| show_warnings(style, [&text]);
-    ControlPlane::open(KonnectTransport::new(
-        address,
-        &read_token()?,
-        proxies,
-        report_pause,
-    )?)
-    .await
+    let transport = KonnectTransport::new(address, &read_token()?, proxies, report_pause)?;
+    ControlPlane::open(transport).await
 }
 
 /// Reads the token from its variable or file. Returns an empty text if neither is set.

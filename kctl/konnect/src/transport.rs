@@ -95,6 +95,8 @@ impl KonnectTransport {
         url: &Url,
         body: Option<&Value>,
     ) -> Result<Option<Value>, Fault> {
+        // Answers with 429 and all other failures are counted apart, because each kind has its own
+        // limit of retries.
         let mut rate_limits = 0;
         let mut outages = 0;
         loop {
@@ -180,7 +182,8 @@ impl KonnectTransport {
     }
 }
 
-/// `None` if the answer is final.
+/// How long to wait before the next try, after `retries` for this kind of failure. `None` to give
+/// up.
 fn choose_pause(answer: &Answer, retries: u32) -> Option<Duration> {
     let default = match answer.status.as_u16() {
         429 if retries < RATE_LIMIT_RETRIES => RATE_LIMIT_PAUSE,
@@ -191,6 +194,7 @@ fn choose_pause(answer: &Answer, retries: u32) -> Option<Duration> {
     (pause <= MAX_PAUSE).then_some(pause)
 }
 
+/// `Retry-After` has seconds or a date. A date in the past means no pause.
 fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = text.parse() {
         return Duration::try_from_secs_f64(seconds).ok();
@@ -199,7 +203,8 @@ fn parse_retry_after(text: &str, now: Timestamp) -> Option<Duration> {
     Some(Duration::try_from(date.duration_since(now)).unwrap_or_default())
 }
 
-/// Each reason follows a colon. The cause of a "validation error" is only in `details`.
+/// Joins the reasons in an error's body as `: REASON: REASON`. It includes `details`, because only
+/// those say what a "validation error" is about.
 fn quote_reasons(body: &Value) -> String {
     let mut reasons = vec![&body["message"], &body["detail"]];
     for detail in body["details"].as_array().into_iter().flatten() {

@@ -20,6 +20,7 @@ type Schemas = BTreeMap<String, Option<String>>;
 #[derive(Default)]
 pub struct KonnectChecks {
     pub findings: Vec<DoctorFinding>,
+    /// The sentence to print if there are no findings.
     pub passed: Option<String>,
 }
 
@@ -70,6 +71,7 @@ pub(crate) async fn compare_local(facts: &DoctorFacts) -> KonnectChecks {
     }
     let mut schemas = Schemas::new();
     for (plugin, files) in &facts.plugins {
+        // Of several copies on the Lua path, Kong loads the first.
         if let Some(path) = files.schemas.first()
             && path.is_file()
             && let Ok(text) = kctl_net::file::read_settings(path)
@@ -82,6 +84,7 @@ pub(crate) async fn compare_local(facts: &DoctorFacts) -> KonnectChecks {
         .unwrap_or_else(KonnectChecks::from)
 }
 
+/// `add_target` completes the command of a fix, with `--all-nodes` or with `--local`.
 async fn compare(
     schemas: &Schemas,
     add_target: impl Fn(SuggestedCommand) -> SuggestedCommand,
@@ -90,6 +93,7 @@ async fn compare(
     let mut findings = Vec::new();
     for (plugin, text) in schemas {
         let finding = match konnect.find_schema(plugin).await? {
+            // For a plugin in Go, any schema will do.
             Some(stored) if text.as_ref().is_none_or(|text| stored.equals(text)) => continue,
             Some(_) => DoctorFinding::error(
                 Code::KONNECT_SCHEMA_DIFFERS,
@@ -101,6 +105,7 @@ async fn compare(
             ),
         };
         let fix = match text {
+            // `plugin enable` uploads the schema, even if the plugin is enabled already.
             Some(_) => add_target(SuggestedCommand::new("plugin enable").arg(plugin)).to_string(),
             None => "write a schema.lua with the plugin's fields, and upload it".to_owned(),
         };

@@ -1,7 +1,9 @@
-//! Turns an undo into goals for Konnect.
+//! Keeps Konnect's plugin schemas in step with `kctl undo` and `kctl plugin undo`. A dry run tells
+//! which releases the undo restores or removes. That gives each plugin a [`KonnectGoal`], from
+//! which [`KonnectPlan`] orders the uploads around the undo.
 //!
-//! A repeated undo would take the first one back. So if the last change is an undo that still
-//! runs, or whose schema has not reached Konnect, the command only finishes that one.
+//! A repeated undo would take the first one back. So if the last change is an undo that still runs,
+//! or whose schema has not reached Konnect, the command only finishes that one.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +23,8 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
-    ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, UndoChangeRequest,
+    ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, ReleaseChangeView,
+    UndoChangeRequest,
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -35,7 +38,8 @@ pub enum UndoPlan<'a> {
     Finished,
 }
 
-/// `dry_run` asks the leader for the operations, with the command's request id.
+/// Runs `work`, which is `kctl plugin undo`, between the steps in Konnect. `dry_run` asks the
+/// leader for the undo's operations, with the command's request id.
 pub(crate) async fn around_plugin_undo(
     ctx: &CommandContext,
     group: &str,
@@ -48,9 +52,8 @@ pub(crate) async fn around_plugin_undo(
     };
     let names = args.names();
     let changes = list_changes(&session).await?;
-    if let Some(last) = changes
-        .iter()
-        .find(|change| list_plugins(change).contains(&args.name))
+    let has_first_plugin = |change: &&ChangeView| list_plugins(change).contains(&args.name);
+    if let Some(last) = changes.iter().find(has_first_plugin)
         && names.iter().all(|name| list_plugins(last).contains(name))
         && is_unfinished_undo(&session, last).await?
         && returns_to(ctx, last, args.to).await?
@@ -59,18 +62,21 @@ pub(crate) async fn around_plugin_undo(
     }
 
     let operations = match dry_run.await {
-        // The real request is a retry, or aborts a harmful operation, or gets the same error.
+        // The real request may still succeed: as a retry, or by aborting a harmful operation.
+        // Otherwise it reports this error itself.
         Err(fault) if matches!(fault.code, Code::REQUEST_ID_REUSED | Code::PLUGIN_BUSY) => {
             Vec::new()
         }
         operations => operations?,
     };
+    // By default, Konnect gets the schema of whichever release is installed afterwards.
     let goals = list_installed(&names);
     let plan = plan_operations(session, goals, operations, args.force_config).await?;
     plan.run_around(work).await
 }
 
-/// Also names the change in `request`, so that a newer one cannot take its place.
+/// Plans Konnect's steps for `kctl undo`. Also writes the id of the change to undo into `request`,
+/// so that a newer change cannot take its place.
 pub(crate) async fn plan_change_undo<'a>(
     ctx: &'a CommandContext,
     request: &mut UndoChangeRequest,
@@ -81,11 +87,11 @@ pub(crate) async fn plan_change_undo<'a>(
     };
     let changes = list_changes(&session).await?;
     let is_for_newest = request.id == 0;
-    if let Some(last) = changes
-        .iter()
-        .find(|change| is_for_newest || change.undoes == request.id)
-        && request
-            .plugins
+    // An earlier run of this command has made the newest change, or the undo of the named one.
+    let may_be_earlier_run = |change: &&ChangeView| is_for_newest || change.undoes == request.id;
+    let selected = &request.plugins;
+    if let Some(last) = changes.iter().find(may_be_earlier_run)
+        && selected
             .iter()
             .all(|name| list_plugins(last).contains(name))
         && is_unfinished_undo(&session, last).await?
@@ -94,12 +100,15 @@ pub(crate) async fn plan_change_undo<'a>(
         return Ok(UndoPlan::Finished);
     }
 
+    // Undoing a first install removes the plugin. The leader cannot see Konnect, so this command
+    // vouches that no configurations are left there. The goal `Absent` below checks that.
     request.configs_gone = true;
     let dry_run = UndoChangeRequest {
         dry_run: true,
         ..request.clone()
     };
     let details = match ctx.client.unary(ChangeApi::undo, dry_run.clone()).await {
+        // A data plane still has a deleted configuration in its cache. Wait, and try again.
         Err(fault) if fault.code == Code::DATA_PLANE_BEHIND => {
             let undone = changes
                 .iter()
@@ -113,24 +122,21 @@ pub(crate) async fn plan_change_undo<'a>(
     request.id = undo.undoes;
     let operations = list_planned(details);
     let mut goals = list_installed(&list_plugins(&undo));
-    // The request confirms every removal, also one that the dry run had to leave out because its
-    // plugin is busy. So each needs its scan.
-    for step in undo
-        .steps
-        .iter()
-        .filter(|step| step.kind == ChangeStepKind::Remove)
-    {
-        goals.extend(
-            step.plugins
-                .iter()
-                .map(|plugin| (plugin.clone(), KonnectGoal::Absent)),
-        );
+    // `operations` lacks the removal of a busy plugin, but `configs_gone` vouches for it too. So
+    // take the removals from the steps.
+    for step in &undo.steps {
+        if step.kind == ChangeStepKind::Remove {
+            for plugin in &step.plugins {
+                goals.insert(plugin.clone(), KonnectGoal::Absent);
+            }
+        }
     }
     let plan = plan_operations(session, goals, operations, request.force_config).await?;
     Ok(UndoPlan::Start(Box::new(plan)))
 }
 
-/// The operations in the answer to a dry run; none if the leader takes it for a retry.
+/// The operations in the answer to a dry run. None for a retry, where the leader answers with the
+/// existing change; a planned one has the id 0.
 pub fn list_planned(details: ChangeDetails) -> Vec<OperationAccepted> {
     if details.change.is_some_and(|change| change.id != 0) {
         return Vec::new();
@@ -142,6 +148,7 @@ pub fn list_planned(details: ChangeDetails) -> Vec<OperationAccepted> {
         .collect()
 }
 
+/// Waits for each plugin that `undone` has installed for the first time, and that the undo removes.
 async fn wait_until_installs_are_removable(
     session: &KonnectSession<'_>,
     undone: &ChangeView,
@@ -149,13 +156,15 @@ async fn wait_until_installs_are_removable(
 ) -> CommandOutcome {
     for release in undone.steps.iter().flat_map(|step| &step.releases) {
         let is_selected = request.plugins.is_empty() || request.plugins.contains(&release.plugin);
-        if is_selected && release.from_digest.is_empty() {
+        let is_first_install = release.from_digest.is_empty();
+        if is_selected && is_first_install {
             session.wait_until_removable(&release.plugin).await?;
         }
     }
     Ok(())
 }
 
+/// Replaces the default `goals` with those that the undo's `operations` imply, and plans the steps.
 async fn plan_operations<'a>(
     session: KonnectSession<'a>,
     mut goals: BTreeMap<String, KonnectGoal>,
@@ -172,20 +181,17 @@ async fn plan_operations<'a>(
         let wanted = download(&session.ctx.client, &view.digest, &view.version).await?;
         let running = download_running(&session, &plugin).await?;
         if running.as_ref().map(schema_text) == Some(schema_text(&wanted)) {
+            // The schema stays, so the undo needs no call to Konnect.
             goals.remove(&plugin);
         } else {
             goals.insert(plugin, KonnectGoal::Release(Box::new(wanted)));
         }
     }
-    KonnectPlan::make(
-        session,
-        goals,
-        ReleaseChecks {
-            force_config,
-            lint: None,
-        },
-    )
-    .await
+    let checks = ReleaseChecks {
+        force_config,
+        lint: None,
+    };
+    KonnectPlan::make(session, goals, checks).await
 }
 
 /// Newest first.
@@ -203,11 +209,8 @@ async fn list_changes(session: &KonnectSession<'_>) -> CommandOutcome<Vec<Change
 }
 
 fn list_plugins(change: &ChangeView) -> Vec<String> {
-    change
-        .steps
-        .iter()
-        .flat_map(|step| step.plugins.clone())
-        .collect()
+    let steps = change.steps.iter();
+    steps.flat_map(|step| step.plugins.clone()).collect()
 }
 
 /// Whether the undo restores the revision of `--to`, if that is given.
@@ -216,6 +219,7 @@ async fn returns_to(
     undo: &ChangeView,
     to: Option<u32>,
 ) -> CommandOutcome<bool> {
+    // `--to` works with a single plugin, so the first release is the one to compare.
     let release = undo.steps.iter().flat_map(|step| &step.releases).next();
     Ok(match (to, release) {
         (None, _) => true,
@@ -224,6 +228,7 @@ async fn returns_to(
     })
 }
 
+/// Whether `change` is an undo that still runs, or that has succeeded without its upload.
 async fn is_unfinished_undo(
     session: &KonnectSession<'_>,
     change: &ChangeView,
@@ -236,39 +241,50 @@ async fn is_unfinished_undo(
     }
     let started_at = change.created_at.unwrap_or_default().seconds;
     for release in change.steps.iter().flat_map(|step| &step.releases) {
-        let Some(view) = session.find_plugin(&release.plugin).await? else {
-            continue;
-        };
-        if !session.targets_all_nodes(&view).await? {
-            continue;
-        }
-        let running = session.download(&view).await?;
-        if !running.runtime().is_lua() {
-            continue;
-        }
-        if !release.from_digest.is_empty()
-            && let Ok(former) = download(
-                &session.ctx.client,
-                &release.from_digest,
-                &release.from_version,
-            )
-            .await
-            && schema_text(&former) == schema_text(&running)
-        {
-            continue;
-        }
-        let Some(stored) = session.konnect().await?.find_schema(&view.name).await? else {
-            return Ok(true);
-        };
-        // A schema from after the undo is the first step of the next change.
-        let is_older = stored.updated_at.is_none_or(|time| time <= started_at);
-        if is_older && !stored.equals(schema_text(&running)) {
+        if lacks_upload(session, release, started_at).await? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
+/// Whether Konnect still lacks the schema that an undo has restored on the nodes. `started_at` is
+/// the undo's start, in seconds since 1970.
+async fn lacks_upload(
+    session: &KonnectSession<'_>,
+    release: &ReleaseChangeView,
+    started_at: i64,
+) -> CommandOutcome<bool> {
+    // kctl uploads only the schema of a plugin in Lua that is installed on all nodes.
+    let Some(view) = session.find_plugin(&release.plugin).await? else {
+        return Ok(false);
+    };
+    if !session.targets_all_nodes(&view).await? {
+        return Ok(false);
+    }
+    let running = session.download(&view).await?;
+    if !running.runtime().is_lua() {
+        return Ok(false);
+    }
+
+    // An undo between two releases with the same schema has nothing to upload.
+    let client = &session.ctx.client;
+    if !release.from_digest.is_empty()
+        && let Ok(former) = download(client, &release.from_digest, &release.from_version).await
+        && schema_text(&former) == schema_text(&running)
+    {
+        return Ok(false);
+    }
+
+    let Some(stored) = session.konnect().await?.find_schema(&view.name).await? else {
+        return Ok(true);
+    };
+    // A schema that was uploaded after the undo is the first step of a later change.
+    let is_older = stored.updated_at.is_none_or(|time| time <= started_at);
+    Ok(is_older && !stored.equals(schema_text(&running)))
+}
+
+/// Follows an earlier undo to its end, and then uploads the schemas that the nodes run.
 async fn finish(session: KonnectSession<'_>, undo: &ChangeView) -> CommandOutcome {
     session.warn(format!(
         "change {} is an unfinished undo; this command only finishes it. To take it back: {}",

@@ -1,8 +1,8 @@
 //! The last steps of `kctl plugin export`: says what changes in the container image, tests the
 //! plugins in Kong, writes them, and prints the result. All checks come before the first write.
 //!
-//! A [`ExportTree`] has the new files in memory. The [`ExportDirectory`] is the directory that gets them, and may
-//! hold an earlier export.
+//! An [`ExportTree`] has the new files in memory. The [`ExportDirectory`] gets them, and may hold
+//! an earlier export.
 //!
 //! `target.image` has the Kong settings of the image that the export is added to. `target.lua_dir`
 //! is the path at which that Kong will see the directory.
@@ -44,7 +44,8 @@ struct PluginOutput {
     digest: String,
 }
 
-/// Tests the releases in this machine's Kong, if it has one. Then writes the export and the lock.
+/// Tests the releases in this machine's Kong, if it has one. Then writes the export, and the lock
+/// file of `--lock`, which records the versions of the rocks.
 pub(crate) async fn test_and_write(
     printer: &Printer,
     args: &ExportArgs,

@@ -102,6 +102,7 @@ impl BaseImage {
         path.strip_prefix(';').unwrap_or(path)
     }
 
+    /// The image's Lua path, with Kong's default entries spelled out.
     fn expand_lua_path(&self) -> String {
         Dialect::default().expand_lua_path(self.get(LUA_PATH).unwrap_or_default())
     }

@@ -1,8 +1,8 @@
 //! Runs this machine's Kong executable from a temporary directory, for `plugin export` and `plugin
 //! try`. So neither touches a Kong that runs here.
 //!
-//! Both reuse the agent's code. There, an [`KongIdentity`] holds the user and the environment variables
-//! with which Kong's commands run.
+//! Both reuse the agent's code. There, a [`KongIdentity`] holds the user and the environment
+//! variables with which Kong's commands run.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -118,7 +118,8 @@ pub fn create_work_dir() -> io::Result<TempDir> {
 fn describe_as_node(bin: PathBuf, work_dir: &Path) -> KongConfig {
     let may_run_as_this_user = !must_drop_root_for(&bin);
     KongConfig {
-        // The adapter runs Kong's commands as the user of the process that starts Kong.
+        // With this, the adapter runs Kong's commands as this process's user. Without it, it looks
+        // for the user of Kong.
         starts_kong: may_run_as_this_user,
         bin,
         conf: work_dir.join("kong.conf"),

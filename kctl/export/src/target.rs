@@ -1,4 +1,4 @@
-//! Writes the files of `kctl plugin export` (a [`ExportTree`]) to the directory of `--to`.
+//! Writes the files of `kctl plugin export` (an [`ExportTree`]) to the directory of `--to`.
 //!
 //! An export has a manifest that lists its files. The next export replaces or deletes only those.
 

@@ -53,6 +53,7 @@ impl JoinToken {
             .trusted
             .split_inclusive("-----END CERTIFICATE-----")
             .map(fingerprint);
+        // The token's `pin` is the fingerprint of the authority that its cluster had at the time.
         if authorities.any(|authority| authority.ok() == self.token.pin()) {
             return Ok(true);
         }

@@ -101,14 +101,11 @@ fn find_executable() -> io::Result<(PathBuf, Executable)> {
         return Ok((LOCAL_BIN.into(), Executable::Missing(running_kctl)));
     };
     let is_same = fs::read(bin.join("kctl"))? == fs::read(running_kctl)?;
-    Ok((
-        bin,
-        if is_same {
-            Executable::Installed
-        } else {
-            Executable::Different
-        },
-    ))
+    if is_same {
+        Ok((bin, Executable::Installed))
+    } else {
+        Ok((bin, Executable::Different))
+    }
 }
 
 fn read_units() -> Result<BTreeMap<Service, UnitFacts>, Fault> {

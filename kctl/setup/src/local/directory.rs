@@ -160,8 +160,9 @@ impl LocalDirectory {
         Ok(directory)
     }
 
-    /// The former command's member ends with its process, a moment after that has freed the
-    /// directory. If it stays, opening its store reports that.
+    /// Waits until the previous command's member has unlocked its stores. It ends with its process,
+    /// a moment after that has unlocked this directory. If the wait times out, the new member
+    /// reports the locked store.
     fn wait_for_former_member(&self) {
         let stores = fs::read_dir(self.member()).into_iter().flatten().flatten();
         for lock in stores.filter_map(|store| File::open(store.path().join("lock")).ok()) {

@@ -3,6 +3,9 @@
 //! Both end with the command, so no process would continue their work. Before a command, kctl
 //! finishes the work of an earlier command that was killed. Afterwards it waits for the command's
 //! own work. Work that may not go on without the user is left to a later command.
+//!
+//! A change is all that one command does. Each of its steps runs operations, or writes plugin
+//! configurations to Kong.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::operation::{OperationKind, Phase};
 use kctl_protocol::proto::v1::{
-    ChangeView, GetOperationRequest, NodePluginView, NodeView, StatusView, WaitingOn,
+    ChangeView, GetOperationRequest, NodePluginView, NodeView, OperationView, StatusView, WaitingOn,
 };
 use kctl_protocol::runtime::Poller;
 use kctl_protocol::spec::{KongState, StepWord};
@@ -54,31 +57,14 @@ pub(crate) async fn finish_earlier_work(
     request: &LocalRequest,
 ) -> Result<(), Fault> {
     let view = client.status().await?;
+    // The status lists only operations that have not ended. A paused one waits for the user.
     let unfinished: Vec<_> = view
         .operations
         .iter()
         .filter(|operation| operation.phase != Phase::Paused)
         .collect();
     let changes = list_unfinished_changes(&view);
-    for change in &changes {
-        plain_note!(
-            "… finishing  change {}, which an earlier command began",
-            change.id
-        );
-    }
-    for operation in &unfinished {
-        plain_note!(
-            "… finishing  {} {}, which an earlier command began",
-            operation.verb(),
-            operation.plugins.join(" ")
-        );
-    }
-    if has_unfinished_config_change(&view) {
-        plain_note!(
-            "… finishing  a change of configurations, which an earlier command began: \
-             kctl config history --local"
-        );
-    }
+    announce_earlier_work(&view, &changes, &unfinished);
 
     // A removal that waits for old workers must not hold up an undo. Nor must a change of several
     // steps, which the undo may be about to stop.
@@ -105,6 +91,32 @@ pub(crate) async fn finish_earlier_work(
         }
     }
     Ok(())
+}
+
+fn announce_earlier_work(
+    view: &StatusView,
+    changes: &[&ChangeView],
+    operations: &[&OperationView],
+) {
+    for change in changes {
+        plain_note!(
+            "… finishing  change {}, which an earlier command began",
+            change.id
+        );
+    }
+    for operation in operations {
+        plain_note!(
+            "… finishing  {} {}, which an earlier command began",
+            operation.verb(),
+            operation.plugins.join(" ")
+        );
+    }
+    if has_unfinished_config_change(view) {
+        plain_note!(
+            "… finishing  a change of configurations, which an earlier command began: \
+             kctl config history --local"
+        );
+    }
 }
 
 /// Prints whether the operation of an earlier command has succeeded, has failed or still waits.
@@ -210,7 +222,7 @@ pub(crate) async fn wait_for_old_servers(gateway: &Kong, effect: CommandEffect) 
     }
 }
 
-/// Whether an operation, a revision or a change has not ended, and is not paused.
+/// Whether an operation, a write of configurations or a change has neither ended nor paused.
 pub fn is_unfinished(view: &StatusView) -> bool {
     view.operations
         .iter()
@@ -219,7 +231,8 @@ pub fn is_unfinished(view: &StatusView) -> bool {
         || !list_unfinished_changes(view).is_empty()
 }
 
-/// The running changes that are not paused, and are more than their running operation or revision.
+/// The running changes that are not paused. This leaves out a change whose only step is running,
+/// because the status lists that step's operation or write already.
 fn list_unfinished_changes(view: &StatusView) -> Vec<&ChangeView> {
     view.changes
         .iter()
@@ -286,6 +299,7 @@ fn ends_by_itself(wait: &WaitingOn) -> bool {
         jiff::Timestamp::now().as_second() - since.seconds > OLD_WORKERS_SECONDS
     };
     match Code::parse(&wait.reason) {
+        // The workers from before a reload usually exit soon, but may not for days.
         Code::OLD_WORKERS => !wait.since.is_some_and(is_overdue),
         reason => progress::is_routine_wait(&reason),
     }

@@ -59,6 +59,7 @@ pub fn run(args: Vec<OsString>) -> ExitCode {
         Err(error) => return report_error(CliError::from(error)),
     };
 
+    // With `--local`, a member and an agent run inside this process for the length of the command.
     let outcome = match local_options::read_request(&mut cli, &matches) {
         Ok(Some(request)) => runtime.block_on(local::run(request, async |client, request_id| {
             if let Some(id) = request_id {
@@ -136,6 +137,8 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         CliCommand::Node(command) => node::run(&printer, ctx, command).await,
         CliCommand::Plugin(command) => plugin::run(&printer, ctx, command).await,
     };
+    // Improve an error with what the cluster knows: a similar name for a mistyped one, and the
+    // numbers of changes in place of the ids of operations.
     if let Err(CliError::Fault(fault)) = &mut outcome
         && let Ok(ctx) = ctx()
     {

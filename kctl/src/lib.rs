@@ -21,12 +21,16 @@ use kctl_kong::servers::{dump, keeper};
 
 /// Runs the program that the name of the executable or its first argument selects.
 pub fn main() -> ExitCode {
+    // This removes Konnect's token from the environment, so it must run before any thread starts.
     kctl_konnect::settings::take_token();
     let mut args: Vec<_> = std::env::args_os().collect();
     if kctl_stand_in::kong::is_invoked() {
         return kctl_stand_in::kong::main(args);
     }
+    // The reaper is this executable under another name. It ends a temporary Kong whose owner was
+    // killed.
     reaper::enable();
+    // A temporary Kong calls this to get the stored description of a plugin in Go.
     if let [_, subcommand, file] = &args[..]
         && subcommand == dump::SUBCOMMAND
     {
@@ -40,6 +44,7 @@ pub fn main() -> ExitCode {
         Some("kctl-control-plane") => return run_member(args),
         Some("kctl-node-agent") => return run_agent(args),
         Some(reaper::PROGRAM) => return reaper::main(&args),
+        // The keeper supervises the server of one plugin in Go.
         Some(keeper::PROGRAM) => {
             allocator::tune_for_agent();
             return keeper::main(&args);

@@ -113,6 +113,8 @@ impl<'a> CommandLine<'a> {
     }
 
     fn may_rehearse(&self, usual_effect: CommandEffect) -> bool {
+        // A rehearsal tests a change in a temporary Kong. An adoption changes no request, and needs
+        // none.
         let affects_requests = usual_effect == CommandEffect::Changes && self.verb != "adopt";
         self.has_option("rehearse") || (affects_requests && self.compares_traffic())
     }
@@ -132,7 +134,8 @@ fn usage_error(message: &str, hint: &str) -> CliError {
     CliError::usage(Code::TARGET_REQUIRED, message, hint)
 }
 
-/// Returns a key that is equal for repeats of the command, and the flags with its request id.
+/// Returns a key that is equal for repeats of the command, and the flags with its request id. A
+/// killed undo or removal must get the same id when it is repeated, or it would act twice.
 fn identify_undo_or_removal(command: &mut CliCommand) -> Option<(String, &mut FlowArgs)> {
     match command {
         CliCommand::Plugin(PluginCommand::Undo(args)) => {

@@ -170,7 +170,7 @@ fn table(records: &[AuditRecord], wide: bool) -> Table {
             record.verb.clone(),
             subjects.join(" "),
             record.reason.clone(),
-            // It may name routes and consumers.
+            // It may quote names of routes and consumers, which must not control the terminal.
             replace_controls(&record.detail),
             record.request_id.clone(),
             record.index.to_string(),

@@ -1,7 +1,7 @@
 //! `kctl auth …`: logs people and scripts in and out, and manages their tokens.
 //!
-//! A login stores a [`ClusterContext`]: the URLs of a cluster's members, its certificate authorities, and
-//! the user's token.
+//! A login stores a [`ClusterContext`]: the URLs of a cluster's members, its certificate
+//! authorities, and the user's token.
 
 pub mod token;
 
@@ -107,7 +107,8 @@ pub(crate) async fn login(global: &Global, args: LoginArgs) -> CommandOutcome {
     };
     let ca = match args.ca_file {
         Some(path) => Some(read_pem(&path)?),
-        // The token may not name the authority that an earlier login has stored.
+        // Keep the authority of an earlier login to the same cluster, because the token may name
+        // none.
         None => contexts
             .get(&name)
             .filter(|stored| stored.is_cluster_of(&endpoints[0], &parsed_token))
@@ -149,6 +150,7 @@ async fn exchange_one_time_token(name: &str, context: &mut ClusterContext) -> Co
 async fn complete_context(context: &mut ClusterContext) -> CommandOutcome<CallerView> {
     let client = Client::new(context.clone())?;
     let caller = who_am_i(&client).await?;
+    // `trusted` has the authorities as PEM. A cluster without TLS has none.
     if !caller.trusted.is_empty() {
         context.ca = Some(caller.trusted.clone());
     }

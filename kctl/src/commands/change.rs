@@ -1,4 +1,4 @@
-//! `kctl history` and `kctl undo`. A *change* is what one command did in a group.
+//! `kctl history` and `kctl undo`. A change is what one command did in a group.
 
 // The verbs.
 pub mod history;
@@ -16,8 +16,10 @@ use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::level::FeatureLevel;
 
-/// Turns an older member's answer to a call of the change service into `FEATURE_LEVEL`, with a
-/// command that works there. Checking the level only after a failure saves an undo a request.
+/// Returns `answer`, unless it has failed because the members are too old to record changes. Then
+/// the error says that `what` needs feature level 6, and suggests the `alternative` command.
+///
+/// Asking for the level only after a failure saves an urgent undo one request.
 pub(crate) async fn explain_old_members<T>(
     ctx: &CommandContext,
     answer: Result<T, Fault>,
@@ -33,7 +35,8 @@ pub(crate) async fn explain_old_members<T>(
     answer
 }
 
-/// A member that checks permissions denies a method that it does not know.
+/// Whether an older member could answer an unknown gRPC method with this error. If it checks
+/// permissions, it denies such a method.
 fn may_lack_service(fault: &Fault) -> bool {
     matches!(
         fault.code,

@@ -36,6 +36,7 @@ pub fn run(shell: Shell) -> CommandOutcome {
         "kctl"
     };
     let autoload = zsh_autoload(program);
+    // `ending` is appended to clap's script.
     let (completer, ending): (&dyn EnvCompleter, _) = match shell {
         Shell::Zsh => (&Zsh, autoload.as_str()),
         Shell::Fish => (&Fish, ""),
@@ -45,8 +46,8 @@ pub fn run(shell: Shell) -> CommandOutcome {
     };
 
     let mut script = Vec::new();
-    // The script finds kctl in PATH, because packages are built in another directory than they are
-    // installed in.
+    // `program` is the script's name, the command to complete, and the executable to call. That has
+    // no path, because packages are built in another directory than they are installed in.
     completer.write_registration(SHELL_VARIABLE, program, program, program, &mut script)?;
     script.extend(ending.as_bytes());
     write(&script)

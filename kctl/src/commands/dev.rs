@@ -1,8 +1,8 @@
 //! `kctl dev`: runs members, agents and Kongs on this machine, for trying kctl out.
 //!
-//! A supervisor from `kctl-stand-in` starts the processes of a [`DevPlan`]. In the foreground, it runs
-//! in this process, followed by a [`demo`]. With `--detach`, it runs as `kctl dev supervise` until
-//! `kctl dev down` stops it.
+//! A supervisor from `kctl-stand-in` starts the processes of a [`DevPlan`]. In the foreground, it
+//! runs in this process, followed by a [`demo`]. With `--detach`, it runs as `kctl dev supervise`
+//! until `kctl dev down` stops it.
 
 mod demo;
 
@@ -167,6 +167,7 @@ async fn run_in_foreground(args: &DevArgs) -> CommandOutcome {
         }
     };
     let plan = make_plan(args, dir).await?;
+    // The full demo judges traffic, which needs an access log with times.
     if args.once {
         extend_access_logs(&plan)?;
     }

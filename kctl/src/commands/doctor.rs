@@ -8,7 +8,8 @@ use kctl_client::{CliError, CommandOutcome, confirmation};
 use kctl_doctor::{DoctorFinding, Severity};
 use kctl_protocol::codes::Code;
 
-/// Fails with the worst severity that was found. `Severity` sorts errors first.
+/// Fails with the worst severity that was found. `Severity` sorts errors first, so `min` is the
+/// worst.
 fn fail_on_findings(findings: &[DoctorFinding]) -> CommandOutcome {
     match findings.iter().map(|f| f.severity).min() {
         None => Ok(()),
@@ -33,6 +34,7 @@ fn overall_status(findings: &[DoctorFinding]) -> &'static str {
 /// Asks before each repair that removes something or may not be what the user meant. Returns the
 /// repairs to make.
 fn confirm_repairs(findings: Vec<DoctorFinding>, yes: bool) -> CommandOutcome<Vec<DoctorFinding>> {
+    // `asks` marks such a repair.
     let need_confirmation: Vec<&DoctorFinding> = findings.iter().filter(|f| f.asks).collect();
     if yes || need_confirmation.is_empty() {
         return Ok(findings);

@@ -20,9 +20,12 @@ use crate::cli::{OperationCommand, OperationName};
 use intervention::FollowedIntervention;
 use lookup::Purpose;
 
+/// An error waits no longer than this for a better hint, because the members may be what has
+/// failed.
 const MENTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> CommandOutcome {
+    // The user may have typed a plugin's name or a change's number. From here on, it is a full id.
     if let Some((name, purpose)) = id_argument(&mut command) {
         name.id = lookup::resolve(ctx, name, purpose).await?;
     }
@@ -46,14 +49,8 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
         } => {
             let views = batches::find(ctx, &id).await?;
             let style = ProgressStyle::Auto;
-            let views = progress::follow_all(
-                &ctx.client,
-                &views,
-                style,
-                timeout,
-                OperationView::has_ended,
-            )
-            .await?;
+            let until = OperationView::has_ended;
+            let views = progress::follow_all(&ctx.client, &views, style, timeout, until).await?;
             batches::show(ctx, &id, &views)?;
             let outcome = verdict::ensure_all_succeeded(&ctx.client, &views);
             mention_other_steps(ctx, &views).await;
@@ -82,6 +79,7 @@ pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> 
 
 /// Says if the operations are one step of a change that has more to do, or has stopped.
 async fn mention_other_steps(ctx: &CommandContext, views: &[OperationView]) {
+    // Zero means that the operation belongs to no recorded change.
     let Some(view) = views.iter().find(|view| view.change != 0) else {
         return;
     };
@@ -93,20 +91,25 @@ async fn mention_other_steps(ctx: &CommandContext, views: &[OperationView]) {
     }
 }
 
-/// Lets the hint of an error name the changes of the running operations that it mentions.
+/// Fetches the running operations if an error's `hint` has a command such as `kctl operation abort
+/// ID`. The printed hint then shows the short number of the change instead of the id.
 pub(crate) async fn remember_mentioned(ctx: &CommandContext, hint: &str) {
     let mut commands = find_commands(hint).filter_map(|mention| mention.parse());
-    if commands
-        .any(|command| matches!(command.noun_and_verb(), ("operation", verb) if verb != "list"))
-    {
-        let request = ListOperationsRequest {
-            limit: u32::MAX,
-            running: true,
-            batch: String::new(),
-        };
-        // The members may be what has failed.
-        let running = tokio::time::timeout(MENTION_TIMEOUT, fetch_operations(ctx, request)).await;
-        remember_changes(&running.ok().and_then(Result::ok).unwrap_or_default());
+    // Every verb but `list` takes an id.
+    let has_id = commands
+        .any(|command| matches!(command.noun_and_verb(), ("operation", verb) if verb != "list"));
+    if !has_id {
+        return;
+    }
+
+    let request = ListOperationsRequest {
+        limit: u32::MAX,
+        running: true,
+        batch: String::new(),
+    };
+    let call = fetch_operations(ctx, request);
+    if let Ok(Ok(running)) = tokio::time::timeout(MENTION_TIMEOUT, call).await {
+        remember_changes(&running);
     }
 }
 

@@ -54,12 +54,8 @@ pub(crate) async fn run(
                 };
                 lint::run(printer, client.as_ref(), &args, source).await
             };
-            source::run_without_cluster(
-                &args.source,
-                Some(args.linter.kong.unwrap_or_default()),
-                lint,
-            )
-            .await
+            let kong = Some(args.linter.kong.unwrap_or_default());
+            source::run_without_cluster(&args.source, kong, lint).await
         }
         PluginCommand::Pack(args) => {
             let kong = Some(args.linter.kong.unwrap_or_default());

@@ -34,19 +34,21 @@ pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> CommandOutcome {
 }
 
 fn print(ctx: &CommandContext, view: &StatusView) -> CommandOutcome {
-    // Older control planes leave the list out.
+    // `attention` lists the problems. Older members leave it out, so compute it here.
     let mut view = StatusView {
         attention: attention::list(view),
         ..view.clone()
     };
-    // Scripts run the fix, so it is adapted in JSON too.
+    // With `--local`, suggested commands need that option too. Scripts run the fix, so adapt it
+    // here for JSON as well.
     for item in &mut view.attention {
         item.fix = adapt_suggestions(&item.fix);
-        // Other messages may quote the text of a plugin.
+        // Only this message is adapted. Others may quote a plugin's text, which must not change.
         if item.code == Code::CONFIG_DENIES {
             item.message = adapt_suggestions(&item.message);
         }
     }
+    // The text then names the numbers of the changes instead of the operations' ids.
     remember_changes(&view.operations);
     // The embedded member of `--local` is of no interest to the user.
     if ctx.client.is_local {

@@ -21,17 +21,14 @@ struct Versions {
 }
 
 pub(crate) async fn run(global: &Global, printer: &Printer) -> CommandOutcome {
-    let server = match choose_context(global) {
-        Ok(context) => {
-            let client = Client::new(context)?;
-            let call = client.unary(ClusterApi::version, VersionRequest {});
-            match tokio::time::timeout(SERVER_TIMEOUT, call).await {
-                Ok(Ok(response)) => Some(response.version),
-                _ => None,
-            }
+    let mut server = None;
+    if let Ok(context) = choose_context(global) {
+        let client = Client::new(context)?;
+        let call = client.unary(ClusterApi::version, VersionRequest {});
+        if let Ok(Ok(response)) = tokio::time::timeout(SERVER_TIMEOUT, call).await {
+            server = Some(response.version);
         }
-        Err(_) => None,
-    };
+    }
     let versions = Versions {
         client: env!("CARGO_PKG_VERSION"),
         server,

@@ -4,9 +4,9 @@
 //! arguments then decide between the commands that match. kctl runs a guess only if it is the only
 //! one and changes nothing. Misspelt words are left to clap.
 //!
-//! A *candidate* is the line with a real command, such as `plugin list`, in place of its leading
-//! words: `get plugins -o json` gives `plugin list -o json`. [`ArgumentFit`] says how well that command
-//! takes the arguments, perhaps after a [`repair`], and sorts the best first.
+//! A candidate is the line with a real command, such as `plugin list`, in place of its leading
+//! words: `get plugins -o json` gives `plugin list -o json`. [`ArgumentFit`] says how well that
+//! command takes the arguments, perhaps after a [`repair`], and sorts the best first.
 
 use clap::Command;
 use clap::error::ErrorKind;
@@ -174,7 +174,8 @@ fn match_commands<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> 
     prefer_top_level_commands(paths)
 }
 
-/// Drops `config apply` if `paths` has the top-level `apply`, and likewise for other verbs.
+/// Drops `config apply` if `paths` has the top-level `apply`, and likewise for other verbs. `plugin
+/// undo` and the like stay, because the top-level [`CHANGE_VERBS`] mean something else.
 fn prefer_top_level_commands(mut paths: Vec<Vec<&str>>) -> Vec<Vec<&str>> {
     let top_level_verbs: Vec<_> = paths
         .iter()
@@ -216,7 +217,8 @@ fn measure_distance_to_path(typed: &[String], path: &[&str]) -> Option<usize> {
     }
 }
 
-/// The candidates that take the line's arguments: the best of each noun.
+/// The candidates that take the line's arguments: the best of each noun. [`match_commands`] lists
+/// those of one noun together.
 fn select_accepted(root: &Command, candidates: &[TypedLine]) -> Vec<(ArgumentFit, TypedLine)> {
     let mut accepted = Vec::new();
     for same_noun in candidates.chunk_by(|a, b| a.words.first() == b.words.first()) {

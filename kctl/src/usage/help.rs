@@ -84,11 +84,12 @@ pub fn lead_with_common(command: &Command) -> Command {
             || arg
                 .get_long()
                 .is_some_and(|name| COMMON_OPTIONS.contains(&name));
+        // Options without a heading come first. So remove the heading of a common one, and give one
+        // to the command's other options if its examples show which matter.
+        let needs_heading = !examples.is_empty() && !command.has_subcommands();
         match arg.get_help_heading() {
             _ if is_common && !arg.is_global_set() => arg.help_heading(None::<&'static str>),
-            None if !examples.is_empty() && !command.has_subcommands() => {
-                arg.help_heading("More options")
-            }
+            None if needs_heading => arg.help_heading("More options"),
             _ => arg,
         }
     })

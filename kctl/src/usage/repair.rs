@@ -1,7 +1,7 @@
 //! Rewrites the options and operands of other tools, until clap accepts a line.
 //!
-//! For example, `--json` becomes `-o json`. A [`TypedLine`] is a command line: the words that name the
-//! command, and the arguments after them (`rest`).
+//! For example, `--json` becomes `-o json`. A [`TypedLine`] is a command line: the words that name
+//! the command, and the arguments after them (`rest`).
 
 use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
@@ -71,6 +71,7 @@ fn find_invalid_operand(error: &clap::Error) -> Option<String> {
 
 /// Helm's `NAME --version 1.2` is `NAME@1.2`. As typed, it would print kctl's version and succeed.
 fn move_version(command: &Command, line: &TypedLine) -> Option<TypedLine> {
+    // `reference` is the id of the operand that names a plugin's source.
     let takes_plugin = command
         .get_positionals()
         .any(|arg| arg.get_id() == "reference");
@@ -112,13 +113,8 @@ fn replace_argument(command: &Command, line: &TypedLine, rejected: &str) -> Opti
         .rposition(|arg| arg.split('=').next() == Some(rejected))?;
     if !rejected.starts_with('-') {
         // An unexpected operand may be the value of an option, such as 2 for `--to 2`.
-        return Some(list_variants(
-            command,
-            line,
-            at,
-            &OPERAND_OPTIONS,
-            Some(rejected),
-        ));
+        let value = Some(rejected);
+        return Some(list_variants(command, line, at, &OPERAND_OPTIONS, value));
     }
 
     let attached_value = line.rest[at].split_once('=').map(|(_, value)| value);

@@ -173,7 +173,7 @@ pub fn measure_distance(typed: &str, name: &str) -> Option<usize> {
     meanings.iter().position(|meaning| *meaning == name)
 }
 
-/// Advice for a word or option that kctl lacks.
+/// Advice for a word or option that kctl lacks. No word is in two rows of [`ELSEWHERE`].
 pub fn find_alternative(word: &str) -> Option<&'static str> {
     look_up(ELSEWHERE, word).last().copied()
 }

@@ -1,4 +1,8 @@
-//! Shows one change: its steps with their files and values, what is missing, and the way back.
+//! `kctl history ID`: shows one change with its steps, their files and values, the work that is
+//! missing, and the command that undoes it.
+//!
+//! A step installs or removes releases through operations, or writes a numbered revision of the
+//! group's plugin configurations. A step without a revision has the number 0.
 
 use kctl_apply::environment::EnvValues;
 use kctl_apply::inline_json::inline_json;
@@ -23,9 +27,9 @@ struct Step<'a> {
     configs: Vec<ConfigChange>,
     #[serde(flatten)]
     differences: ReleaseDifferences,
-    /// How its operations went, and what its watch saw.
+    /// How its operations went, and what the check on traffic saw.
     #[serde(skip)]
-    course: Vec<String>,
+    progress_lines: Vec<String>,
 }
 
 /// With `plugin`, leaves out the files and values of all others.
@@ -36,29 +40,32 @@ pub(super) async fn print(
     problems: &[AttentionView],
 ) -> CommandOutcome {
     let change = details.change.unwrap_or_default();
+    let is_shown = |name: &String| plugin.is_none_or(|only| only == name);
+    // `details.steps` has one entry for each step of `change`, in the same order.
     let mut steps = Vec::new();
     for (view, step) in change.steps.iter().zip(details.steps) {
         let mut differences = ReleaseDifferences::default();
         for release in &view.releases {
-            if plugin.is_none_or(|name| name == release.plugin) {
+            if is_shown(&release.plugin) {
                 differences.add(&ctx.client, release).await?;
             }
         }
-        let mut course = describe_watch(ctx, &change.group, view.revision).await;
+        let mut progress_lines = describe_traffic(ctx, &change.group, view.revision).await;
         for operation in step.operations.iter().flat_map(|answer| &answer.operation) {
             if plugin.is_none_or(|name| operation.plugins.iter().any(|own| own == name)) {
+                // The text then names the change's number instead of the operation's id.
                 remember_changes([operation]);
                 let text = adapt_for_people(&describe(&ctx.printer, operation));
-                course.extend(text.lines().map(str::to_owned));
+                progress_lines.extend(text.lines().map(str::to_owned));
             }
         }
         let mut configs = step.configs;
-        configs.retain(|config| plugin.is_none_or(|name| name == config.plugin));
+        configs.retain(|config| is_shown(&config.plugin));
         steps.push(Step {
             view,
             configs,
             differences,
-            course,
+            progress_lines,
         });
     }
 
@@ -70,24 +77,28 @@ pub(super) async fn print(
         })
 }
 
-/// An error here must not hide the change.
-async fn describe_watch(ctx: &CommandContext, group: &str, revision: u32) -> Vec<String> {
+/// What the check on traffic saw after a revision, as one line or none. A failed request gives
+/// none, because it must not hide the change.
+async fn describe_traffic(ctx: &CommandContext, group: &str, revision: u32) -> Vec<String> {
     if revision == 0 || !ctx.printer.is_table() {
         return Vec::new();
     }
     let history = fetch_config_history(&ctx.client, group)
         .await
         .unwrap_or_default();
-    let own = history
-        .revisions
-        .iter()
-        .filter(|view| view.number == revision && !view.checked.is_empty());
-    own.map(|view| EnvValues::without_files().mask_text(&format!("Traffic: {}.", view.checked)))
-        .collect()
+    let mut lines = Vec::new();
+    for view in history.revisions {
+        if view.number == revision && !view.checked.is_empty() {
+            // The text may quote the value of a `DECK_` variable, which may be a secret.
+            let line = format!("Traffic: {}.", view.checked);
+            lines.push(EnvValues::without_files().mask_text(&line));
+        }
+    }
+    lines
 }
 
 fn render(change: &ChangeView, steps: &[Step<'_>], problems: &[AttentionView]) -> String {
-    let mut lines = vec![describe_origin(change), describe_standing(change, problems)];
+    let mut lines = vec![describe_origin(change), describe_status(change, problems)];
     for (index, step) in steps.iter().enumerate() {
         let ChangeStepView { kind, state, .. } = step.view;
         lines.push(format!(
@@ -96,7 +107,7 @@ fn render(change: &ChangeView, steps: &[Step<'_>], problems: &[AttentionView]) -
             mark_step(state)
         ));
         lines.extend(describe_step(step).iter().map(indent));
-        lines.extend_from_slice(&step.course);
+        lines.extend_from_slice(&step.progress_lines);
     }
     if let Some(error) = &change.error {
         lines.push(format!("✖ {}", error.message));
@@ -122,11 +133,12 @@ fn render(change: &ChangeView, steps: &[Step<'_>], problems: &[AttentionView]) -
 }
 
 /// The outcome, and how the change relates to others.
-fn describe_standing(change: &ChangeView, problems: &[AttentionView]) -> String {
+fn describe_status(change: &ChangeView, problems: &[AttentionView]) -> String {
     let mut clauses = vec![describe_outcome(change, problems)];
     if change.undoes != 0 {
         clauses.push(format!("undo of change {}", change.undoes));
     }
+    // A rescue is an undo that began while clients were harmed.
     if change.rescue {
         clauses.push("a rescue".to_owned());
     }
@@ -138,7 +150,7 @@ fn describe_standing(change: &ChangeView, problems: &[AttentionView]) -> String 
 
 fn describe_step(step: &Step<'_>) -> Vec<String> {
     let mut lines = Vec::new();
-    // The values of a revision say all that its `what` does.
+    // `what` summarizes the step. Leave it out if the values of a revision follow, which say more.
     if step.view.revision == 0 || step.configs.is_empty() {
         lines.extend_from_slice(&step.view.what);
     }

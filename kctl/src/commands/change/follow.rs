@@ -1,4 +1,5 @@
-//! Follows a change that the leader runs, step by step.
+//! Follows a change that the leader runs, step by step. A step starts operations, or writes a
+//! revision of the group's plugin configurations.
 //!
 //! [`wait_for_step`] returns once a step has started. Its operations or its revision then show
 //! their own progress, and [`outcome`] says what is missing. Every call finds the current leader
@@ -22,6 +23,7 @@ pub struct Followed {
     pub change: ChangeView,
     pub operations: Vec<OperationView>,
     revisions: Vec<RevisionResult>,
+    /// What the steps have done, for the final sentence.
     pub done: Achievement,
 }
 
@@ -51,11 +53,13 @@ async fn follow_steps(
     flow: &FlowArgs,
 ) -> CommandOutcome {
     for index in 0..followed.change.steps.len() {
+        // `None` means that the change has stopped before this step.
         let Some(step) = wait_for_step(ctx, &mut followed.change, index, flow).await? else {
             break;
         };
         if let Some(revision) = step.revision {
             let group = &followed.change.group;
+            // The values of `DECK_` variables may be secrets, so the output masks them.
             let masked = EnvValues::without_files();
             let result = RevisionResult::wait(ctx, group, revision, masked, flow).await?;
             result.add_to(&mut followed.done);

@@ -45,14 +45,10 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> CommandOutco
             .hint(history)
             .into());
     }
+    // The values of `DECK_` variables may be secrets.
     mask_details(&mut change, &EnvValues::without_files());
-    details::print(
-        ctx,
-        change,
-        args.plugin.as_deref(),
-        &fetch_problems(ctx).await,
-    )
-    .await
+    let problems = fetch_problems(ctx).await;
+    details::print(ctx, change, args.plugin.as_deref(), &problems).await
 }
 
 async fn list(ctx: &CommandContext, args: &HistoryArgs) -> CommandOutcome {
@@ -77,16 +73,15 @@ async fn list(ctx: &CommandContext, args: &HistoryArgs) -> CommandOutcome {
         &changes,
         |change| change.id.to_string(),
         |wide| {
-            build_table(
-                &["ID", "WHEN", "WHO", "OUTCOME", "WHAT", "MESSAGE"],
-                changes
-                    .iter()
-                    .flat_map(|change| build_entry(change, &problems, wide)),
-            )
+            let rows = changes
+                .iter()
+                .flat_map(|change| build_entry(change, &problems, wide));
+            build_table(&["ID", "WHEN", "WHO", "OUTCOME", "WHAT", "MESSAGE"], rows)
         },
     )
 }
 
+/// If the members are too old to record changes, names the commands that work there.
 async fn explain_failure<T>(
     ctx: &CommandContext,
     answer: Result<T, Fault>,
@@ -97,7 +92,8 @@ async fn explain_failure<T>(
     explain_old_members(ctx, answer, "the history of changes", &alternative).await
 }
 
-/// The problems that may blame a change. The history is of use without them too.
+/// The problems of `kctl status`. A table marks a change as suspected while one of them suggests
+/// its undo. A failed request only loses that mark.
 async fn fetch_problems(ctx: &CommandContext) -> Vec<AttentionView> {
     if !ctx.printer.is_table() {
         return Vec::new();
@@ -105,7 +101,7 @@ async fn fetch_problems(ctx: &CommandContext) -> Vec<AttentionView> {
     ctx.client.status().await.unwrap_or_default().attention
 }
 
-/// One row, unless the format is wide.
+/// The rows of one change: a summary, or in the wide format a row for each thing that it did.
 fn build_entry(change: &ChangeView, problems: &[AttentionView], wide: bool) -> Table {
     let id = change.id.to_string();
     let outcome = describe_outcome(change, problems);
@@ -125,7 +121,9 @@ fn build_entry(change: &ChangeView, problems: &[AttentionView], wide: bool) -> T
         or_dash(&change.author),
         outcome,
     ];
-    let mut what = Vec::from_iter((change.undoes != 0).then(|| summarize(change)));
+    // An undo begins with its summary, "undo of change N".
+    let is_undo = change.undoes != 0;
+    let mut what = Vec::from_iter(is_undo.then(|| summarize(change)));
     what.extend(change.lines().cloned());
     build_rows(&cells, what, &change.reason, wide)
 }

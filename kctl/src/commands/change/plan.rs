@@ -1,4 +1,4 @@
-//! The plan of an undo, for people and as JSON.
+//! The leader's plan for an undo, as a report for people and as JSON.
 
 use kctl_apply::environment::EnvValues;
 use kctl_apply::inline_json::inline_json;
@@ -14,15 +14,19 @@ use serde_json::{Value, json};
 pub(super) struct Plan {
     /// The undo. Its id is 0 in a dry run.
     pub change: ChangeView,
-    /// `None` in a retry, and for `plugin undo`.
+    /// The change that the undo takes back. The leader leaves it out for a retry, and for `plugin
+    /// undo`.
     undone: Option<ChangeView>,
+    /// The details of each step in `change.steps`, in the same order.
     steps: Vec<ChangeStepDetails>,
     pub warnings: Vec<String>,
 }
 
 impl Plan {
     pub fn new(mut details: ChangeDetails) -> Self {
+        // The values of `DECK_` variables may be secrets.
         mask_details(&mut details, &EnvValues::without_files());
+        // The leader does not know whether the group uses Konnect, so correct its notes for that.
         for step in &mut details.steps {
             step.operations.iter_mut().for_each(adapt_for_konnect);
         }
@@ -41,15 +45,19 @@ impl Plan {
     }
 
     pub fn to_report(&self) -> Report {
-        let steps = self.change.steps.iter().zip(&self.steps);
-        let title = self
-            .undone
-            .iter()
-            .map(|undone| ReportLine::new(Mark::Remark, title_undo(&self.change, undone)));
-        Vec::from_iter(title.chain(steps.flat_map(|(view, step)| describe_step(view, step)))).into()
+        let mut lines = Vec::new();
+        if let Some(undone) = &self.undone {
+            let title = title_undo(&self.change, undone);
+            lines.push(ReportLine::new(Mark::Remark, title));
+        }
+        for (view, step) in self.change.steps.iter().zip(&self.steps) {
+            lines.extend(describe_step(view, step));
+        }
+        lines.into()
     }
 
-    /// The document has the same fields for a dry run, with `--detach`, and at the end.
+    /// `change` and `operations` are the undo's latest state, which may be newer than the plan. The
+    /// document has the same fields for a dry run, with `--detach`, and at the end.
     pub fn to_json(&self, change: &ChangeView, operations: &[OperationView]) -> Value {
         let mut steps = Vec::new();
         for (view, step) in self.change.steps.iter().zip(&self.steps) {

@@ -1,5 +1,5 @@
-//! Finds the files and schema fields that a step of a change has changed, from the cluster's
-//! releases.
+//! Finds the files and schema fields that a step of a change has changed. It downloads the old and
+//! the new release from the cluster, and compares them.
 
 use kctl_client::release::download;
 use kctl_client::{Client, CommandOutcome};
@@ -89,7 +89,7 @@ impl ReleaseDifferences {
     }
 }
 
-/// The other side of a first install or a removal.
+/// An empty copy of a release. Compared with it, all files count as added or as deleted.
 fn without_files(package: &Package) -> Package {
     Package {
         files: Vec::new(),
@@ -103,12 +103,13 @@ async fn download_both(
     client: &Client,
     release: &ReleaseChangeView,
 ) -> Result<(Option<Package>, Option<Package>), String> {
-    let old = download_side(client, &release.from_digest, &release.from_version).await?;
-    let new = download_side(client, &release.to_digest, &release.to_version).await?;
+    let old = download_release(client, &release.from_digest, &release.from_version).await?;
+    let new = download_release(client, &release.to_digest, &release.to_version).await?;
     Ok((old, new))
 }
 
-async fn download_side(
+/// `None` for an empty digest: a first install has no old release, and a removal no new one.
+async fn download_release(
     client: &Client,
     digest: &str,
     version: &str,

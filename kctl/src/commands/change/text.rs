@@ -1,4 +1,5 @@
-//! Words the parts of a change that several commands show.
+//! Text and table rows that `kctl history` shares with other commands. A change is what one command
+//! did in a group.
 
 use kctl_client::output::{Table, format_time, replace_controls};
 use kctl_protocol::proto::v1::{AttentionView, ChangeView};
@@ -10,6 +11,8 @@ const LINES_IN_ROW: usize = 3;
 /// One long cell would widen all rows.
 const MAX_CELL_CHARS: usize = 56;
 
+/// For example `✔ succeeded`. A change counts as `suspected` while one of the `problems` of `kctl
+/// status` suggests its undo.
 pub fn describe_outcome(change: &ChangeView, problems: &[AttentionView]) -> String {
     let (mark, outcome) = name_outcome(change, problems);
     format!("{mark} {outcome}")
@@ -32,9 +35,10 @@ pub fn indent(line: impl AsRef<str>) -> String {
     format!("    {}", line.as_ref())
 }
 
-/// Lays out one entry of a history: `cells`, then `what` with a row for each line, then `reason`.
+/// Lays out one entry of a history. The first row has `cells`, the first line of `what`, and
+/// `reason`. Each further line of `what` gets a row in which the other cells are empty.
 pub fn build_rows(cells: &[String], mut what: Vec<String>, reason: &str, wide: bool) -> Table {
-    // The count takes a line too, so it never stands for only one.
+    // "and 1 more" would take as much room as the line that it hides, so allow one extra line.
     if !wide && what.len() > LINES_IN_ROW + 1 {
         let hidden = what.split_off(LINES_IN_ROW);
         what.push(format!("and {} more", hidden.len()));

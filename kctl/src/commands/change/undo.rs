@@ -1,4 +1,5 @@
-//! `kctl undo`: takes a whole change back, and keeps later ones.
+//! `kctl undo`: takes a whole change back, and keeps later ones. The leader plans and runs the
+//! undo. This command shows the plan, asks for confirmation, and follows the progress.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use super::plan::Plan;
 use crate::cli::ChangeUndoArgs;
 use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
 
-/// Giving up the request cancels the undo. A very short `--timeout` is only meant to stop watching.
+/// The leader gets this long even with a shorter `--timeout`. Dropping the request would cancel the
+/// undo, but the user only wants to stop watching early.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOutcome {
@@ -44,9 +46,12 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOu
         configs_gone: args.configs_gone,
         max_watch_ms: args.limit.max_watch_ms,
         overwrite: args.overwrite,
-        // An id is no consent to delete another tool's configurations.
+        // Deleting configurations that kctl has not created needs consent: `--yes`, `--overwrite`
+        // or the prompt. Without it, the leader answers `CONSENT_REQUIRED`.
         spare_foreign_configs: !flow.yes && !args.overwrite && !needs_confirmation(&args),
     };
+    // If the group uses Konnect, its schemas change around the undo. That planning may instead
+    // finish an interrupted undo, which leaves nothing to do.
     let UndoPlan::Start(konnect) = plan_change_undo(ctx, &mut request, flow).await? else {
         return Ok(());
     };
@@ -55,13 +60,14 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOu
         return konnect.run_around(Box::pin(work)).await;
     }
 
-    // Another change may become the newest while the user reads the plan.
+    // Name the confirmed change, because another may become the newest while the user reads the
+    // plan.
     request.id = confirm(ctx, &request, flow).await?;
     let work = async { finish(ctx, &Plan::new(send(ctx, request, flow).await?), flow).await };
     konnect.run_around(Box::pin(work)).await
 }
 
-/// Without a terminal an id is consent enough, so that a fix from the status runs as printed.
+/// A script that names an id is not asked, so that a command from `kctl status` runs as printed.
 fn needs_confirmation(args: &ChangeUndoArgs) -> bool {
     if args.flow.yes || args.flow.dry_run {
         return false;
@@ -83,6 +89,8 @@ async fn confirm(
     let plan = Plan::new(send(ctx, dry_run, flow).await?);
     show_new_lines(plan.to_report());
     show_warnings(flow.progress, &plan.warnings);
+    // A new plan has the id 0. Any other is that of an undo that this request id has started
+    // before.
     let is_retry = plan.change.id != 0;
     if !is_retry {
         confirmation::require_typed_word("yes")?;
@@ -90,7 +98,8 @@ async fn confirm(
     Ok(plan.change.undoes)
 }
 
-/// The leader's plan can wait for an agent, so `--timeout` limits it like a step.
+/// Sends the request, and waits for the leader's plan. The leader may have to wait for an agent, so
+/// `--timeout` applies.
 async fn send(
     ctx: &CommandContext,
     request: UndoChangeRequest,
@@ -116,6 +125,7 @@ async fn send(
         }
         return Err(CliError::Unfinished);
     };
+    // A missing `--yes` gets the exit code of wrong usage.
     if let Err(fault) = &answer
         && fault.code == Code::CONSENT_REQUIRED
     {
@@ -124,7 +134,7 @@ async fn send(
     Ok(explain_old_members(ctx, answer, "the undo of a whole change", &alternative).await?)
 }
 
-/// Ends an undo whose plan the user has not seen yet.
+/// Shows the plan, and goes on with [`finish`], which prints that of a dry run itself.
 pub(crate) async fn show_and_finish(
     ctx: &CommandContext,
     details: ChangeDetails,
@@ -153,8 +163,9 @@ async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> CommandOu
     }
 
     let mut followed = follow(ctx, &plan.change, flow).await?;
+    // The values of `DECK_` variables may be secrets.
     mask_change(&mut followed.change, &EnvValues::without_files());
-    // Scripts also get an undo that has failed.
+    // People get this text only after a success. Scripts get their document in any case.
     if followed.change.error.is_none() || !ctx.printer.is_table() {
         let text = describe_success(&mut followed);
         let document = plan.to_json(&followed.change, &followed.operations);
@@ -165,11 +176,14 @@ async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> CommandOu
 
 fn describe_success(followed: &mut Followed) -> String {
     let Followed { change, done, .. } = followed;
-    // The plan has shown what the undo does.
+    // The title replaces the list of what was done, which the plan has shown already.
     done.title = (change.undoes != 0).then(|| format!("Undid change {}", change.undoes));
-    // A rescue does not watch its configurations, which their sentence puts down to an option.
-    done.revisions
-        .retain(|view| !change.rescue || !view.refused.is_empty());
+    // A rescue, an undo while clients are harmed, does not check the traffic after it has written
+    // configurations. The report would blame `--no-traffic-check` for that. So keep only the
+    // revisions in which Kong has rejected a configuration.
+    if change.rescue {
+        done.revisions.retain(|view| !view.refused.is_empty());
+    }
     done.duration = read_clock();
     done.undo = change.suggest_undo().map(String::from);
     adapt_for_people(&render(&done.to_report(detail())))

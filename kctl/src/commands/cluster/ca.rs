@@ -20,6 +20,8 @@ pub(crate) async fn run(ctx: &CommandContext, command: CaCommand) -> CommandOutc
     }
 }
 
+/// Creates a new authority, or installs the user's own from `--ca-file`. With `--retire`, it
+/// instead stops accepting the certificates of former authorities.
 async fn rotate(ctx: &CommandContext, args: RotateArgs) -> CommandOutcome {
     let RotateArgs {
         retire,

@@ -50,6 +50,8 @@ pub(crate) async fn run(
             );
         }
 
+        // `plain` lists the machines without TLS. The first response, with the token, only starts
+        // the switch, so ask again even if its list is empty.
         if response.token.is_empty() && response.plain.is_empty() {
             let output = json!({ "encrypted": true });
             return ctx.printer.print_value(&output, "cluster", || {

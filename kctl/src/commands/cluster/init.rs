@@ -180,7 +180,7 @@ impl Member<'_> {
         let config = &self.config;
         let certificates = self.certificates()?;
         let has_raft_data = identity::has_store(config);
-        let is_certified = if certificates.chain.is_empty() {
+        let has_usable_certificate = if certificates.chain.is_empty() {
             false
         } else if has_raft_data {
             true
@@ -190,7 +190,9 @@ impl Member<'_> {
         };
 
         match &self.token {
-            Some(token) if is_certified => self.ensure_same_cluster(token, &certificates).await?,
+            Some(token) if has_usable_certificate => {
+                self.ensure_same_cluster(token, &certificates).await?
+            }
             Some(token) => token.check().await?,
             // The first member ends with a login, which edits the user's configuration file. Fail
             // now if that file cannot be read.
@@ -212,7 +214,7 @@ impl Member<'_> {
             has_raft_data,
             account,
             user_exists: user.is_some(),
-            needs_certificate: self.token.is_some() && !is_certified,
+            needs_certificate: self.token.is_some() && !has_usable_certificate,
             is_first: self.token.is_none(),
             is_on_loopback: HostAddress::parse(host_of(&self.url)?)?.is_loopback(),
         })

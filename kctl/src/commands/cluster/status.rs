@@ -14,6 +14,8 @@ pub(crate) async fn run(ctx: &CommandContext) -> CommandOutcome {
 
 pub fn member_table(view: &ClusterView) -> Table {
     let row = |member: &kctl_protocol::proto::v1::MemberView| {
+        // Artifacts are the packed releases, of which each member keeps a copy. Only the leader
+        // knows the number, for the members that it reaches.
         let artifacts = match member.artifacts_missing {
             None => "-".into(),
             Some(0) => "all".into(),
@@ -27,6 +29,7 @@ pub fn member_table(view: &ClusterView) -> Table {
             member.applied_index.to_string(),
             artifacts,
             match member.feature_level {
+                // The member does not answer.
                 0 => "-".into(),
                 level => format!("{} (level {level})", member.version),
             },

@@ -13,15 +13,14 @@ use kctl_protocol::proto::v1::{ConfigView, PluginConfig};
 /// Before this version, any `ordering` in a workspace switches its consumers' configurations off.
 const ORDERING_WITH_CONSUMERS: (u16, u16) = (3, 14);
 
+/// Warns of the fields that Kong has stored, but that kctl does not know and so cannot print.
 pub fn warn_of_unknown_fields(views: &[ConfigView]) {
     let mut fields = BTreeSet::new();
     for view in views {
         if let Some(config) = &view.config {
-            fields.extend(
-                view.unknown_fields
-                    .iter()
-                    .map(|field| format!("`{field}` of {}", config.plugin)),
-            );
+            for field in &view.unknown_fields {
+                fields.insert(format!("`{field}` of {}", config.plugin));
+            }
         }
     }
     if !fields.is_empty() {
@@ -32,7 +31,8 @@ pub fn warn_of_unknown_fields(views: &[ConfigView]) {
     }
 }
 
-/// `views` are all configurations of the group.
+/// Warns if a node's Kong skips the configurations of consumers because another one has an
+/// `ordering`. `views` are all configurations of the group.
 pub(super) async fn warn_of_ordering(ctx: &CommandContext, group: &str, views: &[ConfigView]) {
     let Some(warning) = describe_ordering_conflict(views) else {
         return;

@@ -1,4 +1,5 @@
-//! `kctl config accept`: accepts that a change denies requests which used to succeed.
+//! `kctl config accept`: accepts that a change of configurations denies requests which used to
+//! succeed. Until then, `kctl status` reports those 4xx answers as the problem `CONFIG_DENIES`.
 
 use kctl_client::client::ConfigApi;
 use kctl_client::{CommandContext, CommandOutcome};

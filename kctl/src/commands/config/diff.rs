@@ -1,4 +1,5 @@
-//! `kctl diff`: shows what `kctl apply` would change, and can save that as a plan.
+//! `kctl diff`: shows what `kctl apply` would change to match decK files: the plugins' releases and
+//! their configurations. It can also rehearse that plan in a temporary Kong, and save it.
 
 use kctl_apply::files::MergedDeckFiles;
 use kctl_apply::plan::releases::Timing;
@@ -39,13 +40,17 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> CommandOutcom
         dry_run: true,
         ..FlowArgs::default()
     };
+    // If the group uses Konnect, this shows which schemas `apply` would upload there.
     let konnect = changes.plan_konnect(ctx, &changes.listed, &dry_run).await?;
+    // `Later`: before the plan is applied, decK may still create the routes that it refers to.
     let mut plan = plan::make(ctx, &files, &changes, Timing::Later).await?;
+    // A new schema may lack fields that have values. The plan shows that loss, so allow it.
     changes.options.drop_values = plan.list_plugins_that_drop_values();
     if ctx.printer.is_table() {
         warn(&plan.report.warnings);
     }
     if !plan.report.problems.is_empty() {
+        // Printing a report with problems also returns the error.
         return plan.report.print(ctx);
     }
 
@@ -69,7 +74,8 @@ async fn show_differences(ctx: &CommandContext, args: DiffArgs) -> CommandOutcom
     }
 }
 
-/// Adds the rehearsals of the whole change and of its upgrades to the plan.
+/// Adds two kinds of rehearsals to the plan: one of the whole change, with the files' values, and
+/// one of each upgrade alone, with the values that Kong has today.
 async fn rehearse(
     ctx: &CommandContext,
     changes: &PluginChanges,
@@ -78,22 +84,25 @@ async fn rehearse(
     let whole = plan.rehearse(ctx, changes).await;
     let mut upgrades = Vec::new();
     for (plugin, install) in changes.installs.iter().zip(&plan.report.installs) {
-        // Such a release never meets today's values, so only the whole change shows it.
+        // A release never runs with today's values if the new ones are written before its install,
+        // or if it is a first install. The rehearsal of the whole change covers it.
+        let is_first_install = install.from.is_empty();
         let starts_with_new_values =
-            install.values_first || (install.from.is_empty() && whole.rehearsal.is_some());
+            install.values_first || (is_first_install && whole.rehearsal.is_some());
         if !starts_with_new_values {
             upgrades.push(plugin.clone());
         }
     }
 
-    let outcome = whole.rehearsal.clone().unwrap_or_default().differences;
+    // The upgrades do not repeat the differences that the whole change shows.
+    let shown = whole.rehearsal.clone().unwrap_or_default().differences;
     let mut rehearsals = RehearsalResults::default();
     for batch in upgrades.chunks(MAX_BATCH) {
         // Each batch needs a new request id, or the leader would take it for a retry.
         let mut options = changes.fresh_options();
         options.request.rehearse = true;
         rehearsals
-            .add(ctx, batch.to_vec(), &options, &outcome)
+            .add(ctx, batch.to_vec(), &options, &shown)
             .await?;
     }
 

@@ -1,6 +1,8 @@
 //! `kctl config set | delete | adopt`: changes single plugin configurations, without a file.
 //!
 //! A configuration's scope is the service, route, consumer and consumer group that it applies to.
+//! `set` and `adopt` send a patch, which names only the changed fields. An older cluster takes no
+//! patches, and gets the whole configuration instead.
 
 use kctl_apply::change::confirm_and_apply;
 use kctl_apply::problem::reject_path;
@@ -43,7 +45,7 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Comman
         ctx.client
             .require_level(FeatureLevel::SEVEN, "--restore")
             .await?;
-        // The fix from the status must run as printed.
+        // `kctl status` suggests this command without `--yes`, and scripts run it as printed.
         args.flow.yes |= !confirmation::has_terminal();
     }
 
@@ -67,6 +69,7 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Comman
         return Ok(());
     }
 
+    // The cluster takes no patches, so apply this one here.
     let patch = parse_patch(&patch)?;
     let entry = match find_in_scope(ctx, group, &args.plugin, &args.scope).await? {
         Some(view) => parse_entry(&view.config.unwrap_or_default())?,
@@ -93,6 +96,7 @@ async fn try_patches(
     if ctx.client.level().await? < FeatureLevel::SEVEN {
         return Ok(false);
     }
+    // Only the leader has the stored values that `--restore` needs.
     let may_fall_back = patches.iter().all(|patch| !patch.restore);
     let request = ConfigsRequest {
         patches,
@@ -248,20 +252,15 @@ fn explain_missing_config(name: &str, args: &ConfigIdsArgs, existing: &[ConfigVi
 pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> CommandOutcome {
     let views = find_named_configs(ctx, &args).await?;
     if let Some(unmanaged) = views.iter().find(|view| !view.managed) {
-        let id = unmanaged
-            .config
-            .as_ref()
-            .map(|c| c.id.as_str())
-            .unwrap_or_default();
+        let id = unmanaged.config.clone().unwrap_or_default().id;
         let message = format!("configuration {id} was created without kctl");
         return Err(Fault::new(Code::CONFIG_NOT_OURS, message)
             .hint(format!("first: kctl config adopt {id}"))
             .into());
     }
-    if views
-        .iter()
-        .any(|view| view.state == ConfigState::Suspended)
-    {
+    // A configuration is suspended while its plugin is removed.
+    let is_suspended = |view: &ConfigView| view.state == ConfigState::Suspended;
+    if views.iter().any(is_suspended) {
         let warning =
             "if you undo the plugin's removal, this configuration returns, unmanaged".to_owned();
         show_warnings(args.flow.progress, [&warning]);
@@ -287,6 +286,7 @@ pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> CommandO
         adopt: true,
         ..ConfigsRequest::default()
     };
+    // These patches change no value. They only name the configurations to adopt.
     let patches = configs.iter().map(|config| ConfigPatch {
         plugin: config.plugin.clone(),
         scope: Some(ConfigScope {

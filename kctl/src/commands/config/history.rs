@@ -1,4 +1,5 @@
-//! `kctl config history`: lists the revisions of a group's plugin configurations.
+//! `kctl config history`: lists the revisions of a group's plugin configurations. kctl stores a
+//! revision for each write, and then watches whether clients suffer from it.
 
 use kctl_apply::environment::EnvValues;
 use kctl_client::global_flags::OutputFormat;
@@ -13,13 +14,12 @@ use crate::commands::change::text::build_rows;
 
 pub(crate) async fn run(ctx: &CommandContext, group: &str) -> CommandOutcome {
     let mut history = fetch_config_history(&ctx.client, group).await?;
+    // The values of `DECK_` variables may be secrets.
     let values = EnvValues::without_files();
-    for line in history
-        .revisions
-        .iter_mut()
-        .flat_map(|revision| &mut revision.what)
-    {
-        *line = values.mask_text(line);
+    for revision in &mut history.revisions {
+        for line in &mut revision.what {
+            *line = values.mask_text(line);
+        }
     }
     let wide = ctx.printer.format == OutputFormat::Wide;
     ctx.printer.print_data(&history, "config", || {
@@ -52,6 +52,7 @@ fn table(revisions: &[ConfigRevisionView], wide: bool) -> Table {
 }
 
 fn build_entry(revision: &ConfigRevisionView, wide: bool) -> Table {
+    // The number from `kctl history`; 0 if that has no entry for the revision.
     let change = match revision.change {
         0 => "-".to_owned(),
         change => change.to_string(),
@@ -65,7 +66,8 @@ fn build_entry(revision: &ConfigRevisionView, wide: bool) -> Table {
         describe_state(revision),
     ];
     let mut what = revision.what.clone();
-    // An older leader sends only the summary. That of an undo names the restored revision.
+    // Add the summary if an older leader has sent nothing else, and for an undo, whose summary
+    // names the restored revision.
     if what.is_empty() || revision.undo_to.is_some() {
         what.insert(0, revision.summary.clone());
     }
@@ -77,12 +79,17 @@ fn explain_state(revision: &ConfigRevisionView) -> Option<String> {
     let number = revision.number;
     let line = match &revision.waiting {
         Some(wait) => format!("… revision {number}: {}", adapt_suggestions(&wait.message)),
+        // Clients are served worse since this revision. `checked` says what kctl saw in the
+        // traffic.
         None if revision.worse => format!("▲ revision {number}: {}", revision.checked),
         None => return None,
     };
     Some(replace_controls(&line))
 }
 
+/// `harm` is the reason why kctl undoes the revision; with `worse`, it keeps it. `refused` has the
+/// configurations that Kong rejected. A revision that neither waits nor was applied has been
+/// replaced by a newer one.
 fn describe_state(revision: &ConfigRevisionView) -> String {
     if revision.waiting.is_some() {
         "… waiting".into()

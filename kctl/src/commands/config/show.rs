@@ -130,9 +130,10 @@ pub fn has_name(config: &PluginConfig, word: &str) -> bool {
         .any(|name| *name == word)
 }
 
-/// Warns of each service, route or consumer in `scope` that Kong lacks. A listing only filters by
-/// them, so this compares a configuration with that scope.
+/// Warns of each service, route or consumer in `scope` that Kong lacks. A listing would not report
+/// them. So this asks the leader for the diff of a made-up configuration with that scope.
 pub(super) async fn warn_of_unknown_scope(ctx: &CommandContext, group: &str, scope: &ScopeArgs) {
+    // Any plugin will do, if every Kong has it.
     const ANY_PLUGIN: &str = "request-termination";
     if parse_scope(scope) == ConfigScope::default() {
         return;

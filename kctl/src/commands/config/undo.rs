@@ -19,6 +19,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> CommandOu
     }
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
+        // Zero asks to take back only the newest revision.
         to: args.to.unwrap_or_default(),
         request_id: choose_request_id(&args.flow.request_id)?,
         reason: args.flow.reason.clone(),
@@ -32,12 +33,6 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> CommandOu
     if accepted.revision != NO_NEW_REVISION {
         show_plan(args.flow.progress, report.list_briefly());
     }
-    wait_and_print(
-        ctx,
-        &args.group.group,
-        accepted.revision,
-        report,
-        &args.flow,
-    )
-    .await
+    let group = &args.group.group;
+    wait_and_print(ctx, group, accepted.revision, report, &args.flow).await
 }

@@ -25,7 +25,7 @@ struct Report {
     /// `ok`, `warnings` or `errors`.
     status: &'static str,
     findings: Vec<DoctorFinding>,
-    /// They change neither `status` nor the exit code.
+    /// Checks that kctl cannot make on a node. They change neither `status` nor the exit code.
     notes: Vec<DoctorNote>,
     /// What was checked and is fine.
     passed: Vec<String>,
@@ -38,6 +38,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: &DoctorArgs) -> CommandOutco
     let report = match ctx.client.status().await {
         Ok(view) => {
             let mut report = check_cluster(&view, &args.node)?;
+            // Konnect's schemas concern the whole group, so `--node` skips them.
             if args.node.is_empty() {
                 let schemas = konnect::doctor::compare_cluster(&ctx.client, &view).await;
                 report.findings.extend(schemas.findings);
@@ -148,6 +149,7 @@ fn list_notes(nodes: &[&NodeView]) -> Vec<DoctorNote> {
 /// What the agent cannot observe of Kong's traffic, and whether it cannot rehearse.
 fn list_notes_of(node: &NodeView) -> Vec<DoctorNote> {
     let mut notes = Vec::new();
+    // Blind spots are the facts about requests that Kong's access log lacks.
     if let Some(item) = attention::find_blind_spots(node) {
         notes.push(DoctorNote {
             details: item.details,
@@ -155,6 +157,7 @@ fn list_notes_of(node: &NodeView) -> Vec<DoctorNote> {
             ..DoctorNote::of(item.code, &item.message)
         });
     }
+    // `NO_SEAL`: the node cannot sandbox a temporary Kong, so it runs no rehearsals.
     let mut conditions = node.conditions.iter();
     if let Some(condition) = conditions.find(|condition| condition.code == Code::NO_SEAL) {
         notes.push(DoctorNote::of(Code::NO_SEAL, &condition.message));

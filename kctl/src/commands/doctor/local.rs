@@ -42,7 +42,7 @@ struct Report {
     conf: PathBuf,
     prefix: PathBuf,
     findings: Vec<DoctorFinding>,
-    /// They change neither `status` nor the exit code.
+    /// Checks that kctl cannot make here. They change neither `status` nor the exit code.
     notes: Vec<DoctorNote>,
     /// What was checked and is fine.
     passed: Vec<String>,
@@ -100,6 +100,7 @@ pub(crate) async fn run(printer: &Printer, args: &DoctorArgs) -> CommandOutcome 
         .chain(repairs.dropped_plugin_codes)
         .filter(|code| !remaining_codes.contains(&code))
         .collect();
+    // Remove duplicates, and keep the order.
     let mut seen = HashSet::new();
     fixed.retain(|code| seen.insert(code.clone()));
     let report = Report {
@@ -210,11 +211,10 @@ fn select_repairable(findings: &[DoctorFinding], migrations: bool) -> Vec<Doctor
 /// The first `kong` in PATH, or where packages put it.
 fn find_kong_executable() -> PathBuf {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let places = std::env::split_paths(&path)
+    let mut places = std::env::split_paths(&path)
         .map(|dir| dir.join("kong"))
         .chain(USUAL_KONG_PATHS.map(PathBuf::from));
     places
-        .into_iter()
         .find(|path| path.is_file())
         .unwrap_or_else(|| USUAL_KONG_PATHS[0].into())
 }

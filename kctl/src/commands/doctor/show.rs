@@ -11,6 +11,7 @@ pub fn render_findings(findings: &[DoctorFinding]) -> String {
     findings.iter().map(render_finding).collect()
 }
 
+/// A note names a check that kctl cannot make, and the settings that would allow it.
 pub fn render_notes(notes: &[DoctorNote]) -> String {
     notes.iter().map(render_note).collect()
 }
@@ -51,6 +52,7 @@ fn render_finding(finding: &DoctorFinding) -> String {
     }
     out.push_str(&prefix_lines("    follows from ", &finding.follows));
     if !finding.fix.is_empty() {
+        // `asks` marks a repair that needs the user's consent.
         let automatic_fix = match (finding.can_fix, finding.asks, &finding.repair) {
             (false, ..) => "",
             (true, _, Some(Repair::Migrate)) => "        [--fix --migrations does it]",

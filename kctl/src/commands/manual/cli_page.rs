@@ -1,5 +1,5 @@
-//! Generates `docs/reference/cli.md`: commands, options and defaults from the clap tree; exit codes from
-//! [`kctl_client::fail`].
+//! Generates `docs/reference/cli.md`: commands, options and defaults from the clap tree; exit codes
+//! from [`kctl_client::fail`].
 
 use std::collections::BTreeMap;
 

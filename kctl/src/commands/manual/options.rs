@@ -1,5 +1,5 @@
-//! Formats the options of a command as Markdown tables for `docs/reference/cli.md`. Options that several
-//! commands share have one common table.
+//! Formats the options of a command as Markdown tables for `docs/reference/cli.md`. Options that
+//! several commands share have one common table.
 
 use std::sync::LazyLock;
 

@@ -43,7 +43,8 @@ pub(crate) async fn run(ctx: &CommandContext, args: AdoptArgs) -> CommandOutcome
 
 /// The plugins whose files the agent has found. Warns of each other one.
 async fn list_adoptable_plugins(client: &Client, node: &NodeView) -> Vec<String> {
-    // The agent reports no plugin whose name kctl cannot manage.
+    // `node.found` lacks the plugins whose names kctl cannot manage, so look for those in Kong's
+    // `plugins` setting.
     for name in node.plugins_setting.split(',').map(str::trim) {
         if let Err(fault) = PluginName::parse(name)
             && fault.code == Code::NAME_INVALID
@@ -55,7 +56,7 @@ async fn list_adoptable_plugins(client: &Client, node: &NodeView) -> Vec<String>
 
     let mut plugins = Vec::new();
     for found in &node.found {
-        // The leader rejects a plugin without a digest, and knows why.
+        // A plugin without a digest cannot be adopted. Ask the leader anyway, whose error says why.
         if found.digest.is_empty()
             && let Err(fault) = collect(client, &node.id, &found.name).await
         {
@@ -67,6 +68,7 @@ async fn list_adoptable_plugins(client: &Client, node: &NodeView) -> Vec<String>
     plugins
 }
 
+/// Has the node's agent upload its copy of the plugin. The response lists the nodes with that copy.
 async fn collect(client: &Client, node: &str, plugin: &str) -> Result<CollectResponse, Fault> {
     let request = CollectRequest {
         node: node.to_owned(),
@@ -80,20 +82,15 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Comman
 
     let count = plural::count(response.nodes.len(), "node");
     let version = response.version;
-    finish(
-        ctx,
-        accepted,
-        &args.flow,
-        &format!("plugin/{plugin}"),
-        Wording {
-            unchanged: format!("✔ kctl already manages {plugin} {version}\n"),
-            title: Some(format!(
-                "Adopted {plugin} {version} with its files unchanged, on {count}"
-            )),
-            older_undo: None,
-        },
-    )
-    .await
+    let wording = Wording {
+        unchanged: format!("✔ kctl already manages {plugin} {version}\n"),
+        title: Some(format!(
+            "Adopted {plugin} {version} with its files unchanged, on {count}"
+        )),
+        ..Wording::default()
+    };
+    let resource_name = format!("plugin/{plugin}");
+    finish(ctx, accepted, &args.flow, &resource_name, wording).await
 }
 
 /// Uploads the node's copy of the plugin, and starts the operation that adopts it.

@@ -10,8 +10,9 @@ use kctl_protocol::proto::v1::ApproveRequest;
 use crate::cli::ApproveArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> CommandOutcome {
-    // The command needs either names or --all-nodes.
-    if args.nodes.is_empty() != args.all_nodes {
+    let has_names = !args.nodes.is_empty();
+    let has_both_or_neither = has_names == args.all_nodes;
+    if has_both_or_neither {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
             .hint("kctl node approve NODE, or --all-nodes");
         return Err(CliError::Usage(fault));

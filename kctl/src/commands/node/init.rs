@@ -105,8 +105,9 @@ pub(crate) async fn run(
         let [bin, conf, prefix] = [&kong.bin, &kong.conf, &kong.prefix].map(|path| path.display());
         plain_note!("Node {id} in group {group}: {bin} with {conf}, in {prefix}");
     }
+    let name = format!("node/{id}");
     if args.run.dry_run {
-        return kctl_setup::print_report(printer, &plan, report, &format!("node/{id}"), None);
+        return kctl_setup::print_report(printer, &plan, report, &name, None);
     }
 
     execute::run(&plan, &node, args.run.timeout).await?;
@@ -122,13 +123,7 @@ pub(crate) async fn run(
         "; Kong does not run yet, so start it"
     };
     let result_text = format!("✔ node {id} is live in group {group}{next}\n");
-    kctl_setup::print_report(
-        printer,
-        &plan,
-        report,
-        &format!("node/{id}"),
-        Some(result_text),
-    )
+    kctl_setup::print_report(printer, &plan, report, &name, Some(result_text))
 }
 
 /// Finds the plugins that `--local` has installed on this Kong. The agent takes them over only if

@@ -47,6 +47,15 @@ fn summarize_plugins(node: &NodeView) -> String {
     }
 }
 
+/// A Kong that would not come up again after a restart is flagged, even if it is ready now.
+fn describe_readiness(node: &NodeView) -> &'static str {
+    match (would_restart(node), node.ready) {
+        (false, _) => "✖ would not restart",
+        (true, true) => "yes",
+        (true, false) => "no",
+    }
+}
+
 fn build_node_table<'a>(
     nodes: impl IntoIterator<Item = &'a NodeView>,
     describe_plugins: fn(&NodeView) -> String,
@@ -57,12 +66,7 @@ fn build_node_table<'a>(
             node.group.clone(),
             with_symbol(&node.state),
             format!("{} {}", node.kong_version, node.kong_state),
-            match (would_restart(node), node.ready) {
-                (false, _) => "✖ would not restart",
-                (true, true) => "yes",
-                (true, false) => "no",
-            }
-            .into(),
+            describe_readiness(node).into(),
             or_dash(&node.agent_version),
             describe_plugins(node),
         ]

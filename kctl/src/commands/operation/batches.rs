@@ -59,6 +59,7 @@ pub fn show_as(
     views: &[OperationView],
     text: impl FnOnce() -> String,
 ) -> CommandOutcome {
+    // The text then names the numbers of the changes instead of the operations' ids.
     remember_changes(views);
     match views {
         [view] => ctx.printer.print_value(view, &view.id, text),

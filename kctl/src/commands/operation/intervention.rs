@@ -39,14 +39,11 @@ pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Comma
         .client
         .unary(OperationApi::pause, build_request(&args)?)
         .await?;
-    print_effect(
-        ctx,
-        &view,
-        &args,
-        &format!("paused; continue: kctl operation resume {}", args.name.id),
-    )
+    let effect = format!("paused; continue: kctl operation resume {}", args.name.id);
+    print_effect(ctx, &view, &args, &effect)
 }
 
+/// Lets the operation continue without `node`.
 pub(crate) async fn excuse(
     ctx: &CommandContext,
     args: InterventionArgs,
@@ -69,12 +66,8 @@ pub(crate) async fn excuse(
     } else {
         String::new()
     };
-    print_effect(
-        ctx,
-        &view,
-        &args,
-        &format!("continues without {node}{next}"),
-    )
+    let effect = format!("continues without {node}{next}");
+    print_effect(ctx, &view, &args, &effect)
 }
 
 /// Whether the node was told to load the release, and has not been seen to roll it back.
@@ -103,13 +96,15 @@ fn print_effect(
     args: &InterventionArgs,
     effect: &str,
 ) -> CommandOutcome {
+    // Suggested commands then name the change's number instead of the operation's id.
     remember_changes([view]);
-    ctx.printer
-        .print_value(view, &view.id, || match view.change {
-            _ if args.change.dry_run => describe(&ctx.printer, view),
-            0 => format!("operation {} {effect}\n", args.name.id),
-            change => format!("change {change} {effect}\n"),
-        })
+    let text = || match view.change {
+        _ if args.change.dry_run => describe(&ctx.printer, view),
+        // The operation belongs to no recorded change.
+        0 => format!("operation {} {effect}\n", args.name.id),
+        change => format!("change {change} {effect}\n"),
+    };
+    ctx.printer.print_value(view, &view.id, text)
 }
 
 /// Sends the intervention and follows the operation. An abort succeeds if the operation ends as
@@ -161,25 +156,20 @@ pub(crate) async fn follow(
     let is_restored = views
         .iter()
         .all(|view| view.phase == Phase::Aborted && view.refused.is_empty());
-    let is_called_off = action == FollowedIntervention::Abort && is_restored;
-    if is_called_off {
-        text = prefix_lines(
-            "↺ ",
-            views.iter().map(|view| {
-                describe_rollback(view).unwrap_or_else(|| {
-                    format!(
-                        "Called off the {} of {}.",
-                        view.verb(),
-                        view.plugins.join(" ")
-                    )
-                })
-            }),
-        );
+    let has_aborted_cleanly = action == FollowedIntervention::Abort && is_restored;
+    if has_aborted_cleanly {
+        text = prefix_lines("↺ ", views.iter().map(describe_abort));
     }
     batches::show_as(ctx, &args.intervention.name.id, &views, || text)?;
     super::mention_other_steps(ctx, &views).await;
-    if is_called_off {
+    if has_aborted_cleanly {
         return Ok(());
     }
     verdict::ensure_all_succeeded(&ctx.client, &views)
+}
+
+fn describe_abort(view: &OperationView) -> String {
+    let plugins = view.plugins.join(" ");
+    describe_rollback(view)
+        .unwrap_or_else(|| format!("Called off the {} of {plugins}.", view.verb()))
 }

@@ -65,9 +65,11 @@ pub(crate) async fn resolve(
 
     let mut all = fetch_operations(ctx, all_request).await?;
     all.retain(is_in_group);
+    // An error's hint then names the change of the plugin's newest operation, instead of its id.
     remember_changes(all.iter().find(|view| changes_plugin(view, argument)));
     let by_name = resolve_among(&all, argument, purpose);
-    // A plugin or the start of an id may look like a number too. Scripts rely on those.
+    // The number of a change comes last, because a plugin's name or the start of an id may consist
+    // of digits too. Scripts rely on those.
     if by_name.is_err()
         && let Ok(number) = argument.parse()
     {
@@ -77,7 +79,8 @@ pub(crate) async fn resolve(
     Ok(by_name?)
 }
 
-/// The newest operation of the change, or its batch. Earlier steps of the change have ended.
+/// The newest operation of the change, or its batch. Earlier steps of the change have ended. `all`
+/// has the newest first. An operation without a change has the number 0, which must not match.
 fn find_in_change(all: &[OperationView], group: &str, number: u32) -> Result<String, Fault> {
     let Some(view) = all
         .iter()

@@ -8,6 +8,7 @@ use crate::cli::PluginCommand;
 
 /// Fails if the command would show, enable or remove a bundled plugin.
 pub fn refer_to_config(command: &PluginCommand) -> Result<(), Fault> {
+    // `verb` is that of the `kctl config` command to suggest instead.
     let (names, verb) = match command {
         PluginCommand::Get(args) => (std::slice::from_ref(&args.name), "get"),
         PluginCommand::Enable(args) => (std::slice::from_ref(&args.name), "set"),

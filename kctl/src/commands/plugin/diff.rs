@@ -78,5 +78,6 @@ async fn pack_as_upgrade(
         );
         return Err(Fault::new(Code::NAME_MISMATCH, message).hint(hint).into());
     }
+    // An upgrade inherits the priority that the user gave the installed release.
     Ok(keep_priority(&plugin.source, plugin.loaded, old)?)
 }

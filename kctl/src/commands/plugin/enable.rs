@@ -25,6 +25,7 @@ use crate::cli::EnableArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: EnableArgs) -> CommandOutcome {
     let work = Box::pin(enable(ctx, args.clone()));
+    // If the group uses Konnect, this uploads the plugin's schema there after the work.
     around_installed(ctx, &args.group, [&args.name], &args.flow, work).await
 }
 
@@ -127,14 +128,9 @@ async fn install_on_more_nodes(
     adapt_for_konnect(&mut accepted);
     let release = format!("{} {}", plugin.name, plugin.version);
 
-    finish(
-        ctx,
-        accepted,
-        flow,
-        &format!("plugin/{}", plugin.name),
-        Wording::of_install(&release),
-    )
-    .await
+    let resource_name = format!("plugin/{}", plugin.name);
+    let wording = Wording::of_install(&release);
+    finish(ctx, accepted, flow, &resource_name, wording).await
 }
 
 async fn find_nodes_with_release(

@@ -1,4 +1,5 @@
-//! `kctl plugin history`: lists the revisions of a plugin in a group.
+//! `kctl plugin history`: lists the revisions of a plugin in a group. Each install, upgrade,
+//! removal or undo adds one.
 
 use kctl_client::client::PluginApi;
 use kctl_client::output::{Table, build_wide_table, format_time};
@@ -26,11 +27,14 @@ pub(crate) async fn run(ctx: &CommandContext, args: GroupPluginArgs) -> CommandO
 
 fn table(revisions: &[RevisionView], wide: bool) -> Table {
     let row = |revision: &RevisionView| {
+        // An undo names the revision that it restored. For any other, `undo_to` is 0.
         let what = if revision.undo_to > 0 {
             format!("{} to {}", revision.what, revision.undo_to)
         } else {
+            // The other revisions tell whether an upgrade was really a downgrade.
             revision.verb(revisions).to_owned()
         };
+        // `kctl plugin prune` has deleted the files of such a release.
         let note = if revision.pruned { " (pruned)" } else { "" };
         vec![
             revision.revision.to_string(),

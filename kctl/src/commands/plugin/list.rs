@@ -27,16 +27,18 @@ pub(crate) async fn nodes_for_table(ctx: &CommandContext) -> Result<Vec<NodeView
 }
 
 pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> Table {
+    // A `NodeReach` is a plugin with the number of nodes that really run it, without those that are
+    // down or do not report.
     let row = |reach: NodeReach<'_>| {
         let plugin = reach.plugin;
+        // During an upgrade, `versions` gives `1 on 0.2.0, 2 on 0.1.0`. Otherwise, show `2/3`.
+        let share = format!("{}/{}", reach.running, plugin.nodes_total);
         vec![
             plugin.name.clone(),
             plugin.version.clone(),
             plugin.group.clone(),
             with_symbol(reach.stage()),
-            reach
-                .versions()
-                .unwrap_or_else(|| format!("{}/{}", reach.running, plugin.nodes_total)),
+            reach.versions().unwrap_or(share),
             plugin.operation.clone(),
             plugin.digest.clone(),
         ]

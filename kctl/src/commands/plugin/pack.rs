@@ -27,6 +27,7 @@ struct PackOutput {
     files: Vec<String>,
     /// Modules of the release outside the plugin's own directory, relative to a Lua root.
     modules: Vec<String>,
+    /// Files of the source that are not in the release.
     left_out: Vec<String>,
     /// nginx directives that the plugin needs, as settings of kong.conf.
     nginx: Vec<String>,
@@ -34,11 +35,8 @@ struct PackOutput {
 
 pub fn run(printer: &Printer, args: &PackArgs, source: &PluginSource) -> CommandOutcome {
     let loaded = source::pack_chosen_plugin(source)?;
-    source::lint_for_kongs(
-        &loaded,
-        &args.linter,
-        &[args.linter.kong.unwrap_or_default().into()],
-    )?;
+    let kong = args.linter.kong.unwrap_or_default();
+    source::lint_for_kongs(&loaded, &args.linter, &[kong.into()])?;
     let package = loaded.package;
 
     let (bytes, name) = to_file(&package, args.format)?;
@@ -79,10 +77,8 @@ pub fn to_file(package: &Package, format: PackFormat) -> Result<(Vec<u8>, PathBu
             format!("{}.tar.gz", rock::stem(package)),
         ),
     };
-    Ok((
-        bytes.map_err(|e| Fault::new(Code::PACK_FAILED, e.to_string()))?,
-        name.into(),
-    ))
+    let bytes = bytes.map_err(|e| Fault::new(Code::PACK_FAILED, e.to_string()))?;
+    Ok((bytes, name.into()))
 }
 
 fn describe(package: &Package, file: PathBuf, size: usize) -> PackOutput {

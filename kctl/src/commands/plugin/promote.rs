@@ -71,6 +71,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> CommandOutco
             })?;
         follow(ctx, accepted, &plugins, &options).await
     });
+    // If the group uses Konnect, this also updates the plugins' schemas there.
     around_install(ctx, &plugins, &options, work).await
 }
 

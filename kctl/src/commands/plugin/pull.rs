@@ -87,6 +87,7 @@ fn find_options_for_rock(package: &Package, rock: &[u8]) -> CommandOutcome<Vec<S
     let mut file = tempfile::Builder::new().suffix(".all.rock").tempfile()?;
     file.write_all(rock)?;
 
+    // An install needs `--allow-shadow` for a release that replaces modules of Kong.
     let allow_shadow = release::has_shadows(package);
     let mut load_options = LoadOptions {
         allow_shadow,

@@ -1,4 +1,5 @@
-//! `kctl plugin push`: adds rocks to the directory of a static server.
+//! `kctl plugin push`: adds rocks to the directory of a static rocks server, and lists them in its
+//! manifests, the index files that LuaRocks reads.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -142,24 +143,22 @@ fn load_manifests(directory: &Path) -> CommandOutcome<Vec<(&'static str, ServerM
     for name in MANIFESTS {
         let path = directory.join(name);
         if path.exists() {
-            let manifest =
-                ServerManifest::parse(&kctl_net::file::read(&path, kctl_rocks::MAX_MANIFEST)?)
-                    .map_err(|why| {
-                        Fault::new(
-                            Code::NOT_WRITTEN,
-                            format!(
-                                "{} is no manifest: {why}; nothing was changed",
-                                path.display()
-                            ),
-                        )
-                        .hint("delete it, and kctl lists the directory's rocks again")
-                    })?;
-            manifests.push((name, manifest));
+            manifests.push((name, read_manifest(&path)?));
         } else if REQUIRED_MANIFESTS.contains(&name) {
             manifests.push((name, new_manifest.clone()));
         }
     }
     Ok(manifests)
+}
+
+fn read_manifest(path: &Path) -> CommandOutcome<ServerManifest> {
+    let bytes = kctl_net::file::read(path, kctl_rocks::MAX_MANIFEST)?;
+    ServerManifest::parse(&bytes).map_err(|why| {
+        let path = path.display();
+        let message = format!("{path} is no manifest: {why}; nothing was changed");
+        let hint = "delete it, and kctl lists the directory's rocks again";
+        Fault::new(Code::NOT_WRITTEN, message).hint(hint).into()
+    })
 }
 
 fn print(printer: &Printer, rocks: &[(RockFile, Vec<u8>)], server: &str) -> CommandOutcome {

@@ -43,7 +43,8 @@ pub(crate) async fn run(
         confirmation::ensure_terminal("removing or disabling a plugin")?;
     }
 
-    // With Konnect, this command itself checks that the configurations are gone.
+    // The leader cannot see a control plane without an agent, so the user vouches that it has no
+    // configurations of the plugins. With Konnect, this command checks that itself.
     let configs_gone = args.configs_gone || kctl_konnect::settings::applies_to(&group);
     // An older leader would ignore the option.
     if configs_gone {
@@ -67,24 +68,24 @@ pub(crate) async fn run(
     };
     let requests: Vec<RemoveRequest> = args.names.iter().map(request).collect();
 
-    let (plan, running) = konnect::plan_removals(ctx, &group, &requests, &args.flow).await?;
+    // If the group uses Konnect, the plan deletes the schemas there before the nodes change.
+    // `running` then has the operations of an interrupted run of this command, which only need to
+    // be followed. Without Konnect, both are empty.
+    let (konnect_plan, running) =
+        konnect::plan_removals(ctx, &group, &requests, &args.flow).await?;
     if !running.is_empty() {
-        return plan
-            .run_around(Box::pin(follow_started(
-                ctx,
-                running,
-                &args.target,
-                &args.flow,
-            )))
-            .await;
+        let work = follow_started(ctx, running, &args.target, &args.flow);
+        return konnect_plan.run_around(Box::pin(work)).await;
     }
+
     if needs_confirmation {
         confirm(ctx, &args, &requests).await?;
     }
-    plan.run_around(Box::pin(remove_all(ctx, &args, id, requests)))
-        .await
+    let work = remove_all(ctx, &args, id, requests);
+    konnect_plan.run_around(Box::pin(work)).await
 }
 
+/// Starts the removal and follows it. Several plugins go in one request, as a batch.
 async fn remove_all(
     ctx: &CommandContext,
     args: &RemovalArgs,
@@ -139,14 +140,8 @@ async fn remove_one(
     }
     let name = &request.plugin;
     let wording = word_result(&args.names, &args.target, &accepted.note);
-    finish(
-        ctx,
-        accepted,
-        &args.flow,
-        &format!("plugin/{name}"),
-        wording,
-    )
-    .await
+    let resource_name = format!("plugin/{name}");
+    finish(ctx, accepted, &args.flow, &resource_name, wording).await
 }
 
 /// Prints a dry run: the steps, what refers to the plugin now, and what clients get without it.
@@ -202,7 +197,9 @@ async fn confirm(
     let mut previews = Vec::new();
     for request in requests {
         let preview = fetch_preview(ctx, request, args.flow.progress).await?;
-        if detail() == ReportDetail::Full || request.step != StepKind::Purge.as_str() {
+        // The summary describes a complete removal, so one that stops early gets the long text.
+        let stops_early = request.step != StepKind::Purge.as_str();
+        if detail() == ReportDetail::Full || stops_early {
             print_to_stderr(&preview::describe_removal_until(&preview, &request.step));
         } else {
             show_new_lines(vec![preview::summarize_removal(&preview)].into());

@@ -1,4 +1,5 @@
-//! `kctl plugin undo`: returns plugins to an earlier revision.
+//! `kctl plugin undo`: returns plugins to an earlier revision, an entry of `kctl plugin history`.
+//! One plugin takes a single operation. Several go back together, in one change.
 
 use kctl_client::client::{ChangeApi, PluginApi};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
@@ -20,13 +21,10 @@ use crate::commands::change::undo::show_and_finish;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 
 pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome {
-    let (target, group) = parse_target(
-        &args.target,
-        &SuggestedCommand::new("plugin undo")
-            .arg(args.names().join(" "))
-            .all_nodes()
-            .to_string(),
-    )?;
+    let example = SuggestedCommand::new("plugin undo")
+        .arg(args.names().join(" "))
+        .all_nodes();
+    let (target, group) = parse_target(&args.target, &example.to_string())?;
     if args.force_config {
         ctx.client
             .require_level(FeatureLevel::FIVE, "--force-config for an undo")
@@ -46,6 +44,8 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome 
         dry_run: args.flow.dry_run,
     };
 
+    // If the group uses Konnect, the dry run tells which schemas must change there around the undo.
+    // Otherwise only `work` is awaited.
     let dry_run = request_dry_run(ctx, &args, request.clone());
     let work = Box::pin(undo(ctx, &args, request.clone()));
     around_plugin_undo(ctx, &request.group, &args, dry_run, work).await
@@ -61,9 +61,8 @@ async fn request_dry_run(
         return Ok(vec![ctx.client.unary(PluginApi::undo, request).await?]);
     }
     let start = build_change(args, request);
-    Ok(list_planned(
-        ctx.client.unary(ChangeApi::start, start).await?,
-    ))
+    let details = ctx.client.unary(ChangeApi::start, start).await?;
+    Ok(list_planned(details))
 }
 
 async fn undo(ctx: &CommandContext, args: &UndoArgs, request: UndoRequest) -> CommandOutcome {

@@ -59,6 +59,7 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> CommandO
         let group = args.target.group.as_deref().unwrap_or_default();
         let names = plugins.iter().map(|plugin| &plugin.name);
         let work = Box::pin(async { print_up_to_date(ctx, &plugins, &upgrade.up_to_date) });
+        // An interrupted upgrade may still have to upload its schemas to Konnect.
         return around_installed(ctx, group, names, &args.flow, work).await;
     }
 
@@ -69,6 +70,7 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> CommandO
         args.target.all_nodes = args.target.nodes.is_empty();
     }
 
+    // Load the sources with every permission that one of the installed releases has needed.
     let load = upgrade.request.load_options_mut();
     load.allow_native |= !upgrade.kept.native.is_empty();
     load.allow_shadow |= !upgrade.kept.shadow.is_empty();
@@ -80,6 +82,8 @@ pub(crate) async fn run(ctx: &CommandContext, mut args: InstallArgs) -> CommandO
 struct Upgrade {
     servers: Servers,
     request: FetchRequest,
+    /// The plugins whose installed releases needed `--allow-native`, for a compiled library, or
+    /// `--allow-shadow`, to replace a module of Kong. The user need not repeat those.
     kept: KeptPermissions,
     /// The plugins that have no newer version, each as a sentence for the user.
     up_to_date: Vec<String>,
@@ -280,7 +284,8 @@ fn inherit_options(
 /// The version for the new release, or `None` for the default: that of the rock without its
 /// revision.
 fn choose_version_override(plugin: &PluginView, rock_version: &RockVersion) -> Option<String> {
-    // Installing the same rock again keeps the version of the installed release.
+    // Installing the same rock again keeps the version of the installed release. A development
+    // version such as `scm-1` is excepted, because its content changes.
     let is_same_rock = plugin
         .origin
         .as_ref()

@@ -30,7 +30,8 @@ pub fn describe(printer: &Printer, view: &StatusView) -> String {
     let is_brief = !printer.is_whole();
     let mut out = describe_problems(view, printer.limit());
     if is_brief {
-        out += &describe_briefly(printer, view);
+        out += &describe_releases(printer, view);
+        out += &describe_exceptions(printer, view);
     } else {
         out += &describe_tables(printer, view);
     }
@@ -60,27 +61,27 @@ fn describe_tables(printer: &Printer, view: &StatusView) -> String {
         .collect()
 }
 
-/// The releases and the last change, and tables of the exceptions.
-fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
+/// A line with the releases of each group, and one with the last change that has ended.
+fn describe_releases(printer: &Printer, view: &StatusView) -> String {
+    let has_several_groups = view.groups.len() > 1;
     let mut rows = Vec::new();
-    for (group, plugins) in group_by_key(view.plugins.iter().map(|plugin| (&plugin.group, plugin)))
-    {
+    let plugins_by_group = group_by_key(view.plugins.iter().map(|plugin| (&plugin.group, plugin)));
+    for (group, plugins) in plugins_by_group {
         let releases: Vec<_> = plugins
             .iter()
             .map(|plugin| format!("{} {}", plugin.name, plugin.version))
             .collect();
-        let label = if view.groups.len() > 1 {
-            format!("{group}: ")
+        let releases = join_first(&releases, printer.limit());
+        if has_several_groups {
+            rows.push(format!("  {group}: {releases}"));
         } else {
-            String::new()
-        };
-        rows.push(format!(
-            "  {label}{}",
-            join_first(&releases, printer.limit())
-        ));
+            rows.push(format!("  {releases}"));
+        }
     }
+
+    // The newest change comes first.
     if let Some(change) = view.changes.iter().find(|change| !change.is_running()) {
-        let place = if view.groups.len() > 1 {
+        let place = if has_several_groups {
             format!(" in {}", change.group)
         } else {
             String::new()
@@ -92,10 +93,14 @@ fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
             change.id
         ));
     }
+    join_lines(&rows)
+}
 
-    let mut out = join_lines(&rows);
+/// Tables of the nodes that do not serve, and of the plugins that some of their nodes do not run.
+fn describe_exceptions(printer: &Printer, view: &StatusView) -> String {
+    let mut out = String::new();
     let mut nodes = sort_naturally(&view.nodes, |node| &node.id);
-    // The problem says it all for a node that works.
+    // A node that serves needs no row, even with a problem: the list of problems names it.
     nodes.retain(|node| {
         node.state != NodeState::Live || !node.ready || node.kong_state != KongState::Running
     });
@@ -105,6 +110,7 @@ fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
     if nodes.len() > printer.limit() {
         out += "all nodes: kctl node list\n";
     }
+    // A `NodeReach` counts the nodes that run a plugin. During an operation, some may lack it.
     let reaches = NodeReach::all(&view.plugins, &view.nodes);
     let lacking = reaches
         .iter()
@@ -119,7 +125,8 @@ fn describe_briefly(printer: &Printer, view: &StatusView) -> String {
     out
 }
 
-/// One entry for each running command. A pause comes last, with both ways on.
+/// One entry for each running command; its first operation gives the progress. Those that wait for
+/// approval come last, so that the text ends with the commands that continue or abort them.
 fn describe_running(view: &StatusView) -> String {
     let commands = view
         .operations
@@ -142,6 +149,7 @@ fn describe_running(view: &StatusView) -> String {
             "{} {}: {}",
             first.verb(),
             join_names(&releases),
+            // The line `follow it` replaces the commands that this text suggests.
             before_commands(&progress)
         );
         running += &render(&Report {
@@ -172,14 +180,16 @@ fn describe_steps_left(change: &ChangeView) -> Option<String> {
     Some(heading + &prefix_lines("  · ", tasks))
 }
 
+/// The root causes of the problems, the worst first, and a line that counts what is healthy.
 fn describe_problems(view: &StatusView, limit: usize) -> String {
     let mut causes = list_causes(&view.attention, &view.operations);
     let is_well = causes.is_empty();
-    // The text ends with the pause.
+    // Drop the warnings about an operation that waits for approval: its own entry comes later.
     causes.retain(|cause| {
         cause.problem.is_error() || cause.operation.and_then(describe_pause).is_none()
     });
     let total = causes.len();
+    // This cuts the list to `limit`, and prefers one problem of each code.
     keep_foremost(&mut causes, limit);
 
     let mut out: String = causes

@@ -125,8 +125,9 @@ impl<'a> Gateway<'a> {
     pub async fn check_good_release_runs(&self) -> CommandOutcome {
         for node in &self.plan.nodes {
             let version = self.fetch_loaded_version(node).await?;
-            // Kong reports no versions before 3.0.
-            if !version.is_some_and(|version| version.is_empty() || version == GOOD.version) {
+            // Before 3.0, Kong reports an empty version.
+            let is_good = version.is_some_and(|v| v.is_empty() || v == GOOD.version);
+            if !is_good {
                 let message = format!("{} does not run {PLUGIN} {}", node.id, GOOD.version);
                 return Err(self.not_proven_error(message));
             }
@@ -143,7 +144,8 @@ impl<'a> Gateway<'a> {
         Ok(())
     }
 
-    /// Retries, because a request can time out on a busy machine.
+    /// `None` if Kong has not loaded the plugin. Retries, because a request can time out on a busy
+    /// machine.
     async fn fetch_loaded_version(&self, node: &DevNode) -> Result<Option<String>, Fault> {
         let poller = Poller::every(POLL_INTERVAL).for_at_most(KONG_TIMEOUT);
         loop {

@@ -38,6 +38,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct LocalPlugins {
     pub directory: LocalDirectory,
+    /// The content of the state file (the ledger) of the agent that `--local` runs.
     state: LedgerState,
 }
 

@@ -188,6 +188,19 @@ impl Release<'_> {
     }
 }
 
+/// A release that is yet to be downloaded, and the nodes that run it.
+struct ReleaseUse<'a> {
+    version: &'a str,
+    nodes: Vec<&'a NodeView>,
+}
+
+impl<'a> ReleaseUse<'a> {
+    fn new(version: &'a str) -> Self {
+        let nodes = Vec::new();
+        Self { version, nodes }
+    }
+}
+
 /// Downloads the releases of a group. A plugin has several releases while a rollout runs, or if it
 /// missed nodes.
 async fn download_releases<'a>(
@@ -195,27 +208,25 @@ async fn download_releases<'a>(
     plugins: impl Iterator<Item = &'a PluginView>,
     nodes: &[&'a NodeView],
 ) -> Result<Vec<Release<'a>>, Fault> {
-    // The version and the nodes, by the plugin's name and the release's digest.
-    let mut in_use: BTreeMap<(&str, &str), (&str, Vec<&NodeView>)> = BTreeMap::new();
+    // The key is the plugin's name and the release's digest. A release of the group counts even
+    // if no node runs it yet.
+    let mut in_use: BTreeMap<(&str, &str), ReleaseUse<'_>> = BTreeMap::new();
     for plugin in plugins {
-        in_use.insert(
-            (&plugin.name, &plugin.digest),
-            (&plugin.version, Vec::new()),
-        );
+        let unused = ReleaseUse::new(&plugin.version);
+        in_use.insert((&plugin.name, &plugin.digest), unused);
     }
     for &node in nodes {
         for plugin in &node.plugins {
             if plugin.stage == Stage::Enabled {
-                let (_, nodes) = in_use
-                    .entry((&plugin.name, &plugin.digest))
-                    .or_insert((&plugin.version, Vec::new()));
-                nodes.push(node);
+                let entry = in_use.entry((&plugin.name, &plugin.digest));
+                let release = entry.or_insert(ReleaseUse::new(&plugin.version));
+                release.nodes.push(node);
             }
         }
     }
 
     let mut releases = Vec::new();
-    for ((_, digest), (version, nodes)) in in_use {
+    for ((_name, digest), ReleaseUse { version, nodes }) in in_use {
         // Without a digest, the plugin has no release to download.
         if digest.is_empty() {
             continue;
@@ -248,6 +259,7 @@ fn report_unmanaged_plugins<'a>(
 
     let mut reports = Vec::new();
     for (name, (plugin, nodes)) in plugins_by_name {
+        // A report needs a name that kctl could manage.
         let Ok(plugin_name) = PluginName::parse(name) else {
             continue;
         };
@@ -290,6 +302,7 @@ fn is_silent(node: &NodeView) -> bool {
 
 fn render_text(reports: &[InstalledReport<'_>], with_groups: bool, notes: bool) -> String {
     let mut out = String::new();
+    // `run` collects the reports group by group.
     for group_reports in reports.chunk_by(|a, b| a.group == b.group) {
         if with_groups {
             out.push_str(&format!("GROUP {}\n", group_reports[0].group));
@@ -316,6 +329,7 @@ fn summarize(reports: &[LintReport], target: KongTarget, all_nodes_report: bool)
     let undecided = list_plugins_with(&[
         Verdict::Uncertain,
         Verdict::Unchecked,
+        // It loads only if the node has certain modules.
         Verdict::LoadsWithNeeds,
     ]);
     match (broken, undecided) {

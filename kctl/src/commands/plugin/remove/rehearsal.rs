@@ -1,5 +1,6 @@
-//! Rehearses a removal for its preview: which routes open, and which other plugins throw. The
-//! result never stops the removal.
+//! Rehearses a removal before the user confirms it: a temporary Kong answers the same requests with
+//! and without the plugins. That shows which routes lose their protection, and which other plugins
+//! throw errors. The result never stops the removal.
 
 use kctl_apply::environment::EnvValues;
 use kctl_apply::rehearsal::{ChangeToRehearse, report_not_rehearsed};
@@ -11,8 +12,10 @@ use serde_json::{Value, json};
 
 use crate::cli::RemovalArgs;
 
-/// Empty with `--no-traffic-check`, and for unconfigured plugins that no other plugin needs.
-pub struct RemovalEffect(Option<RehearsalView>);
+pub struct RemovalEffect {
+    /// `None` if there is nothing to show, as with `--no-traffic-check`.
+    rehearsal: Option<RehearsalView>,
+}
 
 impl RemovalEffect {
     /// Rehearses the gateway with every plugin of the `previews` removed.
@@ -22,15 +25,15 @@ impl RemovalEffect {
         previews: &[RemovePreview],
     ) -> Self {
         if args.rollout.watch.no_traffic_check {
-            return Self(None);
+            return Self { rehearsal: None };
         }
+        // `unknown` has the error that kept the leader from listing the plugin's configurations.
         if previews.iter().any(|preview| preview.unknown.is_some()) {
-            return Self(Some(report_not_rehearsed(
-                "kctl cannot read the configurations",
-            )));
+            let rehearsal = Some(report_not_rehearsed("kctl cannot read the configurations"));
+            return Self { rehearsal };
         }
         let Some(first) = previews.first() else {
-            return Self(None);
+            return Self { rehearsal: None };
         };
 
         let mut change = ChangeToRehearse {
@@ -40,28 +43,31 @@ impl RemovalEffect {
                 .collect(),
             ..ChangeToRehearse::default()
         };
+        // This request writes no configuration. It only names the group, which all previews share.
         change.request.configs = Some(ConfigsRequest {
             group: first.group.clone(),
             ..ConfigsRequest::default()
         });
+        // Differences are expected, so they count as warnings and not as failures.
         change.accept_findings();
         let mut comparison = change.rehearse(ctx).await;
+        // The values of `DECK_` variables may be secrets.
         EnvValues::without_files().mask(&mut comparison);
-        let is_in_use = previews.iter().any(|preview| preview.references > 0);
-        Self(
-            comparison
-                .rehearsal
-                .filter(|rehearsal| is_in_use || !rehearsal.differences.is_empty()),
-        )
+        // "No differences" is worth showing only for a plugin that has configurations.
+        let is_configured = previews.iter().any(|preview| preview.references > 0);
+        let rehearsal = comparison
+            .rehearsal
+            .filter(|rehearsal| is_configured || !rehearsal.differences.is_empty());
+        Self { rehearsal }
     }
 
     pub fn list_findings(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let describe = |rehearsal| describe_rehearsed_change(rehearsal, &[], detail);
-        self.0.iter().flat_map(describe).collect()
+        self.rehearsal.iter().flat_map(describe).collect()
     }
 
     pub fn add_to(&self, output: &mut Value) {
-        if let Some(rehearsal) = &self.0 {
+        if let Some(rehearsal) = &self.rehearsal {
             output["rehearsal"] = json!(rehearsal);
         }
     }

@@ -33,16 +33,25 @@ impl DevCredentials {
     pub fn new(dir: &Path) -> Result<Self, Fault> {
         let predecessor = None;
         let authority = Authority::new(predecessor)?;
+        // A token carries the authority's fingerprint, by which clients recognise the cluster.
         let pin = fingerprint(&authority.certificate)?;
-        let access = Self {
+        // Only a token for joining lists the members.
+        let member_urls = Vec::new();
+        let credentials = Self {
             authority,
-            token: Token::new(rand::random(), Some(pin), Vec::new()),
+            token: Token::new(rand::random(), Some(pin), member_urls),
             dir: dir.to_owned(),
         };
-        write_secret(&access.file("ca.pem"), &access.authority.certificate)?;
-        write_secret(&access.file("ca-key.pem"), &access.authority.key)?;
-        write_secret(&access.file("admin-token"), &access.token.to_string())?;
-        Ok(access)
+        write_secret(
+            &credentials.file("ca.pem"),
+            &credentials.authority.certificate,
+        )?;
+        write_secret(&credentials.file("ca-key.pem"), &credentials.authority.key)?;
+        write_secret(
+            &credentials.file("admin-token"),
+            &credentials.token.to_string(),
+        )?;
+        Ok(credentials)
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -55,7 +64,7 @@ impl DevCredentials {
         format!("[tls]\nca_file = {ca:?}\nca_key_file = {key:?}\nadmin_token_file = {token:?}\n")
     }
 
-    /// The credentials in a context of kctl.
+    /// The part of `kctl.toml` with which the command line authenticates to this cluster.
     pub fn context_toml(&self) -> String {
         format!(
             "token = \"{}\"\nca = \"\"\"\n{}\"\"\"\n",
@@ -70,9 +79,11 @@ impl DevCredentials {
     pub fn certify(&self, node: &str) -> Result<Material, Fault> {
         let subject: CertificateSubject = format!("node/{node}").parse()?;
         let (key, request) = new_key()?;
+        // An agent is only a client, so its certificate names no hosts.
+        let hosts = &[];
         let chain = self
             .authority
-            .issue(&subject.into(), &request, &[], CERTIFICATE_LIFETIME)?;
+            .issue(&subject.into(), &request, hosts, CERTIFICATE_LIFETIME)?;
         let trusted = self.authority.certificate.clone();
         Ok(Material {
             chain,
@@ -88,6 +99,7 @@ impl DevCredentials {
 /// # Errors
 /// `CERTIFICATE_INVALID`, `TOKEN_MISTYPED`.
 pub fn load_admin_credentials(dir: &Path) -> Result<(Dialer, Bearer), Fault> {
+    // A file that cannot be read counts as empty.
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
     let keys = Keys::new(Material {
         trusted: read("ca.pem"),

@@ -20,7 +20,8 @@ use super::start_failure;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client that makes a new connection for every request: old workers must not answer.
+/// A client that makes a new connection for every request. After a reload of Kong, a reused
+/// connection could still lead to an old worker.
 ///
 /// # Errors
 /// `INTERNAL`.

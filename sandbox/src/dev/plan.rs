@@ -31,6 +31,7 @@ pub struct DevOptions {
     pub nodes: usize,
     /// Port of the first member's dashboard.
     pub port: Option<u16>,
+    /// Whether to restart processes that exit.
     pub restart: bool,
     /// Version that the stand-in simulates; the newest by default.
     pub kong_version: Option<String>,
@@ -75,20 +76,23 @@ pub struct DevNode {
     pub admin: String,
     pub proxy: String,
     pub status: String,
+    /// Where the agent keeps its state.
     pub agent_dir: PathBuf,
+    /// Where the agent places the files of plugins.
     pub lua_dir: PathBuf,
     pub agent_config: PathBuf,
 }
 
 impl DevMember {
     /// Chooses the member's addresses and creates its directory.
-    fn create(id: u64, request: &DevOptions, ports: &mut ReservedPorts) -> Result<Self, Fault> {
-        let home = request.dir.join(format!("members/{id}"));
+    fn create(id: u64, options: &DevOptions, ports: &mut ReservedPorts) -> Result<Self, Fault> {
+        let home = options.dir.join(format!("members/{id}"));
         create_dir(&home)?;
 
         let mut http = ports.next_url("https");
+        // The user may choose the port of the first dashboard. The reserved one then stays unused.
         if id == 1
-            && let Some(port) = request.port
+            && let Some(port) = options.port
         {
             http = format!("https://127.0.0.1:{port}");
         }
@@ -144,6 +148,7 @@ impl DevNode {
 struct ReservedPorts(std::vec::IntoIter<u16>);
 
 impl ReservedPorts {
+    /// The ports cannot run out, because [`DevPlan::make`] reserves one for each listener.
     fn next_url(&mut self, scheme: &str) -> String {
         format!("{scheme}://127.0.0.1:{}", self.0.next().unwrap_or_default())
     }
@@ -179,9 +184,9 @@ pub(super) fn write_secret(path: &Path, text: &str) -> Result<(), Fault> {
 }
 
 /// Checks the cluster's size, Kong's version, and that its directory has no other cluster.
-fn check_request(request: &DevOptions) -> Result<(), Fault> {
-    let dir = &request.dir;
-    if !matches!(request.members, 1 | 3 | 5) || !(1..=100).contains(&request.nodes) {
+fn check_options(options: &DevOptions) -> Result<(), Fault> {
+    let dir = &options.dir;
+    if !matches!(options.members, 1 | 3 | 5) || !(1..=100).contains(&options.nodes) {
         return Err(Fault::new(
             Code::DEV_SIZE,
             "a cluster has 1, 3 or 5 members and 1 to 100 nodes",
@@ -189,7 +194,7 @@ fn check_request(request: &DevOptions) -> Result<(), Fault> {
         .hint("kctl dev --help"));
     }
     // Only the error matters here: reject an unknown version before any file is written.
-    stand_in_name(request.kong_version.as_deref())?;
+    stand_in_name(options.kong_version.as_deref())?;
     if dir.join("plan.json").exists() {
         return Err(Fault::new(
             Code::DEV_EXISTS,
@@ -202,19 +207,20 @@ fn check_request(request: &DevOptions) -> Result<(), Fault> {
 
 /// Creates the stand-in's executable. It is a link to `kctl`, which acts as the stand-in when it is
 /// started under Kong's name.
-fn link_stand_in(request: &DevOptions, executable: &Path) -> Result<PathBuf, Fault> {
-    let name = stand_in_name(request.kong_version.as_deref())?;
-    let stand_in = request.dir.join("bin").join(name);
+fn link_stand_in(options: &DevOptions, executable: &Path) -> Result<PathBuf, Fault> {
+    let name = stand_in_name(options.kong_version.as_deref())?;
+    let stand_in = options.dir.join("bin").join(name);
     symlink(executable, &stand_in).map_err(|e| dir_fault(&stand_in, &e))?;
     Ok(stand_in)
 }
 
-/// The name of the stand-in's executable. Fails for versions before 1.2, in which the sample plugin
-/// does not load.
+/// The name of the stand-in's executable, which selects the version that it simulates:
+/// `kong-2.8.5`. Fails for versions before 1.2, in which kctl's sample plugin does not load.
 fn stand_in_name(version: Option<&str>) -> Result<String, Fault> {
     let Some(version) = version else {
         return Ok("kong".into());
     };
+    // Kong 1 ended with 1.5, so these prefixes match no later version.
     let is_too_old = ["0.", "1.0", "1.1"]
         .iter()
         .any(|old| version.starts_with(old));
@@ -229,13 +235,13 @@ fn stand_in_name(version: Option<&str>) -> Result<String, Fault> {
 }
 
 impl DevPlan {
-    /// Makes the directories and writes every configuration file.
+    /// Makes the directories and writes every configuration file. `executable` is kctl itself.
     ///
     /// # Errors
     /// `DEV_DIR`, `DEV_EXISTS`, `NO_PORT`, `DEV_SIZE`, `KONG_VERSION_UNKNOWN`.
-    pub fn make(request: &DevOptions, executable: &Path) -> Result<Self, Fault> {
-        let dir = &request.dir;
-        check_request(request)?;
+    pub fn make(options: &DevOptions, executable: &Path) -> Result<Self, Fault> {
+        let dir = &options.dir;
+        check_options(options)?;
 
         let kept = entry_names(dir).map_err(|e| dir_fault(dir, &e))?;
         // The empty name stands for `dir` itself, which needs the same mode.
@@ -243,33 +249,33 @@ impl DevPlan {
             create_dir(&dir.join(subdir))?;
         }
 
-        let stand_in = link_stand_in(request, executable)?;
-        let kong = match &request.kong {
+        let stand_in = link_stand_in(options, executable)?;
+        let kong = match &options.kong {
             Some((real_kong, _database)) => real_kong,
             None => &stand_in,
         };
 
-        let port_count = request.members * PORTS_PER_MEMBER + request.nodes * PORTS_PER_NODE;
+        let port_count = options.members * PORTS_PER_MEMBER + options.nodes * PORTS_PER_NODE;
         let mut ports = ReservedPorts(ports::reserve(port_count)?.into_iter());
-        let members = (1..=request.members as u64)
-            .map(|id| DevMember::create(id, request, &mut ports))
+        let members = (1..=options.members as u64)
+            .map(|id| DevMember::create(id, options, &mut ports))
             .collect::<Result<_, _>>()?;
-        let nodes = (1..=request.nodes)
+        let nodes = (1..=options.nodes)
             .map(|number| DevNode::create(number, dir, kong, &mut ports))
             .collect::<Result<_, _>>()?;
         let plan = Self {
             dir: dir.clone(),
-            restart: request.restart,
+            restart: options.restart,
             members,
             nodes,
-            database: request.kong.as_ref().map(|(_, database)| database.clone()),
+            database: options.kong.as_ref().map(|(_, database)| database.clone()),
             kept,
         };
 
-        let access = DevCredentials::new(&plan.dir)?;
-        plan.write_member_configs(&access)?;
-        plan.write_context(&access)?;
-        plan.write_node_configs(&access)?;
+        let credentials = DevCredentials::new(&plan.dir)?;
+        plan.write_member_configs(&credentials)?;
+        plan.write_context(&credentials)?;
+        plan.write_node_configs(&credentials)?;
         let text = serde_json::to_string_pretty(&plan).unwrap_or_default();
         write(&plan.dir.join("plan.json"), &text)?;
         Ok(plan)
@@ -334,7 +340,7 @@ impl DevPlan {
         self.members.iter().map(|member| &member.grpc).collect()
     }
 
-    fn write_member_configs(&self, access: &DevCredentials) -> Result<(), Fault> {
+    fn write_member_configs(&self, credentials: &DevCredentials) -> Result<(), Fault> {
         let members: String = self.members.iter().map(DevMember::toml_table).collect();
         for member in &self.members {
             let listen = |url| format!("127.0.0.1:{}", port_of(url));
@@ -348,7 +354,7 @@ impl DevPlan {
                 listen(&member.grpc),
                 listen(&member.http),
                 listen(&member.raft),
-                access.member_toml()
+                credentials.member_toml()
             );
             write(&member.config, &text)?;
         }
@@ -356,17 +362,17 @@ impl DevPlan {
     }
 
     /// Writes the context file with which `kctl` reaches the cluster.
-    fn write_context(&self, access: &DevCredentials) -> Result<(), Fault> {
+    fn write_context(&self, credentials: &DevCredentials) -> Result<(), Fault> {
         let endpoints = self.endpoints();
         let context = format!(
             "current = \"dev\"\n\n[contexts.dev]\nendpoints = {endpoints:?}\n{}",
-            access.context_toml()
+            credentials.context_toml()
         );
         write_secret(&self.dir.join("kctl.toml"), &context)
     }
 
     /// Writes each node's `kong.conf`, and the configuration and certificate of its agent.
-    fn write_node_configs(&self, access: &DevCredentials) -> Result<(), Fault> {
+    fn write_node_configs(&self, credentials: &DevCredentials) -> Result<(), Fault> {
         let endpoints = self.endpoints();
         let datastore = match &self.database {
             Some(database) => database.kong_conf(),
@@ -409,7 +415,7 @@ impl DevPlan {
                 node.id, node.agent_dir, node.lua_dir, node.kong, node.conf, node.prefix
             );
             write(&node.agent_config, &agent)?;
-            access
+            credentials
                 .certify(&node.id)?
                 .save(&node.agent_dir.join("certificates"))?;
         }
@@ -424,7 +430,7 @@ mod tests {
     #[test]
     fn an_unknown_kong_version_leaves_the_directory_empty() {
         let dir = tempfile::tempdir().unwrap();
-        let request = DevOptions {
+        let options = DevOptions {
             dir: dir.path().to_owned(),
             members: 1,
             nodes: 1,
@@ -433,7 +439,7 @@ mod tests {
             kong_version: Some("0.14.1".into()),
             kong: None,
         };
-        let fault = DevPlan::make(&request, Path::new("kctl")).unwrap_err();
+        let fault = DevPlan::make(&options, Path::new("kctl")).unwrap_err();
         assert_eq!(fault.code, Code::KONG_VERSION_UNKNOWN);
         assert!(entry_names(dir.path()).unwrap().is_empty());
     }

@@ -16,6 +16,7 @@ use rand::RngExt as _;
 /// Stays below 32768, where Linux starts to assign ports to outgoing connections. Such a
 /// connection could take the port of a server while it restarts.
 const RANGE: Range<u16> = 10_000..32_768;
+/// Ends the search on a machine where binding always fails.
 const MAX_ATTEMPTS: usize = 10_000;
 const TAKEOVER_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -54,7 +55,8 @@ pub fn reserve(count: usize) -> Result<Vec<u16>, Fault> {
     }
 }
 
-/// Reserves `ports` as soon as the process that has reserved them ends.
+/// Reserves `ports` as soon as the process that has reserved them ends. A supervisor in the
+/// background uses it to keep the ports of the command that started it.
 pub async fn take_over(ports: Vec<u16>) {
     for port in ports {
         let lock = loop {

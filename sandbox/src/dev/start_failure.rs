@@ -1,5 +1,7 @@
-//! Tells the command that waits for a development cluster that a process does not start. The
-//! supervisor may be another process, so the reason travels in a file.
+//! Passes on why a process of a development cluster does not start.
+//!
+//! The supervisor, which starts the processes, writes the reason to a file. `kctl dev`, which may
+//! be another process, reads that file while it waits for the cluster, and then gives up.
 
 use std::fs;
 use std::path::Path;
@@ -14,13 +16,16 @@ const QUOTED_LINES: usize = 3;
 
 /// Counts how often one process has failed.
 #[derive(Default)]
-pub(super) struct Failures(usize);
+pub(super) struct Failures {
+    count: usize,
+}
 
 impl Failures {
-    /// Records `reason` once further waiting is of no use.
+    /// Counts a failure. Records its `reason` when the count reaches [`MAX_FAILURES`], or at once
+    /// if the cluster restarts no processes.
     pub(super) fn add(&mut self, plan: &DevPlan, reason: impl FnOnce() -> String) {
-        self.0 += 1;
-        if self.0 == MAX_FAILURES || !plan.restart {
+        self.count += 1;
+        if self.count == MAX_FAILURES || !plan.restart {
             record(plan, &reason());
         }
     }

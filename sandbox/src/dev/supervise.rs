@@ -92,7 +92,8 @@ fn write_json(path: &Path, value: &Value) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
-/// Starts everything and keeps it running until `shutdown`, then stops everything.
+/// Starts everything and keeps it running until `shutdown`, then stops everything. `executable` is
+/// kctl itself.
 ///
 /// # Errors
 /// `DEV_START` when something cannot be started at all.
@@ -147,8 +148,8 @@ pub async fn run(
     Ok(())
 }
 
-/// The executables of the processes that supervise the servers of plugins in Go. They outlive Kong
-/// and the agent, so they have to be stopped separately.
+/// The executables of all keepers. A keeper is kctl's supervisor for the server of a Go plugin. It
+/// outlives Kong and the agent, so it has to be stopped separately.
 fn keepers(plan: &DevPlan) -> Vec<PathBuf> {
     let mut executables = Vec::new();
     for node in &plan.nodes {
@@ -167,6 +168,7 @@ async fn bootstrap(plan: &DevPlan) -> Result<(), Fault> {
     if plan.database.is_none() {
         return Ok(());
     }
+    // The nodes share the database, so any one can do it.
     let Some(node) = plan.nodes.first() else {
         return Ok(());
     };
@@ -212,7 +214,7 @@ async fn run_kong(node: &DevNode, verb: &[&str], dir: &Path) -> Result<(), Fault
 }
 
 /// Tells the agent that Kong's master was started without `KONG_…` variables, which would override
-/// kong.conf. The agent looks for a copy of the pid file under this name.
+/// kong.conf. The agent takes a copy of the pid file, `plain-start.pid`, as the proof of that.
 fn record_plain_start(prefix: &Path) {
     // After a command such as `kong stop`, there is no pid file to copy.
     let _may_be_missing = fs::copy(
@@ -372,40 +374,43 @@ fn master_pid(prefix: &Path) -> Option<u32> {
 async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: CancellationToken) {
     let node = board.plan.nodes[index].clone();
     let mut published_pid = NOT_RUNNING;
-    let mut last_start: Option<Instant> = None;
+    // The earliest time for a restart; `None` before the first start.
+    let mut restart_at: Option<Instant> = None;
     let mut failures = Failures::default();
     // The result of the last `kong start`, until Kong is found up or down after it.
-    let mut last_result = None;
+    let mut unconfirmed_start = None;
     loop {
         let pid = master_pid(&node.prefix).unwrap_or(NOT_RUNNING);
         if pid != published_pid {
             board.update(|pids| pids.kongs[index] = pid);
             published_pid = pid;
-            // Kong has run, so its start has not failed.
-            last_result = None;
+            // A changed pid shows that Kong has run, so its start has not failed.
+            unconfirmed_start = None;
         }
 
-        let is_first_start = last_start.is_none();
-        // nginx may write its pid file just after `kong start` has returned.
-        if pid == NOT_RUNNING
-            && let Some(result) = last_result.take()
+        let is_down = pid == NOT_RUNNING;
+        if is_down
+            && let Some(start_result) = unconfirmed_start.take()
             && stays_down(&node).await
         {
-            failures.add(&board.plan, || describe_kong_failure(&node, result));
-            // Pause from now on, so that a command which gives up need not wait for another start.
-            last_start = Some(Instant::now());
+            failures.add(&board.plan, || describe_kong_failure(&node, start_result));
+            // If `kctl dev` gives up on this failure, its shutdown arrives during this new pause.
+            // Otherwise it would have to wait for another `kong start`.
+            restart_at = Some(Instant::now() + RESTART_INTERVAL);
         }
-        let may_start = is_first_start || board.plan.restart;
-        if pid == NOT_RUNNING && may_start {
-            if let Some(last_start) = last_start {
+
+        let is_first_start = restart_at.is_none();
+        if is_down && (is_first_start || board.plan.restart) {
+            if let Some(restart_at) = restart_at {
                 tokio::select! {
                     biased;
+                    // Kong is down, so there is nothing to stop.
                     () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep_until(last_start + RESTART_INTERVAL) => {}
+                    () = tokio::time::sleep_until(restart_at) => {}
                 }
             }
-            last_start = Some(Instant::now());
-            last_result = Some(start_kong(&node, &board.plan.dir).await);
+            restart_at = Some(Instant::now() + RESTART_INTERVAL);
+            unconfirmed_start = Some(start_kong(&node, &board.plan.dir).await);
             continue;
         }
         tokio::select! {
@@ -426,6 +431,7 @@ async fn start_kong(node: &DevNode, dir: &Path) -> Result<(), Fault> {
         .inspect_err(|fault| tracing::warn!(%fault, "Kong does not start"))
 }
 
+/// Waits briefly for a master, because nginx may write its pid file after `kong start` returns.
 async fn stays_down(node: &DevNode) -> bool {
     let poller = Poller::every(EXIT_POLL_INTERVAL).for_at_most(RESTART_INTERVAL);
     !poller.until(|| master_pid(&node.prefix).is_some()).await

@@ -39,7 +39,7 @@ mod shm;
 mod template;
 mod version;
 
-/// The Lua side of the stand-in, for the linter, which loads plugins without running a node.
+/// The stand-in's Lua code that imitates `ngx` and the PDK. kctl's linter loads plugins with it.
 pub mod prelude {
     pub use super::lua::json;
     pub use super::lua::source;
@@ -74,7 +74,7 @@ fn version_of(program: &OsString) -> Option<version::StandInVersion> {
 
 /// Runs a `kong` command line, the program's name included.
 ///
-/// Nothing here is generic; otherwise each executable that uses it would compile all of it again.
+/// It takes a `Vec`, because each executable would compile a generic function anew.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     let mut args = args.into_iter().peekable();
     if args.peek().is_some_and(is_nginx) {
@@ -83,7 +83,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     if let Some(version) = args.next().as_ref().and_then(version_of) {
         version::set_simulated(version);
     }
-    // With this hidden verb and a prefix, the executable becomes the nginx of that prefix.
+    // `kong start` runs this executable again as `kong VERB PREFIX`, to be the nginx master.
     if args.peek().is_some_and(|verb| verb == nginx::VERB) {
         let prefix = args.nth(1);
         return nginx::main(prefix);

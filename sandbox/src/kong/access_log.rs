@@ -1,7 +1,7 @@
 //! Writes the access logs of the proxy, as the rendered nginx configuration declares them.
 //!
 //! It imitates `access_log` with a format, `buffer=` and `flush=`, but not `if=`, `gzip` or syslog.
-//! The log of the Admin API gets only posts.
+//! [`write_for_admin_api`] writes the simpler log of the Admin API.
 
 mod declarations;
 mod format;
@@ -35,13 +35,13 @@ struct AccessLog {
 impl AccessLog {
     /// `arguments` are those of one `access_log`: the file, the format's name, and options.
     /// Returns `None` for syslog, an undeclared format, or a file that cannot be opened.
-    fn open(prefix: &Path, arguments: &[String], declared: &Declarations) -> Option<Self> {
+    fn open(prefix: &Path, arguments: &[String], declarations: &Declarations) -> Option<Self> {
         let name = arguments
             .first()
             .filter(|name| !name.starts_with("syslog:"))?;
         let format = match arguments.get(1).map(String::as_str) {
             None | Some("combined") => AccessLogFormat::parse(&[COMBINED.to_owned()]),
-            Some(format) => AccessLogFormat::parse(declared.formats.get(format)?),
+            Some(format) => AccessLogFormat::parse(declarations.formats.get(format)?),
         };
         let find_option = |key| arguments.iter().find_map(|word| word.strip_prefix(key));
         let file = OpenOptions::new()
@@ -86,11 +86,11 @@ impl AccessLog {
 
 /// Opens the logs of the proxy, in place of the former ones.
 pub fn open(prefix: &Path, conf: &EffectiveConf) {
-    let declared = Declarations::read(prefix);
+    let declarations = Declarations::read(prefix);
     // A custom template may have no server block for the proxy. Then Kong's setting names the log.
     let setting = conf.text("proxy_access_log").split_whitespace();
-    let from_setting = vec![setting.map(str::to_owned).collect()];
-    let directives = declared.proxy_logs.as_ref().unwrap_or(&from_setting);
+    let from_setting: Vec<Vec<String>> = vec![setting.map(str::to_owned).collect()];
+    let directives = declarations.proxy_logs.as_ref().unwrap_or(&from_setting);
 
     // `off` cancels all logs of its block.
     if directives.iter().any(|arguments| arguments == &["off"]) {
@@ -98,7 +98,7 @@ pub fn open(prefix: &Path, conf: &EffectiveConf) {
     }
     let logs = directives
         .iter()
-        .filter_map(|arguments| AccessLog::open(prefix, arguments, &declared));
+        .filter_map(|arguments| AccessLog::open(prefix, arguments, &declarations));
     LOGS.set(logs.collect());
 }
 
@@ -109,6 +109,7 @@ pub fn write(request: &LogVariables) {
             if let Some(delay) = log.append(request) {
                 tokio::task::spawn_local(async move {
                     tokio::time::sleep(delay).await;
+                    // The index stays valid, because only the master replaces its logs.
                     LOGS.with_borrow_mut(|logs| logs[index].flush());
                 });
             }

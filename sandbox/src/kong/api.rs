@@ -24,7 +24,7 @@ use crate::kong::exchange::{Incoming, json_response};
 use crate::kong::node::{AdminRoutes, WorkerState};
 use crate::kong::{directives, enterprise, hybrid, log, version};
 
-/// Status and JSON body; no body for 204.
+/// A status and a JSON body. The body is ignored for 204 and 304.
 type Answer = Result<(u16, Value), ApiError>;
 
 /// The answer of the Admin API after a plugin's `api.lua` has thrown: nginx's own page.
@@ -36,35 +36,35 @@ const REPEATED_LOAD_ERROR: &str = "/usr/local/openresty/lualib/resty/core/base.l
     loop or previous error loading module 'kong.api'";
 
 /// Answers a request to the Admin API.
-pub(crate) async fn serve_admin(node: &Rc<WorkerState>, request: Incoming) -> Response {
-    if !directives::is_request_allowed(&node.engine.host().conf, "admin", &request.parts.headers) {
+pub(crate) async fn serve_admin(worker: &Rc<WorkerState>, request: Incoming) -> Response {
+    let conf = worker.conf();
+    // An injected nginx directive may require a header.
+    if !directives::is_request_allowed(conf, "admin", &request.parts.headers) {
         return respond(Ok((403, Value::Null)));
     }
 
     // Another worker may have received a new declarative configuration.
-    node.load_declarative_if_due();
-    warn_if_unsafe(node, &request);
-    load_plugin_routes(node, &request);
-    if node.admin.get() == AdminRoutes::Broken {
+    worker.load_declarative_if_due();
+    warn_if_unsafe(worker, &request);
+    load_plugin_routes(worker, &request);
+    if worker.admin_routes.get() == AdminRoutes::Broken {
         return broken_page();
     }
-    if let Err(refusal) = enterprise::check_token(&node.engine.host().conf, &request.parts.headers)
-    {
-        return respond(Err(refusal));
+    if let Err(error) = enterprise::check_token(conf, &request.parts.headers) {
+        return respond(Err(error));
     }
-
-    let path = request.parts.uri.path().to_owned();
-    if let Some(response) = try_metrics(node, &request) {
+    let path = request.parts.uri.path();
+    if let Some(response) = try_metrics(worker, &request) {
         return response;
     }
     let segments: Vec<&str> = path
         .split('/')
         .filter(|segment| !segment.is_empty())
         .collect();
-    if let Some(answer) = route(node, &request, &segments) {
+    if let Some(answer) = route(worker, &request, &segments) {
         return respond(answer);
     }
-    plugin_routes::call(node, &request)
+    plugin_routes::call(worker, &request)
         .await
         .unwrap_or_else(|| respond(Err(ApiError::not_found())))
 }
@@ -81,13 +81,13 @@ fn broken_page() -> Response {
 
 /// Loads the plugins' `api.lua` at a worker's first request. If one throws, the worker's Admin API
 /// stays broken, and each later request logs that.
-fn load_plugin_routes(node: &WorkerState, request: &Incoming) {
-    match node.admin.get() {
+fn load_plugin_routes(worker: &WorkerState, request: &Incoming) {
+    match worker.admin_routes.get() {
         AdminRoutes::Loaded => {}
-        AdminRoutes::Unloaded => match node.engine.call::<()>("load_api", ()) {
-            Ok(()) => node.admin.set(AdminRoutes::Loaded),
+        AdminRoutes::Unloaded => match worker.engine.call::<()>("load_api", ()) {
+            Ok(()) => worker.admin_routes.set(AdminRoutes::Loaded),
             Err(error) => {
-                node.admin.set(AdminRoutes::Broken);
+                worker.admin_routes.set(AdminRoutes::Broken);
                 log_load_error(&error.to_string(), request);
             }
         },
@@ -105,23 +105,23 @@ fn log_load_error(error: &str, request: &Incoming) {
 }
 
 /// Answers a request to the Status API.
-pub fn serve_status(node: &Rc<WorkerState>, request: Incoming) -> Response {
-    node.load_declarative_if_due();
-    if let Some(response) = try_metrics(node, &request) {
+pub fn serve_status(worker: &Rc<WorkerState>, request: Incoming) -> Response {
+    worker.load_declarative_if_due();
+    if let Some(response) = try_metrics(worker, &request) {
         return response;
     }
     let path = request.parts.uri.path().trim_end_matches('/');
     let answer = match (&request.parts.method, path) {
-        (&Method::GET, "/status") => Ok((200, root::status(node))),
-        (_, "/status/ready") if !version::since(3, 3, 0) => Err(ApiError::not_found()),
-        (&Method::GET, "/status/ready") => match node.check_ready() {
+        (&Method::GET, "/status") => Ok((200, root::status(worker))),
+        (_, "/status/ready") if !version::is_at_least(3, 3, 0) => Err(ApiError::not_found()),
+        (&Method::GET, "/status/ready") => match worker.check_ready() {
             Ok(()) => Ok((200, json!({"message": "ready"}))),
             Err(reason) => Ok((503, json!({"message": reason}))),
         },
         // `kong drain` sends this request.
         (&Method::POST, "/status" | "/status/ready") => {
             let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
-            node.shared.set_draining(body["status"] == "draining");
+            worker.shared.set_draining(body["status"] == "draining");
             Ok((204, Value::Null))
         }
         (_, "/status" | "/status/ready") => Err(ApiError::method_not_allowed()),
@@ -131,8 +131,8 @@ pub fn serve_status(node: &Rc<WorkerState>, request: Incoming) -> Response {
 }
 
 /// Answers a data plane's poll with a new configuration, or with 204 if there is none for it.
-pub fn serve_cluster(node: &Rc<WorkerState>, request: &Incoming) -> Response {
-    match hybrid::answer_poll(node, request) {
+pub fn serve_cluster(worker: &Rc<WorkerState>, request: &Incoming) -> Response {
+    match hybrid::answer_poll(worker, request) {
         Ok(Some(text)) => Response::new(Body::from(text)),
         Ok(None) => respond(Ok((204, Value::Null))),
         Err(error) => respond(Err(error)),
@@ -141,19 +141,20 @@ pub fn serve_cluster(node: &Rc<WorkerState>, request: &Incoming) -> Response {
 
 /// Answers `GET /metrics`, which both APIs serve. `None` for any other request, and while the
 /// plugin `prometheus` is not loaded.
-fn try_metrics(node: &WorkerState, request: &Incoming) -> Option<Response> {
+fn try_metrics(worker: &WorkerState, request: &Incoming) -> Option<Response> {
     let is_scrape = request.parts.method == Method::GET && request.parts.uri.path() == "/metrics";
     if is_scrape {
-        metrics::answer(node)
+        metrics::answer(worker)
     } else {
         None
     }
 }
 
 /// The built-in routes; `None` means that a plugin may know the path.
-fn route(node: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
+fn route(worker: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let method = &request.parts.method;
-    // Calls the handler of a path that allows one method, and answers 405 to the others.
+    // Calls the handler of a path that allows one method, and answers 405 to the others. A path
+    // that allows GET also allows HEAD.
     let allow_only = |allowed: Method, answer: &dyn Fn() -> Answer| {
         if *method == allowed || (*method == Method::HEAD && allowed == Method::GET) {
             answer()
@@ -162,27 +163,24 @@ fn route(node: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Optio
         }
     };
     Some(match segments {
-        [] => allow_only(Method::GET, &|| root::root(node, request)),
-        ["status"] => allow_only(Method::GET, &|| Ok((200, root::status(node)))),
-        ["config"] => config::handle(node, request),
-        ["plugins", "enabled"] => allow_only(Method::GET, &|| root::enabled(node)),
-        ["schemas", ..] if !version::since(1, 2, 0) => return None,
+        [] => allow_only(Method::GET, &|| root::root(worker, request)),
+        ["status"] => allow_only(Method::GET, &|| Ok((200, root::status(worker)))),
+        ["config"] => config::handle(worker, request),
+        ["plugins", "enabled"] => allow_only(Method::GET, &|| root::enabled(worker)),
+        ["schemas", ..] if !version::is_at_least(1, 2, 0) => return None,
         ["schemas", kind, "validate"] => {
-            allow_only(Method::POST, &|| schemas::validate(node, request, kind))
+            allow_only(Method::POST, &|| schemas::validate(worker, request, kind))
         }
-        ["schemas", "plugins", name] => {
-            allow_only(Method::GET, &|| schemas::plugin(node, "plugins", name))
-        }
-        // This path shows only the schema of the plugin's `config`.
+        ["schemas", "plugins", name] => allow_only(Method::GET, &|| schemas::plugin(worker, name)),
         ["plugins", "schema", name] => {
-            allow_only(Method::GET, &|| schemas::plugin(node, "configs", name))
+            allow_only(Method::GET, &|| schemas::plugin_config(worker, name))
         }
-        ["schemas", name] => allow_only(Method::GET, &|| schemas::entity(node, name)),
+        ["schemas", name] => allow_only(Method::GET, &|| schemas::entity(worker, name)),
         ["clustering", "data-planes"] => allow_only(Method::GET, &|| {
-            hybrid::data_planes(node, &crud::page_query(request))
+            hybrid::data_planes(worker, &crud::page_query(request))
         }),
         ["workspaces", rest @ ..] => return workspaces::handle(request, rest),
-        _ => return crud::handle(node, request, segments),
+        _ => return crud::handle(worker, request, segments),
     })
 }
 
@@ -195,8 +193,8 @@ fn respond(answer: Answer) -> Response {
 }
 
 /// Logs Kong's alert about a request to a worker whose initialisation failed.
-fn warn_if_unsafe(node: &WorkerState, request: &Incoming) {
-    if let Some(error) = node.init_error.borrow().as_ref() {
+fn warn_if_unsafe(worker: &WorkerState, request: &Incoming) {
+    if let Some(error) = worker.init_error.borrow().as_ref() {
         log::write(
             "alert",
             &format!(

@@ -45,11 +45,11 @@ Options:
 /// Whether a line of [`USAGE`] names a command that the simulated version does not have yet.
 fn is_later_command(line: &str) -> bool {
     match line {
-        " drain" => !version::since(3, 9, 0),
-        " vault" => !version::since(2, 8, 0),
-        " hybrid" => !version::since(2, 0, 0),
-        " config" => !version::since(1, 1, 0),
-        " prepare" => !version::since(0, 11, 0),
+        " drain" => !version::is_at_least(3, 9, 0),
+        " vault" => !version::is_at_least(2, 8, 0),
+        " hybrid" => !version::is_at_least(2, 0, 0),
+        " config" => !version::is_at_least(1, 1, 0),
+        " prepare" => !version::is_at_least(0, 11, 0),
         _ => false,
     }
 }
@@ -151,12 +151,12 @@ pub fn main(words: Vec<String>) -> ExitCode {
 fn find_command(verb: &str) -> Option<Command> {
     let command: Command = match verb {
         "check" => commands::check,
-        "config" if version::since(1, 1, 0) => config::run,
-        "drain" if version::since(3, 9, 0) => commands::drain,
+        "config" if version::is_at_least(1, 1, 0) => config::run,
+        "drain" if version::is_at_least(3, 9, 0) => commands::drain,
         "health" => commands::health,
-        "hybrid" if version::since(2, 0, 0) => hybrid::run,
+        "hybrid" if version::is_at_least(2, 0, 0) => hybrid::run,
         "migrations" => migrations::run,
-        "prepare" if version::since(0, 11, 0) => commands::prepare,
+        "prepare" if version::is_at_least(0, 11, 0) => commands::prepare,
         "quit" => lifecycle::quit,
         "reload" => reload::run,
         "restart" => lifecycle::restart,

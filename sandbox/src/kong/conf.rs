@@ -3,8 +3,8 @@
 //! The defaults are overridden by the file, then by `KONG_*` variables, then by arguments. The
 //! result is validated, and completed with the settings that Kong derives from others.
 //!
-//! This is part of the stand-in, kctl's imitation of Kong. [`version::since`] asks whether it
-//! simulates that version of Kong or a later one.
+//! This is part of the stand-in, kctl's imitation of Kong. Settings and defaults are those of the
+//! [`version`] that it simulates.
 
 mod certificates;
 mod defaults;
@@ -15,7 +15,7 @@ mod roles;
 mod validation;
 pub mod yaml;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub use defaults::{SettingKind, bundled};
@@ -42,7 +42,7 @@ pub struct ConfSources<'a> {
     /// Text of the configuration file.
     pub text: Option<&'a str>,
     /// Whether `KONG_*` variables of this process count; the running master ignores them.
-    pub environment: bool,
+    pub reads_environment: bool,
     /// Value of `-p`.
     pub prefix: Option<&'a Path>,
 }
@@ -76,7 +76,7 @@ impl EffectiveConf {
                 set_if_known(&mut values, key, value);
             }
         }
-        if sources.environment {
+        if sources.reads_environment {
             for (key, value) in std::env::vars() {
                 let Some(key) = key.strip_prefix("KONG_") else {
                     continue;
@@ -167,9 +167,10 @@ impl EffectiveConf {
     /// first item of `plugins`, Kong ignores that whole setting.
     fn plugin_items(&self) -> Vec<String> {
         // `plugins` exists since Kong 0.14. From 0.6 until then, the bundled plugins always load.
-        let mut items = if version::since(0, 14, 0) {
+        // Before 0.6, only those load that the file lists, which are in `custom_plugins` here.
+        let mut items = if version::is_at_least(0, 14, 0) {
             grammar::items(self.text("plugins"))
-        } else if version::since(0, 6, 0) {
+        } else if version::is_at_least(0, 6, 0) {
             vec!["bundled".to_owned()]
         } else {
             Vec::new()
@@ -177,7 +178,7 @@ impl EffectiveConf {
         if items.first().is_some_and(|item| item == "off") {
             items.clear();
         }
-        if !version::since(1, 0, 0) {
+        if !version::is_at_least(1, 0, 0) {
             items.extend(grammar::items(self.text("custom_plugins")));
         }
 
@@ -186,7 +187,6 @@ impl EffectiveConf {
 
     /// The plugins that Kong loads, with `bundled` expanded and without duplicates.
     pub fn loaded_plugins(&self) -> Vec<String> {
-        let mut unique_names = BTreeSet::new();
         let mut names = Vec::new();
         for item in self.plugin_items() {
             let expanded: Vec<String> = match item.as_str() {
@@ -195,7 +195,7 @@ impl EffectiveConf {
                 _ => vec![item],
             };
             for name in expanded {
-                if unique_names.insert(name.clone()) {
+                if !names.contains(&name) {
                     names.push(name);
                 }
             }
@@ -217,6 +217,7 @@ fn derive_paths(values: &mut Settings) {
     let prefix = std::path::absolute(&prefix).unwrap_or(prefix);
     let prefix = prefix.display().to_string();
     values.insert("prefix".to_owned(), prefix.clone());
+    // In these paths, `{}` stands for the prefix.
     for (key, path) in defaults::DERIVED_PATHS {
         values.insert((*key).to_owned(), path.replace("{}", &prefix));
     }
@@ -282,16 +283,17 @@ fn default_settings() -> Settings {
         .filter(|(key, ..)| kind(key).is_some())
         .map(|(key, _, value)| ((*key).to_owned(), (*value).to_owned()))
         .collect();
-    if !version::since(3, 6, 0) {
+    // The table has the defaults of the newest version. Older ones differ in these.
+    if !version::is_at_least(3, 6, 0) {
         values.insert("status_listen".to_owned(), "off".to_owned());
     }
-    if !version::since(0, 11, 1) {
+    if !version::is_at_least(0, 11, 1) {
         values.insert(
             "lua_package_path".to_owned(),
             "?/init.lua;./kong/?.lua".to_owned(),
         );
     }
-    if !version::since(3, 0, 0) {
+    if !version::is_at_least(3, 0, 0) {
         values.insert("admin_gui_listen".to_owned(), "off".to_owned());
     }
     values
@@ -300,8 +302,8 @@ fn default_settings() -> Settings {
 /// The type of a setting. `None` if the simulated version does not know it.
 fn kind(key: &str) -> Option<SettingKind> {
     match key {
-        "plugins" if !version::since(0, 14, 0) => None,
-        "custom_plugins" if version::since(1, 0, 0) => None,
+        "plugins" if !version::is_at_least(0, 14, 0) => None,
+        "custom_plugins" if version::is_at_least(1, 0, 0) => None,
         "custom_plugins" => Some(SettingKind::List),
         _ if defaults::ENTERPRISE_SETTINGS.contains(&key) => {
             version::is_enterprise().then_some(SettingKind::Text)

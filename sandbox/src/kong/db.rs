@@ -1,6 +1,6 @@
 //! The datastore of the stand-in, kctl's imitation of Kong. All entities are in one JSON file.
 //!
-//! With `database = postgres`, the file belongs to the group: it lies in the directory that
+//! With `database = postgres`, the file stands for the database: it lies in the directory that
 //! `pg_host` names, as a Postgres socket would, and all nodes with the same directory and
 //! `pg_database` share it. A missing directory means that the database is down. With
 //! `database = off`, the file belongs to the node, at the place of Kong's LMDB.
@@ -14,7 +14,7 @@ mod operations;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -26,7 +26,7 @@ use crate::kong::conf::EffectiveConf;
 
 pub use declarative::{EntityError, ParseError, parse as parse_declarative};
 pub use errors::ApiError;
-pub use operations::{PageQuery, ParentFilter, name_field};
+pub use operations::{PageQuery, ParentFilter, name_field, reference_field};
 
 /// The entity kinds a store can hold.
 pub const KINDS: [&str; 5] = [
@@ -84,7 +84,7 @@ impl Data {
             .flat_map(|table| table.values())
     }
 
-    /// The distinct names of all plugin rows, enabled or not.
+    /// The distinct names of all configured plugins, including disabled ones.
     pub fn plugin_names(&self) -> Vec<String> {
         let mut names: Vec<String> = self
             .all("plugins")
@@ -96,8 +96,8 @@ impl Data {
         names
     }
 
-    /// Kong's complaint about the first plugin row whose plugin is not among `loaded`.
-    pub fn in_use_but_not_enabled(&self, loaded: &[String]) -> Option<String> {
+    /// Kong's error about the first configured plugin that is not among `loaded`.
+    pub fn unloaded_plugin_error(&self, loaded: &[String]) -> Option<String> {
         let missing = self
             .plugin_names()
             .into_iter()
@@ -163,7 +163,12 @@ impl DatastoreHandle {
         self.is_database
     }
 
-    /// Whether the database answers.
+    /// Whether the store stands for a Postgres that does not answer.
+    pub fn is_database_down(&self) -> bool {
+        self.is_database && !self.is_reachable()
+    }
+
+    /// Whether the directory of the file exists, which simulates a database that answers.
     pub fn is_reachable(&self) -> bool {
         self.path
             .as_ref()
@@ -195,6 +200,7 @@ impl DatastoreHandle {
             return Ok(Rc::clone(data));
         }
 
+        // A new prefix has an empty file in the place of LMDB.
         let data: Data = if meta.len() == 0 {
             Data::default()
         } else {
@@ -215,21 +221,28 @@ impl DatastoreHandle {
             .create(true)
             .truncate(false)
             .write(true)
-            .open(path.with_extension("lock"))
-            .map_err(E::from)?;
-        lock.lock().map_err(E::from)?;
+            .open(path.with_extension("lock"))?;
+        lock.lock()?;
 
         let mut data = (*self.read()?).clone();
         let result = change(&mut data)?;
         data.version += 1;
 
         // Readers take no lock, so the file is replaced atomically.
-        let text = serde_json::to_vec(&data).map_err(|error| E::from(io::Error::other(error)))?;
+        let text = serde_json::to_vec(&data).map_err(io::Error::other)?;
         let temporary = path.with_extension(format!("new-{}", std::process::id()));
-        let mut file = File::create(&temporary).map_err(E::from)?;
-        file.write_all(&text).map_err(E::from)?;
-        std::fs::rename(&temporary, path).map_err(E::from)?;
+        std::fs::write(&temporary, text)?;
+        std::fs::rename(&temporary, path)?;
         Ok(result)
+    }
+
+    /// Replaces all entities by those of a declarative configuration.
+    pub fn replace_entities(&self, new: Data) -> io::Result<()> {
+        self.write(|data| {
+            data.entities = new.entities;
+            data.hash = new.hash;
+            Ok(())
+        })
     }
 
     fn path(&self) -> io::Result<&PathBuf> {

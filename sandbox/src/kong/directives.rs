@@ -26,19 +26,6 @@ const BLOCKS: [&str; 13] = [
     "wasm",
 ];
 
-/// Kong's own settings with names that look like injected directives.
-const KONG_SETTINGS: [&str; 9] = [
-    "conf",
-    "kong_conf",
-    "pid",
-    "daemon",
-    "worker_processes",
-    "user",
-    "err_logs",
-    "acc_logs",
-    "optimizations",
-];
-
 /// Prefixes of the directives nginx, OpenResty and Kong's modules know.
 const KNOWN_PREFIXES: &[&str] = &[
     "absolute_redirect",
@@ -162,7 +149,7 @@ pub fn shared_dicts(conf: &EffectiveConf) -> Vec<String> {
 }
 
 /// Checks the injected directives. Fails with the message of `nginx -t` for an unknown directive or
-/// a missing include.
+/// a missing include. The line number in the message is fixed.
 pub fn check(conf: &EffectiveConf) -> Result<(), String> {
     for (key, value) in conf.settings() {
         let Some(rest) = key.strip_prefix("nginx_") else {
@@ -171,7 +158,8 @@ pub fn check(conf: &EffectiveConf) -> Result<(), String> {
         let Some((block, directive)) = rest.split_once('_') else {
             continue;
         };
-        if KONG_SETTINGS.contains(&rest) || !BLOCKS.contains(&block) {
+        // A setting such as `nginx_worker_processes` is Kong's own, and injects nothing.
+        if !BLOCKS.contains(&block) {
             continue;
         }
         if !KNOWN_PREFIXES
@@ -218,6 +206,15 @@ fn required_header(directives: &str) -> Option<(&str, &str)> {
     let (_, rest) = directives.split_once("if ($http_")?;
     let (condition, _) = rest.split_once(')')?;
     condition.split_once(" != ")
+}
+
+/// The single-quoted argument of the first such directive in the text of an nginx configuration.
+pub fn quoted_argument(nginx_conf: &str, directive: &str) -> Option<String> {
+    let line = nginx_conf
+        .lines()
+        .find(|line| line.trim_start().starts_with(directive))?;
+    let (_, rest) = line.split_once('\'')?;
+    rest.rsplit_once('\'').map(|(value, _)| value.to_owned())
 }
 
 /// nginx's time notation: `3s`, `500ms`, `2m`, plain seconds.

@@ -32,6 +32,11 @@ impl Incoming {
         host.and_then(|host| host.to_str().ok()).unwrap_or_default()
     }
 
+    pub fn host_without_port(&self) -> &str {
+        let host = self.host();
+        host.rsplit_once(':').map_or(host, |(name, _)| name)
+    }
+
     /// The content type from the client; empty if absent.
     pub fn content_type(&self) -> &str {
         let kind = self.parts.headers.get(http::header::CONTENT_TYPE);
@@ -48,7 +53,7 @@ pub enum NodeReply {
     Abort,
 }
 
-/// A JSON response with the headers Kong adds.
+/// A JSON response with the headers of Kong's Admin API. The latency in them is always 1 ms.
 pub fn json_response(status: u16, body: &Value) -> Response {
     let is_bodiless = matches!(status, 204 | 304);
     let mut response = Response::new(if is_bodiless {

@@ -1,4 +1,4 @@
-//! Hybrid mode: a control plane sends its configuration to its data planes.
+//! Imitates Kong's hybrid mode: a Kong control plane sends its configuration to its data planes.
 //!
 //! Kong pushes it over a WebSocket with mutual TLS. Here data planes poll several times a second
 //! over plain HTTP. What is sent, who gets it, and what both sides report are the same as with
@@ -17,7 +17,7 @@ pub use control::{answer_poll, data_planes};
 pub use data::follow_control_plane;
 
 /// The path that data planes poll, on the control plane's `cluster_listen`.
-const OUTLET: &str = "/v1/outlet";
+const POLL_PATH: &str = "/v1/outlet";
 
 /// What a data plane reports about itself.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,8 +33,8 @@ struct Hello {
 }
 
 /// Versions of the plugins that a node has loaded.
-fn plugin_versions(node: &WorkerState) -> Option<BTreeMap<String, String>> {
-    let plugins = node.engine.loaded_plugins().ok()?;
+fn plugin_versions(worker: &WorkerState) -> Option<BTreeMap<String, String>> {
+    let plugins = worker.engine.loaded_plugins().ok()?;
     Some(
         plugins
             .into_iter()

@@ -11,8 +11,9 @@ use jiff::Zoned;
 const LEVELS: [&str; 8] = [
     "emerg", "alert", "crit", "error", "warn", "notice", "info", "debug",
 ];
-/// Positions in [`LEVELS`], which stand for an unknown level.
+/// The position of `error` in [`LEVELS`]. A message of an unknown level counts as an error.
 const ERROR: usize = 3;
+/// The position of `notice`, Kong's default, which replaces an unknown `log_level`.
 const NOTICE: usize = 5;
 
 /// The process's log, inherited over forks; lines go out in one write each.
@@ -24,7 +25,7 @@ struct Sink {
     threshold: usize,
 }
 
-/// The file that a setting like `proxy_error_log` names.
+/// The file that a setting like `proxy_error_log` names. An absolute path replaces the prefix.
 pub fn path(prefix: &Path, setting: &str) -> PathBuf {
     prefix.join(if setting == "stderr" {
         "/dev/stderr"
@@ -36,27 +37,25 @@ pub fn path(prefix: &Path, setting: &str) -> PathBuf {
 /// Opens the error log, for messages at `level` or a more severe one.
 pub fn open(path: &Path, level: &str) -> std::io::Result<()> {
     let file = OpenOptions::new().create(true).append(true).open(path)?;
-    let threshold = LEVELS
-        .iter()
-        .position(|known| *known == level)
-        .unwrap_or(NOTICE);
+    let threshold = position_of(level).unwrap_or(NOTICE);
     if let Ok(mut sink) = ERROR_LOG.lock() {
         *sink = Some(Sink { file, threshold });
     }
     Ok(())
 }
 
-/// Writes one line: time, level, pid, message. Without an open log it is dropped.
+fn position_of(level: &str) -> Option<usize> {
+    LEVELS.iter().position(|known| *known == level)
+}
+
+/// Writes one line: time, level, `pid#thread`, message. Without an open log it is dropped.
 pub fn write(level: &str, message: &str) {
-    let rank = LEVELS
-        .iter()
-        .position(|known| *known == level)
-        .unwrap_or(ERROR);
+    let position = position_of(level).unwrap_or(ERROR);
     let Ok(mut sink) = ERROR_LOG.lock() else {
         return;
     };
     let Some(sink) = sink.as_mut() else { return };
-    if rank <= sink.threshold {
+    if position <= sink.threshold {
         let line = format!(
             "{} [{level}] {}#0: {message}\n",
             timestamp(),

@@ -25,8 +25,8 @@ use crate::kong::conf::bundled;
 use crate::kong::db::Data;
 use crate::kong::raw;
 
-pub(crate) use coroutine::{CoroutineStop, drive};
-pub use dao::{Refusal, complete};
+pub(crate) use coroutine::{CoroutineEnd, run_to_end};
+pub use dao::{Refusal, validate_entity};
 pub use entities::EntityInput;
 pub use host_state::{LuaHost, VmPhase};
 pub use sources::{KONG_LUA, find as source};
@@ -44,7 +44,7 @@ pub struct Engine {
 #[derive(Debug)]
 pub struct LoadedPlugin {
     pub name: String,
-    /// The handler's `VERSION`, as Kong normalises it.
+    /// The handler's `VERSION`, as Kong normalises it; empty if it has no valid one.
     pub version: String,
     pub priority: f64,
 }
@@ -77,7 +77,7 @@ impl Engine {
         })
     }
 
-    /// The VM's host.
+    /// The Rust state behind the VM.
     pub fn host(&self) -> &Rc<LuaHost> {
         &self.host
     }
@@ -87,18 +87,18 @@ impl Engine {
         &self.lua
     }
 
-    /// A function of the prelude's runtime.
-    fn runtime(&self, name: &str) -> mlua::Result<Function> {
+    /// Looks up a function of the prelude's `runtime.lua`, which runs the plugins' phases.
+    fn runtime_function(&self, name: &str) -> mlua::Result<Function> {
         let require: Function = self.lua.globals().get("require")?;
         require.call::<Table>("kong.standin.runtime")?.get(name)
     }
 
     /// Lists the loaded plugins.
     pub fn loaded_plugins(&self) -> mlua::Result<Vec<LoadedPlugin>> {
-        let list: Vec<Table> = self.runtime("available")?.call(())?;
+        let list: Vec<Table> = self.call("available", ())?;
         list.into_iter()
             .map(|entry| {
-                // The loader rejects a VERSION that cannot be normalised, such as `scm`.
+                // Kong before 3.0 also loads a handler without a valid VERSION.
                 let version: Option<String> = entry.get("version")?;
                 Ok(LoadedPlugin {
                     name: entry.get("name")?,
@@ -111,14 +111,13 @@ impl Engine {
 
     /// Runs every plugin's `init_worker`. If one throws, returns Kong's message about the first.
     pub fn init_worker(&self) -> mlua::Result<Option<String>> {
-        self.runtime("init_worker")?.call(())
+        self.call("init_worker", ())
     }
 
-    /// Rebuilds the plugins iterator from the datastore's rows.
+    /// Rebuilds the plugins iterator, Kong's table of the plugins that run for a request.
     pub fn build_iterator(&self, data: &Data) -> mlua::Result<()> {
-        let rows: Vec<Value> = data.all("plugins").cloned().collect();
-        self.runtime("build_iterator")?
-            .call(json::to_lua(&self.lua, &Value::Array(rows))?)
+        let plugins: Value = data.all("plugins").cloned().collect();
+        self.call("build_iterator", json::to_lua(&self.lua, &plugins)?)
     }
 
     /// Calls a function of the prelude's `runtime.lua`.
@@ -127,11 +126,11 @@ impl Engine {
         name: &str,
         args: impl mlua::IntoLuaMulti,
     ) -> mlua::Result<R> {
-        self.runtime(name)?.call(args)
+        self.runtime_function(name)?.call(args)
     }
 
-    /// A coroutine over a runtime function.
+    /// Makes a coroutine that will run a function of `runtime.lua`.
     pub fn coroutine(&self, name: &str) -> mlua::Result<Thread> {
-        self.lua.create_thread(self.runtime(name)?)
+        self.lua.create_thread(self.runtime_function(name)?)
     }
 }

@@ -42,8 +42,8 @@ fn master_title(prefix: &Path) -> String {
 /// The command that starts the nginx of a prefix: this executable again.
 pub fn command(prefix: &Path) -> Command {
     let mut command = Command::new("/proc/self/exe");
-    // The last argument only reserves space: the process title overwrites the arguments and must
-    // fit.
+    // The program's name selects the simulated version. The last argument only reserves space: the
+    // process title overwrites the arguments and must fit.
     command
         .arg0(format!("kong-{}", version::simulated()))
         .arg(VERB)
@@ -79,7 +79,9 @@ pub fn main(prefix: Option<OsString>) -> ExitCode {
     let Some(prefix) = prefix.map(PathBuf::from) else {
         return ExitCode::FAILURE;
     };
+    // The master's loop receives the signals one at a time.
     raw::block_signals();
+    // Without access to the memory of its arguments, the process runs without a title.
     let title = raw::Title::claim();
     if let Some(title) = &title {
         title.set(&master_title(&prefix));
@@ -102,7 +104,7 @@ fn node_id(prefix: &Path, conf: &EffectiveConf) -> Result<String, String> {
     if let Some(id) = conf.get("node_id") {
         return Ok(id.to_owned());
     }
-    if conf.text("role") == "data_plane" && version::since(3, 1, 0) {
+    if conf.text("role") == "data_plane" && version::is_at_least(3, 1, 0) {
         return read_or_create_id(&prefix.join("kong.id"));
     }
     Ok(uuid::Uuid::new_v4().to_string())
@@ -120,7 +122,8 @@ fn read_or_create_id(file: &Path) -> Result<String, String> {
     Ok(id)
 }
 
-/// Runs the master until it stops. The error is the text for stderr.
+/// Runs the master until it stops. In daemon mode, a fork does that, and the original process
+/// returns at once. The error is the text for stderr.
 fn start(prefix: &Path, title: Option<raw::Title>) -> Result<(), String> {
     let conf = cycle::read_conf(prefix).map_err(|error| format!("nginx: [emerg] {error}\n"))?;
     open_logs(prefix, &conf)?;

@@ -6,8 +6,8 @@
 //!
 //! - With a database, [`WorkerState::poll_cluster_events`] notices the writes of other nodes, and
 //!   [`WorkerState::rebuild_if_due`] rebuilds.
-//! - Without one, [`WorkerState::replace`] takes a whole new configuration, and the other workers follow
-//!   in [`WorkerState::load_declarative_if_due`].
+//! - Without one, [`WorkerState::replace_config`] takes a whole new configuration, and the other
+//!   workers follow in [`WorkerState::load_declarative_if_due`].
 //!
 //! The workers count their builds in shared memory, and [`readiness`] depends on these counts.
 //! Log lines copy those of a real Kong, including its connection numbers (`*1`) and Lua positions.
@@ -20,6 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use tokio_util::task::TaskTracker;
 
+use crate::kong::conf::EffectiveConf;
 use crate::kong::db::{ApiError, Data, DatastoreHandle};
 use crate::kong::log;
 use crate::kong::lua::Engine;
@@ -52,22 +53,20 @@ pub struct WorkerState {
     pub engine: Rc<Engine>,
     /// What the worker shares with the others.
     pub shared: SharedMemory,
-    /// Number of workers.
-    pub workers: usize,
-    /// Pid of the master.
-    pub master: i32,
+    pub worker_count: usize,
+    pub master_pid: i32,
     /// Why the worker did not initialise properly.
     pub init_error: RefCell<Option<String>>,
     /// Upgraded connections; they hold a draining worker as requests do.
     pub tunnels: TaskTracker,
-    /// State of the Admin API.
-    pub admin: Cell<AdminRoutes>,
+    pub admin_routes: Cell<AdminRoutes>,
     router: RefCell<Rc<NodeRouter>>,
     /// The data that the router was built from.
     router_data: RefCell<Rc<Data>>,
     /// The data that the plugins iterator was built from. It lags while a rebuild is impossible.
     iterator_data: RefCell<Rc<Data>>,
-    /// The version of the datastore at the last poll or build of the router.
+    /// The version of the datastore that this worker has noticed, by a poll or by building its
+    /// router. A router or iterator from an older version is due for a rebuild.
     polled_version: Cell<u64>,
     /// The shared count of writes through this node, when this worker last checked it. Such a write
     /// causes a rebuild without waiting for a poll.
@@ -78,16 +77,21 @@ pub struct WorkerState {
 
 impl WorkerState {
     /// A worker that has built nothing yet.
-    pub fn new(engine: Rc<Engine>, shared: SharedMemory, workers: usize, master: i32) -> Self {
+    pub fn new(
+        engine: Rc<Engine>,
+        shared: SharedMemory,
+        worker_count: usize,
+        master_pid: i32,
+    ) -> Self {
         let empty = Rc::new(Data::default());
         Self {
             engine,
             shared,
-            workers,
-            master,
+            worker_count,
+            master_pid,
             init_error: RefCell::new(None),
             tunnels: TaskTracker::new(),
-            admin: Cell::new(AdminRoutes::Unloaded),
+            admin_routes: Cell::new(AdminRoutes::Unloaded),
             router: RefCell::new(Rc::new(NodeRouter::default())),
             router_data: RefCell::new(Rc::clone(&empty)),
             iterator_data: RefCell::new(empty),
@@ -95,6 +99,10 @@ impl WorkerState {
             last_write_count: Cell::new(shared.local_writes()),
             last_flush_count: Cell::new(shared.flushes()),
         }
+    }
+
+    pub fn conf(&self) -> &EffectiveConf {
+        &self.engine.host().conf
     }
 
     /// The node's datastore.
@@ -116,12 +124,10 @@ impl WorkerState {
 
     /// Runs Kong's `init_worker` phase for the worker with this number.
     pub fn start(&self, number: usize) {
-        self.shared.set_worker(number, std::process::id());
+        self.shared.set_worker_pid(number, std::process::id());
         let data = self.store().read().unwrap_or_default();
         self.build_router(&data);
-        if let Some(message) =
-            data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
-        {
+        if let Some(message) = data.unloaded_plugin_error(&self.conf().loaded_plugins()) {
             let error = if self.store().is_database() {
                 format!("failed to build the plugins iterator: {message}")
             } else {
@@ -187,7 +193,8 @@ impl WorkerState {
         *self.iterator_data.borrow_mut() = Rc::clone(data);
     }
 
-    /// Looks for writes of other nodes; they count after the propagation delay.
+    /// Notices the writes of other nodes, after the delay `propagation`. The next call of
+    /// [`Self::rebuild_if_due`] then takes them into service.
     pub async fn poll_cluster_events(&self, propagation: Duration) {
         let flush_count = self.shared.flushes();
         if flush_count != self.last_flush_count.get() {
@@ -226,8 +233,8 @@ impl WorkerState {
             || self.router_data.borrow().version < polled_version
     }
 
-    /// Brings the router to the version of `data`. That counts as a build only if routes or
-    /// services have changed.
+    /// Brings the router to the version of `data`. The shared count of builds grows only if routes
+    /// or services have changed.
     fn refresh_router(&self, data: &Rc<Data>) {
         let routes_changed =
             entities_differ(&self.router_data.borrow(), data, &["services", "routes"]);
@@ -247,9 +254,7 @@ impl WorkerState {
             *self.iterator_data.borrow_mut() = Rc::clone(data);
             return;
         }
-        if let Some(message) =
-            data.in_use_but_not_enabled(&self.engine.host().conf.loaded_plugins())
-        {
+        if let Some(message) = data.unloaded_plugin_error(&self.conf().loaded_plugins()) {
             log::write(
                 "error",
                 &format!(
@@ -265,20 +270,15 @@ impl WorkerState {
 
     /// Replaces the configuration of a node without a database: in this worker at once, in the
     /// others soon.
-    pub fn replace(&self, new: Data) -> Result<(), ApiError> {
-        self.store()
-            .write(|data: &mut Data| -> Result<(), ApiError> {
-                data.entities = new.entities;
-                data.hash = new.hash;
-                Ok(())
-            })?;
+    pub fn replace_config(&self, new: Data) -> Result<(), ApiError> {
+        self.store().replace_entities(new)?;
         self.shared.notify_config_change();
         self.load_declarative(&self.store().read()?);
         Ok(())
     }
 
     /// Takes a new declarative configuration into service at once.
-    pub fn load_declarative(&self, data: &Rc<Data>) {
+    fn load_declarative(&self, data: &Rc<Data>) {
         self.build_router(data);
         self.build_iterator(data);
         self.shared.count_router_build();

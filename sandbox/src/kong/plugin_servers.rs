@@ -25,8 +25,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ConfiguredServer {
     name: String,
     socket: PathBuf,
-    start: Option<String>,
-    query: Option<String>,
+    start_command: Option<String>,
+    query_command: Option<String>,
 }
 
 impl ConfiguredServer {
@@ -35,7 +35,7 @@ impl ConfiguredServer {
         let name = name.to_lowercase();
         let setting =
             |key: &str| conf.get(&format!("pluginserver_{}_{key}", name.replace('-', "_")));
-        let default_dir = if version::since(3, 9, 0) {
+        let default_dir = if version::is_at_least(3, 9, 0) {
             conf.prefix()
         } else {
             "/usr/local/kong".into()
@@ -45,16 +45,16 @@ impl ConfiguredServer {
         ConfiguredServer {
             socket: setting("socket")
                 .map_or_else(|| default_dir.join(format!("{name}.socket")), PathBuf::from),
-            start: setting("start_cmd").map(str::to_owned).or(default_command),
-            query: setting("query_cmd").map(str::to_owned),
+            start_command: setting("start_cmd").map(str::to_owned).or(default_command),
+            query_command: setting("query_cmd").map(str::to_owned),
             name,
         }
     }
 
     /// Kong 3.1 to 3.4 can call only the servers that they have started themselves.
     fn is_usable(&self) -> bool {
-        let needs_start_command = version::since(3, 1, 0) && !version::since(3, 5, 0);
-        self.start.is_some() || !needs_start_command
+        let needs_start_command = version::is_at_least(3, 1, 0) && !version::is_at_least(3, 5, 0);
+        self.start_command.is_some() || !needs_start_command
     }
 }
 
@@ -72,13 +72,15 @@ pub fn configured_servers(conf: &EffectiveConf) -> Vec<ConfiguredServer> {
 pub fn has_start_command(conf: &EffectiveConf) -> bool {
     configured_servers(conf)
         .iter()
-        .any(|server| server.start.is_some())
+        .any(|server| server.start_command.is_some())
 }
 
 /// Runs the query commands until one describes `plugin`. Adds the `Socket` of its server.
 pub fn describe(servers: &[ConfiguredServer], plugin: &str) -> Result<Option<Value>, String> {
     for server in servers {
-        let Some(query) = &server.query else { continue };
+        let Some(query) = &server.query_command else {
+            continue;
+        };
         let dump = run_query(query)?;
         let mut plugins = dump["Plugins"].as_array().into_iter().flatten();
         if let Some(mut description) = plugins
@@ -126,17 +128,19 @@ pub fn call(socket: &str, request: &Value) -> io::Result<Option<u16>> {
 
 /// Starts the servers that have a start command. They run until the worker ends.
 pub fn start(conf: &EffectiveConf) {
-    for ConfiguredServer { name, start, .. } in configured_servers(conf) {
-        let Some(start) = start else { continue };
-        tokio::task::spawn_local(keep_running(name, start));
+    for server in configured_servers(conf) {
+        if let Some(start_command) = server.start_command {
+            tokio::task::spawn_local(keep_running(server.name, start_command));
+        }
     }
 }
 
-async fn keep_running(name: String, start: String) {
+/// Restarts a server whenever it exits. Gives up only if the shell itself cannot be run.
+async fn keep_running(name: String, start_command: String) {
     loop {
         let mut command = tokio::process::Command::new("/bin/sh");
         command
-            .args(["-c", &format!("exec {start}")])
+            .args(["-c", &format!("exec {start_command}")])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

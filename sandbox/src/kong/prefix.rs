@@ -1,7 +1,7 @@
 //! The prefix directory, where Kong's command line writes the files that nginx runs on.
 //!
 //! The stand-in's master takes its settings from `.kong_env`, and its Lua search paths and access
-//! logs from the rendered nginx configuration. Most other lines of that only imitate a real Kong.
+//! logs from the rendered nginx configuration. The other files only make the prefix look real.
 
 mod nginx_conf;
 
@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::kong::conf::{EffectiveConf, grammar, yaml};
+use crate::kong::conf::{EffectiveConf, grammar};
 use crate::kong::lua::paths;
 use crate::kong::{directives, template, version};
 
@@ -31,7 +31,7 @@ const HEADER: &str = "\
 
 /// Path of `.kong_env` in a prefix. Before Kong 0.10, that file is called `kong.conf`.
 pub fn kong_env(prefix: &Path) -> PathBuf {
-    prefix.join(if version::since(0, 10, 0) {
+    prefix.join(if version::is_at_least(0, 10, 0) {
         ".kong_env"
     } else {
         "kong.conf"
@@ -82,8 +82,9 @@ pub fn create(conf: &EffectiveConf) -> io::Result<bool> {
 }
 
 /// Writes `.kong_env` and the nginx configuration, then tests the latter as `nginx -t` would.
-pub fn prepare(conf: &EffectiveConf, template: Option<&Path>) -> Result<(), String> {
-    let custom_conf = template
+/// `template_file` is the value of `--nginx-conf`.
+pub fn prepare(conf: &EffectiveConf, template_file: Option<&Path>) -> Result<(), String> {
+    let custom_conf = template_file
         .map(|path| template::render(path, conf))
         .transpose()?;
     let prefix = conf.prefix();
@@ -108,8 +109,8 @@ pub fn prepare(conf: &EffectiveConf, template: Option<&Path>) -> Result<(), Stri
         })
 }
 
-/// Checks that this user may read the keys and bind the ports, as `nginx -t` does. A port that is
-/// in use is no error.
+/// Checks that this user may read the proxy's keys and bind its ports, as `nginx -t` does. A port
+/// that is in use is no error.
 fn check_rights(conf: &EffectiveConf) -> Result<(), String> {
     let is_denied = |error: io::Error| error.kind() == io::ErrorKind::PermissionDenied;
     for key in grammar::items(conf.text("ssl_cert_key")) {
@@ -150,7 +151,7 @@ fn write_env(conf: &EffectiveConf, prefix: &Path) -> io::Result<()> {
     fs::rename(temporary, kong_env(prefix))
 }
 
-/// The search paths that were rendered into `nginx-kong.conf`.
+/// The Lua search paths that were rendered into the nginx configuration.
 pub fn read_search_paths(prefix: &Path) -> io::Result<paths::SearchPaths> {
     let name = if version::is_before_0_9() {
         "nginx.conf"
@@ -158,8 +159,8 @@ pub fn read_search_paths(prefix: &Path) -> io::Result<paths::SearchPaths> {
         "nginx-kong.conf"
     };
     let text = fs::read_to_string(prefix.join(name))?;
-    let path = yaml::quoted_argument(&text, "lua_package_path").unwrap_or_default();
-    let cpath = yaml::quoted_argument(&text, "lua_package_cpath").unwrap_or_default();
+    let path = directives::quoted_argument(&text, "lua_package_path").unwrap_or_default();
+    let cpath = directives::quoted_argument(&text, "lua_package_cpath").unwrap_or_default();
     Ok(paths::nginx(&path, &cpath))
 }
 

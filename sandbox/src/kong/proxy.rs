@@ -19,18 +19,19 @@ use serde_json::{Value, json};
 
 use crate::kong::access_log::{self, LogVariables};
 use crate::kong::exchange::{Incoming, NodeReply, json_response};
-use crate::kong::lua::{CoroutineStop, drive};
+use crate::kong::lua::{CoroutineEnd, run_to_end};
 use crate::kong::node::WorkerState;
 use crate::kong::{log, version};
 
 pub use request::LuaRequest;
 
 /// Answers a request to the proxy.
-pub(crate) async fn handle(node: &Rc<WorkerState>, incoming: Incoming) -> NodeReply {
+pub(crate) async fn handle(worker: &Rc<WorkerState>, incoming: Incoming) -> NodeReply {
     let mut log_entry = LogVariables::begin(&incoming);
-    let reply = answer(node, incoming, &mut log_entry).await;
+    let reply = answer(worker, incoming, &mut log_entry).await;
     log_entry.status = match &reply {
         NodeReply::Response(response) => response.status().as_u16(),
+        // The client gets no status, but the log line needs one.
         NodeReply::Abort => 500,
     };
     access_log::write(&log_entry);
@@ -38,21 +39,22 @@ pub(crate) async fn handle(node: &Rc<WorkerState>, incoming: Incoming) -> NodeRe
 }
 
 async fn answer(
-    node: &Rc<WorkerState>,
+    worker: &Rc<WorkerState>,
     incoming: Incoming,
     log_entry: &mut LogVariables,
 ) -> NodeReply {
     // Another worker may have received a new declarative configuration.
-    node.load_declarative_if_due();
-    let route_match = node.router().find(&incoming);
-    let request = match LuaRequest::new(node, &incoming, route_match.as_ref()) {
+    worker.load_declarative_if_due();
+    let route_match = worker.router().find(&incoming);
+    // The plugins read the request from this Lua table, and leave their changes in it.
+    let request = match LuaRequest::new(worker, &incoming, route_match.as_ref()) {
         Ok(request) => request,
         Err(error) => return internal_error(&error.to_string()),
     };
 
     log_entry.id = Some(request.id());
-    warn_if_unsafe(node, &request);
-    if let Err(error) = run_request_phases(node, &request).await {
+    warn_if_unsafe(worker, &request);
+    if let Err(error) = run_request_phases(worker, &request).await {
         return internal_error(&error);
     }
 
@@ -62,23 +64,23 @@ async fn answer(
             // The plugin has thrown instead of answering.
             None => answer_with_error(&request, 500, "An unexpected error occurred"),
         };
-        return run_response_phases(node, &request, response).await;
+        return run_response_phases(worker, &request, response).await;
     }
 
     match upstream::send(incoming, route_match.as_ref(), &request).await {
         Ok((response, tunnel)) => {
             log_entry.upstream_status = Some(response.status().as_u16());
             request.store_response(&response);
-            let reply = run_response_phases(node, &request, response).await;
+            let reply = run_response_phases(worker, &request, response).await;
             // There is a tunnel if the upstream switches protocols, as for a websocket.
             if let Some(tunnel) = tunnel {
-                tunnel.start(node);
+                tunnel.start(worker);
             }
             reply
         }
         Err(failure) => {
             let response = report_upstream_failure(&request, &failure, log_entry);
-            run_response_phases(node, &request, response).await
+            run_response_phases(worker, &request, response).await
         }
     }
 }
@@ -89,7 +91,8 @@ fn report_upstream_failure(
     failure: &upstream::UpstreamError,
     log_entry: &mut LogVariables,
 ) -> Response {
-    // The other failures, such as a missing route, happen before nginx connects.
+    // 502 and 504 mean that the upstream failed. Other failures, such as a missing route, happen
+    // before nginx connects.
     let was_upstream_tried = matches!(failure.status, 502 | 504);
     if was_upstream_tried {
         log_entry.upstream_status = Some(failure.status);
@@ -109,25 +112,25 @@ fn answer_with_error(request: &LuaRequest, status: u16, message: &str) -> Respon
 }
 
 /// Runs the `rewrite` and `access` phases of every plugin that applies to the request.
-async fn run_request_phases(node: &WorkerState, request: &LuaRequest) -> Result<(), String> {
+async fn run_request_phases(worker: &WorkerState, request: &LuaRequest) -> Result<(), String> {
     // Despite its name, the Lua function `access` runs both phases.
-    let thread = node
+    let thread = worker
         .engine
         .coroutine("access")
         .map_err(|error| error.to_string())?;
-    match drive(&thread, request.table()).await {
-        CoroutineStop::Failed(error) => Err(error),
-        _ => Ok(()),
+    match run_to_end(&thread, request.table()).await {
+        CoroutineEnd::Failed(error) => Err(error),
+        CoroutineEnd::Finished(_) | CoroutineEnd::Exited => Ok(()),
     }
 }
 
 /// Runs `header_filter`, `body_filter` and `log`.
 async fn run_response_phases(
-    node: &Rc<WorkerState>,
+    worker: &Rc<WorkerState>,
     request: &LuaRequest,
     response: Response,
 ) -> NodeReply {
-    match node
+    match worker
         .engine
         .call::<Option<String>>("header_filter", request.table())
     {
@@ -141,27 +144,27 @@ async fn run_response_phases(
     }
 
     // The body is buffered only if a plugin filters it; otherwise it streams.
-    let needs_body = node
+    let needs_body = worker
         .engine
         .call::<bool>("needs_body", request.table())
         .unwrap_or_default();
     let (parts, body) = response.into_parts();
     let body = if needs_body {
         match axum::body::to_bytes(body, usize::MAX).await {
-            Ok(bytes) => request.filter_body(node, &bytes),
+            Ok(bytes) => request.filter_body(worker, &bytes),
             Err(_) => return NodeReply::Abort,
         }
     } else {
         body
     };
-    let mut response = request.render(parts, body, needs_body);
+    let mut response = request.final_response(parts, body, needs_body);
     if request.has_route()
         && let Ok(via) = HeaderValue::try_from(format!("1.1 kong/{}", version::simulated()))
     {
         response.headers_mut().entry(VIA).or_insert(via);
     }
 
-    run_log_phase(node, request);
+    run_log_phase(worker, request);
     NodeReply::Response(response)
 }
 
@@ -177,12 +180,12 @@ fn log_header_filter_error(request: &LuaRequest, error: &str) {
 }
 
 /// Runs `log`, and counts the response if the plugin `prometheus` has given it labels.
-fn run_log_phase(node: &WorkerState, request: &LuaRequest) {
-    if let Err(error) = node.engine.call::<()>("log", request.table()) {
+fn run_log_phase(worker: &WorkerState, request: &LuaRequest) {
+    if let Err(error) = worker.engine.call::<()>("log", request.table()) {
         log::write("error", &format!("[kong] init.lua:462 {error}"));
     }
     if let Some(labels) = request.metric_labels() {
-        node.shared.count_response(&labels);
+        worker.shared.count_response(&labels);
     }
 }
 
@@ -219,8 +222,8 @@ fn error_response(status: u16, message: &str, request_id: &str) -> Response {
 }
 
 /// Logs Kong's alert about a request to a worker whose initialisation failed.
-fn warn_if_unsafe(node: &WorkerState, request: &LuaRequest) {
-    if let Some(error) = node.init_error.borrow().as_ref() {
+fn warn_if_unsafe(worker: &WorkerState, request: &LuaRequest) {
+    if let Some(error) = worker.init_error.borrow().as_ref() {
         log::write(
             "alert",
             &format!(

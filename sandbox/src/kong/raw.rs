@@ -236,9 +236,8 @@ pub struct Title {
 }
 
 impl Title {
-    /// Takes possession of the argv memory: the environment is moved to the heap first, as nginx
-    /// does, which also leaves `/proc/PID/environ` empty. `std::env::args` must not be used
-    /// afterwards.
+    /// Frees the memory of argv and environ for titles, by moving the environment to the heap as
+    /// nginx does. Call it before any thread exists, and do not use `std::env::args` afterwards.
     pub fn claim() -> Option<Self> {
         let layout = ArgvLayout::read()?;
         let variables: Vec<_> = std::env::vars_os().collect();
@@ -257,6 +256,7 @@ impl Title {
     /// titles are cut.
     pub fn set(&self, title: &str) {
         let bytes = title.as_bytes();
+        // One byte stays for the terminating zero.
         let length = bytes.len().min(self.capacity.saturating_sub(1));
         let area = self.start as *mut u8;
         // SAFETY: [start, start + capacity) is the process's own writable argv/environ area, found

@@ -16,7 +16,8 @@ pub struct NodeRouter {
 
 #[derive(Debug)]
 struct Route {
-    route: Value,
+    entity: Value,
+    /// Null for a route without a service.
     service: Value,
     hosts: Vec<String>,
     paths: Vec<Pattern>,
@@ -36,6 +37,14 @@ enum PathWeight {
     Regex { priority: i64 },
 }
 
+/// How one of a route's patterns matches the path of a request. Ordered by weight first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PathMatch {
+    weight: PathWeight,
+    /// The start of the path that the pattern has matched.
+    prefix: String,
+}
+
 /// What a request matched.
 #[derive(Debug, Clone)]
 pub struct RouteMatch {
@@ -53,31 +62,28 @@ impl NodeRouter {
         let mut routes: Vec<Route> = data
             .all("routes")
             .map(|route| Route::new(route, data))
-            .filter(|route| route.service.is_null() || route.service["enabled"] != false)
+            .filter(|route| route.service["enabled"] != false)
             .collect();
-        routes.sort_by_key(|route| route.route["created_at"].as_i64());
+        routes.sort_by_key(|route| route.entity["created_at"].as_i64());
         Self { routes }
     }
 
     /// The route that fits best.
     pub fn find(&self, request: &Incoming) -> Option<RouteMatch> {
-        let host = request.host();
-        let host = host
-            .rsplit_once(':')
-            .map_or(host, |(name, _)| name)
-            .to_ascii_lowercase();
+        let host = request.host_without_port().to_ascii_lowercase();
         let path = request.parts.uri.path();
         let method = request.parts.method.as_str();
-        let (route, (_, path_prefix)) = self
+        // Among equals, `min_by_key` takes the first, which is the oldest route.
+        let (route, path_match) = self
             .routes
             .iter()
             .filter(|route| route.accepts_host(&host) && route.accepts_method(method))
             .filter_map(|route| Some((route, route.match_path(path)?)))
-            .min_by_key(|(route, (weight, _))| Reverse(route.precedence(*weight)))?;
+            .min_by_key(|(route, path_match)| Reverse(route.precedence(path_match.weight)))?;
         Some(RouteMatch {
-            route: route.route.clone(),
+            route: route.entity.clone(),
             service: route.service.clone(),
-            path_prefix,
+            path_prefix: path_match.prefix,
         })
     }
 }
@@ -87,7 +93,7 @@ impl Route {
         let service_id = route["service"]["id"].as_str();
         let service = service_id.and_then(|id| data.find("services", id));
         Self {
-            route: route.clone(),
+            entity: route.clone(),
             service: service.cloned().unwrap_or_default(),
             hosts: strings(&route["hosts"]),
             paths: strings(&route["paths"])
@@ -98,14 +104,15 @@ impl Route {
         }
     }
 
-    /// The order of Kong's default router: plain hosts win, then a regular expression, then more
-    /// criteria, and then `regex_priority` or the longer prefix.
+    /// The order of Kong's default router, in which the greater value wins: hosts without
+    /// wildcards, then a regular expression, then more criteria, and then `regex_priority` or the
+    /// longer prefix.
     fn precedence(&self, path: PathWeight) -> impl Ord + use<> {
         let criteria = usize::from(!self.hosts.is_empty())
             + usize::from(!self.paths.is_empty())
             + usize::from(!self.methods.is_empty());
         let has_plain_hosts =
-            self.route["hosts"].is_array() && !self.hosts.iter().any(|host| host.contains('*'));
+            self.entity["hosts"].is_array() && !self.hosts.iter().any(|host| host.contains('*'));
         let is_regex = matches!(path, PathWeight::Regex { .. });
         (has_plain_hosts, is_regex, criteria, path)
     }
@@ -118,25 +125,32 @@ impl Route {
         self.methods.is_empty() || self.methods.iter().any(|allowed| allowed == method)
     }
 
-    /// The best pattern's weight, and the start of `path` that it matches. No paths match any.
-    fn match_path(&self, path: &str) -> Option<(PathWeight, String)> {
+    /// The match of the route's best pattern. A route without paths matches every path.
+    fn match_path(&self, path: &str) -> Option<PathMatch> {
         if self.paths.is_empty() {
-            return Some((PathWeight::Prefix { length: 0 }, String::new()));
+            return Pattern::Prefix(String::new()).match_path(path, &self.entity);
         }
         self.paths
             .iter()
-            .filter_map(|pattern| Some((pattern.weight(&self.route), pattern.match_start(path)?)))
+            .filter_map(|pattern| pattern.match_path(path, &self.entity))
             .max()
     }
 }
 
 impl Pattern {
-    /// Parses a route's path. A leading `~` marks a regular expression.
+    /// Parses a route's path. A leading `~` marks a regular expression; `None` if that is invalid.
     fn new(path: String) -> Option<Self> {
         match path.strip_prefix('~') {
             Some(regex) => Regex::new(&format!("^(?:{regex})")).ok().map(Self::Regex),
             None => Some(Self::Prefix(path)),
         }
+    }
+
+    fn match_path(&self, path: &str, route: &Value) -> Option<PathMatch> {
+        Some(PathMatch {
+            weight: self.weight(route),
+            prefix: self.match_start(path)?,
+        })
     }
 
     fn weight(&self, route: &Value) -> PathWeight {

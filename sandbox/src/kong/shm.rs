@@ -20,10 +20,9 @@ const LOCAL_WRITES: usize = 3;
 const REQUESTS: usize = 4;
 const ACTIVE_REQUESTS: usize = 5;
 const FLUSHES: usize = 6;
-/// The first of the cells with the workers' pids.
-const PIDS: usize = 8;
-
-/// Most workers a node can have.
+/// The first of the cells with the workers' pids. A cell with 0 has no pid.
+const PIDS: usize = 7;
+/// Limits the workers of a node, because the memory has a fixed size.
 pub const MAX_WORKERS: usize = 248;
 /// The first of the cells that belong to [`counters`].
 const COUNTERS: usize = PIDS + MAX_WORKERS;
@@ -61,7 +60,7 @@ impl SharedMemory {
         self.add(FLUSHES, 1);
     }
 
-    /// How often the dictionary was flushed.
+    /// How often the dictionary was flushed. Workers notice a reload by it.
     pub fn flushes(self) -> u64 {
         self.get(FLUSHES)
     }
@@ -82,19 +81,18 @@ impl SharedMemory {
     }
 
     /// Records a worker's pid.
-    pub fn set_worker(self, worker: usize, pid: u32) {
+    pub fn set_worker_pid(self, worker: usize, pid: u32) {
         if worker < MAX_WORKERS {
             self.cells[PIDS + worker].store(u64::from(pid), Ordering::SeqCst);
         }
     }
 
     /// The recorded pid of a worker.
-    pub fn worker(self, worker: usize) -> Option<u64> {
-        let pid = if worker < MAX_WORKERS {
-            self.get(PIDS + worker)
-        } else {
-            0
-        };
+    pub fn worker_pid(self, worker: usize) -> Option<u64> {
+        if worker >= MAX_WORKERS {
+            return None;
+        }
+        let pid = self.get(PIDS + worker);
         (pid != 0).then_some(pid)
     }
 
@@ -128,10 +126,10 @@ impl SharedMemory {
         counters::all(&self.cells[COUNTERS..])
     }
 
-    /// Counts a request as active. Returns the number of requests so far.
-    pub fn begin_request(self) -> u64 {
+    /// Counts a request, and counts it as active until [`Self::end_request`].
+    pub fn begin_request(self) {
         self.add(ACTIVE_REQUESTS, 1);
-        self.cells[REQUESTS].fetch_add(1, Ordering::SeqCst) + 1
+        self.add(REQUESTS, 1);
     }
 
     /// Stops counting a request as active.

@@ -34,7 +34,8 @@ pub fn has_lmdb(conf: &EffectiveConf) -> bool {
     text.contains("nginx-inject.conf") || !arguments(conf, "lmdb_environment_path").is_empty()
 }
 
-/// Addresses in the rendered template that no setting names.
+/// The addresses that the template itself adds. Those that come from a setting, such as
+/// `proxy_listen`, are left out, because the master binds them anyway.
 pub fn listeners(conf: &EffectiveConf) -> Vec<SocketAddr> {
     arguments(conf, "listen")
         .iter()
@@ -47,7 +48,7 @@ pub fn listeners(conf: &EffectiveConf) -> Vec<SocketAddr> {
 /// includes.
 fn arguments(conf: &EffectiveConf, directive: &str) -> Vec<String> {
     let mut files = arguments_in_file(conf, "nginx.conf", "include");
-    // Kong's own files are called `nginx-*`.
+    // Kong's own files are called `nginx-*`, and only repeat its settings.
     files.retain(|name| !name.starts_with("nginx-"));
     files.push("nginx.conf".to_owned());
     files

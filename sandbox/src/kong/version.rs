@@ -74,7 +74,7 @@ pub fn simulated() -> StandInVersion {
 }
 
 /// Whether the simulated version is this one or a later one.
-pub fn since(major: u16, minor: u16, patch: u16) -> bool {
+pub fn is_at_least(major: u16, minor: u16, patch: u16) -> bool {
     simulated() >= StandInVersion::new(major, minor, patch, None)
 }
 
@@ -85,7 +85,7 @@ pub fn is_enterprise() -> bool {
 
 /// Whether the version is older than 0.9, which has another command line and a YAML file.
 pub fn is_before_0_9() -> bool {
-    !since(0, 9, 0)
+    !is_at_least(0, 9, 0)
 }
 
 #[cfg(test)]

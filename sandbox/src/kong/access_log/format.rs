@@ -25,13 +25,12 @@ pub struct LogVariables {
 }
 
 impl LogVariables {
+    /// Takes what is known when a request arrives. The caller fills in the public fields later.
     pub fn begin(incoming: &Incoming) -> Self {
-        let host = incoming.host();
-        let host = host.rsplit_once(':').map_or(host, |(name, _)| name);
         Self {
             head: incoming.parts.clone(),
             client: incoming.peer.ip(),
-            host: host.to_ascii_lowercase(),
+            host: incoming.host_without_port().to_ascii_lowercase(),
             began_at: Instant::now(),
             id: None,
             status: 0,

@@ -11,7 +11,7 @@ pub struct DecodedBody {
     /// The fields.
     pub value: Value,
     /// True for a form. All its values are text, which the entity's schema converts to their types.
-    pub is_text: bool,
+    pub is_form: bool,
 }
 
 /// Decodes a body by its content type.
@@ -20,7 +20,7 @@ pub fn decode(request: &Incoming) -> Result<DecodedBody, ApiError> {
     if request.body.is_empty() {
         return Ok(DecodedBody {
             value: json!({}),
-            is_text: false,
+            is_form: false,
         });
     }
     if content_type.starts_with("application/json") || content_type.is_empty() {
@@ -30,13 +30,13 @@ pub fn decode(request: &Incoming) -> Result<DecodedBody, ApiError> {
         let value = if value.is_object() { value } else { json!({}) };
         return Ok(DecodedBody {
             value,
-            is_text: false,
+            is_form: false,
         });
     }
     if content_type.starts_with("application/x-www-form-urlencoded") {
         return Ok(DecodedBody {
             value: parse_form(&String::from_utf8_lossy(&request.body)),
-            is_text: true,
+            is_form: true,
         });
     }
     Err(ApiError::plain(415, "Unsupported Media Type"))

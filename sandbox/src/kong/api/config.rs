@@ -15,35 +15,35 @@ use crate::kong::node::WorkerState;
 use crate::kong::{encoding, version};
 
 /// Shows or replaces the configuration.
-pub fn handle(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
-    if node.store().is_database() {
+pub fn handle(worker: &Rc<WorkerState>, request: &Incoming) -> Answer {
+    if worker.store().is_database() {
         return Err(ApiError::plain(
             400,
             "this endpoint is only available when Kong is configured to not use a database",
         ));
     }
     match request.parts.method {
-        Method::GET | Method::HEAD => show(node),
-        Method::POST => replace(node, request),
+        Method::GET | Method::HEAD => show(worker),
+        Method::POST => replace(worker, request),
         _ => Err(ApiError::method_not_allowed()),
     }
 }
 
-fn show(node: &WorkerState) -> Answer {
-    let data = node.store().read()?;
+fn show(worker: &WorkerState) -> Answer {
+    let data = worker.store().read()?;
     let mut root = Map::from_iter([
         ("_format_version".to_owned(), json!("3.0")),
         ("_transform".to_owned(), json!(false)),
     ]);
     for kind in KINDS {
-        // The Lua engine converts the stored entities to the schemas that are loaded now.
-        let mut rows = node
+        // A plugin's schema may have changed since its entities were stored.
+        let mut entities = worker
             .engine
-            .read(kind, data.all(kind).cloned().collect())
+            .apply_current_schemas(kind, data.all(kind).cloned().collect())
             .map_err(|_| ApiError::unexpected())?;
-        rows.iter_mut().for_each(flatten_references);
-        if !rows.is_empty() {
-            root.insert(kind.to_owned(), Value::Array(rows));
+        entities.iter_mut().for_each(flatten_references);
+        if !entities.is_empty() {
+            root.insert(kind.to_owned(), Value::Array(entities));
         }
     }
     let yaml = serde_norway::to_string(&Value::Object(root)).map_err(|_| ApiError::unexpected())?;
@@ -51,10 +51,10 @@ fn show(node: &WorkerState) -> Answer {
 }
 
 /// Turns `service: {id: ID}` into `service: ID`, as a declarative file has it.
-fn flatten_references(row: &mut Value) {
+fn flatten_references(entity: &mut Value) {
     for field in ["service", "route", "consumer"] {
-        if let Some(id) = row[field].get("id").cloned() {
-            row[field] = id;
+        if let Some(id) = entity[field].get("id").cloned() {
+            entity[field] = id;
         }
     }
 }
@@ -74,7 +74,7 @@ struct PostedConfig {
 fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
     let content_type = request.content_type();
     let raw = String::from_utf8_lossy(&request.body).into_owned();
-    let form = if content_type.starts_with("application/json") {
+    let fields = if content_type.starts_with("application/json") {
         serde_json::from_str(&raw).map_err(|_| ApiError::plain(400, "Cannot parse JSON body"))?
     } else if content_type.starts_with("application/x-www-form-urlencoded") {
         body::parse_form(&raw)
@@ -83,13 +83,13 @@ fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
     };
 
     // The fields of the body are the configuration itself.
-    if form.get("_format_version").is_some() {
+    if fields.get("_format_version").is_some() {
         return Ok(PostedConfig {
             text: raw,
             can_check_hash: false,
         });
     }
-    let text = form["config"].as_str().map_or(raw, str::to_owned);
+    let text = fields["config"].as_str().map_or(raw, str::to_owned);
     if text.is_empty() {
         Err(ApiError::plain(400, "expected a declarative configuration"))
     } else {
@@ -101,7 +101,7 @@ fn read_posted_config(request: &Incoming) -> Result<PostedConfig, ApiError> {
 }
 
 /// Handles `POST /config`, and answers with the new entities.
-fn replace(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
+fn replace(worker: &Rc<WorkerState>, request: &Incoming) -> Answer {
     let query = body::parse_form(request.parts.uri.query().unwrap_or_default());
     let PostedConfig {
         text,
@@ -109,25 +109,16 @@ fn replace(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
     } = read_posted_config(request)?;
     // With `check_hash=1`, Kong skips a configuration that it has already.
     let skips_unchanged = can_check_hash && query["check_hash"] == "1";
-    if skips_unchanged && node.store().read()?.hash == encoding::md5(text.as_bytes()) {
+    if skips_unchanged && worker.store().read()?.hash == encoding::md5(text.as_bytes()) {
         return Ok((304, Value::Null));
     }
 
     let parsed =
-        parse_config(node.engine.lua(), &text).map_err(|error| to_api_error(*error, &query))?;
+        parse_config(worker.engine.lua(), &text).map_err(|error| to_api_error(*error, &query))?;
 
-    let mut entities_by_kind = Map::new();
-    for (kind, table) in &parsed.entities {
-        entities_by_kind.insert(
-            kind.clone(),
-            table
-                .iter()
-                .map(|(id, entity)| (id.clone(), entity.clone()))
-                .collect(),
-        );
-    }
-    node.replace(parsed)?;
-    Ok((201, Value::Object(entities_by_kind)))
+    let entities_by_kind = json!(parsed.entities);
+    worker.replace_config(parsed)?;
+    Ok((201, entities_by_kind))
 }
 
 /// Kong's answer to an invalid configuration.
@@ -156,5 +147,5 @@ fn should_flatten_errors(query: &Value) -> bool {
         .as_str()
         .unwrap_or_default()
         .to_lowercase();
-    version::since(3, 2, 0) && ["1", "true", "on", "yes"].contains(&option.as_str())
+    version::is_at_least(3, 2, 0) && ["1", "true", "on", "yes"].contains(&option.as_str())
 }

@@ -1,7 +1,8 @@
 //! The Admin API's endpoints for services, routes, consumers, plugins and API keys.
 //!
 //! A path names a collection (`/plugins`) or one entity (`/plugins/{key}`), possibly below a parent
-//! (`/services/{key}/plugins`). `{key}` is an entity's id or its name.
+//! (`/services/{key}/plugins`). `{key}` is an entity's id or its name. A `kind` is the datastore's
+//! name for a collection.
 //!
 //! This is part of kctl's imitation of Kong. Kong's errors differ between these forms of a path,
 //! and the handlers copy the differences.
@@ -16,52 +17,32 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::{Answer, body};
-use crate::kong::db::{ApiError, Data, PageQuery, ParentFilter};
+use crate::kong::db::{ApiError, Data, PageQuery, ParentFilter, reference_field};
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::Refusal;
 use crate::kong::node::WorkerState;
 
-/// A table of Kong's datastore.
-#[derive(Clone, Copy)]
-struct Table {
-    /// The kind of its entities, such as `services`.
-    kind: &'static str,
-    /// The field by which other entities refer to one, such as `service`.
-    reference_field: &'static str,
-}
-
-/// The table that a path segment names.
-fn table_of(segment: &str) -> Option<Table> {
-    let (kind, reference_field) = match segment {
-        "services" => ("services", "service"),
-        "routes" => ("routes", "route"),
-        "consumers" => ("consumers", "consumer"),
-        "plugins" => ("plugins", "plugin"),
-        "key-auth" | "key-auths" => ("keyauth_credentials", "credential"),
-        _ => return None,
-    };
-    Some(Table {
-        kind,
-        reference_field,
-    })
-}
-
-/// Like [`table_of`], but API keys exist only while the plugin `key-auth` is loaded.
-fn available_table(node: &WorkerState, segment: &str) -> Option<Table> {
-    let table = table_of(segment)?;
-    if table.kind == "keyauth_credentials" && !node.engine.host().conf.has_plugin("key-auth") {
-        return None;
+/// The kind that a path segment names. API keys exist only while the plugin `key-auth` is loaded.
+fn kind_of(worker: &WorkerState, segment: &str) -> Option<&'static str> {
+    match segment {
+        "services" => Some("services"),
+        "routes" => Some("routes"),
+        "consumers" => Some("consumers"),
+        "plugins" => Some("plugins"),
+        "key-auth" | "key-auths" if worker.conf().has_plugin("key-auth") => {
+            Some("keyauth_credentials")
+        }
+        _ => None,
     }
-    Some(table)
 }
 
-/// The table that a path segment names below a parent. `None` if Kong has no such path.
-fn nested_table(node: &WorkerState, parent: Table, segment: &str) -> Option<Table> {
-    let child = available_table(node, segment)?;
-    match (parent.kind, child.kind) {
+/// The kind that a path segment names below a parent. `None` if Kong has no such path.
+fn nested_kind_of(worker: &WorkerState, parent_kind: &str, segment: &str) -> Option<&'static str> {
+    let kind = kind_of(worker, segment)?;
+    match (parent_kind, kind) {
         ("services", "routes" | "plugins")
         | ("routes", "plugins")
-        | ("consumers", "plugins" | "keyauth_credentials") => Some(child),
+        | ("consumers", "plugins" | "keyauth_credentials") => Some(kind),
         _ => None,
     }
 }
@@ -75,7 +56,7 @@ struct Parent {
 
 /// A request to one collection, perhaps below a parent.
 struct Target<'a> {
-    node: &'a WorkerState,
+    worker: &'a WorkerState,
     request: &'a Incoming,
     kind: &'static str,
     parent: Option<Parent>,
@@ -84,31 +65,29 @@ struct Target<'a> {
 }
 
 /// Serves a path; `None` when it names no collection of Kong's.
-pub fn handle(node: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
+pub fn handle(worker: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Option<Answer> {
     let (collection, rest) = segments.split_first()?;
-    let table = available_table(node, collection)?;
+    let kind = kind_of(worker, collection)?;
     let target = Target {
-        node,
+        worker,
         request,
-        kind: table.kind,
+        kind,
         parent: None,
         path: format!("/{collection}"),
     };
     Some(match rest {
         [] => target.serve_collection(),
         [key] => target.serve_entity(key),
-        [key, field @ ("service" | "route" | "consumer")] => {
-            serve_foreign_key(node, request, table.kind, key, field)
-        }
+        [key, field @ ("service" | "route" | "consumer")] => target.serve_foreign_key(key, field),
         // Such as `/services/{key}/plugins`, perhaps followed by the key of one plugin.
         [key, child, child_key @ ..] if child_key.len() <= 1 => {
-            let child_table = nested_table(node, table, child)?;
-            let parent = match find_parent(node, table, key) {
+            let child_kind = nested_kind_of(worker, kind, child)?;
+            let parent = match find_parent(worker, kind, key) {
                 Ok(parent) => parent,
                 Err(error) => return Some(Err(error)),
             };
             let children = Target {
-                kind: child_table.kind,
+                kind: child_kind,
                 parent: Some(parent),
                 path: format!("/{collection}/{key}/{child}"),
                 ..target
@@ -122,12 +101,12 @@ pub fn handle(node: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> 
     })
 }
 
-fn find_parent(node: &WorkerState, table: Table, key: &str) -> Result<Parent, ApiError> {
-    let data = read(node)?;
-    let entity = data.find(table.kind, key).ok_or_else(ApiError::not_found)?;
+fn find_parent(worker: &WorkerState, kind: &'static str, key: &str) -> Result<Parent, ApiError> {
+    let data = worker.store().read()?;
+    let entity = data.find(kind, key).ok_or_else(ApiError::not_found)?;
     let id = entity["id"].as_str().ok_or_else(ApiError::not_found)?;
     Ok(Parent {
-        field: table.reference_field,
+        field: reference_field(kind),
         id: id.to_owned(),
     })
 }
@@ -145,39 +124,21 @@ pub fn page_query(request: &Incoming) -> PageQuery {
     }
 }
 
-fn read(node: &WorkerState) -> Result<Rc<Data>, ApiError> {
-    Ok(node.store().read()?)
-}
-
-/// Serves a path like `/plugins/{id}/service`: the entity that a foreign key refers to.
-fn serve_foreign_key(
-    node: &WorkerState,
-    request: &Incoming,
-    kind: &str,
-    key: &str,
-    field: &str,
-) -> Answer {
-    let data = read(node)?;
-    let entity = data.find(kind, key).ok_or_else(ApiError::not_found)?;
-    let id = entity[field]["id"]
-        .as_str()
-        .ok_or_else(ApiError::not_found)?;
-    let referenced_table = table_of(&format!("{field}s")).ok_or_else(ApiError::not_found)?;
-    if request.parts.method == Method::DELETE {
-        return Err(ApiError::method_not_allowed());
-    }
-    Target {
-        node,
-        request,
-        kind: referenced_table.kind,
-        parent: None,
-        // A single entity has no next page.
-        path: String::new(),
-    }
-    .serve_entity(id)
-}
-
 impl Target<'_> {
+    /// Serves a path like `/plugins/{id}/service`: the entity that a foreign key refers to.
+    fn serve_foreign_key(self, key: &str, field: &str) -> Answer {
+        let data = self.worker.store().read()?;
+        let entity = data.find(self.kind, key).ok_or_else(ApiError::not_found)?;
+        let id = entity[field]["id"]
+            .as_str()
+            .ok_or_else(ApiError::not_found)?;
+        let kind = kind_of(self.worker, &format!("{field}s")).ok_or_else(ApiError::not_found)?;
+        if self.request.parts.method == Method::DELETE {
+            return Err(ApiError::method_not_allowed());
+        }
+        Self { kind, ..self }.serve_entity(id)
+    }
+
     fn serve_collection(&self) -> Answer {
         match self.request.parts.method {
             Method::GET | Method::HEAD => self.list(),
@@ -190,9 +151,9 @@ impl Target<'_> {
         let key = body::unescape(key);
         match self.request.parts.method {
             Method::GET | Method::HEAD => {
-                let data = read(self.node)?;
+                let data = self.worker.store().read()?;
                 let stored = self
-                    .find_in_scope(&data, &key)
+                    .find_under_parent(&data, &key)
                     .ok_or_else(ApiError::not_found)?;
                 Ok((200, self.apply_current_schema(stored.clone())?))
             }
@@ -204,7 +165,7 @@ impl Target<'_> {
     }
 
     /// Finds the entity with this key, unless it belongs to another parent than that of the path.
-    fn find_in_scope<'d>(&self, data: &'d Data, key: &str) -> Option<&'d Value> {
+    fn find_under_parent<'d>(&self, data: &'d Data, key: &str) -> Option<&'d Value> {
         let entity = data.find(self.kind, key)?;
         match &self.parent {
             Some(parent) if entity[parent.field]["id"] != parent.id => None,
@@ -212,11 +173,12 @@ impl Target<'_> {
         }
     }
 
-    /// Converts stored entities to the shape of the schemas that are loaded now.
+    /// Converts stored entities to the schemas that are loaded now, which an upgrade of a plugin
+    /// may have changed.
     fn apply_current_schemas(&self, stored: Vec<Value>) -> Result<Vec<Value>, ApiError> {
-        self.node
+        self.worker
             .engine
-            .read(self.kind, stored)
+            .apply_current_schemas(self.kind, stored)
             .map_err(|error| to_api_error(Refusal::Thrown(error.to_string())))
     }
 
@@ -228,7 +190,7 @@ impl Target<'_> {
 
     fn list(&self) -> Answer {
         let query = PageQuery {
-            is_dbless: !self.node.store().is_database(),
+            is_dbless: !self.worker.store().is_database(),
             ..page_query(self.request)
         };
         let args = body::parse_form(self.request.parts.uri.query().unwrap_or_default());
@@ -238,11 +200,12 @@ impl Target<'_> {
             return self.list_by_custom_id(custom_id);
         }
 
-        let scope: ParentFilter<'_> = self
+        let parent: ParentFilter<'_> = self
             .parent
             .as_ref()
             .map(|parent| (parent.field, parent.id.as_str()));
-        let mut page = read(self.node)?.page(self.kind, scope, &query)?;
+        let data = self.worker.store().read()?;
+        let mut page = data.page(self.kind, parent, &query)?;
         page.data = self.apply_current_schemas(page.data)?;
         // Below a parent, Kong's link to the next page loses the query.
         let next_query = match self.parent {
@@ -257,7 +220,7 @@ impl Target<'_> {
         if custom_id.is_empty() {
             return Err(ApiError::plain(400, "custom_id must be an unempty string"));
         }
-        let data = read(self.node)?;
+        let data = self.worker.store().read()?;
         let consumers: Vec<&Value> = data
             .all(self.kind)
             .filter(|row| row["custom_id"] == custom_id)
@@ -266,7 +229,8 @@ impl Target<'_> {
     }
 }
 
-/// Converts a schema's refusal into the Admin API's error. Logs it if Lua code threw.
+/// Converts the reason why a schema refused an entity into the Admin API's error. Logs it if Lua
+/// code threw.
 pub fn to_api_error(refusal: Refusal) -> ApiError {
     match refusal {
         Refusal::Fields(fields) => ApiError::schema_violation(fields),

@@ -10,11 +10,11 @@ use crate::kong::node::WorkerState;
 use crate::kong::version;
 
 /// Answers a scrape. `None` if the plugin is not loaded: then the path does not exist.
-pub fn answer(node: &WorkerState) -> Option<Response> {
-    if !node.engine.host().conf.has_plugin("prometheus") {
+pub fn answer(worker: &WorkerState) -> Option<Response> {
+    if !worker.conf().has_plugin("prometheus") {
         return None;
     }
-    let mut response = Response::new(Body::from(render(node)));
+    let mut response = Response::new(Body::from(render(worker)));
     let kind = HeaderValue::from_static("text/plain; charset=UTF-8");
     response.headers_mut().insert(header::CONTENT_TYPE, kind);
     if let Ok(server) = HeaderValue::try_from(format!("kong/{}", version::simulated())) {
@@ -24,17 +24,17 @@ pub fn answer(node: &WorkerState) -> Option<Response> {
 }
 
 /// Renders the metrics in Prometheus' text format.
-fn render(node: &WorkerState) -> String {
+fn render(worker: &WorkerState) -> String {
     let mut text = String::new();
 
-    let is_reachable = !node.store().is_database() || node.store().is_reachable();
+    let is_reachable = !worker.store().is_database_down();
     let help = "Datastore reachable from Kong, 0 is unreachable";
     write_header(&mut text, "datastore_reachable", help, "gauge");
     let _ = writeln!(text, "kong_datastore_reachable {}", u64::from(is_reachable));
 
     // Since 3.0, Kong only shows the counted requests while the plugin is configured anywhere.
-    if node.has_enabled_config("prometheus") || !version::since(3, 0, 0) {
-        write_response_counts(&mut text, node);
+    if worker.has_enabled_config("prometheus") || !version::is_at_least(3, 0, 0) {
+        write_response_counts(&mut text, worker);
     }
 
     let help = "Number of nginx-lua-prometheus errors";
@@ -43,13 +43,13 @@ fn render(node: &WorkerState) -> String {
     text
 }
 
-fn write_response_counts(text: &mut String, node: &WorkerState) {
-    let counts = node.shared.response_counts();
+fn write_response_counts(text: &mut String, worker: &WorkerState) {
+    let counts = worker.shared.response_counts();
     if counts.is_empty() {
         return;
     }
 
-    let (name, help) = if version::since(3, 0, 0) {
+    let (name, help) = if version::is_at_least(3, 0, 0) {
         (
             "http_requests_total",
             "HTTP status codes per consumer/service/route in Kong",

@@ -1,7 +1,7 @@
 //! The endpoints at which a node describes itself: `GET /`, `/status` and `/plugins/enabled`.
 //!
-//! `since(3, 6, 0)` asks whether the stand-in simulates that version of Kong or a later one.
-//! Figures that it does not measure, such as timers and memory, are fixed.
+//! The answers depend on the version of Kong that the stand-in simulates. Figures that it does not
+//! measure, such as timers and memory, are fixed. Log lines copy those of a real Kong.
 
 use std::rc::Rc;
 
@@ -12,8 +12,7 @@ use crate::kong::db::ApiError;
 use crate::kong::exchange::Incoming;
 use crate::kong::lua::host::hostname;
 use crate::kong::node::WorkerState;
-use crate::kong::version::{simulated, since};
-use crate::kong::{log, plugin_servers};
+use crate::kong::{log, plugin_servers, version};
 
 /// Kong's shared dictionaries: name, capacity in MiB, used MiB. The stand-in reports fixed figures.
 const SHARED_DICTS: [(&str, &str, &str); 11] = [
@@ -31,29 +30,29 @@ const SHARED_DICTS: [(&str, &str, &str); 11] = [
 ];
 
 /// Answers `GET /` with the fields that the simulated version of Kong has.
-pub fn root(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
-    let host = node.engine.host();
-    if hits_plugin_server_bug(node) {
+pub fn root(worker: &Rc<WorkerState>, request: &Incoming) -> Answer {
+    let host = worker.engine.host();
+    if hits_plugin_server_bug(worker) {
         return Err(ApiError::unexpected());
     }
 
-    let available = available_on_server(node)?;
-    let workers = worker_pids(node, request);
-    let data = node.store().read()?;
+    let available = available_on_server(worker)?;
+    let workers = worker_pids(worker, request);
+    let data = worker.store().read()?;
     let mut body = json!({
         "plugins": {"available_on_server": available, "enabled_in_cluster": data.plugin_names()},
-        "hostname": hostname(), "version": simulated().to_string(), "tagline": "Welcome to kong",
-        "lua_version": "LuaJIT 2.1-20231117",
+        "hostname": hostname(), "version": version::simulated().to_string(),
+        "tagline": "Welcome to kong", "lua_version": "LuaJIT 2.1-20231117",
     });
-    if since(0, 6, 0) {
+    if version::is_at_least(0, 6, 0) {
         body["timers"] = json!({"pending": 1, "running": 641});
         body["configuration"] = host.conf_json.clone();
     }
-    if since(0, 11, 0) {
+    if version::is_at_least(0, 11, 0) {
         body["node_id"] = json!(host.node_id);
     }
-    add_pids(&mut body, node.master, &workers);
-    if since(3, 6, 0) {
+    add_pids(&mut body, worker.master_pid, &workers);
+    if version::is_at_least(3, 6, 0) {
         body["edition"] = json!("community");
     }
     Ok((200, body))
@@ -61,21 +60,23 @@ pub fn root(node: &Rc<WorkerState>, request: &Incoming) -> Answer {
 
 /// Whether `GET /` fails by a bug of Kong 3.9: the first worker, which runs the plugin servers,
 /// tries to encode a server's process as part of the configuration.
-fn hits_plugin_server_bug(node: &WorkerState) -> bool {
-    let host = node.engine.host();
+fn hits_plugin_server_bug(worker: &WorkerState) -> bool {
+    let host = worker.engine.host();
     let is_first_worker = host.worker_id.get() == Some(0);
-    since(3, 9, 0) && is_first_worker && plugin_servers::has_start_command(&host.conf)
+    version::is_at_least(3, 9, 0)
+        && is_first_worker
+        && plugin_servers::has_start_command(&host.conf)
 }
 
 fn add_pids(body: &mut Value, master: i32, workers: &[u64]) {
-    if since(2, 3, 3) {
+    if version::is_at_least(2, 3, 3) {
         let mut pids = Map::new();
         if !workers.is_empty() {
             pids.insert("workers".to_owned(), json!(workers));
         }
         pids.insert("master".to_owned(), json!(master));
         body["pids"] = json!(pids);
-    } else if since(0, 10, 0) {
+    } else if version::is_at_least(0, 10, 0) {
         // These versions show their workers' pids only in the keys of the random seeds.
         let seeds: Map<String, Value> = workers
             .iter()
@@ -86,21 +87,21 @@ fn add_pids(body: &mut Value, master: i32, workers: &[u64]) {
 }
 
 /// The loaded plugins: a list of names before Kong 0.9, then a map, and since 3.0 with versions.
-fn available_on_server(node: &WorkerState) -> Result<Value, ApiError> {
-    let plugins = node
+fn available_on_server(worker: &WorkerState) -> Result<Value, ApiError> {
+    let plugins = worker
         .engine
         .loaded_plugins()
         .map_err(|_| ApiError::unexpected())?;
-    if !since(0, 9, 0) {
+    if !version::is_at_least(0, 9, 0) {
         return Ok(plugins.into_iter().map(|plugin| plugin.name).collect());
     }
 
     let mut by_name = Map::new();
     for plugin in plugins {
-        // A PRIORITY that passed the loader is integral.
+        // Lua has only floats, but since 3.0 Kong loads only a plugin with a whole PRIORITY.
         #[allow(clippy::cast_possible_truncation)]
         let priority = plugin.priority as i64;
-        let details = if since(3, 0, 0) {
+        let details = if version::is_at_least(3, 0, 0) {
             json!({"version": plugin.version, "priority": priority})
         } else {
             json!(true)
@@ -111,13 +112,13 @@ fn available_on_server(node: &WorkerState) -> Result<Value, ApiError> {
 }
 
 /// Reads the workers' pids from shared memory. A failed reload erases them, which Kong logs here.
-fn worker_pids(node: &WorkerState, request: &Incoming) -> Vec<u64> {
+fn worker_pids(worker: &WorkerState, request: &Incoming) -> Vec<u64> {
     let mut pids = Vec::new();
-    for number in 0..node.workers {
-        match node.shared.worker(number) {
+    for number in 0..worker.worker_count {
+        match worker.shared.worker_pid(number) {
             Some(pid) => pids.push(pid),
             // Older versions have no field `pids`, so they log no error about a missing pid.
-            None if !since(2, 3, 3) => {}
+            None if !version::is_at_least(2, 3, 3) => {}
             None => log::write(
                 "error",
                 &format!(
@@ -132,8 +133,8 @@ fn worker_pids(node: &WorkerState, request: &Incoming) -> Vec<u64> {
 }
 
 /// Answers `GET /plugins/enabled` with the names of the loaded plugins.
-pub fn enabled(node: &Rc<WorkerState>) -> Answer {
-    let plugins = node
+pub fn enabled(worker: &Rc<WorkerState>) -> Answer {
+    let plugins = worker
         .engine
         .loaded_plugins()
         .map_err(|_| ApiError::unexpected())?;
@@ -142,7 +143,7 @@ pub fn enabled(node: &Rc<WorkerState>) -> Answer {
 }
 
 /// Answers `GET /status` with memory, connections, and the state of the datastore.
-pub fn status(node: &Rc<WorkerState>) -> Value {
+pub fn status(worker: &Rc<WorkerState>) -> Value {
     let dicts: Map<String, Value> = SHARED_DICTS
         .into_iter()
         .map(|(name, capacity, used)| {
@@ -153,11 +154,11 @@ pub fn status(node: &Rc<WorkerState>) -> Value {
             (name.to_owned(), usage)
         })
         .collect();
-    let vms: Vec<Value> = (0..node.workers)
-        .filter_map(|number| node.shared.worker(number))
+    let vms: Vec<Value> = (0..worker.worker_count)
+        .filter_map(|number| worker.shared.worker_pid(number))
         .map(|pid| json!({"pid": pid, "http_allocated_gc": "51.55 MiB"}))
         .collect();
-    let (total, active) = node.shared.requests();
+    let (total, active) = worker.shared.requests();
     let mut answer = json!({
         "memory": {"lua_shared_dicts": dicts, "workers_lua_vms": vms},
         "server": {
@@ -170,10 +171,10 @@ pub fn status(node: &Rc<WorkerState>) -> Value {
             "connections_reading": 0,
         },
     });
-    if node.store().is_database() {
-        answer["database"] = json!({"reachable": node.store().is_reachable()});
+    if worker.store().is_database() {
+        answer["database"] = json!({"reachable": worker.store().is_reachable()});
     } else {
-        let hash = node
+        let hash = worker
             .store()
             .read()
             .map(|data| data.hash.clone())

@@ -1,5 +1,5 @@
-//! `/workspaces`, which open-source Kong serves from 2.1 to 3.6. It has one workspace and no paths
-//! below it.
+//! The stand-in's `/workspaces`, which open-source Kong serves from 2.1 to 3.6. It shows only the
+//! workspace `default`, and is read-only.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -12,14 +12,14 @@ use crate::kong::version;
 const DEFAULT_ID: &str = "0dc6f45b-8f8d-40d2-a504-473544ee190b";
 
 /// Serves the part of a path behind `/workspaces`; `None` when this Kong has no such path.
-pub fn handle(request: &Incoming, key: &[&str]) -> Option<Answer> {
-    if !version::since(2, 1, 0) || version::since(3, 7, 0) {
+pub fn handle(request: &Incoming, segments: &[&str]) -> Option<Answer> {
+    if !version::is_at_least(2, 1, 0) || version::is_at_least(3, 7, 0) {
         return None;
     }
     if !matches!(request.parts.method, Method::GET | Method::HEAD) {
         return Some(Err(ApiError::method_not_allowed()));
     }
-    match key {
+    match segments {
         [] => Some(Ok((
             200,
             json!({"data": [default_workspace()], "next": null}),

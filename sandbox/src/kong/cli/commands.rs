@@ -30,7 +30,7 @@ pub fn version(args: &Args, output: &mut PrintedLines) -> Outcome {
     Ok(())
 }
 
-/// `kong check`: validates a file but does not check plugins.
+/// `kong check`: validates a file, `/etc/kong/kong.conf` by default, but does not check plugins.
 pub fn check(args: &Args, output: &mut PrintedLines) -> Outcome {
     let path = args
         .words
@@ -40,7 +40,7 @@ pub fn check(args: &Args, output: &mut PrintedLines) -> Outcome {
     verbose::print_source(args, &path);
     let conf = EffectiveConf::load(&ConfSources {
         text: Some(&text),
-        environment: true,
+        reads_environment: true,
         prefix: None,
     })
     .map_err(as_log_lines)?;
@@ -107,7 +107,8 @@ pub fn health(args: &Args, output: &mut PrintedLines) -> Outcome {
     Err(format!("Kong is not running at {location}").into())
 }
 
-/// `kong drain`: sends a request to the first status listener; exits 0 even if that fails.
+/// `kong drain`: sends a request to the first status listener without TLS. Exits with 0 even if
+/// that fails.
 pub fn drain(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::prefix_conf(args)?;
     let Some(address) = conf

@@ -26,12 +26,9 @@ pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
 
     // The work is done in a Lua VM, because the plugins' schemas are Lua code.
     let search = paths::command_line(&conf);
-    let host = Rc::new(LuaHost::new(
-        conf,
-        uuid::Uuid::new_v4().to_string(),
-        VmPhase::Cli,
-        Some(file),
-    ));
+    let node_id = uuid::Uuid::new_v4().to_string();
+    let host = Rc::new(LuaHost::new(conf, node_id, VmPhase::Cli, Some(file)));
+    // The real command runs its Lua in an nginx worker, where plugins see `ngx.worker.id() == 0`.
     host.worker_id.set(Some(0));
     let engine = Engine::new(host, &search).map_err(|error| error.to_string())?;
     engine.config_parse()?;

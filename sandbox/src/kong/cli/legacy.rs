@@ -1,4 +1,5 @@
-//! The command line of Kong before 0.9, as far as agents use it.
+//! Imitates the command line of Kong before 0.9, as far as agents use it. Each command returns the
+//! text that follows `[OK]` or `[ERR]`.
 //!
 //! These versions read a YAML file, which also contains the text of nginx.conf.
 
@@ -70,7 +71,7 @@ fn read_config(path: &Path) -> Result<(EffectiveConf, String), String> {
     let text = std::fs::read_to_string(path)
         .map_err(|_| format!("No configuration file at: {}", path.display()))?;
     let conf = EffectiveConf::from_yaml(&text).map_err(|errors| errors.join("\n"))?;
-    Ok((conf, yaml::nginx(&text)))
+    Ok((conf, yaml::nginx_conf(&text)))
 }
 
 fn start(words: &[String]) -> Result<&'static str, String> {
@@ -95,7 +96,7 @@ fn reload(words: &[String]) -> Result<&'static str, String> {
     if prefix::running_master(&conf.prefix()).is_none() {
         return Err("Kong is not running".to_owned());
     }
-    if !version::since(0, 6, 0) {
+    if !version::is_at_least(0, 6, 0) {
         std::fs::write(conf.prefix().join("nginx.conf"), nginx_conf).map_err(|e| e.to_string())?;
     }
     if signaller::reload(&conf) {
@@ -105,6 +106,7 @@ fn reload(words: &[String]) -> Result<&'static str, String> {
     }
 }
 
+/// Signals the master and waits for it. Succeeds also if none runs, or if it does not exit in time.
 fn stop(words: &[String], signal: Signal) -> Result<&'static str, String> {
     let (conf, _) = read_config(&config_path(words))?;
     signaller::send(&conf.prefix(), signal);

@@ -41,8 +41,7 @@ fn start_with(conf: &EffectiveConf, args: &Args, output: &mut PrintedLines) -> O
     }
     commands::create_prefix(conf, output)?;
     prefix::prepare(conf, args.template.as_deref())?;
-    let store = DatastoreHandle::new(conf);
-    if store.is_database() && !store.is_reachable() {
+    if DatastoreHandle::new(conf).is_database_down() {
         return Err(UNREACHABLE.into());
     }
     enterprise::check_licence(conf)?;

@@ -12,20 +12,19 @@ use crate::kong::prefix;
 
 /// The file of `-c`, or the first default file that exists.
 fn file(args: &Args) -> Option<PathBuf> {
-    // A stand-in that is not the machine's Kong must not read the files of a real one.
-    let default = || {
-        DEFAULT_FILES
-            .iter()
-            .map(PathBuf::from)
-            .find(|path| is_installed() && path.exists())
-    };
-    args.conf.clone().or_else(default)
+    // The default files in `/etc` may be a real Kong's. The stand-in reads them only if it is
+    // installed as the machine's Kong.
+    if args.conf.is_some() || !is_installed() {
+        return args.conf.clone();
+    }
+    let mut default_files = DEFAULT_FILES.iter().map(PathBuf::from);
+    default_files.find(|path| path.exists())
 }
 
 fn from_text(text: Option<&str>, prefix: Option<&Path>) -> Result<EffectiveConf, String> {
     EffectiveConf::load(&ConfSources {
         text,
-        environment: true,
+        reads_environment: true,
         prefix,
     })
     .map_err(|errors| errors.join("\n"))
@@ -54,8 +53,8 @@ pub fn conf_from_text(text: &str, args: &Args) -> Result<EffectiveConf, String> 
     from_text(Some(text), args.prefix.as_deref())
 }
 
-/// The configuration of a command that only looks at a prefix: what `.kong_env` says wins over any
-/// file.
+/// The configuration of a prepared prefix: [`conf`] locates the prefix, and its `.kong_env` then
+/// replaces the file. Without a `.kong_env`, this is the same as [`conf`].
 pub fn prefix_conf(args: &Args) -> Result<EffectiveConf, String> {
     let from_args = conf(args)?;
     let prefix = from_args.prefix();
@@ -65,7 +64,7 @@ pub fn prefix_conf(args: &Args) -> Result<EffectiveConf, String> {
     }
 }
 
-/// The prefix of a command that takes only `-p`.
+/// The prefix that `-p` names, or else the one in the configuration.
 pub fn prefix(args: &Args) -> Result<PathBuf, String> {
     match &args.prefix {
         Some(prefix) => Ok(prefix.clone()),

@@ -1,6 +1,7 @@
 //! `kong migrations`: lists and runs the migrations of plugins, with Kong's output.
 //!
-//! `up` runs the new migrations. One that has a teardown is then pending until `finish`.
+//! `up` runs the new migrations. One that has a teardown is then pending until `finish`. The
+//! stand-in only records these states, and runs no SQL. [`Names`] lists migrations by plugin.
 
 use std::io;
 
@@ -18,7 +19,7 @@ const EXIT_NEW: u8 = 5;
 pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
     let conf = loading::conf(args)?;
     let store = DatastoreHandle::new(&conf);
-    if store.is_database() && !store.is_reachable() {
+    if store.is_database_down() {
         return Err(UNREACHABLE.into());
     }
     let state = if store.is_database() {
@@ -39,7 +40,7 @@ pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
         }
         Some("finish") => {
             finish_pending(&conf, &store, &state, output).map_err(|error| error.to_string())?;
-            // This line also follows the migrations that were just finished.
+            // This line is always printed, even after migrations were finished.
             output.print("No pending migrations to finish");
         }
         // The simulated database always has Kong's own tables.
@@ -79,6 +80,7 @@ fn finish_pending(
 }
 
 fn list(state: &MigrationState, output: &mut PrintedLines) -> Outcome {
+    // Kong's own migrations are a fixed text. The plugins' names are aligned with its `core`.
     output.print("Executed migrations:\n                 core: 000_base, 024_380_to_390");
     for (plugin, names) in &state.executed {
         output.print(format!("{plugin:>21}: {}", names.join(", ")));

@@ -1,5 +1,5 @@
-//! `kong reload`: rewrites the prefix and signals the master. It does not check whether the master
-//! succeeds.
+//! The stand-in's `kong reload`: rewrites the prefix and signals the master, as the simulated
+//! version of Kong does. It does not check whether the master succeeds.
 
 use super::args::Args;
 use super::{Outcome, PrintedLines, loading, verbose};
@@ -9,7 +9,7 @@ use crate::kong::{prefix, version};
 
 /// Runs the command.
 pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
-    // This first load locates the prefix. Only the final configuration is printed.
+    // This first load locates the prefix. It is quiet, so that `--v` prints only the second.
     let quiet_args = Args {
         verbose: false,
         debug: false,
@@ -24,9 +24,9 @@ pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
     // A reload starts from the settings of the running Kong, which are in `.kong_env`.
     let mut text = std::fs::read_to_string(prefix::kong_env(&prefix))
         .map_err(|_| format!("nginx not running in prefix: {}", prefix.display()))?;
-    if args.conf.is_some() && version::since(2, 3, 0) {
-        // The file is merged over the current settings, so a key that was deleted from it keeps its
-        // old value.
+    if args.conf.is_some() && version::is_at_least(2, 3, 0) {
+        // Older versions ignore the file here. Later lines win, so the file overrides the running
+        // settings, and a key that was deleted from it keeps its old value.
         text.push('\n');
         text.push_str(&loading::text(args)?.unwrap_or_default());
     }
@@ -35,7 +35,7 @@ pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
         ..Args::default()
     };
     let mut conf = loading::conf_from_text(&text, &prefix_args)?;
-    // This key is the exception: it does not outlive its deletion from the file.
+    // Only this key loses its old value when it is deleted from the file.
     if file_conf.get("declarative_config").is_none() {
         conf.remove("declarative_config");
     }
@@ -45,8 +45,7 @@ pub fn run(args: &Args, output: &mut PrintedLines) -> Outcome {
         format!("preparing nginx prefix directory at {}", prefix.display())
     });
     prefix::prepare(&conf, args.template.as_deref())?;
-    let store = DatastoreHandle::new(&conf);
-    if version::since(3, 0, 0) && store.is_database() && !store.is_reachable() {
+    if version::is_at_least(3, 0, 0) && DatastoreHandle::new(&conf).is_database_down() {
         return Err(UNREACHABLE.into());
     }
 

@@ -84,6 +84,7 @@ fn to_lua_literal(value: &Value) -> String {
                 .collect::<Vec<_>>()
                 .join(",")
         ),
+        // `to_json` encodes an empty list as an object.
         Value::Object(_) => "{}".to_owned(),
         other => other.to_string(),
     }

@@ -62,6 +62,7 @@ impl EffectiveConf {
         let mut cert_paths = Vec::new();
         let mut key_paths = Vec::new();
         for suffix in ["default", "default_ecdsa"] {
+            // Settings such as `ssl_cert_default` always hold a path below the prefix.
             let cert_path = self.text(&format!("{cert_setting}_{suffix}"));
             let key_path = self.text(&format!("{key_setting}_{suffix}"));
             if !Path::new(cert_path).exists() {

@@ -48,9 +48,9 @@ pub fn parse(text: &str) -> Vec<(String, String)> {
 /// Removes a trailing comment. Kong changed this rule in 0.10.4 and in 3.2.
 fn strip_comment(value: &str) -> String {
     let value = value.trim();
-    if version::since(3, 2, 0) {
+    if version::is_at_least(3, 2, 0) {
         cut_at_unescaped_hash(value)
-    } else if version::since(0, 10, 4) {
+    } else if version::is_at_least(0, 10, 4) {
         cut_one_char_before_hash(value).replace("\\#", "#")
     } else {
         // These versions have no way to escape a `#`.

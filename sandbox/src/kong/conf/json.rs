@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 
 use super::listen::ListenSetting;
-use crate::kong::version::since;
+use crate::kong::version;
 
 use super::{EffectiveConf, LISTEN_SETTINGS, SettingKind, defaults, grammar, kind};
 
@@ -59,6 +59,7 @@ impl EffectiveConf {
             object.insert(format!("nginx_{block}_directives"), directives);
         }
 
+        // Kong derives the headers, plugin servers and vaults. The stand-in shows their defaults.
         object.insert("pluginservers".to_owned(), json!({}));
         object.insert(
             "enabled_headers_upstream".to_owned(),
@@ -93,7 +94,7 @@ impl EffectiveConf {
             .map(|name| (name, json!(true)))
             .collect();
         // Before 0.14, the list of loaded plugins had the name `plugins`.
-        let key = if since(0, 14, 0) {
+        let key = if version::is_at_least(0, 14, 0) {
             "loaded_plugins"
         } else {
             "plugins"
@@ -147,6 +148,7 @@ fn typed_value(key: &str, value: &str) -> Value {
             _ => json!(value),
         },
         Some(SettingKind::List) => lua_list(grammar::items(value)),
+        // These are derived from the listeners, so `kind` does not know them.
         _ if key.ends_with("_ssl_enabled") => json!(value == "true"),
         _ => json!(value),
     }

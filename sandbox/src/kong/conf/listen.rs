@@ -123,6 +123,7 @@ impl ListenSetting {
             "ssl": self.ssl,
             "so_keepalive=on": has("so_keepalive=on"),
             "so_keepalive=off": has("so_keepalive=off"),
+            // The stand-in never reports the form with values, such as `so_keepalive=30m::10`.
             "so_keepalive=%w*:%w*:%d*": false,
             "listener": self.text,
             "port": port,

@@ -39,7 +39,7 @@ pub fn normalize_values(values: &mut Settings, errors: &mut Vec<String>) {
 
 /// Checks the settings that allow only a few values.
 pub fn check_choices(values: &Settings, errors: &mut Vec<String>) {
-    let databases: &[&str] = if version::since(1, 1, 0) {
+    let databases: &[&str] = if version::is_at_least(1, 1, 0) {
         &["postgres", "off"]
     } else {
         &["postgres"]

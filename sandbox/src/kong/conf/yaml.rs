@@ -14,7 +14,8 @@
 
 use serde_norway::{Mapping, Value};
 
-use crate::kong::version::since;
+use crate::kong::directives::quoted_argument;
+use crate::kong::version;
 
 /// The settings, with their names in kong.conf. The error is Kong's.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
@@ -61,7 +62,7 @@ fn listen_address(root: &Mapping, address_key: &str, port_key: &str, default_por
 
 /// The plugins that the file lists, joined by commas.
 fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
-    let key = if since(0, 6, 0) {
+    let key = if version::is_at_least(0, 6, 0) {
         "custom_plugins"
     } else {
         "plugins_available"
@@ -80,6 +81,7 @@ fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
 /// The first host of the selected database, Postgres or Cassandra.
 fn database_host(root: &Mapping) -> Option<String> {
     let database = scalar_at(root, "database").unwrap_or_else(|| "cassandra".to_owned());
+    // The database's section is at the top level, or below `databases_available`.
     let properties = match root.get(&*database) {
         Some(properties) => properties,
         None => root
@@ -87,6 +89,7 @@ fn database_host(root: &Mapping) -> Option<String> {
             .get(&*database)?
             .get("properties")?,
     };
+    // Postgres has a `host`, and Cassandra a list of `contact_points`.
     let host = properties.get("host").and_then(scalar_text);
     host.or_else(|| {
         properties
@@ -97,7 +100,7 @@ fn database_host(root: &Mapping) -> Option<String> {
 }
 
 /// The nginx configuration that the file carries.
-pub fn nginx(text: &str) -> String {
+pub fn nginx_conf(text: &str) -> String {
     let root: Value = serde_norway::from_str(text).unwrap_or_default();
     root.get("nginx").and_then(scalar_text).unwrap_or_default()
 }
@@ -113,15 +116,6 @@ fn scalar_text(value: &Value) -> Option<String> {
         Value::Bool(flag) => Some(flag.to_string()),
         _ => None,
     }
-}
-
-/// The quoted argument of a directive.
-pub fn quoted_argument(nginx: &str, directive: &str) -> Option<String> {
-    let line = nginx
-        .lines()
-        .find(|line| line.trim_start().starts_with(directive))?;
-    let (_, rest) = line.split_once('\'')?;
-    rest.rsplit_once('\'').map(|(value, _)| value.to_owned())
 }
 
 /// The unquoted argument of a directive.

@@ -26,7 +26,7 @@ pub struct ParseError {
     fields: Option<Value>,
     /// The parsed file, from which [`Self::flatten`] quotes the invalid entities.
     document: Value,
-    /// Whether Kong itself fails, so that the Admin API answers 500.
+    /// Whether Kong's own Lua code throws on this input, so that the Admin API answers 500.
     pub is_thrown: bool,
 }
 
@@ -92,8 +92,9 @@ pub enum EntityError {
     Thrown(String),
 }
 
-/// Validates the fields of an entity of some kind, and returns the entity with its defaults.
-pub type CompleteEntityFn<'a> = dyn FnMut(&str, &Value) -> Result<Value, EntityError> + 'a;
+/// Takes a kind, such as `services`, and an entity's fields. Validates them, and returns the entity
+/// with its defaults.
+pub type ApplySchemaFn<'a> = dyn FnMut(&str, &Value) -> Result<Value, EntityError> + 'a;
 
 /// Top-level lists that Kong knows and the stand-in ignores.
 const OTHER_KINDS: [&str; 15] = [
@@ -118,14 +119,14 @@ const OTHER_KINDS: [&str; 15] = [
 const META_KEYS: [&str; 4] = ["_format_version", "_transform", "_comment", "_ignore"];
 
 /// Reads a configuration, and validates each entity with `apply_schema`.
-pub fn parse(text: &str, apply_schema: &mut CompleteEntityFn<'_>) -> Result<Data, Box<ParseError>> {
+pub fn parse(text: &str, apply_schema: &mut ApplySchemaFn<'_>) -> Result<Data, Box<ParseError>> {
     let root = parse_top_level_object(text)?;
 
     let mut errors = root_errors(&root);
     let mut tree = EntityTree::new(&root);
     let has_root_errors = !errors.is_empty();
     let entity_errors = tree
-        .complete(has_root_errors, apply_schema)
+        .validate(has_root_errors, apply_schema)
         .map_err(ParseError::thrown)?;
     errors.extend(entity_errors);
     if !errors.is_empty() {
@@ -171,6 +172,7 @@ fn parse_top_level_object(text: &str) -> Result<Value, Box<ParseError>> {
 fn first_document(text: &str) -> Result<Value, serde_norway::Error> {
     let mut documents = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
     let first = documents.next().map(Value::deserialize).transpose()?;
+    // Only a YAML value can resolve merge keys (`<<`), so the JSON is converted there and back.
     let mut merged = serde_norway::to_value(first)?;
     merged.apply_merge()?;
     serde_norway::from_value(merged)

@@ -95,19 +95,19 @@ impl ApiError {
         self
     }
 
-    /// 405 for a write to a node without a database. `by` is the field that names the entity in the
-    /// path.
-    pub fn no_database(verb: &str, kind: &str, by: Option<&str>) -> Self {
-        let by = by.map(|field| format!(" by '{field}'")).unwrap_or_default();
+    /// 405 for a write to a node without a database. `name_field`, such as `username`, is given if
+    /// the request's path has the entity's name instead of its id.
+    pub fn no_database(verb: &str, kind: &str, name_field: Option<&str>) -> Self {
+        let by = name_field.map_or_else(String::new, |field| format!(" by '{field}'"));
         let message = format!("cannot {verb} '{kind}' entities{by} when not using a database");
         Self::coded(405, 12, "operation unsupported", message)
     }
 
-    /// 404 for a change of an entity that does not exist. `name` is the field that holds `key`, or
-    /// `None` if the key is an id.
-    pub fn missing(name: Option<&str>, key: &str) -> Self {
-        let fields = json!({name.unwrap_or("id"): key});
-        let what = if name.is_some() { "" } else { "primary key " };
+    /// 404 for a change of an entity that does not exist. `key` is its id, or else the value of its
+    /// `name_field`.
+    pub fn missing(name_field: Option<&str>, key: &str) -> Self {
+        let fields = json!({name_field.unwrap_or("id"): key});
+        let what = name_field.map_or("primary key ", |_| "");
         let message = format!(
             "could not find the entity with {what}'{}'",
             lua_text::one_line(&fields)
@@ -178,7 +178,8 @@ fn error_text(error: &Value) -> String {
         .map_or_else(|| lua_text::multi_line(error), str::to_owned)
 }
 
-/// The errors of a table in the order of its keys; positions count from 1.
+/// The errors of an object by sorted key, or those of a list by position, counted from 1. In a
+/// list, `null` stands for a valid item.
 fn sorted_entries(errors: &Value) -> Vec<(String, &Value)> {
     match errors {
         Value::Object(fields) => {

@@ -40,33 +40,29 @@ impl MigrationState {
     pub fn of(conf: &EffectiveConf, store: &DatastoreHandle) -> Result<Self, String> {
         let data = store.read().map_err(|_| super::UNREACHABLE)?;
         let search = paths::command_line(conf);
-        let path = search.path;
+        // Most nodes have no migrations, and then need no VM.
         let lua = LazyCell::new(raw::lua);
         let mut state = Self::default();
         let bundled: BTreeSet<&str> = bundled().collect();
-        let plugins = conf
-            .loaded_plugins()
-            .into_iter()
-            .map(|name| (format!("kong.plugins.{name}.migrations"), name));
-        for (namespace, plugin) in plugins.chain([(CORE.to_owned(), "core".to_owned())]) {
-            // The stand-in's bundled plugins have no migrations, but a user's replacement may.
+        for (plugin, list_module) in list_modules(conf) {
+            // The stand-in's bundled plugins have no migrations. A user's replacement may, so only
+            // the user's own `lua_package_path` is searched for them.
             let list_path = if bundled.contains(plugin.as_str()) {
                 &search.user_path
             } else {
-                &path
+                &search.path
             };
-            let Some(list) = find_module(list_path, &namespace) else {
+            let Some(list_file) = find_module(list_path, &list_module) else {
                 continue;
             };
-            // The module `<namespace>` returns the names, and `<namespace>.<name>` one migration.
-            for name in load::<Vec<String>>(&lua, &list)? {
+            for name in load::<Vec<String>>(&lua, &list_file)? {
                 if contains(&data.migrations.executed, &plugin, &name) {
                     add(&mut state.executed, &plugin, &name);
                 } else if contains(&data.migrations.pending, &plugin, &name) {
                     add(&mut state.pending, &plugin, &name);
                 } else {
                     add(&mut state.new, &plugin, &name);
-                    if has_teardown(&lua, &path, &format!("{namespace}.{name}"))? {
+                    if has_teardown(&lua, &search.path, &format!("{list_module}.{name}"))? {
                         add(&mut state.new_with_teardown, &plugin, &name);
                     }
                 }
@@ -104,6 +100,18 @@ impl MigrationState {
                 .extend(names.iter().cloned());
         }
     }
+}
+
+/// Each loaded plugin, with the Lua module that returns the names of its migrations. Kong itself
+/// comes last, as the plugin `core`. A single migration is the module `<that module>.<name>`.
+fn list_modules(conf: &EffectiveConf) -> Vec<(String, String)> {
+    let mut modules = Vec::new();
+    for plugin in conf.loaded_plugins() {
+        let module = format!("kong.plugins.{plugin}.migrations");
+        modules.push((plugin, module));
+    }
+    modules.push(("core".to_owned(), CORE.to_owned()));
+    modules
 }
 
 fn contains(names: &Names, plugin: &str, name: &String) -> bool {

@@ -1,9 +1,9 @@
 //! Finds, lists, writes and deletes entities in the datastore. Enforces the unique and foreign keys
-//! of Kong's database, with Kong's errors.
+//! of Kong's database, with Kong's errors. A `kind` is a table, such as `services`.
 
 use serde_json::{Map, Value, json};
 
-use super::{ApiError, Data, DatastoreHandle, KINDS, lua_text};
+use super::{ApiError, Data, lua_text};
 use crate::kong::{encoding, version};
 
 /// Limits a list to the entities of one parent: `("service", id)`.
@@ -18,7 +18,7 @@ pub struct PageQuery {
     pub offset: Option<String>,
     /// `tags`, as written: `a,b` asks for both, `a/b` for one of them.
     pub tags: Option<String>,
-    /// Whether the node has no database; then offsets are keys of its LMDB.
+    /// Whether the node has no database. Kong's offsets are then keys of its LMDB.
     pub is_dbless: bool,
 }
 
@@ -90,7 +90,7 @@ impl Data {
     pub fn page(
         &self,
         kind: &str,
-        scope: ParentFilter<'_>,
+        parent: ParentFilter<'_>,
         query: &PageQuery,
     ) -> Result<Page, ApiError> {
         let size = match &query.size {
@@ -107,7 +107,7 @@ impl Data {
         // One entity more than requested shows whether another page follows.
         let mut data: Vec<Value> = self
             .all(kind)
-            .filter(|entity| scope.is_none_or(|(field, id)| entity[field]["id"] == id))
+            .filter(|entity| parent.is_none_or(|(field, id)| entity[field]["id"] == id))
             .filter(|entity| tags.as_ref().is_none_or(|tags| tags.matches(entity)))
             .filter(|entity| after.as_deref().is_none_or(|after| id_of(entity) > after))
             .take(size + 1)
@@ -139,7 +139,7 @@ impl Data {
 
     /// Inserts or replaces an entity, after checking its unique and foreign keys.
     pub fn put(&mut self, kind: &str, entity: Value) -> Result<Value, ApiError> {
-        // The column is `NOT NULL`, and Kong reports each such violation as one of the primary key.
+        // Postgres allows no null `config`, and Kong misreports that as a duplicate primary key.
         if kind == "plugins" && entity["config"].is_null() {
             return Err(ApiError::duplicate_key("id", id_of(&entity)));
         }
@@ -157,8 +157,7 @@ impl Data {
 
     /// Deletes an entity and those that depend on it. Fails for a service that has routes.
     pub fn delete(&mut self, kind: &str, id: &str) -> Result<(), ApiError> {
-        // Other entities refer to one of the `services` by their field `service`, and so on.
-        let field = kind.trim_end_matches('s');
+        let field = reference_field(kind);
         let is_dependent = |entity: &Value| entity[field]["id"].as_str() == Some(id);
         if kind == "services" && self.all("routes").any(is_dependent) {
             let message =
@@ -182,7 +181,7 @@ impl Data {
         let Some(reference) = entity.get(field).filter(|reference| !reference.is_null()) else {
             return Ok(());
         };
-        if !KINDS.contains(&kind.as_str()) || self.has(&kind, &reference["id"]) {
+        if self.has(&kind, &reference["id"]) {
             return Ok(());
         }
         let text = lua_text::one_line(reference);
@@ -205,7 +204,8 @@ impl Data {
             _ => &[&["key"]],
         };
         for key in keys {
-            // Any number of entities may leave an optional unique field unset.
+            // Any number of entities may leave a single unique field unset. In the key of a plugin,
+            // nulls do count as equal: two global plugins of one name are duplicates.
             if key.len() == 1 && entity[key[0]].is_null() {
                 continue;
             }
@@ -225,19 +225,17 @@ impl Data {
     }
 }
 
-impl DatastoreHandle {
-    /// Whether the Admin API may write here.
-    pub fn is_writable(&self) -> bool {
-        self.is_database()
-    }
+/// The field by which other entities refer to one of this kind: `service` for `services`.
+pub fn reference_field(kind: &str) -> &str {
+    kind.trim_end_matches('s')
 }
 
-/// The field by which an entity can be named in a path.
+/// The field whose value can replace an entity's id in a URL. Plugins have one since Kong 3.2.
 pub fn name_field(kind: &str) -> Option<&'static str> {
     match kind {
         "services" | "routes" => Some("name"),
         "consumers" => Some("username"),
-        "plugins" => version::since(3, 2, 0).then_some("instance_name"),
+        "plugins" => version::is_at_least(3, 2, 0).then_some("instance_name"),
         "keyauth_credentials" => Some("key"),
         _ => None,
     }
@@ -246,7 +244,7 @@ pub fn name_field(kind: &str) -> Option<&'static str> {
 /// A filter: `a,b` asks for both tags, `a/b` for one of them.
 struct TagFilter<'a> {
     wanted: Vec<&'a str>,
-    any: bool,
+    is_one_enough: bool,
 }
 
 impl<'a> TagFilter<'a> {
@@ -257,12 +255,14 @@ impl<'a> TagFilter<'a> {
         if text.contains(',') && text.contains('/') {
             return Err(ApiError::invalid_tags("invalid filter syntax"));
         }
-        let any = text.contains('/');
         let wanted: Vec<&str> = text.split([',', '/']).collect();
         if wanted.len() > MAX_FILTER_TAGS {
             return Err(ApiError::invalid_tags("cannot query more than 5 tags"));
         }
-        Ok(Self { wanted, any })
+        Ok(Self {
+            wanted,
+            is_one_enough: text.contains('/'),
+        })
     }
 
     fn matches(&self, entity: &Value) -> bool {
@@ -271,7 +271,7 @@ impl<'a> TagFilter<'a> {
                 .as_array()
                 .is_some_and(|tags| tags.iter().any(|own| own == tag))
         };
-        if self.any {
+        if self.is_one_enough {
             self.wanted.iter().any(has)
         } else {
             self.wanted.iter().all(has)
@@ -296,7 +296,8 @@ fn parse_page_size(text: &str) -> Result<usize, ApiError> {
     Ok(size as usize)
 }
 
-/// Encodes the position after `last_id` as Kong does: the entity's key in URL-safe base64.
+/// Encodes the position after `last_id` as Kong does, in URL-safe base64. Without a database, it is
+/// the next possible key of LMDB. With one, it is the primary key as a JSON list.
 fn encode_offset(kind: &str, last_id: &str, is_dbless: bool) -> String {
     let key = if is_dbless {
         format!("{kind}|{WORKSPACE}|*|{last_id}\0")

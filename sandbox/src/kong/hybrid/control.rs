@@ -41,41 +41,44 @@ fn unix_time() -> u64 {
 }
 
 /// Answers a data plane. It gets the configuration only if it does not have it yet and can run it.
-pub fn answer_poll(node: &Rc<WorkerState>, request: &Incoming) -> Result<Option<String>, ApiError> {
+pub fn answer_poll(
+    worker: &Rc<WorkerState>,
+    request: &Incoming,
+) -> Result<Option<String>, ApiError> {
     let hello: Hello = serde_json::from_slice(&request.body)
         .map_err(|_| ApiError::plain(400, "unknown data plane"))?;
 
-    let data = node.store().read()?;
+    let data = worker.store().read()?;
     let mut config = export(&data);
-    // A plugin's schema may have changed since its entities were stored. `engine.read` converts
-    // them to the schema that is loaded now.
+    // A plugin's schema may have changed since its entities were stored.
     if let Some(Value::Array(plugins)) = config.get_mut("plugins") {
-        let read = node.engine.read("plugins", std::mem::take(plugins));
-        *plugins = read.map_err(|error| ApiError::plain(500, &error.to_string()))?;
+        let stored = std::mem::take(plugins);
+        let converted = worker.engine.apply_current_schemas("plugins", stored);
+        *plugins = converted.map_err(|error| ApiError::plain(500, &error.to_string()))?;
     }
     let text = config.to_string();
 
-    let refusal = find_incompatibility(node, &config, &hello);
+    let incompatibility = find_incompatibility(worker, &config, &hello);
     let ip = request.peer.ip().to_string();
-    record_data_plane(node, &data, &hello, &ip, refusal.as_ref())?;
+    record_data_plane(worker, &data, &hello, &ip, incompatibility.as_ref())?;
 
     let is_up_to_date = encoding::md5(text.as_bytes()) == hello.config_hash;
-    if refusal.is_some() || is_up_to_date {
+    if incompatibility.is_some() || is_up_to_date {
         return Ok(None);
     }
     Ok(Some(text))
 }
 
-/// Updates the row of a data plane, and logs a refusal. Does nothing while the row is current,
-/// because data planes poll several times a second.
+/// Updates the row of a data plane, and logs its incompatibility. Does nothing while the row is
+/// current, because data planes poll several times a second.
 fn record_data_plane(
-    node: &WorkerState,
+    worker: &WorkerState,
     data: &Data,
     hello: &Hello,
     ip: &str,
-    refusal: Option<&Incompatibility>,
+    incompatibility: Option<&Incompatibility>,
 ) -> Result<(), ApiError> {
-    let status = refusal.map_or("normal", |refusal| refusal.status);
+    let status = incompatibility.map_or("normal", |incompatibility| incompatibility.status);
     let now = unix_time();
     let stored_row = data
         .entities
@@ -85,8 +88,8 @@ fn record_data_plane(
         return Ok(());
     }
 
-    if let Some(Incompatibility { reason, .. }) = refusal {
-        log_refusal(hello, ip, reason);
+    if let Some(Incompatibility { reason, .. }) = incompatibility {
+        log_incompatibility(hello, ip, reason);
     }
 
     let row = json!({
@@ -102,13 +105,11 @@ fn record_data_plane(
         "rpc_capabilities": [],
         "cert_details": {"expiry_timestamp": CERTIFICATE_EXPIRY},
     });
-    node.store()
-        .write(|data: &mut Data| -> Result<(), ApiError> {
-            let rows = data.entities.entry(TABLE.to_owned()).or_default();
-            rows.insert(hello.id.clone(), row);
-            Ok(())
-        })?;
-    Ok(())
+    worker.store().write(|data| {
+        let rows = data.entities.entry(TABLE.to_owned()).or_default();
+        rows.insert(hello.id.clone(), row);
+        Ok(())
+    })
 }
 
 /// Whether the row has the data plane's present state, and is too recent to need a refresh.
@@ -120,7 +121,7 @@ fn is_row_current(row: &Value, hello: &Hello, status: &str, now: u64) -> bool {
     is_unchanged && now < last_seen + PING_INTERVAL_SECS
 }
 
-fn log_refusal(hello: &Hello, ip: &str, reason: &str) {
+fn log_incompatibility(hello: &Hello, ip: &str, reason: &str) {
     log::write(
         "warn",
         &format!(
@@ -133,13 +134,13 @@ fn log_refusal(hello: &Hello, ip: &str, reason: &str) {
 }
 
 /// `GET /clustering/data-planes`.
-pub fn data_planes(node: &Rc<WorkerState>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
-    if node.engine.host().conf.text("role") != "control_plane" {
+pub fn data_planes(worker: &Rc<WorkerState>, query: &PageQuery) -> Result<(u16, Value), ApiError> {
+    if worker.conf().text("role") != "control_plane" {
         let message = "this endpoint is only available when Kong is configured to run as Control \
                        Plane for the cluster";
         return Err(ApiError::plain(400, message));
     }
-    let mut page = node.store().read()?.page(TABLE, None, query)?;
+    let mut page = worker.store().read()?.page(TABLE, None, query)?;
     for row in &mut page.data {
         // Kong forgets a data plane after this time.
         let last = row["last_seen"].as_u64().unwrap_or_default();
@@ -157,7 +158,7 @@ fn export(data: &Data) -> Value {
         root.insert(
             kind.to_owned(),
             data.all(kind)
-                .filter(|row| is_exported(data, kind, row))
+                .filter(|entity| is_exported(data, kind, entity))
                 .cloned()
                 .collect(),
         );
@@ -165,25 +166,25 @@ fn export(data: &Data) -> Value {
     Value::Object(root)
 }
 
-fn is_exported(data: &Data, kind: &str, row: &Value) -> bool {
+fn is_exported(data: &Data, kind: &str, entity: &Value) -> bool {
     match kind {
-        "services" => !is_disabled(row),
-        "routes" => !has_disabled_service(data, row),
+        "services" => !is_disabled(entity),
+        "routes" => !has_disabled_service(data, entity),
         "plugins" => {
-            let route = find_referenced(data, "routes", &row["route"]);
-            let has_disabled_route = route.is_some_and(|route| has_disabled_service(data, route));
-            !is_disabled(row) && !has_disabled_service(data, row) && !has_disabled_route
+            let route = find_referenced(data, "routes", &entity["route"]);
+            let is_route_exported = route.is_none_or(|route| is_exported(data, "routes", route));
+            !is_disabled(entity) && !has_disabled_service(data, entity) && is_route_exported
         }
         _ => true,
     }
 }
 
-fn is_disabled(row: &Value) -> bool {
-    row["enabled"] == false
+fn is_disabled(entity: &Value) -> bool {
+    entity["enabled"] == false
 }
 
-fn has_disabled_service(data: &Data, row: &Value) -> bool {
-    find_referenced(data, "services", &row["service"]).is_some_and(is_disabled)
+fn has_disabled_service(data: &Data, entity: &Value) -> bool {
+    find_referenced(data, "services", &entity["service"]).is_some_and(is_disabled)
 }
 
 /// The entity that a reference of the form `{"id": …}` names.
@@ -195,13 +196,13 @@ fn find_referenced<'a>(data: &'a Data, kind: &str, reference: &Value) -> Option<
 /// Finds the first configured plugin that the data plane cannot run. Plugins that the control plane
 /// has not loaded are not checked.
 fn find_incompatibility(
-    node: &WorkerState,
+    worker: &WorkerState,
     config: &Value,
     hello: &Hello,
 ) -> Option<Incompatibility> {
-    let versions = plugin_versions(node)?;
-    config["plugins"].as_array()?.iter().find_map(|row| {
-        let name = row["name"].as_str()?;
+    let versions = plugin_versions(worker)?;
+    config["plugins"].as_array()?.iter().find_map(|plugin| {
+        let name = plugin["name"].as_str()?;
         let version = versions.get(name)?;
         compare_plugin(name, version, hello)
     })

@@ -1,5 +1,7 @@
 //! Runs the coroutine of a phase or a timer. `ngx.sleep` yields to Rust, and so blocks no worker.
 
+use std::time::Duration;
+
 use mlua::{MultiValue, Thread};
 
 /// Limits `ngx.sleep`, so that its argument fits a `Duration`.
@@ -7,50 +9,44 @@ const MAX_SLEEP_SECS: f64 = 86_400.0;
 
 /// How a coroutine of a phase stopped.
 #[derive(Debug)]
-pub enum CoroutineStop {
+pub enum CoroutineEnd {
     /// It ran to its end.
     Finished(MultiValue),
-    /// It ended the request.
+    /// It answered the request, with a call such as `ngx.exit`.
     Exited,
-    /// It wants to be resumed after this many seconds.
-    Sleeping(f64),
     /// It threw.
     Failed(String),
 }
 
-/// Runs a coroutine to its next stop.
-fn step(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
-    let values: MultiValue = match thread.resume(args) {
-        Ok(values) => values,
-        Err(error) => return CoroutineStop::Failed(error.to_string()),
-    };
-    if !thread.is_resumable() {
-        return CoroutineStop::Finished(values);
-    }
-
-    // The coroutine has yielded, and its first value says why.
-    let mut values = values.into_iter();
-    let reason = values
-        .next()
-        .and_then(|value| value.as_string().map(mlua::LuaString::to_string_lossy));
-    match reason.as_deref() {
-        Some("sleep") => {
-            let seconds = values
-                .next()
-                .and_then(|value| value.as_f64().or(value.as_i32().map(f64::from)));
-            CoroutineStop::Sleeping(seconds.unwrap_or_default())
+/// Runs a coroutine to its end, and waits whenever it calls `ngx.sleep`.
+pub(crate) async fn run_to_end(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineEnd {
+    let mut resumed = thread.resume::<MultiValue>(args);
+    loop {
+        let values = match resumed {
+            Ok(values) => values,
+            Err(error) => return CoroutineEnd::Failed(error.to_string()),
+        };
+        if !thread.is_resumable() {
+            return CoroutineEnd::Finished(values);
         }
-        _ => CoroutineStop::Exited,
+        let Some(pause) = requested_sleep(values) else {
+            return CoroutineEnd::Exited;
+        };
+        tokio::time::sleep(pause).await;
+        resumed = thread.resume(());
     }
 }
 
-/// Runs a coroutine to its end, sleeping where it sleeps.
-pub(crate) async fn drive(thread: &Thread, args: impl mlua::IntoLuaMulti) -> CoroutineStop {
-    let mut stop = step(thread, args);
-    while let CoroutineStop::Sleeping(seconds) = stop {
-        let seconds = seconds.clamp(0.0, MAX_SLEEP_SECS);
-        tokio::time::sleep(std::time::Duration::from_secs_f64(seconds)).await;
-        stop = step(thread, ());
+/// Reads what a coroutine has yielded: `"sleep", SECONDS`, or else `"exit"`, which gives `None`.
+fn requested_sleep(yielded: MultiValue) -> Option<Duration> {
+    let mut values = yielded.into_iter();
+    let reason = values.next()?.as_string()?.to_string_lossy();
+    if reason != "sleep" {
+        return None;
     }
-    stop
+    let seconds = values
+        .next()
+        .and_then(|value| value.as_f64().or(value.as_i32().map(f64::from)))
+        .unwrap_or_default();
+    Some(Duration::from_secs_f64(seconds.clamp(0.0, MAX_SLEEP_SECS)))
 }

@@ -22,10 +22,15 @@ pub(super) fn dao_function(lua: &Lua, name: &str) -> mlua::Result<Function> {
     require.call::<Table>("kong.standin.dao")?.get(name)
 }
 
-/// Validates and completes an entity without a look at the datastore. `is_text` says that all
-/// values came as text.
-pub fn complete(lua: &Lua, kind: &str, value: &Value, is_text: bool) -> Result<Value, Refusal> {
-    let call = || dao_function(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_text));
+/// Validates an entity of a `kind`, such as `plugins`, and adds its defaults. It does not read the
+/// datastore. With `is_form`, all values are text, which the schema must convert.
+pub fn validate_entity(
+    lua: &Lua,
+    kind: &str,
+    value: &Value,
+    is_form: bool,
+) -> Result<Value, Refusal> {
+    let call = || dao_function(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_form));
     convert_result(lua, call())
 }
 

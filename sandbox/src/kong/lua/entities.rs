@@ -14,14 +14,18 @@ use super::{Engine, json};
 pub struct EntityInput<'a> {
     pub value: &'a Value,
     /// Whether the body was a form, whose values are all text that the schema must convert.
-    pub is_text: bool,
-    /// Whether the path has the entity's name instead of its id.
+    pub is_form: bool,
+    /// Whether the URL has the entity's name instead of its id. Kong's checks depend on that.
     pub by_name: bool,
 }
 
 impl Engine {
     /// Converts stored entities to the shape of the currently loaded schemas.
-    pub fn read(&self, kind: &str, stored: Vec<Value>) -> mlua::Result<Vec<Value>> {
+    pub fn apply_current_schemas(
+        &self,
+        kind: &str,
+        stored: Vec<Value>,
+    ) -> mlua::Result<Vec<Value>> {
         // Only the schemas of plugins can change after an entity was stored.
         if kind != "plugins" || stored.is_empty() {
             return Ok(stored);
@@ -33,18 +37,18 @@ impl Engine {
             .collect()
     }
 
-    /// Validates and completes a new entity.
-    pub fn insert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
-        self.complete_for_write(kind, input, "insert")
+    /// Validates a new entity, and adds its defaults.
+    pub fn validate_insert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
+        self.validate_write(kind, input, "insert")
     }
 
-    /// Validates and completes an entity that replaces another, if there is one.
-    pub fn upsert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
-        self.complete_for_write(kind, input, "upsert")
+    /// Like [`Self::validate_insert`], for an entity that may replace another.
+    pub fn validate_upsert(&self, kind: &str, input: &EntityInput<'_>) -> Result<Value, Refusal> {
+        self.validate_write(kind, input, "upsert")
     }
 
-    /// `context` is Kong's name for the write: `insert` or `upsert`.
-    fn complete_for_write(
+    /// The Lua function `insert` serves both writes. `context` says which: `insert` or `upsert`.
+    fn validate_write(
         &self,
         kind: &str,
         input: &EntityInput<'_>,
@@ -55,7 +59,7 @@ impl Engine {
             dao_function(&self.lua, "insert")?.call((
                 kind,
                 value,
-                input.is_text,
+                input.is_form,
                 context,
                 input.by_name,
             ))
@@ -64,7 +68,7 @@ impl Engine {
     }
 
     /// Applies a patch to the `stored` entity, and validates the result.
-    pub fn update(
+    pub fn validate_update(
         &self,
         kind: &str,
         stored: &Value,
@@ -77,17 +81,17 @@ impl Engine {
                 kind,
                 stored,
                 patch,
-                input.is_text,
+                input.is_form,
                 input.by_name,
             ))
         };
         convert_result(&self.lua, call())
     }
 
-    /// A schema as the Admin API shows it; `kind` is `plugins`, `entities`, or `configs` for a
-    /// plugin's configuration alone.
-    pub fn schema(&self, kind: &str, name: &str) -> mlua::Result<Option<Value>> {
-        let schema: LuaValue = dao_function(&self.lua, "schema")?.call((kind, name))?;
+    /// A schema as the Admin API shows it. `category` is `plugins`, `entities` for Kong's own, or
+    /// `configs` for a plugin's configuration alone.
+    pub fn schema(&self, category: &str, name: &str) -> mlua::Result<Option<Value>> {
+        let schema: LuaValue = dao_function(&self.lua, "schema")?.call((category, name))?;
         if schema.is_nil() {
             Ok(None)
         } else {

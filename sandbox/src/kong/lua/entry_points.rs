@@ -69,6 +69,7 @@ impl Engine {
 
         // The name is `=init_worker_by_lua(nginx.conf:NNN)`, where `NNN` stands for the line.
         let (chunk_name, text) = sources::find("cmd_worker").unwrap_or_default();
+        // The real command generates another nginx.conf without a database, which moves the line.
         let has_database = self.host.conf.has_database();
         let line = if has_database { "154" } else { "158" };
         let worker = self.compile(&chunk_name.replace("NNN", line), &text)?;

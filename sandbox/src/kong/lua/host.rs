@@ -40,9 +40,11 @@ impl HostModule<'_> {
     }
 }
 
-/// Builds the table of host functions.
+/// Builds the module's table, with its constants and functions. `host` is the Rust state behind
+/// the VM.
 pub fn functions(lua: &Lua, host: &Rc<LuaHost>) -> Result<Table> {
     let table = lua.create_table()?;
+    // The value of `ngx.null`.
     table.set("null", LuaValue::NULL)?;
     let version = crate::kong::version::simulated();
     table.set("version", version.to_string())?;
@@ -51,6 +53,7 @@ pub fn functions(lua: &Lua, host: &Rc<LuaHost>) -> Result<Table> {
         "version_parts",
         [version.major, version.minor, version.patch],
     )?;
+    // The metatable that marks a table as a JSON array.
     table.set("array_mt", json::array_metatable(lua)?)?;
     table.set("in_cli", host.phase.get() == VmPhase::Cli)?;
 

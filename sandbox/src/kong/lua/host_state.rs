@@ -12,7 +12,7 @@ use crate::kong::db::{Data, DatastoreHandle};
 /// Where a VM runs, which decides what Kong's own interfaces answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VmPhase {
-    /// The command line: no datastore, no requests.
+    /// The command `kong config parse`.
     Cli,
     /// The master's init_by_lua.
     Init,
@@ -20,7 +20,8 @@ pub enum VmPhase {
     Worker,
 }
 
-/// What the Lua side can read and change in its process.
+/// The Rust state behind one Lua VM. The master creates it, and each worker inherits a copy by its
+/// fork and then changes the cells.
 #[derive(Debug)]
 pub struct LuaHost {
     /// The node's configuration.
@@ -33,14 +34,14 @@ pub struct LuaHost {
     pub node_id: String,
     /// Where the VM runs.
     pub phase: Cell<VmPhase>,
-    /// Number of this worker. As in nginx, it is 0 in the first init of a master and absent in a
-    /// reload.
+    /// What `ngx.worker.id()` returns: the number of this worker. In the master it is 0 during the
+    /// start and `None` during a reload, as in nginx.
     pub worker_id: Cell<Option<u64>>,
     /// Number of workers.
     pub worker_count: Cell<usize>,
     /// Whether this worker is draining.
     pub exiting: Cell<bool>,
-    /// The declarative configuration that init has read.
+    /// The declarative configuration that init has read. The master stores it if init succeeds.
     pub parsed_declarative: RefCell<Option<Data>>,
     /// File of `kong config parse`.
     pub parse_file: Option<PathBuf>,

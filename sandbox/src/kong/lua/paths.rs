@@ -56,8 +56,8 @@ fn default_cpath() -> String {
     .join(";")
 }
 
-/// Paths for nginx, from `lua_package_path` and `lua_package_cpath` as rendered; each `;;` stands
-/// for the defaults.
+/// Paths for nginx, from the two directives in `nginx-kong.conf`. Each `;;` stands for the
+/// defaults.
 pub fn nginx(package_path: &str, package_cpath: &str) -> SearchPaths {
     SearchPaths {
         path: package_path.replace(";;", &format!(";{};", default_path())),
@@ -82,14 +82,14 @@ pub fn command_line(conf: &EffectiveConf) -> SearchPaths {
     }
 }
 
-/// `lua_package_path` as `nginx-kong.conf` has it: the `LUA_PATH` of the command line's environment
-/// leaks in.
+/// The `lua_package_path` to write into `nginx-kong.conf`. Kong appends the `LUA_PATH` of the
+/// command that writes the file.
 pub fn rendered_path(conf: &EffectiveConf) -> String {
     let from_environment = std::env::var("LUA_PATH").unwrap_or_default();
     format!("{};{from_environment};;", conf.text("lua_package_path"))
 }
 
-/// `lua_package_cpath` as `nginx-kong.conf` has it.
+/// Like [`rendered_path`], for `lua_package_cpath`.
 pub fn rendered_cpath(conf: &EffectiveConf) -> String {
     let from_environment = std::env::var("LUA_CPATH").unwrap_or_default();
     format!("{};{from_environment};;", conf.text("lua_package_cpath"))

@@ -168,7 +168,7 @@ const SOURCES: &[Source] = &[
     ("version", "=version", include_str!("prelude/version.lua")),
 ];
 
-/// The chunk name and the laid-out text of a source.
+/// Returns a source's chunk name, which tracebacks show, and its text after [`lay_out`].
 pub fn find(name: &str) -> Option<(String, String)> {
     let (_, file, text) = SOURCES.iter().find(|(known, _, _)| *known == name)?;
     let chunk = if file.starts_with(['=', '@']) {

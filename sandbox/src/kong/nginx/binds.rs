@@ -47,7 +47,8 @@ const BIND_ATTEMPTS: usize = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Opens every listener of a configuration, and reuses the `inherited` sockets of the previous one.
-/// Passes each error to `report_error`.
+/// Each error goes to `report_error` at once, so `Err` has no details. A failed attempt closes the
+/// sockets that it has opened.
 pub fn open(
     conf: &EffectiveConf,
     inherited: &[BoundSocket],
@@ -106,7 +107,7 @@ fn configured_endpoints(conf: &EffectiveConf) -> Result<Vec<Endpoint>, String> {
         }
     }
 
-    // The servers of a custom template answer like the Status API.
+    // A custom nginx template may add servers. The stand-in lets them answer like the Status API.
     for address in template::listeners(conf) {
         endpoints.push(Endpoint {
             server: ServerKind::Status,

@@ -3,21 +3,21 @@
 //! The master builds a cycle at its start and at each reload, and forks its workers from it. The
 //! VM's [`LuaHost`] is the Rust state behind its `ngx` and `kong` modules.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::binds::BoundSocket;
 use crate::kong::conf::{ConfSources, EffectiveConf};
-use crate::kong::db::Data;
 use crate::kong::directives::parse_duration;
 use crate::kong::lua::paths::SearchPaths;
 use crate::kong::lua::{Engine, LuaHost, VmPhase};
 use crate::kong::shm::{MAX_WORKERS, SharedMemory};
 use crate::kong::{prefix, template, version};
 
-/// Turns a fresh VM into one of the stream subsystem.
-const STREAM: &str = r#"
+/// Lua code that makes a VM look like nginx's stream (TCP and UDP) subsystem, which lacks the
+/// modules for HTTP.
+const ENTER_STREAM_SUBSYSTEM: &str = r#"
 ngx.config.subsystem, ngx.resp = "stream", nil
 for _, name in ipairs { "ngx.req", "ngx.resp", "ngx.ocsp", "ngx.ssl.session" } do
   package.preload[name] = function() error("unsupported subsystem: stream", 0) end
@@ -33,8 +33,7 @@ pub struct Cycle {
     pub engine: Rc<Engine>,
     /// Open sockets.
     pub listeners: Vec<BoundSocket>,
-    /// Number of workers.
-    pub workers: usize,
+    pub worker_count: usize,
     /// How long a draining worker may take; unlimited if absent.
     pub shutdown_timeout: Option<Duration>,
 }
@@ -69,7 +68,7 @@ pub fn read_conf(prefix: &Path) -> Result<EffectiveConf, String> {
         .map_err(|error| format!("open() \"{}\" failed ({error})", path.display()))?;
     EffectiveConf::load(&ConfSources {
         text: Some(&text),
-        environment: false,
+        reads_environment: false,
         prefix: Some(prefix),
     })
     .map_err(|errors| errors.join("\n"))
@@ -88,11 +87,11 @@ impl Cycle {
         let search = prefix::read_search_paths(prefix)
             .map_err(|error| CycleError::Conf(error.to_string()))?;
         // Without a database, Kong 3 needs LMDB, which a custom nginx template may not set up.
-        let needs_lmdb = version::since(3, 0, 0) && !conf.has_database();
+        let needs_lmdb = version::is_at_least(3, 0, 0) && !conf.has_database();
         if needs_lmdb && !template::has_lmdb(&conf) {
             return Err(CycleError::Lua("no LMDB environment defined".into()));
         }
-        let workers = worker_count(&conf);
+        let worker_count = worker_count(&conf);
         let shutdown_timeout = conf
             .get("nginx_main_worker_shutdown_timeout")
             .and_then(parse_duration);
@@ -102,7 +101,7 @@ impl Cycle {
         if trigger == Trigger::Start {
             host.worker_id.set(Some(0));
         }
-        host.worker_count.set(workers);
+        host.worker_count.set(worker_count);
         shared.flush();
         let engine = Engine::new(Rc::clone(&host), &search)
             .map_err(|error| CycleError::Lua(error.to_string()))?;
@@ -117,7 +116,7 @@ impl Cycle {
             engine: Rc::new(engine),
             // The master adds the sockets afterwards.
             listeners: Vec::new(),
-            workers,
+            worker_count,
             shutdown_timeout,
         })
     }
@@ -128,7 +127,7 @@ impl Cycle {
 fn commit_init(prefix: &Path, host: &LuaHost, shared: SharedMemory) -> Result<(), CycleError> {
     if let Some(data) = host.parsed_declarative.take() {
         host.store
-            .write(|stored| replace_entities(stored, data))
+            .replace_entities(data)
             .map_err(|error| CycleError::Lua(error.to_string()))?;
     }
     // `/status/ready` waits for these two counts. With a database, Kong builds its router and its
@@ -162,19 +161,14 @@ fn init_stream_subsystem(
     let engine = Engine::new(Rc::new(host), search).map_err(|error| error.to_string())?;
     engine
         .lua()
-        .load(STREAM)
+        .load(ENTER_STREAM_SUBSYSTEM)
         .exec()
         .map_err(|error| error.to_string())?;
     engine.init_by_lua()
 }
 
-fn replace_entities(stored: &mut Data, data: Data) -> std::io::Result<()> {
-    stored.entities = data.entities;
-    stored.hash = data.hash;
-    Ok(())
-}
-
-fn write_token(path: &PathBuf, token: &str) -> std::io::Result<()> {
+/// Writes the token for request debugging to a new file, instead of reusing an existing one.
+fn write_token(path: &Path, token: &str) -> std::io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}

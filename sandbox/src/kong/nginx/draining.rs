@@ -56,16 +56,15 @@ impl DrainingListener {
     }
 
     /// Ends when the worker drains and every accepted connection has sent its first byte or timed
-    /// out.
+    /// out. The HTTP server begins its graceful shutdown only then.
     pub fn closing(&self) -> impl Future<Output = ()> + use<> {
         let mut draining = self.draining.clone();
         let mut idle_count = self.idle_count.subscribe();
         async move {
             // A closed channel means that the worker is ending, which also calls for draining.
             let _ = draining.wait_for(|draining| *draining).await;
-            let _ =
-                tokio::time::timeout(FIRST_BYTE_TIMEOUT, idle_count.wait_for(|count| *count == 0))
-                    .await;
+            let none_idle = idle_count.wait_for(|count| *count == 0);
+            let _ = tokio::time::timeout(FIRST_BYTE_TIMEOUT, none_idle).await;
         }
     }
 }
@@ -114,7 +113,7 @@ impl Listener for DrainingListener {
     }
 }
 
-/// The client's address, and how it is connected.
+/// The client's address, and whether it uses TLS. axum passes it to each request's handler.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientPeer(pub SocketAddr, pub ClientTransport);
 
@@ -124,7 +123,7 @@ impl Connected<IncomingStream<'_, DrainingListener>> for ClientPeer {
     }
 }
 
-/// A stream that reports its first byte.
+/// A connection that counts as idle until its first read completes.
 pub struct TrackedStream {
     stream: Io,
     transport: ClientTransport,

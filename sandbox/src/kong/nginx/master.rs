@@ -4,6 +4,8 @@
 //!   older sets drain. If loading fails, the old workers stay.
 //! - QUIT stops after the open requests. TERM and INT stop at once.
 //! - CHLD reaps exited workers, and replaces those of the current set.
+//!
+//! Log lines copy those of a real nginx and Kong.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +27,7 @@ const KILL_AFTER: Duration = Duration::from_secs(5);
 
 /// One worker as the master sees it.
 #[derive(Debug)]
-struct Child {
+struct Worker {
     /// Its number within its worker set.
     number: usize,
     worker_set: u64,
@@ -42,7 +44,7 @@ struct Master<'a> {
     /// The number of the current worker set. It grows with each successful reload.
     worker_set: u64,
     /// The workers of all sets, by pid.
-    children: BTreeMap<i32, Child>,
+    workers: BTreeMap<i32, Worker>,
     /// When the older worker sets are to start draining.
     drain_old_workers_at: Option<Instant>,
     state: State,
@@ -74,7 +76,7 @@ pub fn run(
         shared,
         node_id,
         worker_set: 1,
-        children: BTreeMap::new(),
+        workers: BTreeMap::new(),
         drain_old_workers_at: None,
         state: State::Serving,
     };
@@ -98,7 +100,7 @@ impl Master<'_> {
     }
 
     fn has_stopped(&self) -> bool {
-        !self.is_serving() && self.children.is_empty()
+        !self.is_serving() && self.workers.is_empty()
     }
 
     /// How long the master may wait for a signal before its next deadline.
@@ -128,6 +130,7 @@ impl Master<'_> {
             }
             SIGQUIT => {
                 self.state = State::AwaitingExits;
+                // This closes the master's copies of the listening sockets.
                 self.cycle.listeners.clear();
                 self.signal_all_workers(Signal::QUIT);
             }
@@ -141,7 +144,7 @@ impl Master<'_> {
         if self.drain_old_workers_at.is_some_and(|at| at <= now) {
             self.drain_old_workers_at = None;
             let worker_set = self.worker_set;
-            self.signal_workers(Signal::QUIT, |child| child.worker_set < worker_set);
+            self.signal_workers(Signal::QUIT, |worker| worker.worker_set < worker_set);
         }
         if let State::Terminating { kill_at } = self.state
             && kill_at <= now
@@ -212,7 +215,7 @@ impl Master<'_> {
     }
 
     fn spawn_all(&mut self) {
-        for number in 0..self.cycle.workers {
+        for number in 0..self.cycle.worker_count {
             self.spawn(number);
         }
     }
@@ -221,20 +224,20 @@ impl Master<'_> {
     fn spawn(&mut self, number: usize) {
         match raw::fork_process() {
             Ok(raw::Fork::Child) => {
-                let worker = WorkerSetup {
+                let setup = WorkerSetup {
                     number,
                     cycle: &self.cycle,
                     shared: self.shared,
                     title: self.title.as_ref(),
-                    master: rustix::process::getppid().map_or(0, |pid| pid.as_raw_nonzero().get()),
+                    master_pid: Pid::as_raw(rustix::process::getppid()),
                 };
-                std::process::exit(worker.run());
+                std::process::exit(setup.run());
             }
             Ok(raw::Fork::Parent(pid)) => {
                 log::write("notice", &format!("start worker process {pid}"));
-                self.children.insert(
+                self.workers.insert(
                     pid,
-                    Child {
+                    Worker {
                         number,
                         worker_set: self.worker_set,
                     },
@@ -251,8 +254,8 @@ impl Master<'_> {
         self.signal_workers(signal, |_| true);
     }
 
-    fn signal_workers(&self, signal: Signal, is_target: impl Fn(&Child) -> bool) {
-        for (pid, _) in self.children.iter().filter(|(_, child)| is_target(child)) {
+    fn signal_workers(&self, signal: Signal, is_target: impl Fn(&Worker) -> bool) {
+        for (pid, _) in self.workers.iter().filter(|(_, worker)| is_target(worker)) {
             if let Some(pid) = Pid::from_raw(*pid) {
                 // A worker that is gone already is reaped next.
                 let _ = kill_process(pid, signal);
@@ -276,11 +279,11 @@ impl Master<'_> {
                     &format!("worker process {pid} exited with code {code}"),
                 );
             }
-            if let Some(child) = self.children.remove(&pid)
-                && child.worker_set == self.worker_set
+            if let Some(worker) = self.workers.remove(&pid)
+                && worker.worker_set == self.worker_set
                 && self.is_serving()
             {
-                self.spawn(child.number);
+                self.spawn(worker.number);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Serves HTTP on a worker's sockets.
 //!
-//! axum's handlers must be `Send`, but the [`WorkerState`] with its Lua VM is not. So a handler only reads
-//! the request, and sends it as a [`Job`] to a local task that has the node.
+//! axum's handlers must be `Send`, but the [`WorkerState`] with its Lua VM is not. So a handler
+//! only reads the request, and sends it as a [`Job`] to a local task that has that state.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -27,7 +27,7 @@ const MAX_BODY: usize = 64 << 20;
 const NO_CERTIFICATE_PAGE: &str =
     "<html><head><title>400 No required SSL certificate was sent</title></head></html>";
 
-/// A request on its way to the node.
+/// A request on its way to the local task.
 #[derive(Debug)]
 struct Job {
     server: ServerKind,
@@ -45,7 +45,7 @@ struct ListenerContext {
 /// Starts answering on all sockets. The future ends when `draining` was set and the last request is
 /// over.
 pub fn start(
-    node: &Rc<WorkerState>,
+    worker: &Rc<WorkerState>,
     listeners: &[BoundSocket],
     draining: &watch::Receiver<bool>,
 ) -> std::io::Result<impl Future<Output = ()> + use<>> {
@@ -73,38 +73,40 @@ pub fn start(
     // Only the servers keep senders, so the loop below ends with the last of them.
     drop(jobs);
 
-    let node = Rc::clone(node);
+    let worker = Rc::clone(worker);
     tokio::task::spawn_local(async move {
         while let Some(job) = inbox.recv().await {
-            tokio::task::spawn_local(run_job(Rc::clone(&node), job));
+            tokio::task::spawn_local(run_job(Rc::clone(&worker), job));
         }
     });
     Ok(async move { while servers.join_next().await.is_some() {} })
 }
 
-async fn run_job(node: Rc<WorkerState>, job: Job) {
-    node.shared.begin_request();
+async fn run_job(worker: Rc<WorkerState>, job: Job) {
+    // `/status` shows these counts.
+    worker.shared.begin_request();
     let answer = match job.server {
         ServerKind::Admin => {
             let mut log_entry = LogVariables::begin(&job.incoming);
             let is_post = job.incoming.parts.method == http::Method::POST;
-            let response = api::serve_admin(&node, job.incoming).await;
+            let response = api::serve_admin(&worker, job.incoming).await;
             log_entry.status = response.status().as_u16();
+            // An agent reads this log only for `POST /config`, so the stand-in logs only POSTs.
             if is_post {
-                access_log::write_for_admin_api(&node.engine.host().conf, &log_entry);
+                access_log::write_for_admin_api(worker.conf(), &log_entry);
             }
             NodeReply::Response(response)
         }
-        ServerKind::Status => NodeReply::Response(api::serve_status(&node, job.incoming)),
-        ServerKind::Proxy => proxy::handle(&node, job.incoming).await,
-        ServerKind::Cluster => NodeReply::Response(api::serve_cluster(&node, &job.incoming)),
+        ServerKind::Status => NodeReply::Response(api::serve_status(&worker, job.incoming)),
+        ServerKind::Proxy => proxy::handle(&worker, job.incoming).await,
+        ServerKind::Cluster => NodeReply::Response(api::serve_cluster(&worker, &job.incoming)),
     };
-    node.shared.end_request();
+    worker.shared.end_request();
     // The client may have gone.
     let _ = job.reply.send(answer);
 }
 
-/// Reads a request, passes it to the node, and waits for the reply.
+/// Reads a request, passes it to the local task, and waits for the reply.
 async fn handle_request(
     State(context): State<ListenerContext>,
     ConnectInfo(ClientPeer(peer, transport)): ConnectInfo<ClientPeer>,

@@ -28,10 +28,9 @@ pub struct WorkerSetup<'a> {
     pub cycle: &'a Cycle,
     /// The node's shared memory.
     pub shared: SharedMemory,
-    /// The process title, which `ps` shows.
+    /// The memory of the process title, which `ps` shows; `None` if it was not found.
     pub title: Option<&'a raw::Title>,
-    /// Pid of the master.
-    pub master: i32,
+    pub master_pid: i32,
 }
 
 impl WorkerSetup<'_> {
@@ -73,30 +72,32 @@ impl WorkerSetup<'_> {
     }
 
     /// Creates the worker's state, runs `init_worker`, and starts the background tasks.
-    fn start_node(&self) -> Rc<WorkerState> {
-        let node = Rc::new(WorkerState::new(
+    fn start_worker(&self) -> Rc<WorkerState> {
+        let worker = Rc::new(WorkerState::new(
             Rc::clone(&self.cycle.engine),
             self.shared,
-            self.cycle.workers,
-            self.master,
+            self.cycle.worker_count,
+            self.master_pid,
         ));
-        node.start(self.number);
-        super::timers::start(&node);
-        // The first worker runs the tasks that a node needs only once.
+        worker.start(self.number);
+        super::timers::start(&worker);
+        // The first worker runs the tasks that a node needs only once. Kong's control plane proxies
+        // no requests, so it needs no plugin servers.
         if self.number == 0 && self.cycle.conf.text("role") != "control_plane" {
             plugin_servers::start(&self.cycle.conf);
         }
         if self.number == 0 && self.cycle.conf.text("role") == "data_plane" {
-            hybrid::follow_control_plane(&node);
+            hybrid::follow_control_plane(&worker);
         }
-        node
+        worker
     }
 
     async fn serve(&self) -> std::io::Result<()> {
         let mut quit = signal(SignalKind::quit())?;
         let mut term = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
-        // A worker ignores these signals; by default, the first three would kill it.
+        // Handlers that nothing reads make a worker ignore the master's other signals. By default,
+        // the first three would kill it.
         let _ignored = [
             signal(SignalKind::hangup())?,
             signal(SignalKind::user_defined1())?,
@@ -107,9 +108,9 @@ impl WorkerSetup<'_> {
         // The fork has inherited the master's blocked signals.
         raw::unblock_signals();
 
-        let node = self.start_node();
+        let worker = self.start_worker();
         let (drain, draining) = watch::channel(false);
-        let servers = super::serve::start(&node, &self.cycle.listeners, &draining)?;
+        let servers = super::serve::start(&worker, &self.cycle.listeners, &draining)?;
         tokio::pin!(servers);
         // Without listeners, `servers` ends at once, but the worker must keep running.
         let has_listeners = !self.cycle.listeners.is_empty();
@@ -123,7 +124,7 @@ impl WorkerSetup<'_> {
 
         self.set_title("nginx: worker process is shutting down");
         log::write("notice", "gracefully shutting down");
-        node.engine.host().exiting.set(true);
+        worker.engine.host().exiting.set(true);
         // Sending fails only if no listener is left to drain.
         let _ = drain.send(true);
         let limit = self.cycle.shutdown_timeout.unwrap_or(Duration::MAX);
@@ -131,8 +132,8 @@ impl WorkerSetup<'_> {
             servers.await;
             // Upgraded connections, such as websockets, hold the worker too. `close` does not end
             // them: it only lets `wait` return once they have ended.
-            node.tunnels.close();
-            node.tunnels.wait().await;
+            worker.tunnels.close();
+            worker.tunnels.wait().await;
         };
         tokio::select! {
             () = drained => Ok(()),

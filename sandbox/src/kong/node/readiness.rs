@@ -19,15 +19,16 @@ impl WorkerState {
         }
     }
 
+    /// With a database, one build of each is enough: the master builds them for all workers.
     fn check_ready_with_database(&self) -> Result<(), String> {
-        let (routers, iterators) = self.shared.builds();
+        let (router_builds, iterator_builds) = self.shared.builds();
         if !self.store().is_reachable() {
             return Err("failed to connect to database".to_owned());
         }
-        if routers == 0 {
+        if router_builds == 0 {
             return Err("router builds not yet complete".to_owned());
         }
-        if iterators == 0 {
+        if iterator_builds == 0 {
             return Err("plugins iterator build not yet complete".to_owned());
         }
         Ok(())
@@ -35,8 +36,8 @@ impl WorkerState {
 
     /// Without a database, every worker must have built its router and its iterator.
     fn check_ready_without_database(&self) -> Result<(), String> {
-        let (routers, iterators) = self.shared.builds();
-        let workers = self.workers as u64;
+        let (router_builds, iterator_builds) = self.shared.builds();
+        let workers = self.worker_count as u64;
         let has_config = self
             .store()
             .read()
@@ -44,15 +45,16 @@ impl WorkerState {
         if !has_config {
             return Err("no configuration available (empty configuration present)".to_owned());
         }
-        if routers < workers {
+        if router_builds < workers {
             return Err(format!(
-                "router builds not yet complete, router ready in {routers} of {workers} workers"
+                "router builds not yet complete, router ready in {router_builds} of \
+                 {workers} workers"
             ));
         }
-        if iterators < workers {
+        if iterator_builds < workers {
             return Err(format!(
-                "plugins iterator builds not yet complete, plugins iterator ready in {iterators} \
-                 of {workers} workers"
+                "plugins iterator builds not yet complete, plugins iterator ready in \
+                 {iterator_builds} of {workers} workers"
             ));
         }
         Ok(())

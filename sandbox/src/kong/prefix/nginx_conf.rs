@@ -85,9 +85,10 @@ struct ProxyLog {
     arguments: String,
 }
 
+/// Since 3.5, Kong logs in a format with the request's id, unless the user has chosen a format.
 fn render_proxy_log(conf: &EffectiveConf) -> ProxyLog {
     let mut arguments = conf.text("proxy_access_log").to_owned();
-    if !version::since(3, 5, 0) {
+    if !version::is_at_least(3, 5, 0) {
         return ProxyLog {
             format: String::new(),
             arguments,

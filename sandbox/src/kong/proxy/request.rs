@@ -52,17 +52,16 @@ impl Overrides {
 impl LuaRequest {
     /// Makes the table for a request; `route_match` is the route, for requests to the proxy.
     pub fn new(
-        node: &Rc<WorkerState>,
+        worker: &Rc<WorkerState>,
         request: &Incoming,
         route_match: Option<&RouteMatch>,
     ) -> mlua::Result<Self> {
-        let lua = node.engine.lua().clone();
+        let lua = worker.engine.lua().clone();
         let fields = lua.create_table()?;
-        let host = request.host();
         fields.set("method", request.parts.method.as_str())?;
         fields.set("scheme", request.scheme)?;
-        fields.set("authority", host)?;
-        fields.set("host", host.rsplit_once(':').map_or(host, |(name, _)| name))?;
+        fields.set("authority", request.host())?;
+        fields.set("host", request.host_without_port())?;
         fields.set("port", request.local.port())?;
         fields.set("path", request.parts.uri.path())?;
         fields.set("query", request.parts.uri.query().unwrap_or_default())?;
@@ -80,7 +79,7 @@ impl LuaRequest {
             }
         }
         // The Lua side adds the fields that plugins write, such as `upstream`.
-        let table = node.engine.call("new_request", fields)?;
+        let table = worker.engine.call("new_request", fields)?;
         Ok(Self { lua, table })
     }
 
@@ -99,7 +98,8 @@ impl LuaRequest {
         self.table.get(field).unwrap_or_default()
     }
 
-    /// Whether the Lua side has set the request's route, which it does after the `rewrite` phase.
+    /// Whether the request has got as far as its route. As in Kong, plugins see no route during
+    /// `rewrite`; only afterwards does the Lua side copy `matched_route` to `route`.
     pub fn has_route(&self) -> bool {
         self.table.contains_key("route").unwrap_or_default()
     }
@@ -195,9 +195,10 @@ impl LuaRequest {
     }
 
     /// Runs the body through the plugins.
-    pub fn filter_body(&self, node: &WorkerState, body: &[u8]) -> Body {
+    pub fn filter_body(&self, worker: &WorkerState, body: &[u8]) -> Body {
         let filtered = self.lua.create_string(body).and_then(|body| {
-            node.engine
+            worker
+                .engine
                 .call::<Option<LuaString>>("body_filter", (self.table(), body))
         });
         match filtered {
@@ -212,7 +213,7 @@ impl LuaRequest {
 
     /// The final response: what the upstream or a plugin sent, with the headers and status the
     /// table has now.
-    pub fn render(&self, mut parts: Parts, body: Body, body_changed: bool) -> Response {
+    pub fn final_response(&self, mut parts: Parts, body: Body, body_changed: bool) -> Response {
         if let Some(status) = self.status() {
             parts.status = status;
         }
@@ -222,6 +223,7 @@ impl LuaRequest {
         if body_changed {
             parts.headers.remove(header::CONTENT_LENGTH);
         }
+        // The HTTP server chooses the framing itself.
         parts.headers.remove(header::TRANSFER_ENCODING);
         Response::from_parts(parts, body)
     }
@@ -235,6 +237,7 @@ impl LuaRequest {
         if let Ok(headers) = upstream.get::<Table>("headers") {
             overrides.headers = text_headers_from_lua(&headers);
         }
+        // `cleared` is a set: its keys are the names of the headers.
         if let Ok(cleared) = upstream.get::<Table>("cleared") {
             overrides.cleared = cleared
                 .pairs::<String, LuaValue>()

@@ -83,8 +83,8 @@ pub struct Tunnel {
 
 impl Tunnel {
     /// Copies in both directions until one side closes.
-    pub fn start(self, node: &WorkerState) {
-        node.tunnels.spawn_local(async move {
+    pub fn start(self, worker: &WorkerState) {
+        worker.tunnels.spawn_local(async move {
             let Ok(client) = self.client.await else {
                 return;
             };
@@ -144,6 +144,7 @@ pub(crate) async fn send(
     }
 
     let path = overrides.value_or("path", upstream_path(&incoming, route_match));
+    // The stand-in always uses plain HTTP, whatever the service's protocol.
     let mut url = format!("http://{host}:{port}{path}");
     if !query.is_empty() {
         url.push('?');
@@ -207,6 +208,7 @@ async fn relay_response(
     }
 
     if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+        // These were left out above as hop-by-hop headers, but the client needs them to switch.
         for name in [header::UPGRADE, header::CONNECTION] {
             if let Some(value) = answer.headers().get(&name) {
                 response.headers_mut().insert(name, value.clone());
@@ -259,6 +261,7 @@ fn upstream_path(incoming: &Incoming, route_match: &RouteMatch) -> String {
         base.trim_end_matches('/'),
         rest.trim_start_matches('/')
     );
+    // The slash is missing only if the service's path lacks it.
     if joined.starts_with('/') {
         joined
     } else {

@@ -4,12 +4,11 @@
 //! `key` is the id or the name by which a path selects one entity. Kong's errors depend on the form
 //! of the path, and the handlers copy the differences.
 //!
-//! The Lua engine's `insert`, `update` and `upsert` only validate an entity and add its defaults.
-//! [`Target::commit`] then stores it.
+//! The Lua engine validates an entity and adds its defaults. [`Target::commit`] then stores it.
 
 use serde_json::{Value, json};
 
-use super::{Target, read, to_api_error};
+use super::{Target, to_api_error};
 use crate::kong::api::{Answer, body};
 use crate::kong::db::{ApiError, Data, name_field};
 use crate::kong::lua::EntityInput;
@@ -27,24 +26,24 @@ impl Target<'_> {
     /// Refuses the write on a node without a database. Handlers call it late, because Kong reports
     /// an invalid entity first. `key` is that of the path, if it names an entity.
     fn ensure_writable(&self, verb: &str, key: Option<&str>) -> Result<(), ApiError> {
-        if self.node.store().is_writable() {
+        if self.worker.store().is_database() {
             return Ok(());
         }
-        let named_by = key.and_then(|key| self.name_field_for(key));
-        Err(ApiError::no_database(verb, self.kind, named_by))
+        let name_field = key.and_then(|key| self.name_field_for(key));
+        Err(ApiError::no_database(verb, self.kind, name_field))
     }
 
     pub(super) fn create(&self) -> Answer {
-        let body::DecodedBody { value, is_text } = self.decode_body()?;
+        let body::DecodedBody { value, is_form } = self.decode_body()?;
         let input = EntityInput {
             value: &value,
-            is_text,
+            is_form,
             by_name: false,
         };
         let entity = self
-            .node
+            .worker
             .engine
-            .insert(self.kind, &input)
+            .validate_insert(self.kind, &input)
             .map_err(to_api_error)?;
         self.ensure_writable("create", None)?;
         let entity = self.commit(|data| data.create(self.kind, entity))?;
@@ -55,19 +54,19 @@ impl Target<'_> {
     pub(super) fn update(&self, key: &str) -> Answer {
         let patch = self.decode_body()?;
         let entity = self.commit(|data| {
-            let Some(stored) = self.find_in_scope(data, key) else {
+            let Some(stored) = self.find_under_parent(data, key) else {
                 return Err(self.missing_patch_target_error(key, &patch.value));
             };
 
             let input = EntityInput {
                 value: &patch.value,
-                is_text: patch.is_text,
+                is_form: patch.is_form,
                 by_name: !is_id(key),
             };
             let mut merged = self
-                .node
+                .worker
                 .engine
-                .update(self.kind, stored, &input)
+                .validate_update(self.kind, stored, &input)
                 .map_err(to_api_error)?;
             self.ensure_writable("update", Some(key))?;
 
@@ -88,6 +87,7 @@ impl Target<'_> {
     /// with an error that names the key.
     fn missing_patch_target_error(&self, key: &str, patch: &Value) -> ApiError {
         let is_below_parent = self.parent.is_some();
+        // The name of a plugin selects its schema.
         let lacks_plugin_name = self.kind == "plugins" && patch["name"].is_null();
         if is_below_parent || lacks_plugin_name {
             ApiError::not_found()
@@ -96,7 +96,8 @@ impl Target<'_> {
         }
     }
 
-    /// The field that holds `key` if the key is a name. `None` if it is an id.
+    /// The field that holds `key`, such as `username`. `None` if the key is an id, or if entities
+    /// of this kind have no names.
     fn name_field_for(&self, key: &str) -> Option<&'static str> {
         if is_id(key) {
             None
@@ -126,17 +127,17 @@ impl Target<'_> {
 
             let input = EntityInput {
                 value: &fields.value,
-                is_text: fields.is_text,
+                is_form: fields.is_form,
                 by_name: !is_id(key),
             };
             let entity = self
-                .node
+                .worker
                 .engine
-                .upsert(self.kind, &input)
+                .validate_upsert(self.kind, &input)
                 .map_err(to_api_error)?;
             self.ensure_writable("create or update", Some(key))?;
 
-            // A new name must not come with the id of another entity.
+            // The body may have the id of another entity, which `put` would overwrite.
             if is_new_name && data.has(self.kind, &entity["id"]) {
                 return Err(ApiError::duplicate_key(key_field, key));
             }
@@ -146,8 +147,8 @@ impl Target<'_> {
     }
 
     pub(super) fn delete(&self, key: &str) -> Answer {
-        let snapshot = read(self.node)?;
-        let Some(stored) = self.find_in_scope(&snapshot, key) else {
+        let snapshot = self.worker.store().read()?;
+        let Some(stored) = self.find_under_parent(&snapshot, key) else {
             // Deleting a missing entity succeeds, except below a parent.
             return if self.parent.is_some() {
                 Err(ApiError::not_found())
@@ -166,8 +167,8 @@ impl Target<'_> {
         &self,
         change: impl FnOnce(&mut Data) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
-        let result = self.node.store().write(change)?;
-        self.node.shared.notify_config_change();
+        let result = self.worker.store().write(change)?;
+        self.worker.shared.notify_config_change();
         Ok(result)
     }
 }

@@ -4,8 +4,8 @@
 //! its parent (a route in the `routes` of a service).
 //!
 //! Kong validates a file in up to two passes. The first sees each entity as it is written
-//! ([`DeclarativeEntry::unresolved_form`]). If that fails, the second sees it with the ids of its parent and
-//! its references ([`DeclarativeEntry::resolved_form`]).
+//! ([`DeclarativeEntry::unresolved_form`]). If that fails, the second sees it with the ids of its
+//! parent and its references ([`DeclarativeEntry::resolved_form`]).
 
 use serde_json::{Map, Value, json};
 
@@ -51,7 +51,8 @@ pub struct DeclarativeEntry {
     pub references: Vec<EntityReference>,
     /// Whether Kong silently drops this nested entity, because its schema's Lua code threw.
     pub is_dropped: bool,
-    /// The fields without references and nested lists. A reference that is null stays here.
+    /// The fields without references and nested lists; `id` is always among them. A field such as
+    /// `service: null` refers to nothing, and so stays here.
     fields: Map<String, Value>,
     /// The complete entity; null until it is validated.
     pub entity: Value,
@@ -119,6 +120,7 @@ impl DeclarativeEntry {
     pub fn resolved_form(&self) -> Value {
         let mut fields = self.fields.clone();
         if let Some((field, id)) = &self.parent {
+            // If the file has a null in this field, that null stays.
             fields.entry(*field).or_insert_with(|| json!({"id": id}));
         }
         for EntityReference { field, raw, id } in &self.references {
@@ -130,7 +132,8 @@ impl DeclarativeEntry {
         Value::Object(fields)
     }
 
-    /// Keeps the validated entity, with its final references.
+    /// Keeps the validated entity, and puts the real ids in place of its placeholders. The parent
+    /// overrides a reference in the same field.
     pub fn accept(&mut self, mut entity: Value) {
         for reference in &self.references {
             if let Some(id) = &reference.id {

@@ -5,7 +5,8 @@
 
 use serde_json::{Map, Value};
 
-/// A copy of the tree that has only the errors with this message.
+/// A copy of the tree that has only the errors with this message. It may have empty branches,
+/// which [`is_empty`] and [`merge`] ignore.
 pub fn keep_only(errors: &Value, message: &str) -> Value {
     match errors {
         Value::Object(fields) => {
@@ -49,7 +50,7 @@ pub fn is_empty(errors: &Value) -> bool {
     }
 }
 
-/// The errors by top-level key.
+/// The errors by top-level key. The root of a tree is always an object.
 pub fn into_map(errors: Value) -> Map<String, Value> {
     if let Value::Object(errors) = errors {
         errors
@@ -69,6 +70,7 @@ pub fn insert(errors: &mut Value, path: &[(&'static str, usize)], error: Value) 
         return;
     };
 
+    // Create the next level of the tree, in place of a `null` or of a value in another shape.
     if !errors.is_object() {
         *errors = Value::Object(Map::new());
     }

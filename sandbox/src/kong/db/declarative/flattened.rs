@@ -1,8 +1,8 @@
 //! Builds the `flattened_errors` that `POST /config?flatten_errors=1` returns.
 //!
 //! Validation errors are nested like the file. This turns them into one list, with a row for each
-//! invalid entity: its type, name, id, content and errors. The loops run backwards to produce
-//! Kong's order.
+//! invalid entity: its type, name, id, content and errors. Some loops run backwards, only to
+//! produce the same order as Kong. A `kind` is the name of a list of entities, such as `services`.
 //!
 //! The functions walk the file and its errors side by side, and take both apart: an entity that is
 //! nested in another one is removed from it and gets a row of its own. For example,
@@ -27,6 +27,7 @@ pub fn take(document: &mut Value, errors: &mut Value) -> Value {
     let mut kinds: Vec<String> = errors_by_kind.keys().cloned().collect();
     kinds.sort();
     for kind in kinds.iter().rev() {
+        // An error about a key such as `_format_version` concerns no entity.
         if !document[kind].is_array() {
             continue;
         }
@@ -63,6 +64,7 @@ fn move_entity_to_rows(kind: &str, entity: &mut Value, error: Value, rows: &mut 
     let mut error = match error {
         Value::Object(fields) => fields,
         Value::String(text) => Map::from_iter([(ENTITY_ERRORS.to_owned(), json!(text))]),
+        // `null` stands for a valid entity.
         _ => return,
     };
     let Some(fields) = entity.as_object_mut() else {
@@ -70,6 +72,7 @@ fn move_entity_to_rows(kind: &str, entity: &mut Value, error: Value, rows: &mut 
     };
     move_inline_references_to_rows(fields, &mut error, rows);
     move_nested_entities_to_rows(kind, fields, &mut error, rows);
+    // The two calls took the errors of other entities. What remains is about this one.
     if !error.is_empty() {
         rows.push(build_row(kind, entity.take(), error));
     }

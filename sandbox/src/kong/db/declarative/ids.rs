@@ -11,14 +11,8 @@ const ROOT_NAMESPACE: Uuid = Uuid::from_u128(0xfd02_801f_0957_4a15_a55a_c8d9_606
 /// field and the id of the entity that it is nested in.
 pub fn id_of(kind: &str, fields: &Map<String, Value>, parent: Option<(&str, &str)>) -> String {
     let key = match kind {
-        "services" | "routes" => fields
-            .get("name")
-            .and_then(Value::as_str)
-            .map(str::to_owned),
-        "consumers" => fields
-            .get("username")
-            .and_then(Value::as_str)
-            .map(str::to_owned),
+        "services" | "routes" => text_field(fields, "name").map(str::to_owned),
+        "consumers" => text_field(fields, "username").map(str::to_owned),
         "plugins" => plugin_key(fields, parent),
         _ => None,
     };
@@ -29,10 +23,16 @@ pub fn id_of(kind: &str, fields: &Map<String, Value>, parent: Option<(&str, &str
     id.to_string()
 }
 
-/// The key that identifies a plugin: its name and its references, as the file spells them.
-/// References that are not strings are left out.
+fn text_field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
+    fields.get(name)?.as_str()
+}
+
+/// The text from which Kong derives a plugin's id: `plugins:*:NAME:ROUTE:SERVICE:CONSUMER`.
+///
+/// A reference appears as the file spells it, the parent as its id, and a missing reference as an
+/// empty part. A reference that is not a string is left out with its colon.
 fn plugin_key(fields: &Map<String, Value>, parent: Option<(&str, &str)>) -> Option<String> {
-    let mut parts = vec!["plugins", "*", fields.get("name")?.as_str()?];
+    let mut parts = vec!["plugins", "*", text_field(fields, "name")?];
     for field in ["route", "service", "consumer"] {
         match (fields.get(field), parent) {
             (Some(Value::String(reference)), _) => parts.push(reference),

@@ -1,7 +1,7 @@
 //! Validates all entities of a declarative configuration, with the same errors as Kong.
 //!
-//! 1. [`EntityTree::new`] collects the entities, including nested ones, and resolves their references.
-//! 2. [`EntityTree::complete`] applies the schemas, which validate entities and fill in their defaults.
+//! 1. [`EntityTree::new`] collects the entities, also nested ones, and resolves their references.
+//! 2. [`EntityTree::validate`] applies the schemas, which also fill in defaults.
 //! 3. [`EntityTree::find_conflicts`] finds duplicates and dangling references.
 //!
 //! Errors form a JSON tree in the shape of the file, with `null` for each valid item of a list:
@@ -17,8 +17,8 @@ use uuid::Uuid;
 
 use super::entry::{DeclarativeEntry, EntityReference, Path};
 use super::error_tree;
-use super::{CompleteEntityFn, EntityError};
-use crate::kong::db::KINDS;
+use super::{ApplySchemaFn, EntityError};
+use crate::kong::db::{KINDS, reference_field};
 
 /// Kong's error about a reference where it allows none.
 const FORBIDDEN_REFERENCE: &str = "value must be null";
@@ -26,7 +26,7 @@ const FORBIDDEN_REFERENCE: &str = "value must be null";
 /// The id of each entity, by what a reference can say: `("service", the service's name or id)`.
 type IdIndex = BTreeMap<(&'static str, String), String>;
 
-/// The entities in the order of the file.
+/// The entities of a file. An entry is one entity with its place in the file and its references.
 #[derive(Debug)]
 pub struct EntityTree {
     entries: Vec<DeclarativeEntry>,
@@ -49,7 +49,7 @@ impl EntityTree {
     fn resolve_references(&mut self) {
         let mut ids_by_key = IdIndex::new();
         for entry in &self.entries {
-            let field = reference_field(entry.kind).unwrap_or_default();
+            let field = reference_field(entry.kind);
             ids_by_key.insert((field, entry.id().to_owned()), entry.id().to_owned());
             if let Some((_, name)) = entry.name() {
                 ids_by_key.insert((field, name.to_owned()), entry.id().to_owned());
@@ -77,7 +77,7 @@ impl EntityTree {
             path.push((kind, index));
             let (entry, nested_lists) =
                 DeclarativeEntry::new(kind, path.clone(), item, parent.clone());
-            let as_parent = reference_field(kind).map(|field| (field, entry.id().to_owned()));
+            let as_parent = Some((reference_field(kind), entry.id().to_owned()));
             self.entries.push(entry);
 
             for (nested_kind, nested_list) in nested_lists {
@@ -92,10 +92,10 @@ impl EntityTree {
     /// Like Kong, it first validates the entities as they are written. If anything is wrong, or a
     /// reference is no plain string, it validates them again with resolved references, and that
     /// second pass decides.
-    pub fn complete(
+    pub fn validate(
         &mut self,
         has_root_errors: bool,
-        apply_schema: &mut CompleteEntityFn<'_>,
+        apply_schema: &mut ApplySchemaFn<'_>,
     ) -> Result<Map<String, Value>, String> {
         let mut first_pass_errors =
             self.validate_and_store(DeclarativeEntry::unresolved_form, apply_schema)?;
@@ -145,7 +145,7 @@ impl EntityTree {
     fn validate_and_store(
         &mut self,
         form: fn(&DeclarativeEntry) -> Value,
-        apply_schema: &mut CompleteEntityFn<'_>,
+        apply_schema: &mut ApplySchemaFn<'_>,
     ) -> Result<Value, String> {
         let mut errors = Value::Object(Map::new());
         for entry in &mut self.entries {
@@ -170,7 +170,8 @@ impl EntityTree {
         Ok(error_tree::into_map(errors))
     }
 
-    /// The configuration with the ids that Kong has derived from names.
+    /// Writes the derived ids into the parsed file `root`. Where the file has no id, [`Self::new`]
+    /// has derived one from the entity's name, or has made a random one if there is no name.
     pub fn with_ids(&self, mut root: Value) -> Value {
         for entry in &self.entries {
             // Derived ids are UUIDs of version 5; random ones have version 4.
@@ -186,7 +187,8 @@ impl EntityTree {
         root
     }
 
-    /// The complete entities by kind and id.
+    /// The validated entities by kind and id. An entry that never passed its schema has a null
+    /// entity, and is left out.
     pub fn entities(self) -> BTreeMap<String, BTreeMap<String, Value>> {
         let mut tables: BTreeMap<String, BTreeMap<String, Value>> = BTreeMap::new();
         for DeclarativeEntry { kind, entity, .. } in self.entries {
@@ -210,9 +212,4 @@ fn find_target_id<'a>(reference: &EntityReference, ids_by_key: &'a IdIndex) -> O
     let target_id = ids_by_key.get(&(reference.field, given_id.to_owned()))?;
     // The index also has names, but `{id: billing}` must not match the service named `billing`.
     (target_id == given_id).then_some(target_id)
-}
-
-/// The field by which other entities refer to one of this kind: `service` for `services`.
-fn reference_field(kind: &str) -> Option<&str> {
-    kind.strip_suffix('s')
 }

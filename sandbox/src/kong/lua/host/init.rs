@@ -10,7 +10,7 @@ use super::HostModule;
 use crate::kong::db::migrations::MigrationState;
 use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
 use crate::kong::log;
-use crate::kong::lua::dao::{Refusal, complete};
+use crate::kong::lua::dao::{Refusal, validate_entity};
 use crate::kong::lua::host_state::LuaHost;
 use crate::kong::lua::json;
 
@@ -52,7 +52,7 @@ fn configuration(lua: &Lua, host: &LuaHost) -> Result<LuaValue> {
 }
 
 fn connect_database(host: &LuaHost) -> LuaStatus {
-    if host.store.is_database() && !host.store.is_reachable() {
+    if host.store.is_database_down() {
         return lua_failure(UNREACHABLE.to_owned());
     }
     LUA_OK
@@ -66,16 +66,17 @@ fn has_new_migrations(host: &LuaHost) -> Result<bool> {
     Ok(!state.new.is_empty())
 }
 
-/// Checks that every plugin with a row in the datastore is enabled.
+/// Checks that the node loads every plugin that is configured in the datastore.
 fn check_plugins_in_use(host: &LuaHost) -> Result<LuaStatus> {
     let data = host.store.read().map_err(mlua::Error::external)?;
-    match data.in_use_but_not_enabled(&host.conf.loaded_plugins()) {
+    match data.unloaded_plugin_error(&host.conf.loaded_plugins()) {
         Some(error) => Ok(lua_failure(error)),
         None => Ok(LUA_OK),
     }
 }
 
-/// Logs the token for request debugging, as Kong does at the end of a successful init.
+/// Logs the token for request debugging, as Kong does at the end of a successful init. Keeps it for
+/// the master, which writes it to a file.
 fn announce_debug_token(host: &LuaHost) {
     let token = host
         .conf
@@ -91,7 +92,7 @@ fn announce_debug_token(host: &LuaHost) {
     *host.debug_token.borrow_mut() = Some(token);
 }
 
-/// Validates the file of `kong config parse`.
+/// Validates the file of `kong config parse`. Only the VM of that command has one.
 fn parse_file(lua: &Lua, host: &LuaHost) -> ParseStatus {
     let Some(path) = &host.parse_file else {
         return PARSE_OK;
@@ -154,7 +155,7 @@ pub fn parse_config(lua: &Lua, text: &str) -> std::result::Result<Data, Box<Pars
     let mut validate = |kind: &str, value: &Value| {
         // Unlike the fields of a form, the values of a file have their types already.
         let are_values_text = false;
-        complete(lua, kind, value, are_values_text).map_err(|refusal| match refusal {
+        validate_entity(lua, kind, value, are_values_text).map_err(|refusal| match refusal {
             Refusal::Fields(errors) | Refusal::Unresolved(errors) => EntityError::Fields(errors),
             Refusal::Thrown(error) => EntityError::Thrown(error),
         })

@@ -1,7 +1,7 @@
 //! The Rust functions that give the stand-in's Lua code its clock, log, timers and identity.
 //!
-//! The stand-in is kctl's imitation of Kong. Each function gets the Lua VM, the `Host` (the Rust
-//! state behind that VM), and its arguments from Lua.
+//! The stand-in is kctl's imitation of Kong. Each function gets the Lua VM, the `host` (the Rust
+//! state behind that VM), and its arguments from Lua. Log lines copy those of a real Kong.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use mlua::{Function, Lua, Result, Table, Value as LuaValue, Variadic};
 
 use super::{HostModule, now};
-use crate::kong::lua::coroutine::{CoroutineStop, drive};
+use crate::kong::lua::coroutine::{CoroutineEnd, run_to_end};
 use crate::kong::lua::host_state::VmPhase;
 use crate::kong::{directives, log};
 
@@ -51,6 +51,7 @@ pub(super) fn register(module: &HostModule<'_>) -> Result<()> {
 fn register_clock(module: &HostModule<'_>) -> Result<()> {
     // nginx's clock has a resolution of milliseconds.
     module.define("now", |_, _, ()| Ok((now() * 1000.0).round() / 1000.0))?;
+    // This blocks the process. Lua calls it only in phases that cannot yield.
     module.define("sleep", |_, _, seconds: f64| {
         std::thread::sleep(Duration::from_secs_f64(seconds.clamp(0.0, MAX_SLEEP_SECS)));
         Ok(())
@@ -58,7 +59,7 @@ fn register_clock(module: &HostModule<'_>) -> Result<()> {
     module.define(
         "timer",
         |lua, host, (delay, repeat, callback): (f64, bool, Function)| {
-            // Only workers have an event loop.
+            // Only workers have an event loop. Elsewhere the call succeeds, but nothing runs.
             if host.phase.get() == VmPhase::Worker {
                 let delay = Duration::from_secs_f64(delay.clamp(0.0, MAX_TIMER_SECS));
                 start_timer(lua.clone(), delay, repeat, callback);
@@ -84,6 +85,7 @@ fn register_identity(module: &HostModule<'_>) -> Result<()> {
             // Kong's command line runs inside an nginx timer.
             VmPhase::Cli => "timer",
             VmPhase::Init => "init",
+            // During a request or a timer, the Lua side knows the phase and does not ask.
             VmPhase::Worker => "init_worker",
         })
     })
@@ -155,7 +157,7 @@ pub fn hostname() -> String {
 /// The log message for a timer that threw. Kong 3 runs timers in a library that logs no stack.
 fn timer_error(error: &str) -> String {
     let error = error.strip_prefix("runtime error: ").unwrap_or(error);
-    if !crate::kong::version::since(3, 0, 0) {
+    if !crate::kong::version::is_at_least(3, 0, 0) {
         return format!("lua entry thread aborted: runtime error: {error}");
     }
     let message = error.split("\nstack traceback:").next().unwrap_or_default();
@@ -174,7 +176,7 @@ fn start_timer(lua: Lua, delay: Duration, repeat: bool, callback: Function) {
             };
             // A timer's first argument says whether it fires early because the worker exits.
             let is_premature = false;
-            if let CoroutineStop::Failed(error) = drive(&thread, is_premature).await {
+            if let CoroutineEnd::Failed(error) = run_to_end(&thread, is_premature).await {
                 // `*7` imitates the connection number in nginx's log lines.
                 log::write(
                     "error",

@@ -20,29 +20,35 @@ fn find_external_plugin(
     plugin: String,
 ) -> Result<(LuaValue, Option<String>)> {
     let servers = plugin_servers::configured_servers(&host.conf);
-    if host.phase.get() != VmPhase::Cli {
-        log::write(
-            "notice",
-            "[kong] process.lua:90 [pluginserver] loading external plugins info",
-        );
-        let message = format!("loaded #{} external plugins info", servers.len());
-        log::write(
-            "notice",
-            &format!("[kong] process.lua:101 [pluginserver] {message}"),
-        );
-    } else if servers.is_empty() || version::since(3, 9, 0) {
-        // Kong's command line fails with this Lua error when it looks for an external plugin.
-        return Ok((
-            LuaValue::Nil,
-            Some("attempt to index upvalue 'kong' (a nil value)".to_owned()),
-        ));
+    let is_cli = host.phase.get() == VmPhase::Cli;
+    // This copies a bug of Kong's command line: the lookup crashes if no server is configured, and
+    // always since 3.9.
+    if is_cli && (servers.is_empty() || version::is_at_least(3, 9, 0)) {
+        let error = "attempt to index upvalue 'kong' (a nil value)";
+        return Ok((LuaValue::Nil, Some(error.to_owned())));
     }
-
+    // The command line has no error log.
+    if !is_cli {
+        log_loading(servers.len());
+    }
     Ok(match plugin_servers::describe(&servers, &plugin) {
         Ok(Some(description)) => (json::to_lua(lua, &description)?, None),
         Ok(None) => (LuaValue::Nil, None),
         Err(error) => (LuaValue::Nil, Some(error)),
     })
+}
+
+/// Writes the lines that a real Kong logs when it asks its servers for their plugins.
+fn log_loading(server_count: usize) {
+    log::write(
+        "notice",
+        "[kong] process.lua:90 [pluginserver] loading external plugins info",
+    );
+    let message = format!("loaded #{server_count} external plugins info");
+    log::write(
+        "notice",
+        &format!("[kong] process.lua:101 [pluginserver] {message}"),
+    );
 }
 
 /// Passes a request to a server. Returns the status if the plugin ends the request.

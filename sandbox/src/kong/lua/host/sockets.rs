@@ -71,7 +71,7 @@ impl UserData for Stream {
             Ok(value_and_error(received))
         });
         methods.add_method_mut("close", |_, Self(stream), ()| {
-            // Lua would drop the connection only with its garbage.
+            // Dropping the connection closes it now, and not at Lua's next garbage collection.
             *stream = Box::new(io::empty());
             Ok(())
         });
@@ -85,7 +85,9 @@ fn value_and_error<T>(result: io::Result<T>) -> (Option<T>, Option<String>) {
         Err(error) => error,
     };
     let message = match error.kind() {
+        // A blocking socket reports its timeout as `WouldBlock`.
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "timeout".to_owned(),
+        // The text of the kind lacks Rust's suffix `(os error 111)`.
         kind if error.raw_os_error().is_some() => kind.to_string(),
         _ => error.to_string(),
     };

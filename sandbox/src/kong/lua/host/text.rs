@@ -58,7 +58,8 @@ fn lua_integer(number: usize) -> LuaValue {
     LuaValue::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// Replaces the first match, or all of them. Returns the new text and the number of replacements.
+/// Replaces the first match, or `all` of them. `replace` is a template or a Lua function. Returns
+/// the new text and the number of replacements.
 fn substitute(
     lua: &Lua,
     host: &LuaHost,

@@ -22,6 +22,7 @@ pub fn build(
         headers.remove(name);
     }
     let client_host = headers.remove(header::HOST);
+    // A plugin may have replaced the body. The HTTP client sets the right length.
     headers.remove(header::CONTENT_LENGTH);
 
     add_forwarding_headers(&mut headers, incoming, client_host.as_ref(), request);

@@ -1,8 +1,9 @@
 //! Finds duplicate entities and dangling references in a declarative configuration, after each
 //! entity has passed its schema.
 //!
-//! An [`DeclarativeEntry`] is one entity with its `path` in the file: `[("services", 0), ("routes", 2)]` is
-//! the third route of the first service. `errors` is a JSON tree, with Kong's shape and wording.
+//! A [`DeclarativeEntry`] is one entity with its `path` in the file. For example,
+//! `[("services", 0), ("routes", 2)]` is the third route of the first service. `errors` is a JSON
+//! tree, with Kong's shape and wording.
 
 use serde_json::{Value, json};
 
@@ -26,6 +27,7 @@ pub fn report_duplicates(entries: &[DeclarativeEntry], errors: &mut Value) {
             let key = (entry.kind, field, value);
             if earlier_keys.contains(&key) {
                 report_duplicate(entry, field, value, errors);
+                // An entity gets only one such error.
                 break;
             }
             earlier_keys.push(key);
@@ -52,6 +54,7 @@ pub fn report_dangling_references(
 ) -> Result<(), String> {
     for entry in entries {
         for EntityReference { field, raw, id } in &entry.references {
+            // `raw` is the reference as written. It has an `id` if the file has its target.
             if id.is_some() {
                 continue;
             }

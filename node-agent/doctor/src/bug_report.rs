@@ -1,7 +1,7 @@
 //! The report that a user attaches to a bug: versions, and which of kctl's checks work on a node.
 //!
-//! Its types are an allow-list. They hold only numbers, and texts that are compiled into kctl. So no
-//! name, path, setting or message of Kong can get in, and nothing has to be masked.
+//! Its types are an allow-list. They hold only numbers, and texts that are compiled into kctl. So
+//! no name, path, setting or message of Kong can get in, and nothing has to be masked.
 #![deny(clippy::disallowed_methods)]
 
 mod cluster;
@@ -35,9 +35,9 @@ pub struct BugReport {
 struct NodeReport {
     kong: Version,
     edition: &'static str,
-    /// Only a cluster knows it.
+    /// The version of the node's agent. `None` in a report on the local Kong.
     agent: Option<Version>,
-    /// Where Kong keeps its configuration. Only the node knows it.
+    /// Where Kong keeps its configuration, such as a database. `None` in a report on a cluster.
     mode: Option<&'static str>,
     checks: Vec<Check>,
     findings: Vec<DoctorCause>,
@@ -46,6 +46,7 @@ struct NodeReport {
 #[derive(Debug, Serialize)]
 struct Check {
     name: &'static str,
+    /// True if there is no `cause`. The JSON output has both.
     works: bool,
     cause: Option<DoctorCause>,
 }
@@ -59,7 +60,7 @@ pub struct DoctorCause {
 
 pub type DoctorVerdict = Result<(), DoctorCause>;
 
-/// The numbers of a version, without the words around them.
+/// The numbers of a version, without the words after them. Empty if it is unknown.
 #[derive(Clone, Debug, Serialize)]
 #[serde(into = "String")]
 struct Version(Vec<u16>);
@@ -80,12 +81,10 @@ impl BugReport {
 impl NodeReport {
     fn new(kong_version: &str, checks: Vec<Check>, findings: Vec<DoctorCause>) -> Self {
         let version = KongVersion::parse(kong_version).ok();
+        // Printing the parsed version drops words before its numbers, such as `Kong Enterprise`.
+        let numbers = version.map(|version| version.to_string());
         Self {
-            kong: Version::parse(
-                &version
-                    .map(|version| version.to_string())
-                    .unwrap_or_default(),
-            ),
+            kong: Version::parse(&numbers.unwrap_or_default()),
             edition: match version {
                 Some(version) if version.is_enterprise() => "Enterprise",
                 Some(_) => "open source",
@@ -137,6 +136,7 @@ impl From<Failure> for DoctorCause {
     }
 }
 
+/// Passes if the condition `holds`, and fails with the reason `otherwise` if not.
 pub(crate) fn require(holds: bool, otherwise: &'static str) -> DoctorVerdict {
     if holds {
         Ok(())
@@ -145,6 +145,7 @@ pub(crate) fn require(holds: bool, otherwise: &'static str) -> DoctorVerdict {
     }
 }
 
+/// The causes of the findings about `node`, or of those that name no node.
 fn list_findings(findings: &[DoctorFinding], node: Option<&str>) -> Vec<DoctorCause> {
     let selected = findings
         .iter()

@@ -211,8 +211,8 @@ mod tests {
     fn unreadable_files_are_repaired_without_delisting_the_plugin() {
         let unreadable = DoctorFinding::error(Code::FILES_UNREADABLE, "")
             .about("foo")
-            .repair(Repair::Readable(Vec::new()));
-        let drop = Repair::List {
+            .repair(Repair::MakeReadable(Vec::new()));
+        let drop = Repair::EditPlugins {
             add: Vec::new(),
             remove: vec!["foo".into()],
         };
@@ -229,7 +229,7 @@ mod tests {
     fn pending_migrations_block_loading() {
         let pending =
             DoctorFinding::error(Code::MIGRATIONS_PENDING, "").repair_with_consent(Repair::Migrate);
-        let edited = DoctorFinding::warning(Code::CONF_NOT_PREPARED, "").repair(Repair::Load);
+        let edited = DoctorFinding::warning(Code::CONF_NOT_PREPARED, "").repair(Repair::LoadConf);
         let findings = link_and_sort(vec![edited, pending]);
         assert_eq!(
             findings
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn no_repair_is_offered_while_a_plugin_cannot_load() {
         let broken = DoctorFinding::error(Code::PLUGIN_SYNTAX_ERROR, "").about("foo");
-        let reload = DoctorFinding::error(Code::RELOAD_NOT_TAKEN, "").repair(Repair::Load);
+        let reload = DoctorFinding::error(Code::RELOAD_NOT_TAKEN, "").repair(Repair::LoadConf);
         assert!(
             link_and_sort(vec![broken, reload])
                 .iter()

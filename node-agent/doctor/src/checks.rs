@@ -1,5 +1,5 @@
-//! The doctor's checks: pure functions from [`DoctorFacts`] to findings, one file for each family. They
-//! only report problems; [`super::causes`] links them to each other.
+//! The doctor's checks: pure functions from [`DoctorFacts`] to findings, one file for each family.
+//! They only report problems; [`super::causes`] links them to each other.
 #![deny(clippy::disallowed_methods)]
 
 pub(super) mod conf;

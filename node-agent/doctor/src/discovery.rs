@@ -7,7 +7,8 @@
 //! command line of a process above Kong's master, and Kong's default.
 //!
 //! The prefix is Kong's runtime directory. A `tree` is the processes of the running Kong, and is
-//! `None` while Kong is down.
+//! `None` while Kong is down. Kong's version is not known yet, so files are read in the newest
+//! format, that of `Dialect::default`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -196,6 +197,7 @@ fn find_start_in_processes(
         return Ok(None);
     };
     let start = start.with_absolute_paths(working_dir);
+    // Only a master that does not run as root may have a forged command line above it.
     if options.conf.is_none()
         && tree.rights.drops_root()
         && let Some(conf) = &start.conf
@@ -297,10 +299,8 @@ fn find_unit(prefix: Option<&Path>, tree: Option<&ProcessTree>) -> Option<System
 
 /// False only if the unit is known to start a Kong with another prefix.
 fn may_start_prefix(unit: &SystemdUnit, prefix: Option<&Path>) -> bool {
-    match (
-        StartCommand::of(unit).and_then(|start| start.prefix),
-        prefix,
-    ) {
+    let unit_prefix = StartCommand::of(unit).and_then(|start| start.prefix);
+    match (unit_prefix, prefix) {
         (Some(unit_prefix), Some(prefix)) => process::is_same_path(&unit_prefix, prefix),
         _ => true,
     }
@@ -313,12 +313,8 @@ fn find_executable(
     let unit_bin = unit_start
         .map(|start| start.bin.clone())
         .filter(|bin| bin.is_absolute());
-    let why = match options
-        .bin
-        .clone()
-        .or(unit_bin)
-        .or_else(|| locate::bin().ok())
-    {
+    let named_bin = options.bin.clone().or(unit_bin);
+    let why = match named_bin.or_else(|| locate::bin().ok()) {
         Some(bin) if bin.is_file() => return Ok(bin),
         Some(bin) => format!("there is no file {}", bin.display()),
         None => "`kong` is not in PATH".into(),

@@ -1,8 +1,13 @@
 //! What the doctor has observed on a node: the input of [`super::diagnose`].
 //!
-//! Kong's settings appear in three forms. [`ConfFacts`] is kong.conf as written. [`PreparedConf`] is
-//! what the last `kong prepare` has rendered into the prefix, which the next reload loads. [`ApiFacts`]
-//! has what the running Kong reports.
+//! A setting passes three stages, which may disagree:
+//!
+//! 1. The user writes it in kong.conf: [`ConfFacts`].
+//! 2. `kong prepare` writes it to `.kong_env` in Kong's prefix: [`PreparedConf`].
+//! 3. A reload loads that, and the running Kong reports it: [`ApiFacts`].
+//!
+//! The doctor also tries kong.conf out in a temporary prefix: [`PrepareDryRun`] and
+//! [`StartupTest`].
 
 mod advice;
 
@@ -32,7 +37,38 @@ pub enum ConfSource {
     Environment,
 }
 
-/// A field of type `Option<Result<…>>` is `None` if an earlier failure prevented its check.
+/// The result of one attempt to learn something about the node.
+#[derive(Clone, Debug, Default)]
+pub enum DoctorFact<T> {
+    /// The attempt does not apply to this node, or an earlier failure has prevented it.
+    #[default]
+    NotTried,
+    Known(T),
+    Failed(Failure),
+}
+
+impl<T> DoctorFact<T> {
+    pub fn value(&self) -> Option<&T> {
+        match self {
+            Self::Known(value) => Some(value),
+            Self::NotTried | Self::Failed(_) => None,
+        }
+    }
+
+    pub fn failure(&self) -> Option<&Failure> {
+        match self {
+            Self::Failed(failure) => Some(failure),
+            Self::NotTried | Self::Known(_) => None,
+        }
+    }
+}
+
+impl<T> From<Result<T, Failure>> for DoctorFact<T> {
+    fn from(result: Result<T, Failure>) -> Self {
+        result.map_or_else(Self::Failed, Self::Known)
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct DoctorFacts {
     pub conf_path: PathBuf,
@@ -45,22 +81,22 @@ pub struct DoctorFacts {
     /// unknown.
     pub dialect: Dialect,
     /// The answer of `kong version`.
-    pub version: Option<Result<String, Failure>>,
-    pub conf: Option<Result<ConfFacts, Failure>>,
-    /// What `kong prepare` makes of the file in an empty environment.
-    pub rendered: Option<Result<RenderedKeys, Failure>>,
-    /// `.kong_env`: what the next reload loads.
-    pub prepared: Option<Result<PreparedConf, Failure>>,
+    pub version: DoctorFact<String>,
+    pub conf: DoctorFact<ConfFacts>,
+    pub prepared: DoctorFact<PreparedConf>,
+    pub dry_run: DoctorFact<PrepareDryRun>,
+    pub startup_test: StartupTest,
     /// `KONG_…` variables of the processes and the unit that may have started Kong.
     pub environment: BTreeMap<String, String>,
     pub processes: Processes,
     pub api: ApiFacts,
     pub log: LogMessages,
-    /// `None` unless Kong runs and has `nginx_*` settings.
+    /// `None` unless Kong runs, and is new enough for the `nginx_*` settings that improve a log.
     pub access_log: Option<AccessLog>,
-    /// Why this machine cannot seal a rehearsal.
-    pub seal_failure: Option<Failure>,
-    /// By plugin.
+    /// Why the kernel cannot isolate the temporary Kong of a rehearsal from the network and the
+    /// node.
+    pub isolation_failure: Option<Failure>,
+    /// The key is the plugin's name.
     pub lua_errors: BTreeMap<String, RecentLuaErrors>,
     /// Workers that ended abnormally in the last minute.
     pub crashes: Vec<Crash>,
@@ -68,16 +104,8 @@ pub struct DoctorFacts {
     /// run by a plugin server.
     pub plugins: BTreeMap<String, PluginFiles>,
     pub servers: PluginServers,
-    /// Bundled plugins with another copy on the user's own Lua path.
+    /// Bundled plugins with another copy on the user's own Lua path, each with that copy's handler.
     pub shadowed_bundled_plugins: BTreeMap<String, PathBuf>,
-    /// The errors of a scratch Kong: a second Kong that the doctor starts in a temporary prefix,
-    /// with the plugins of kong.conf.
-    ///
-    /// - `None`: the test has no result.
-    /// - Empty: all plugins load, or kong.conf has no readable names to test.
-    pub load_failures: Option<Vec<LoadFailure>>,
-    /// Why that test did not run, or ran only in part.
-    pub untested_reason: Option<Failure>,
     pub database: DatabaseFacts,
     /// Kong's error about the file with the declarative configuration.
     pub declarative_error: Option<Failure>,
@@ -90,28 +118,31 @@ pub struct DoctorFacts {
 /// The access log that an agent would read.
 #[derive(Clone, Debug)]
 pub struct AccessLog {
+    /// Which of the proxy's logs it is, or why none is usable.
     pub chosen: Result<ChosenLog, NoLog>,
     /// The prepared settings that define the proxy's logs.
     pub settings: BTreeMap<&'static str, String>,
     /// Kong runs under `kctl node-agent run`, so the agent can read its standard output.
     pub is_supervised: bool,
+    /// If so, the log needs the statuses of gRPC calls too.
     pub has_grpc_routes: bool,
 }
 
 /// kong.conf as written.
 #[derive(Clone, Debug, Default)]
 pub struct ConfFacts {
-    /// The lines as a person reads them.
+    /// Every setting and section header, including those that Kong ignores.
     pub lines: Vec<SettingLine>,
     /// Names in `plugins` as Kong reads them.
-    pub names: Vec<String>,
-    /// Why the names cannot be read from the text.
+    pub plugin_names: Vec<String>,
+    /// Why the text does not tell those names, as with a reference to a vault. They are then empty.
     pub plugin_list_error: Option<Failure>,
+    /// The value that Kong reads for each key.
     pub values: BTreeMap<String, String>,
-    /// The file itself; `None` for a kong.yml.
+    /// The parsed file; `None` for the kong.yml of a Kong before 0.9.
     pub text: Option<KongConf>,
-    /// Plugins that only an overridden `lua_package_path` line leads to, each with that line's
-    /// number.
+    /// If the file sets `lua_package_path` twice, Kong ignores the earlier line. These are the
+    /// plugins that only such a line leads to, each with the line's number.
     pub overridden_path_lines: BTreeMap<String, usize>,
     pub lua_path: String,
     /// Whether the file is newer than `.kong_env`.
@@ -120,28 +151,72 @@ pub struct ConfFacts {
     pub better_matches: Vec<PathBuf>,
 }
 
-/// The result of `kong prepare` with this kong.conf in a scratch prefix.
-#[derive(Clone, Debug, Default)]
-pub struct RenderedKeys {
-    /// Keys Kong knows.
-    pub known: BTreeSet<String>,
-    /// Keys whose running value differs from the one rendered from this file, without `plugins` and
-    /// `lua_package_path`.
-    pub differing: BTreeSet<String>,
-}
-
-/// The prefix's `.kong_env`.
+/// Kong's settings in `.kong_env`: the output of the last `kong prepare`, which a reload loads.
 #[derive(Clone, Debug, Default)]
 pub struct PreparedConf {
-    pub names: Vec<String>,
+    pub plugin_names: Vec<String>,
     pub lua_path: String,
+    /// The user id of the file's owner.
     pub owner: u32,
-    /// Whether Kong's master can read it.
-    pub readable: bool,
-    /// Entries that came from the `LUA_PATH` of the shell that rendered it.
+    pub is_readable_by_master: bool,
+    /// Entries of the Lua path that came from `LUA_PATH` in the shell that ran `kong prepare`.
     pub leaked_lua_path: Vec<String>,
-    /// Kong's error when it renders this configuration again.
-    pub render_error: Option<String>,
+    /// Kong's error if it rejects these settings.
+    pub rejection: Option<String>,
+}
+
+/// The result of the doctor's own `kong prepare` with kong.conf, in a temporary prefix and without
+/// `KONG_…` variables.
+#[derive(Clone, Debug, Default)]
+pub struct PrepareDryRun {
+    /// The keys that this Kong knows.
+    pub known_keys: BTreeSet<String>,
+    /// Keys that have another value in the node's own `.kong_env`. `plugins` and `lua_package_path`
+    /// are left out, because the checks compare those directly.
+    pub differing_keys: BTreeSet<String>,
+}
+
+/// The result of starting a temporary second Kong with the plugins of kong.conf.
+#[derive(Clone, Debug, Default)]
+pub enum StartupTest {
+    /// This Kong is too old for the test, or the node has a problem that another fact records.
+    #[default]
+    NotTried,
+    /// The test itself failed, which says nothing about the plugins.
+    Inconclusive(Failure),
+    Tested {
+        /// Empty if all plugins load, or if kong.conf has no readable names to test.
+        failures: Vec<LoadFailure>,
+        /// Why the test skipped some checks or plugins, so that there may be more failures.
+        incomplete: Option<Failure>,
+    },
+}
+
+impl StartupTest {
+    pub fn has_result(&self) -> bool {
+        matches!(self, Self::Tested { .. })
+    }
+
+    /// Whether no plugin has failed. The test may still be incomplete.
+    pub fn has_passed(&self) -> bool {
+        self.has_result() && self.failures().is_empty()
+    }
+
+    pub fn failures(&self) -> &[LoadFailure] {
+        match self {
+            Self::Tested { failures, .. } => failures,
+            Self::NotTried | Self::Inconclusive(_) => &[],
+        }
+    }
+
+    /// The error that has prevented all or part of the test.
+    pub fn obstacle(&self) -> Option<&Failure> {
+        match self {
+            Self::NotTried => None,
+            Self::Inconclusive(failure) => Some(failure),
+            Self::Tested { incomplete, .. } => incomplete.as_ref(),
+        }
+    }
 }
 
 /// The state of Kong's master.
@@ -156,14 +231,15 @@ pub enum MasterState {
 #[derive(Clone, Debug, Default)]
 pub struct Processes {
     pub state: MasterState,
+    /// The master's pid and user id. Both are 0 while Kong is down.
     pub master: i32,
     pub user: u32,
     /// The number of workers that take connections.
     pub serving: usize,
     /// Whether the workers started before `.kong_env` was written.
     pub older_than_prepared: bool,
-    /// Pid and age in seconds of workers that finish old requests.
-    pub draining: Vec<(i32, u64)>,
+    /// Age in seconds of each worker from before a reload that still finishes its requests.
+    pub draining_ages: Vec<u64>,
     /// Age in seconds of the youngest worker that takes connections.
     pub youngest_worker_age: u64,
     pub stale_pid: Option<StalePidFile>,
@@ -183,12 +259,13 @@ pub struct StalePidFile {
 /// The answers of the Admin API and the Status API.
 #[derive(Clone, Debug, Default)]
 pub struct ApiFacts {
-    /// The answer to `GET /`. `None` if there is no Admin API, or Kong does not run.
-    pub root: Option<Result<AdminRoot, Failure>>,
+    /// The answer to `GET /`. Not tried if there is no Admin API, or Kong does not run.
+    pub root: DoctorFact<AdminRoot>,
     pub readiness: Option<KongReadiness>,
     /// Why kctl and the Status API do not accept each other's certificates.
     pub status_failure: Option<Failure>,
-    /// For each plugin, what its configurations are attached to.
+    /// For each plugin that is in use but not loaded or not listed, the services, routes and
+    /// consumers of its configurations.
     pub uses: BTreeMap<String, Vec<String>>,
 }
 
@@ -238,7 +315,7 @@ pub struct PluginFiles {
     pub worker_uid: u32,
     /// Set if kctl installed the files, and they no longer match the digest of their release.
     pub digest_mismatch: Option<String>,
-    /// The sign that the plugin was written for Kong before 3.0.
+    /// Says which file shows that the plugin was written for Kong before 3.0.
     pub old_style_sign: Option<String>,
 }
 
@@ -255,21 +332,23 @@ pub struct PluginServers {
     /// Whether the node has any.
     pub are_used: bool,
     pub broken: Vec<BrokenPluginServer>,
+    /// The servers that do not listen although Kong runs.
     pub outages: Vec<Outage>,
-    /// The external plugins. Kong loads them although they have no Lua files.
+    /// The plugins that these servers run. Kong loads them although they have no Lua files.
     pub plugins: BTreeSet<String>,
 }
 
-/// A setting whose command Kong cannot run.
+/// A plugin server whose command Kong cannot run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokenPluginServer {
     pub name: String,
+    /// The setting that has the command.
     pub key: String,
     /// Which file is the problem, and why.
     pub why: String,
 }
 
-/// An error of the scratch Kong, with the plugin that caused it, if that is known.
+/// An error in the [`StartupTest`], with the plugin that caused it, if that is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoadFailure {
     pub plugin: Option<String>,
@@ -281,33 +360,36 @@ pub struct DatabaseFacts {
     /// Whether Kong uses a database.
     pub is_used: bool,
     /// The result of `kong migrations list`, if it failed or migrations are left to run.
-    pub trouble: Option<Failure>,
+    pub failure: Option<Failure>,
     /// Names of plugins in use, if they were read without the Admin API.
     pub in_use: Option<BTreeSet<String>>,
 }
 
 impl ConfFacts {
-    /// Takes the facts that follow from the text alone.
+    /// Replaces the facts that follow from the file's text alone, and keeps the others.
     pub fn with_text(self, conf: &NodeConf, lines: Vec<SettingLine>) -> Self {
-        let names = conf.plugins();
-        let plugin_list_error = names.as_ref().err().cloned();
-        let values = conf.to_map();
-        let text = conf.as_conf().cloned();
         Self {
             lines,
-            names: names.unwrap_or_default(),
-            plugin_list_error,
-            values,
-            text,
+            plugin_names: conf.plugins().unwrap_or_default(),
+            plugin_list_error: conf.plugins().err(),
+            values: conf.to_map(),
+            text: conf.as_conf().cloned(),
             ..self
         }
     }
 
-    /// The line that counts for `key`.
+    /// The line from which Kong takes `key`: the last one outside any `[section]`.
     pub fn line(&self, key: &str) -> Option<&SettingLine> {
         self.lines
             .iter()
             .rfind(|line| line.section.is_none() && line.key == key)
+    }
+}
+
+impl LogMessages {
+    /// Why Kong, or else nginx, rejected the last configuration.
+    pub fn load_error(&self) -> Option<&String> {
+        self.reload_error.as_ref().or(self.emergency.as_ref())
     }
 }
 
@@ -330,58 +412,50 @@ impl PluginFiles {
 
 impl DoctorFacts {
     pub fn conf(&self) -> Option<&ConfFacts> {
-        self.conf.as_ref()?.as_ref().ok()
+        self.conf.value()
     }
 
     pub fn prepared(&self) -> Option<&PreparedConf> {
-        self.prepared.as_ref()?.as_ref().ok()
+        self.prepared.value()
     }
 
-    pub fn rendered(&self) -> Option<&RenderedKeys> {
-        self.rendered.as_ref()?.as_ref().ok()
-    }
-
-    pub fn root(&self) -> Option<&AdminRoot> {
-        self.api.root.as_ref()?.as_ref().ok()
+    /// The Admin API's answer to `GET /`.
+    pub fn admin_root(&self) -> Option<&AdminRoot> {
+        self.api.root.value()
     }
 
     pub fn is_running(&self) -> bool {
         self.processes.state == MasterState::Running
     }
 
-    /// Whether the test in a scratch Kong has a result, and found no plugin that fails to load.
-    /// Also true for an empty or unreadable list, which is not tested.
-    pub fn has_passed_load_test(&self) -> bool {
-        self.load_failures.as_ref().is_some_and(Vec::is_empty)
-    }
-
     /// Whether the list in kong.conf names the plugin.
     pub fn is_in_conf(&self, plugin: &str) -> bool {
         self.conf()
-            .is_some_and(|conf| conf.names.iter().any(|name| name == plugin))
+            .is_some_and(|conf| conf.plugin_names.iter().any(|name| name == plugin))
     }
 
     /// Whether the running Kong has loaded the plugin.
     pub fn is_loaded(&self, plugin: &str) -> bool {
-        self.root()
+        self.admin_root()
             .is_some_and(|root| root.available.contains_key(plugin))
     }
 
     /// Plugins that any configuration uses; `None` if unknown.
     pub fn in_use(&self) -> Option<&BTreeSet<String>> {
-        self.root()
+        // The Admin API calls the plugins in use "enabled".
+        self.admin_root()
             .map(|root| &root.enabled)
             .or(self.database.in_use.as_ref())
     }
 
-    /// The key that lists the plugins, for messages.
+    /// The key that lists the plugins: `plugins`, or one such as `custom_plugins` in an old Kong.
     pub fn plugins_key(&self) -> &'static str {
         self.dialect.plugins_key()
     }
 
     /// The plugin list that the running Kong reports, in the form of `plugins`.
     pub fn running_plugin_list(&self) -> Option<Vec<String>> {
-        let mut names = self.root()?.configured_plugins.clone()?;
+        let mut names = self.admin_root()?.configured_plugins.clone()?;
         if self.plugins_key() == "custom_plugins" {
             // A Kong with this old key always loads its bundled plugins, without listing them.
             names.insert(0, "bundled".into());
@@ -392,7 +466,7 @@ impl DoctorFacts {
     /// Whether Kong's version is unknown or unsupported. Then no other fact about the node is
     /// reliable.
     pub fn has_unsupported_version(&self) -> bool {
-        let Some(Err(failure)) = &self.version else {
+        let Some(failure) = self.version.failure() else {
             return false;
         };
         matches!(

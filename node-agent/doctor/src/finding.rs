@@ -1,5 +1,5 @@
-//! What the doctor reports: a [`DoctorFinding`], with advice for the user and perhaps a [`Repair`] that
-//! `kctl doctor --fix` can carry out.
+//! What the doctor reports: a [`DoctorFinding`], with advice for the user and perhaps a [`Repair`]
+//! that `kctl doctor --fix` can carry out.
 
 use std::path::PathBuf;
 
@@ -36,14 +36,14 @@ pub struct DoctorFinding {
     /// Kong's own error message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kong_says: Option<String>,
-    /// The exact command or edit.
+    /// The advice for the user: the exact command or edit.
     pub fix: String,
-    /// `--fix` can repair it.
+    /// Whether there is a `repair`. The JSON output has this flag in its place.
     pub can_fix: bool,
     /// `--fix` asks first, or needs `--yes`: the repair removes something, or may not be what the
     /// user meant.
     pub asks: bool,
-    /// Code of the finding that this one follows from.
+    /// The code of the finding that is this one's cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follows: Option<Code>,
     #[serde(skip)]
@@ -79,33 +79,33 @@ impl LineEdit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Repair {
     /// Add names to the `plugins` setting, and remove others.
-    List {
+    EditPlugins {
         add: Vec<String>,
         remove: Vec<String>,
     },
     /// Replace or delete lines of kong.conf.
-    Lines(Vec<LineEdit>),
-    /// Load kong.conf without editing it: prepare, reload, and verify the new workers.
-    Load,
+    EditLines(Vec<LineEdit>),
+    /// Load kong.conf without editing it: `kong prepare`, reload, and verify the new workers.
+    LoadConf,
     /// Make files readable, and directories readable and traversable, for all users.
-    Readable(Vec<PathBuf>),
-    /// Give a folder and its files to this user, and to the group of the same number.
-    Owner {
+    MakeReadable(Vec<PathBuf>),
+    /// Make this user the owner of Kong's prefix, and of the files that Kong has written there.
+    ChangeOwner {
         path: PathBuf,
         user: u32,
     },
     RemoveFile(PathBuf),
     /// Send SIGCONT to a suspended process.
-    Continue(i32),
+    Resume(i32),
     /// Send SIGTERM to these processes.
-    End(Vec<i32>),
+    Terminate(Vec<i32>),
     /// Run `kong migrations up`; only with `--migrations`.
     Migrate,
 }
 
 impl Repair {
     pub(crate) fn replace_line(number: usize, text: String) -> Self {
-        Self::Lines(vec![LineEdit::replace(number, text)])
+        Self::EditLines(vec![LineEdit::replace(number, text)])
     }
 
     /// Whether the repair needs a kong.conf: to load it, or to run `kong migrations` with it.
@@ -113,11 +113,12 @@ impl Repair {
         self.loads() || *self == Self::Migrate
     }
 
-    /// Whether the repair ends by loading kong.conf.
+    /// Whether the repair ends by loading kong.conf. A change of permissions does too, so that the
+    /// workers read the files again.
     pub fn loads(&self) -> bool {
         !matches!(
             self,
-            Self::RemoveFile(_) | Self::Continue(_) | Self::End(_) | Self::Migrate
+            Self::RemoveFile(_) | Self::Resume(_) | Self::Terminate(_) | Self::Migrate
         )
     }
 }

@@ -1,11 +1,10 @@
-//! Collects facts about a node from files, processes, APIs and scratch Kongs. Changes nothing that
-//! runs and decides nothing.
+//! Collects facts about a node from its files, processes and APIs, and by trying kong.conf out in a
+//! temporary prefix. Changes nothing that runs and decides nothing.
 //!
-//! In this module, `file` is kong.conf, `env` is the configuration that `kong prepare` has rendered
+//! In this module, `file` is kong.conf, `env` is the configuration that `kong prepare` has written
 //! from it (`.kong_env`), and `tree` is Kong's master with its workers. Each may be missing.
 //!
-//! Every probe has a time limit, so gathering always ends. Facts that could not be checked are
-//! marked as such.
+//! Every command and request has a time limit, so gathering always ends.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod abilities;
@@ -39,7 +38,8 @@ use kctl_rehearsal::entities::EntityKind;
 use tokio::time::timeout;
 
 use super::facts::{
-    ApiFacts, ConfFacts, DoctorFacts, MasterState, PreparedConf, Processes, StalePidFile,
+    ApiFacts, ConfFacts, DoctorFact, DoctorFacts, MasterState, PreparedConf, Processes,
+    StalePidFile,
 };
 use super::{lines, log};
 pub use abilities::try_abilities;
@@ -51,6 +51,7 @@ pub(crate) use trials::{boot_scratch_kong, remove_plugin};
 /// Time limit for one HTTP request.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Workers count as older than `.kong_env` only if they started this many clock ticks before it.
+/// The two times come from different clocks, so their comparison is inexact.
 const AGE_MARGIN_TICKS: u64 = 200;
 
 /// Collects all facts; `progress` is called with the name of each step.
@@ -77,7 +78,7 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     {
         progress("the Admin API and the Status API");
         facts.api = query_apis(location, env).await;
-        let _reading = timeout(HTTP_TIMEOUT, read_secrets(&facts, location, env)).await;
+        let _best_effort = timeout(HTTP_TIMEOUT, learn_secrets(&facts, location, env)).await;
     }
     // Read the logs after the requests, because a failing Admin API writes its error there.
     read_logs(&mut facts, location, env, tree.as_ref());
@@ -88,9 +89,9 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     facts.database.is_used = uses_database(file.ok(), env);
 
     let worker_user = plugins::find_worker_user(tree.as_ref(), &cli.identity, &facts, env);
-    let is_runnable = matches!(facts.version, Some(Ok(_)));
+    let can_run_kong = facts.version.value().is_some();
     if let Ok(file) = file
-        && is_runnable
+        && can_run_kong
     {
         // Try the configuration out in a temporary prefix.
         let trials = trials::Trials {
@@ -108,11 +109,8 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     plugins::gather(&mut facts, &worker_user);
     overridden_paths::gather(&mut facts);
 
-    let has_admin_api_answered = facts.root().is_some();
-    if let Some(env) = env
-        && has_admin_api_answered
-    {
-        facts.api.uses = find_uses(location, env, &facts).await;
+    if let Some(admin) = env.and_then(|env| location.working_admin_api(&facts, env)) {
+        facts.api.uses = find_uses(&admin, &facts).await;
     }
     facts
 }
@@ -129,8 +127,8 @@ async fn identify_kong(location: &KongLocation) -> DoctorFacts {
         conf_path: location.conf.clone(),
         prefix: location.prefix(dialect.grammar),
         dialect,
-        version: Some(version),
-        seal_failure: find_seal_failure(),
+        version: version.into(),
+        isolation_failure: find_seal_failure(),
         ..DoctorFacts::default()
     }
 }
@@ -151,22 +149,23 @@ fn record_conf(
         Ok(settings) => {
             let conf = describe_conf(settings, env, location, facts.dialect.grammar);
             facts.conf_source = settings.source;
-            facts.conf = Some(Ok(conf));
+            facts.conf = DoctorFact::Known(conf);
         }
-        Err(failure) => facts.conf = Some(Err(failure.clone())),
+        Err(failure) => facts.conf = DoctorFact::Failed(failure.clone()),
     }
 }
 
 /// Must run after [`record_processes`], because it checks the rights of the master's user.
 fn record_prefix(facts: &mut DoctorFacts, env: Result<&KongEnv, &Failure>) {
-    facts.prepared = Some(match env {
-        Ok(env) => Ok(describe_prepared(env, facts)),
-        Err(failure) => Err(failure.clone()),
-    });
+    facts.prepared = match env {
+        Ok(env) => DoctorFact::Known(describe_prepared(env, facts)),
+        Err(failure) => DoctorFact::Failed(failure.clone()),
+    };
     facts.disk_shortage = durable::find_shortage(&facts.prefix);
     facts.prefix_not_writable = find_write_obstacle(&facts.prefix, &facts.processes);
 }
 
+/// Goes by kong.conf. If that is unreadable, goes by `.kong_env`.
 fn uses_database(file: Option<&ConfFile>, env: Option<&KongEnv>) -> bool {
     let home = match file {
         Some(file) => Some(ConfigHome::from_settings(|key| file.conf.get(key))),
@@ -175,15 +174,18 @@ fn uses_database(file: Option<&ConfFile>, env: Option<&KongEnv>) -> bool {
     home == Some(ConfigHome::Database)
 }
 
-/// Teaches the masker the values that the logs may quote.
-async fn read_secrets(
+/// Reads the secrets in Kong's configuration, so that they are masked where the doctor quotes
+/// Kong's logs. The process remembers them, so the caller can drop the result.
+async fn learn_secrets(
     facts: &DoctorFacts,
     location: &KongLocation,
     env: &KongEnv,
 ) -> Option<Reading> {
     let variables = location.identity(&facts.prefix).likely_variables();
+    // Without a cluster, the doctor knows of no fields that a user has marked as secret.
     let unmarked = Default::default();
-    let Some(admin) = facts.root().and_then(|_| location.admin_api(env)) else {
+    let Some(admin) = location.working_admin_api(facts, env) else {
+        // Fall back on the configuration that Kong has stored on disk.
         let stores = stored::read(&facts.prefix, env, &EntityKind::ALL)?;
         return Reading::take(&stores, None, &unmarked, &variables)
             .await
@@ -205,6 +207,7 @@ fn read_logs(
         Some(env) => env.error_logs(&facts.prefix),
         None => vec![facts.prefix.join("logs/error.log")],
     };
+    // In a container, Kong's errors may go to standard error, of which the agent keeps a copy.
     logs.extend(location.surroundings.stderr_copy.clone());
     facts.log = log::read(&logs);
     if let Some(env) = env
@@ -212,6 +215,7 @@ fn read_logs(
     {
         facts.lua_errors = lua_errors::read(&logs, env, tree);
         facts.crashes = lua_errors::read_crashes(&logs, tree.master.pid);
+        // The advice about the access log needs `nginx_*` settings, which an old Kong lacks.
         if facts.dialect.can_inject_directives() {
             facts.access_log = Some(access_log::gather(location, &facts.prefix, env));
         }
@@ -245,23 +249,18 @@ fn describe_conf(
         })
         .unwrap_or_default();
     let is_newer_than_prepared = env.is_some_and(|env| file.modified > env.modified);
-    let (lines, lua_path) = match grammar {
+    let lua_path = match grammar {
         Grammar::Conf(style) => {
-            let written = file
-                .conf
-                .to_map()
-                .remove("lua_package_path")
-                .filter(|path| !path.is_empty());
-            (
-                lines::scan(&settings.written),
-                written.unwrap_or_else(|| style.lua_path.into()),
-            )
+            let written = file.conf.get("lua_package_path");
+            let written = written.filter(|path| !path.is_empty());
+            written.unwrap_or_else(|| style.lua_path.into())
         }
-        // A kong.yml has no such lines, and its Lua path is in a part that only nginx reads.
-        Grammar::Yml(_) => (
-            Vec::new(),
-            env.map(|env| env.lua_path().to_owned()).unwrap_or_default(),
-        ),
+        // The Lua path of a kong.yml is in a part that only nginx reads.
+        Grammar::Yml(_) => env.map(|env| env.lua_path().to_owned()).unwrap_or_default(),
+    };
+    let lines = match grammar {
+        Grammar::Conf(_) => lines::scan(&settings.written),
+        Grammar::Yml(_) => Vec::new(),
     };
     ConfFacts {
         lua_path,
@@ -282,15 +281,16 @@ pub(crate) fn normalize_switch(value: &str) -> &str {
 }
 
 fn describe_prepared(env: &KongEnv, facts: &DoctorFacts) -> PreparedConf {
-    // These entries have leaked in from the `LUA_PATH` of the shell that ran `kong prepare`.
-    let leaked = kong_env::extra_lua_path_entries(&facts.prefix, env.lua_path());
+    let (owner, _group) = env.owner;
     PreparedConf {
-        names: env.plugins().unwrap_or_default(),
+        plugin_names: env.plugins().unwrap_or_default(),
         lua_path: env.lua_path().to_owned(),
-        owner: env.owner.0,
-        readable: can_master_read(env, facts),
-        leaked_lua_path: leaked,
-        render_error: None,
+        owner,
+        is_readable_by_master: can_master_read(env, facts),
+        // These entries have leaked in from the `LUA_PATH` of the shell that ran `kong prepare`.
+        leaked_lua_path: kong_env::extra_lua_path_entries(&facts.prefix, env.lua_path()),
+        // `trials` finds that out later.
+        rejection: None,
     }
 }
 
@@ -301,7 +301,8 @@ fn can_master_read(env: &KongEnv, facts: &DoctorFacts) -> bool {
     }
     let user = facts.processes.user;
     let path = KongEnv::path(&facts.prefix, &facts.dialect);
-    let is_root_or_owner = user == 0 || user == env.owner.0;
+    let (owner, _group) = env.owner;
+    let is_root_or_owner = user == 0 || user == owner;
     is_root_or_owner || plugins::has_permission(user, READ, &path)
 }
 
@@ -317,9 +318,9 @@ fn describe_processes(
         other_process: process::describe(pid),
     };
     let Some(tree) = tree else {
-        let stale_pid = pid_file.map(to_stale_file);
         return Processes {
-            stale_pid,
+            // No master runs, so any pid file is stale.
+            stale_pid: pid_file.map(to_stale_file),
             orphans: process::orphans(prefix),
             ..Processes::default()
         };
@@ -342,10 +343,7 @@ fn describe_processes(
             .map(|worker| age(worker.started))
             .min()
             .unwrap_or_default(),
-        draining: tree
-            .draining()
-            .map(|worker| (worker.pid, age(worker.started)))
-            .collect(),
+        draining_ages: tree.draining().map(|worker| age(worker.started)).collect(),
         stale_pid: pid_file
             .filter(|(_, pid)| *pid != tree.master.pid)
             .map(to_stale_file),
@@ -386,7 +384,7 @@ fn find_write_obstacle(prefix: &Path, processes: &Processes) -> Option<String> {
 async fn query_apis(location: &KongLocation, env: &KongEnv) -> ApiFacts {
     let mut api = ApiFacts::default();
     if let Some(admin) = location.admin_api(env) {
-        api.root = Some(admin.root().await);
+        api.root = admin.root().await.into();
     }
     if let Some(status) = AdminApi::status(env, &location.credentials, HTTP_TIMEOUT) {
         api.status_failure = status.check_certificates().await.err();
@@ -397,23 +395,16 @@ async fn query_apis(location: &KongLocation, env: &KongEnv) -> ApiFacts {
 
 /// Finds the services, routes and consumers that use a missing plugin, by plugin. A plugin is
 /// missing if Kong has configurations of it, but has not loaded it or kong.conf does not list it.
-async fn find_uses(
-    location: &KongLocation,
-    env: &KongEnv,
-    facts: &DoctorFacts,
-) -> BTreeMap<String, Vec<String>> {
+async fn find_uses(admin: &AdminApi, facts: &DoctorFacts) -> BTreeMap<String, Vec<String>> {
     let mut uses = BTreeMap::new();
-    let Some(admin) = location.admin_api(env) else {
-        return uses;
-    };
     let listed = facts
         .conf()
-        .map(|conf| facts.dialect.expand_bundled(&conf.names))
+        .map(|conf| facts.dialect.expand_bundled(&conf.plugin_names))
         .unwrap_or_default();
 
     for name in facts.in_use().into_iter().flatten() {
         let is_missing = !facts.is_loaded(name) || !listed.contains(name);
-        if is_missing && let Some(targets) = list_targets(&admin, name).await {
+        if is_missing && let Some(targets) = list_targets(admin, name).await {
             uses.insert(name.clone(), targets);
         }
     }

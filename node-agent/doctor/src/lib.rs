@@ -2,10 +2,10 @@
 //! plane and no agent.
 //!
 //! ```text
-//! gather ──▶ Facts ──▶ diagnose ──▶ findings ──▶ repair
+//! gather ──▶ DoctorFacts ──▶ diagnose ──▶ findings ──▶ repair
 //! ```
 //!
-//! [`gather`] reads files, processes and APIs, and runs scratch Kongs. [`diagnose`] is pure.
+//! [`gather`] reads files, processes and APIs, and runs temporary Kongs. [`diagnose`] is pure.
 //! `checks/` has one file for each family of checks. [`causes`] links consequences to their cause.
 //! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
 //!
@@ -38,26 +38,27 @@ pub use passed::list_passed_checks;
 /// Finds everything that is wrong: root causes first, their consequences later.
 pub fn diagnose(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let mut findings = causes::link_and_sort(checks::all(facts));
-    if facts.conf_source != ConfSource::File {
-        // Some settings come from variables, which editing kong.conf cannot change.
-        for finding in findings
-            .iter_mut()
-            .filter(|finding| finding.repair.as_ref().is_some_and(Repair::needs_file))
-        {
-            finding.drop_repair();
-        }
-    }
-    if facts.dialect.reload_method == ReloadMethod::Restart && facts.is_running() {
-        for finding in findings
-            .iter_mut()
-            .filter(|finding| finding.repair.as_ref().is_some_and(Repair::loads))
-        {
-            finding.asks = true;
-            finding.details.push(
-                "this Kong applies the change only by a restart, which drops requests in progress"
-                    .into(),
-            );
-        }
+    for finding in &mut findings {
+        restrict_repair(facts, finding);
     }
     findings
+}
+
+/// Drops a repair that cannot work on this node, and asks before one that would restart Kong.
+fn restrict_repair(facts: &DoctorFacts, finding: &mut DoctorFinding) {
+    let Some(repair) = &finding.repair else {
+        return;
+    };
+    // An old Kong cannot reload, so it loads kong.conf only by a restart.
+    let must_restart = facts.dialect.reload_method == ReloadMethod::Restart && facts.is_running();
+    if repair.needs_file() && facts.conf_source != ConfSource::File {
+        // Some settings come from variables, which editing kong.conf cannot change.
+        finding.drop_repair();
+    } else if repair.loads() && must_restart {
+        finding.asks = true;
+        finding.details.push(
+            "this Kong applies the change only by a restart, which drops requests in progress"
+                .into(),
+        );
+    }
 }

@@ -86,8 +86,10 @@ fn record_entry(messages: &mut LogMessages, entry: &ErrorLogEntry<'_>, writers: 
         return;
     };
     let is_relevant = match error {
+        // The master has discarded a new configuration.
         LoggedError::InitFailed(_) => true,
         LoggedError::Emergency(_) => writers.may_be_master(entry.pid),
+        // `Unsafe` says that a worker answers requests although its initialisation has failed.
         LoggedError::WorkerInit(_) | LoggedError::Unsafe(_) | LoggedError::Runtime(_) => {
             may_be_current_worker
         }

@@ -2,8 +2,8 @@
 //! hosts, and which settings would add it.
 //!
 //! Kong works without these settings, and its default log lacks hosts and times. So this is a
-//! [`DoctorNote`]: unlike a finding, it changes no exit code, and `--fix` leaves it alone. A machine that
-//! cannot seal a rehearsal gets a note too.
+//! [`DoctorNote`]: unlike a finding, it changes no exit code, and `--fix` leaves it alone. A
+//! machine whose kernel cannot isolate the temporary Kong of a rehearsal gets a note too.
 #![deny(clippy::disallowed_methods)]
 
 pub(crate) mod log_settings;
@@ -51,7 +51,7 @@ impl DoctorNote {
 
 pub fn list_notes(facts: &DoctorFacts) -> Vec<DoctorNote> {
     let mut notes = Vec::from_iter(check_access_log(facts));
-    if let Some(failure) = &facts.seal_failure {
+    if let Some(failure) = &facts.isolation_failure {
         notes.push(DoctorNote::of(failure.code.clone(), &failure.message));
     }
     notes
@@ -72,14 +72,15 @@ fn check_access_log(facts: &DoctorFacts) -> Option<DoctorNote> {
             ..BlindSpots::default()
         },
     };
+    // A blind spot is something that the log does not show. The list begins with the gravest.
     let spots = blind_spots::list(&causes);
-    // The list begins with the gravest blind spot, and is empty for a complete log.
     let lacks_request_line = log
         .chosen
         .as_ref()
         .is_ok_and(|log| !log.fields.request_line);
     let (gravest, message) = match spots.first() {
         Some(&(gravest, _)) => (gravest, blind_spots::describe(spots)),
+        // Missing methods have no code of their own, and share that of missing paths.
         None if lacks_request_line => (blind_spots::Unseen::Paths, NO_REQUEST_LINE.to_owned()),
         None => return None,
     };
@@ -128,7 +129,7 @@ fn find_blind_spots(log: &ChosenLog, has_grpc_routes: bool) -> BlindSpots {
     }
 }
 
-/// Improves the present log if that is enough, and otherwise adds a second one.
+/// Improves the current log if that is enough, and otherwise adds a second one.
 fn choose_settings(log: &AccessLog) -> LogSettings<'_> {
     let mut advised = LogSettings::new(log);
     if let Ok(chosen) = &log.chosen

@@ -30,9 +30,11 @@ pub enum ConfOrigin {
 /// What differs between the file and what was last prepared.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfDifference {
+    /// Whether the list of plugins differs.
     pub plugins: bool,
+    /// Whether `lua_package_path` differs.
     pub lua_path: bool,
-    /// Keys that the file sets, but that run with another value.
+    /// Further keys that the file sets, but that run with another value.
     pub keys_in_file: BTreeSet<String>,
     /// Keys that the file does not set, but that run with another value than Kong's default.
     pub other_keys: BTreeSet<String>,
@@ -59,10 +61,11 @@ pub fn difference(facts: &DoctorFacts) -> ConfDifference {
         return ConfDifference::default();
     };
     // The doctor has run `kong prepare` in a temporary prefix, and compared the result with the
-    // prepared settings. That covers all keys but the two below.
+    // prepared settings. That covers all keys but `plugins` and `lua_package_path`.
     let differing_keys = facts
-        .rendered()
-        .map(|rendered| rendered.differing.clone())
+        .dry_run
+        .value()
+        .map(|dry_run| dry_run.differing_keys.clone())
         .unwrap_or_default();
     let (keys_in_file, other_keys) = differing_keys
         .into_iter()
@@ -73,7 +76,8 @@ pub fn difference(facts: &DoctorFacts) -> ConfDifference {
     // The doctor does not read vaults.
     let can_read_lua_path = !conf.lua_path.contains("{vault://");
     ConfDifference {
-        plugins: can_read_plugins && expanded(&conf.names) != expanded(&prepared.names),
+        plugins: can_read_plugins
+            && expanded(&conf.plugin_names) != expanded(&prepared.plugin_names),
         lua_path: can_read_lua_path && conf.lua_path != prepared.lua_path,
         keys_in_file,
         other_keys,
@@ -163,7 +167,7 @@ pub fn keys_from_environment(facts: &DoctorFacts) -> BTreeSet<String> {
     };
     let has_invalid_nginx_setting = facts
         .prepared()
-        .is_some_and(|prepared| prepared.render_error.is_some());
+        .is_some_and(|prepared| prepared.rejection.is_some());
     if has_invalid_nginx_setting {
         // Any `nginx_*` setting may be the invalid one. Keep only `nginx_worker_processes` and its
         // aliases.

@@ -1,9 +1,8 @@
 //! Lists the checks that passed, for the doctor's output. A check has passed if its facts could be
 //! gathered, and no finding has one of its codes.
 //!
-//! A fact is `None` if it could not be gathered. `rendered` is the result of a trial
-//! `kong prepare`, `prepared` is the configuration in Kong's real prefix, and `root` is the answer
-//! to `GET /`. A scratch Kong is a temporary second Kong that tests whether the plugins load.
+//! `dry_run` is the result of the doctor's own `kong prepare`, and `prepared` is the configuration
+//! in Kong's real prefix. The startup test starts a scratch Kong, a temporary second one.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_kong::admin_api::KongReadiness;
@@ -43,6 +42,8 @@ const PLUGIN_FILES: &[Code] = &[
     Code::FILES_SHADOWED,
     Code::FILES_UNREADABLE,
 ];
+const PLUGIN_SERVERS: &[Code] = &[Code::PLUGIN_SERVER_MISSING, Code::PLUGIN_SERVER_DOWN];
+const MIGRATIONS: &[Code] = &[Code::MIGRATIONS_PENDING, Code::MIGRATIONS_UNFINISHED];
 const WORKERS: &[Code] = &[
     Code::RELOAD_NOT_TAKEN,
     Code::INIT_WORKER_FAILED,
@@ -64,13 +65,14 @@ fn has_none(findings: &[DoctorFinding], codes: &[Code]) -> bool {
 
 fn describe_configuration(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<String> {
     let mut sentences = Vec::new();
-    if let Some(Ok(version)) = &facts.version {
+    if let Some(version) = facts.version.value() {
         sentences.push(format!("Kong's executable works (version {version})"));
     }
 
-    let has_rendered_file =
-        facts.rendered().is_some() && facts.conf_source != ConfSource::Environment;
-    if has_rendered_file && has_none(findings, CONF_LINES) && has_none(findings, CONF_VALUES) {
+    // A Kong that is configured only by variables has no file.
+    let has_accepted_file =
+        facts.dry_run.value().is_some() && facts.conf_source != ConfSource::Environment;
+    if has_accepted_file && has_none(findings, CONF_LINES) && has_none(findings, CONF_VALUES) {
         let conf = facts.conf_name();
         sentences.push(format!("Kong reads all of {conf} as intended"));
     }
@@ -87,7 +89,11 @@ fn describe_plugins(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<Stri
         && has_list_loaded(facts, conf)
         && has_none(findings, &[Code::PLUGINS_EMPTY, Code::PLUGINS_OFF])
     {
-        let count = conf.names.iter().filter(|name| *name != "bundled").count();
+        let count = conf
+            .plugin_names
+            .iter()
+            .filter(|name| *name != "bundled")
+            .count();
         sentences.push(format!(
             "the list of plugins loads in a scratch Kong ({count} besides the bundled ones)"
         ));
@@ -109,13 +115,7 @@ fn describe_plugins(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<Stri
     }
 
     let external = Vec::from_iter(facts.servers.plugins.iter().cloned()).join(", ");
-    if !external.is_empty()
-        && facts.is_running()
-        && has_none(
-            findings,
-            &[Code::PLUGIN_SERVER_MISSING, Code::PLUGIN_SERVER_DOWN],
-        )
-    {
+    if !external.is_empty() && facts.is_running() && has_none(findings, PLUGIN_SERVERS) {
         sentences.push(format!(
             "no plugin server is down (external plugins: {external})"
         ));
@@ -129,22 +129,15 @@ fn has_list_loaded(facts: &DoctorFacts, conf: &ConfFacts) -> bool {
     if conf.plugin_list_error.is_some() {
         return false;
     }
-    facts.has_passed_load_test() && facts.untested_reason.is_none()
+    facts.startup_test.has_passed() && facts.startup_test.obstacle().is_none()
 }
 
 fn describe_runtime(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<String> {
     let mut sentences = Vec::new();
     // The database is checked right before the test that loads the plugins. So a result of that
     // test shows that the doctor got as far as the database.
-    let has_load_test_result = facts.load_failures.is_some();
-    let was_database_checked = facts.database.is_used && has_load_test_result;
-    if was_database_checked
-        && has_none(findings, DATABASE)
-        && has_none(
-            findings,
-            &[Code::MIGRATIONS_PENDING, Code::MIGRATIONS_UNFINISHED],
-        )
-    {
+    let was_database_checked = facts.database.is_used && facts.startup_test.has_result();
+    if was_database_checked && has_none(findings, DATABASE) && has_none(findings, MIGRATIONS) {
         sentences.push("the database answers and has all migrations".into());
     }
 
@@ -156,7 +149,7 @@ fn describe_runtime(facts: &DoctorFacts, findings: &[DoctorFinding]) -> Vec<Stri
         ));
     }
 
-    if facts.root().is_some() {
+    if facts.admin_root().is_some() {
         sentences.push("the Admin API answers".into());
     }
     match &facts.api.readiness {

@@ -100,6 +100,7 @@ struct Repairer<'a> {
     facts: &'a DoctorFacts,
     file: ConfFile,
     cli: KongCli,
+    /// The `KONG_…` variables with which the running Kong overrides kong.conf.
     environment: Environment,
     /// The directory in which kctl keeps releases.
     lua_dir: PathBuf,
@@ -174,7 +175,7 @@ impl<'a> Repairer<'a> {
             return false;
         }
         if let Some(prepared) = self.facts.prepared()
-            && prepared.names.iter().any(|listed| listed == name)
+            && prepared.plugin_names.iter().any(|listed| listed == name)
         {
             return false;
         }
@@ -296,6 +297,7 @@ impl<'a> Repairer<'a> {
     async fn migrate(&self) -> Result<(), Failure> {
         let migrations = Migrations {
             cli: &self.cli,
+            // This names the temporary prefix, so that it differs from that of a running agent.
             prefix: &self.facts.prefix.join("doctor"),
             conf: &self.file.text,
             environment: self.environment.clone(),

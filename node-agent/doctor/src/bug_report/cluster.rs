@@ -22,8 +22,12 @@ impl BugReport {
 
 fn describe_node(node: &NodeView, findings: &[DoctorFinding]) -> NodeReport {
     let readiness = require(node.ready, "Kong is not ready, or its agent is silent.");
-    let traffic =
-        find_blind_spots(node).map_or(readiness, |item| Err(DoctorCause::of_code(&item.code)));
+    // A blind spot is something that the agent cannot see in the node's traffic, such as statuses.
+    let traffic = match find_blind_spots(node) {
+        Some(blind_spot) => Err(DoctorCause::of_code(&blind_spot.code)),
+        // Only for a ready Kong does the lack of blind spots prove that the checks work.
+        None => readiness,
+    };
     let checks = vec![
         Check::new("running Kong", readiness),
         Check::new(

@@ -1,20 +1,25 @@
-//! The report on the Kong of this machine.
+//! Builds the bug report on the Kong of this machine: for each thing that kctl needs from Kong,
+//! whether it works. The report may quote no setting, so every reason is a fixed sentence.
 
 use kctl_kong::logs::access_log::{ChosenLog, NoLog};
-use kctl_protocol::spec::{ConfigHome, Failure};
+use kctl_protocol::spec::ConfigHome;
 
 use super::{BugReport, Check, DoctorCause, DoctorVerdict, NodeReport, list_findings, require};
+use crate::facts::{DoctorFact, StartupTest};
 use crate::{DoctorFacts, DoctorFinding};
 
 const NOT_TRIED: DoctorCause =
     DoctorCause::new("Not tried: an earlier check failed, or this Kong is too old.");
 
-/// What the doctor tries only for a report.
+/// The results of the slow checks that the doctor runs only for a bug report.
 #[derive(Clone, Copy, Debug)]
 pub struct Abilities {
+    /// Where Kong keeps its configuration, such as a database.
     pub(crate) home: Option<ConfigHome>,
     pub(crate) has_shell: bool,
+    /// Whether kctl can read Kong's routes and plugin configurations.
     pub(crate) entities: DoctorVerdict,
+    /// Whether kctl can send a request through a temporary Kong, and observe its plugins.
     pub(crate) rehearsal: DoctorVerdict,
 }
 
@@ -38,13 +43,13 @@ impl BugReport {
     ) -> Self {
         let running = require(facts.is_running(), "Kong does not run.");
         let has_admin_api = require(
-            facts.api.root.is_some(),
+            !matches!(facts.api.root, DoctorFact::NotTried),
             "This Kong has none that kctl can use.",
         );
         let mut checks = vec![
-            Check::new("kong version", judge(facts.version.as_ref())),
-            Check::new("kong.conf", judge(facts.conf.as_ref())),
-            Check::new("kong prepare", judge(facts.rendered.as_ref())),
+            Check::new("kong version", judge(&facts.version)),
+            Check::new("kong.conf", judge(&facts.conf)),
+            Check::new("kong prepare", judge(&facts.dry_run)),
             Check::new(
                 "shell",
                 require(abilities.has_shell, "There is no /bin/sh."),
@@ -52,25 +57,19 @@ impl BugReport {
             Check::new("running Kong", running),
             Check::new(
                 "Admin API",
-                running
-                    .and(has_admin_api)
-                    .and(judge(facts.api.root.as_ref())),
+                running.and(has_admin_api).and(judge(&facts.api.root)),
             ),
             Check::new("Status API", running.and(judge_status_api(facts))),
             Check::new("reading routes and configurations", abilities.entities),
-            Check::new("preflight", judge_preflight(facts)),
+            Check::new("preflight", judge_preflight(&facts.startup_test)),
             Check::new("rehearsal", abilities.rehearsal),
         ];
         checks.extend(list_traffic_checks(facts));
 
-        let version = facts
-            .version
-            .clone()
-            .and_then(Result::ok)
-            .unwrap_or_default();
+        let version = facts.version.value().map_or("", String::as_str);
         let node = NodeReport {
             mode: abilities.home.map(name_mode),
-            ..NodeReport::new(&version, checks, list_findings(findings, None))
+            ..NodeReport::new(version, checks, list_findings(findings, None))
         };
         Self::new(kernel_release, vec![node])
     }
@@ -85,9 +84,12 @@ fn name_mode(home: ConfigHome) -> &'static str {
     }
 }
 
-fn judge<T>(fact: Option<&Result<T, Failure>>) -> DoctorVerdict {
-    fact.ok_or(NOT_TRIED)?.as_ref()?;
-    Ok(())
+fn judge<T>(fact: &DoctorFact<T>) -> DoctorVerdict {
+    match fact {
+        DoctorFact::NotTried => Err(NOT_TRIED),
+        DoctorFact::Known(_) => Ok(()),
+        DoctorFact::Failed(failure) => Err(failure.into()),
+    }
 }
 
 fn judge_status_api(facts: &DoctorFacts) -> DoctorVerdict {
@@ -100,16 +102,19 @@ fn judge_status_api(facts: &DoctorFacts) -> DoctorVerdict {
     }
 }
 
-fn judge_preflight(facts: &DoctorFacts) -> DoctorVerdict {
-    if let Some(failure) = &facts.untested_reason {
+/// Preflight is the agent's test before a change: loading the plugins in a temporary Kong.
+fn judge_preflight(test: &StartupTest) -> DoctorVerdict {
+    if let Some(failure) = test.obstacle() {
         return Err(failure.into());
     }
-    let failures = facts.load_failures.as_ref().ok_or(NOT_TRIED)?;
-    failures
-        .first()
-        .map_or(Ok(()), |first| Err(DoctorCause::from(&first.failure)))
+    match test.failures().first() {
+        Some(first) => Err(DoctorCause::from(&first.failure)),
+        None if test.has_result() => Ok(()),
+        None => Err(NOT_TRIED),
+    }
 }
 
+/// Checks what the access log tells about each request. Every readable log has its status.
 fn list_traffic_checks(facts: &DoctorFacts) -> Vec<Check> {
     let log = find_readable_log(facts);
     let mut checks = vec![Check::new("statuses of traffic", log.map(|_| ()))];
@@ -136,7 +141,7 @@ fn find_readable_log(facts: &DoctorFacts) -> Result<&ChosenLog, DoctorCause> {
         .map_or(Ok(log), |problem| Err(explain_log(problem)))
 }
 
-/// The messages of [`NoLog`] quote settings.
+/// Gives a fixed sentence in place of the message of [`NoLog`], which may quote settings.
 fn explain_log(problem: &NoLog) -> DoctorCause {
     DoctorCause::new(match problem {
         NoLog::NoProxy => "The node has no HTTP proxy.",

@@ -29,6 +29,7 @@ pub const CONF_FILE: &[Code] = &[
     Code::CONF_YAML_UNSAFE,
     Code::PREFIX_DIFFERS,
 ];
+/// Kong cannot use its database.
 pub const DATABASE: &[Code] = &[Code::DATABASE_UNREACHABLE, Code::DATABASE_NEEDS_BOOTSTRAP];
 /// Kong reads a line of kong.conf differently than the user meant.
 pub const CONF_LINES: &[Code] = &[
@@ -67,6 +68,7 @@ pub const GENERAL_SYMPTOMS: &[Code] = &[
 /// An edit of kong.conf still awaits `kong prepare`, or the reload after that.
 pub const STUCK_CHANGE: &[Code] = &[Code::CONF_NOT_PREPARED, Code::PREPARED_NOT_RELOADED];
 pub const MISSING_FILES: &[Code] = &[Code::NO_HANDLER, Code::NO_SCHEMA];
+/// A plugin's files exist, but are unreadable or not as they were installed.
 pub const DAMAGED_FILES: &[Code] = &[
     Code::FILES_UNREADABLE,
     Code::LINK_DANGLING,

@@ -124,7 +124,7 @@ fn kong_error_contains(finding: &DoctorFinding, phrase: &str) -> bool {
 
 /// Whether the finding's repair writes a `lua_package_path` line.
 fn repairs_lua_path(finding: &DoctorFinding) -> bool {
-    let Some(Repair::Lines(edits)) = &finding.repair else {
+    let Some(Repair::EditLines(edits)) = &finding.repair else {
         return false;
     };
     edits

@@ -29,11 +29,11 @@ pub(super) fn drop_needless_repairs(findings: &mut [DoctorFinding]) {
         if !repairable_codes.contains(cause) {
             continue;
         }
-        // `Repair::Load` edits nothing and only makes Kong load kong.conf, so it can stay.
+        // `Repair::LoadConf` edits nothing and only makes Kong load kong.conf, so it can stay.
         let does_more_than_load = finding
             .repair
             .as_ref()
-            .is_some_and(|repair| *repair != Repair::Load);
+            .is_some_and(|repair| *repair != Repair::LoadConf);
         if does_more_than_load {
             finding.drop_repair();
         } else if codes_repaired_without_asking.contains(cause) {
@@ -43,8 +43,8 @@ pub(super) fn drop_needless_repairs(findings: &mut [DoctorFinding]) {
     }
 }
 
-/// Drops the repairs that load kong.conf, if an error that `--fix` leaves would make Kong reject
-/// it.
+/// Drops the repairs that edit or reload kong.conf, if an error that `--fix` leaves would make Kong
+/// reject that reload. Repairs of permissions and processes stay, because they help without it.
 pub(super) fn drop_blocked_repairs(findings: &mut [DoctorFinding]) {
     let Some(blocker) = findings
         .iter()
@@ -56,7 +56,7 @@ pub(super) fn drop_blocked_repairs(findings: &mut [DoctorFinding]) {
     for finding in findings.iter_mut() {
         if matches!(
             finding.repair,
-            Some(Repair::Load | Repair::List { .. } | Repair::Lines(_))
+            Some(Repair::LoadConf | Repair::EditPlugins { .. } | Repair::EditLines(_))
         ) {
             finding.drop_repair();
             finding.details.push(format!(

@@ -13,7 +13,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 use strsim::damerau_levenshtein as distance;
 
-use crate::facts::ConfFacts;
+use crate::facts::{ConfFacts, DoctorFact};
 use crate::lines::SettingLine;
 use crate::{DoctorFacts, DoctorFinding, LineEdit, Repair};
 
@@ -24,14 +24,14 @@ const CHARS_PER_TYPO: usize = 3;
 
 pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let conf = match &facts.conf {
-        // An earlier failure has kept the doctor from reading the file.
-        None => return Vec::new(),
-        Some(Ok(conf)) => conf,
-        Some(Err(failure)) => return vec![report_unusable_file(facts, failure)],
+        DoctorFact::NotTried => return Vec::new(),
+        DoctorFact::Known(conf) => conf,
+        DoctorFact::Failed(failure) => return vec![report_unusable_file(facts, failure)],
     };
 
     let mut findings = Vec::new();
     if let Some(failure) = &conf.plugin_list_error {
+        // The text does not tell the list of plugins, as with a reference to a vault.
         findings.push(
             DoctorFinding::warning(failure.code.clone(), &failure.message)
                 .detail("the doctor did not resolve or check its value")
@@ -96,7 +96,7 @@ fn check_sections(facts: &DoctorFacts, conf: &ConfFacts) -> Option<DoctorFinding
     );
     let mut finding = DoctorFinding::warning(Code::CONF_SECTION, message)
         .fix(facts.then_load(&format!("delete line {} of {path}", first.number)))
-        .repair_with_consent(Repair::Lines(
+        .repair_with_consent(Repair::EditLines(
             headers
                 .iter()
                 .map(|line| LineEdit::delete(line.number))
@@ -125,11 +125,10 @@ fn check_unknown_keys(facts: &DoctorFacts, conf: &ConfFacts) -> Vec<DoctorFindin
         .iter()
         .filter(|line| line.section.is_none() && !reported_lines.contains(&line.number));
 
-    // Kong's keys are known only from a successful `kong prepare`.
-    let known_keys = facts.rendered().map(|rendered| &rendered.known);
+    // Kong's keys are known only if the doctor's dry run of `kong prepare` has succeeded.
     lines
-        .filter_map(|line| match known_keys {
-            Some(known_keys) => check_key_is_known(facts, conf, line, known_keys),
+        .filter_map(|line| match facts.dry_run.value() {
+            Some(dry_run) => check_key_is_known(facts, conf, line, &dry_run.known_keys),
             None => check_misspelt_plugins_key(facts, conf, line),
         })
         .collect()
@@ -168,12 +167,8 @@ fn check_misspelt_plugins_key(
     if distance(&line.key, plugins_key) != 1 {
         return None;
     }
-    Some(report_unknown_key(
-        facts,
-        conf,
-        line,
-        Some(plugins_key.into()),
-    ))
+    let intended_key = Some(plugins_key.into());
+    Some(report_unknown_key(facts, conf, line, intended_key))
 }
 
 /// The known key that is closest to `written`, if the two differ only by typos.
@@ -228,6 +223,7 @@ fn report_unknown_key(
         return finding.fix(format!("delete line {}, or correct its key", line.number));
     };
 
+    // A list of plugins needs more than a new key: it must be merged with the one in effect.
     if intended_key == facts.plugins_key() {
         return super::wrong_list_key::with_correction(facts, conf, line, finding);
     }

@@ -1,11 +1,13 @@
 //! Reports a database that Kong cannot reach, or whose migrations are not complete.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_protocol::codes::Code;
 
 use crate::{DoctorFacts, DoctorFinding, Repair};
 
 pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
-    let Some(failure) = &facts.database.trouble else {
+    let Some(failure) = &facts.database.failure else {
         return Vec::new();
     };
     let conf = facts.conf_flag();

@@ -4,8 +4,8 @@
 //! configuration), and a reload loads that. The checks find a file that Kong rejects, a change that
 //! is stuck before either step, and settings that come from another file or from variables.
 //!
-//! `facts.rendered` is the result of the doctor's own `kong prepare` with kong.conf, in a scratch
-//! prefix. `Repair::Load` makes `kctl doctor --fix` take both steps.
+//! `facts.dry_run` is the result of the doctor's own `kong prepare` with kong.conf, in a temporary
+//! prefix. `Repair::LoadConf` makes `kctl doctor --fix` take both steps.
 
 mod leaked_lua_path;
 
@@ -39,10 +39,9 @@ pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 
 /// Finds a kong.conf that `kong prepare` rejects.
 fn check_conf_is_accepted(facts: &DoctorFacts) -> Option<DoctorFinding> {
-    let (Some(_readable_conf), Some(Err(failure))) = (facts.conf(), &facts.rendered) else {
-        // Either Kong has not rejected the file, or it is unreadable and has its own finding.
-        return None;
-    };
+    // An unreadable file has its own finding.
+    let _readable_conf = facts.conf()?;
+    let failure = facts.dry_run.failure()?;
     let is_from_nginx =
         failure.message.contains("[emerg]") || failure.message.contains(phrases::UNKNOWN_DIRECTIVE);
     let code = match failure.code {
@@ -60,11 +59,11 @@ fn check_conf_is_accepted(facts: &DoctorFacts) -> Option<DoctorFinding> {
 
 /// Finds an invalid setting that was corrected in kong.conf, but is still prepared.
 fn check_prepared_is_accepted(facts: &DoctorFacts) -> Option<DoctorFinding> {
-    let is_conf_accepted = facts.rendered().is_some();
+    let is_conf_accepted = facts.dry_run.value().is_some();
     if !is_conf_accepted {
         return None;
     }
-    let error = facts.prepared()?.render_error.as_ref()?;
+    let error = facts.prepared()?.rejection.as_ref()?;
     let message =
         "the prepared configuration still has an invalid setting that kong.conf no longer contains";
     let detail =
@@ -74,7 +73,7 @@ fn check_prepared_is_accepted(facts: &DoctorFacts) -> Option<DoctorFinding> {
             .says(error)
             .detail(detail)
             .fix(facts.load_command())
-            .repair(Repair::Load),
+            .repair(Repair::LoadConf),
     )
 }
 
@@ -99,12 +98,15 @@ fn report_wrong_conf(
         ),
     };
     let finding = DoctorFinding::error(Code::WRONG_CONF, message);
-    let finding = match difference.keys() {
-        keys if keys.is_empty() => finding.detail("the file sets another `prefix`"),
-        keys => finding.detail(format!(
+    let keys = difference.keys();
+    let finding = if keys.is_empty() {
+        // If no setting differs, only the file's `prefix` can have pointed to another Kong.
+        finding.detail("the file sets another `prefix`")
+    } else {
+        finding.detail(format!(
             "settings that differ from the running ones: {}",
             keys.join(", ")
-        )),
+        ))
     };
     let advice = match other {
         Some(other) => format!("kctl doctor --local --conf {}", other.display()),
@@ -115,7 +117,7 @@ fn report_wrong_conf(
             "{advice}; or, if {path} is the right one: {}",
             facts.load_command()
         ))
-        .repair_with_consent(Repair::Load)
+        .repair_with_consent(Repair::LoadConf)
 }
 
 /// Reports a kong.conf that was edited after the last `kong prepare`.
@@ -131,14 +133,17 @@ fn report_unprepared_changes(facts: &DoctorFacts, difference: &ConfDifference) -
     if let Some(conf) = facts.conf()
         && let Some(prepared) = facts.prepared()
     {
-        finding = add_names_only_in(finding, "not loaded yet", &conf.names, &prepared.names);
-        finding = add_names_only_in(finding, "still loaded", &prepared.names, &conf.names);
+        let written = &conf.plugin_names;
+        let prepared = &prepared.plugin_names;
+        finding = add_names_only_in(finding, "not loaded yet", written, prepared);
+        finding = add_names_only_in(finding, "still loaded", prepared, written);
     }
+    // `keys_in_file` has the changed settings of the file besides the plugins and the Lua path.
     if difference.keys_in_file.is_empty() {
-        finding.repair(Repair::Load)
+        finding.repair(Repair::LoadConf)
     } else {
         // Loading the file would also change other settings, such as ports or the database.
-        finding.repair_with_consent(Repair::Load)
+        finding.repair_with_consent(Repair::LoadConf)
     }
 }
 
@@ -192,11 +197,12 @@ fn report_plugin_override(
         finding = finding.detail(format!(
             "the file has `{} = {}`, but Kong uses `{}`",
             facts.plugins_key(),
-            conf.names.join(","),
-            prepared.names.join(",")
+            conf.plugin_names.join(","),
+            prepared.plugin_names.join(",")
         ));
     }
 
+    // The doctor cannot always read the variables of the process that has started Kong.
     let is_variable_visible = facts.environment.contains_key(key);
     let evidence = if is_variable_visible {
         "the variable is set where Kong is started"
@@ -251,16 +257,18 @@ fn check_reloaded(facts: &DoctorFacts) -> Option<DoctorFinding> {
         finding = finding.detail(format!(
             "Kong runs `{}`, and the next reload loads `{}`",
             names.join(","),
-            prepared.names.join(",")
+            prepared.plugin_names.join(",")
         ));
     }
-    Some(finding.fix(facts.reload_command()).repair(Repair::Load))
+    Some(finding.fix(facts.reload_command()).repair(Repair::LoadConf))
 }
 
 /// Whether Kong runs with other plugins or another Lua path than the prepared ones.
 fn differs_from_running_kong(facts: &DoctorFacts, prepared: &PreparedConf) -> bool {
     // Both come from the Admin API's answer to `GET /`.
-    let running_path = facts.root().and_then(|root| root.lua_package_path.as_ref());
+    let running_path = facts
+        .admin_root()
+        .and_then(|root| root.lua_package_path.as_ref());
     let running_names = facts.running_plugin_list();
     if running_path.is_none() && running_names.is_none() {
         // The only evidence left is whether the workers are older than the prepared files.
@@ -268,7 +276,7 @@ fn differs_from_running_kong(facts: &DoctorFacts, prepared: &PreparedConf) -> bo
     }
 
     let has_other_plugins = running_names.is_some_and(|names| {
-        facts.dialect.expand_bundled(&names) != facts.dialect.expand_bundled(&prepared.names)
+        facts.dialect.expand_bundled(&names) != facts.dialect.expand_bundled(&prepared.plugin_names)
     });
     has_other_plugins || running_path.is_some_and(|path| *path != prepared.lua_path)
 }

@@ -1,5 +1,9 @@
 //! Checks that a plugin's files exist, are complete and unchanged, have no second copy, and are
 //! readable for Kong.
+//!
+//! A plugin's `handlers` and `schemas` are all copies of these files on the Lua path. Lua uses the
+//! first. In a finding, `fix` is advice for the user, and `repair` is what `kctl doctor --fix`
+//! does.
 
 use std::path::{Path, PathBuf};
 
@@ -45,13 +49,14 @@ fn check_plugin(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> Vec<Doc
             .detail(format!(
                 "Kong cannot load {name} through it after the next reload"
             ))
-            .fix(facts.or_unlist("restore the target", Some(name))),
+            .fix(facts.or_drop_plugin("restore the target", Some(name))),
         );
     }
 
     if !files.unreadable.is_empty() {
         findings.push(report_unreadable(facts, name, files));
     }
+    // Only files that kctl has installed have a digest to compare with.
     if let Some(why) = &files.digest_mismatch {
         findings.push(
             DoctorFinding::error(
@@ -75,7 +80,7 @@ fn check_plugin(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> Vec<Doc
                 format!("{name} is written for Kong before 3.0: {sign}"),
             )
             .about(name)
-            .fix(facts.or_unlist(
+            .fix(facts.or_drop_plugin(
                 "port it to Kong 3 (kctl plugin lint DIRECTORY lists what to change)",
                 Some(name),
             )),
@@ -136,7 +141,7 @@ fn add_repair_if_safe(finding: DoctorFinding, name: &str, files: &PluginFiles) -
         .unreadable
         .iter()
         .any(|path| path.starts_with("/root") || path.starts_with("/home"));
-    let repair = Repair::Readable(files.unreadable.clone());
+    let repair = Repair::MakeReadable(files.unreadable.clone());
     if is_inside_tree {
         finding.repair(repair)
     } else if is_in_home {
@@ -159,10 +164,9 @@ fn find_kong_dir(file: &Path, name: &str) -> Option<PathBuf> {
 /// Finds a plugin that is on the Lua path more than once, or in parts.
 fn check_copies(name: &str, files: &PluginFiles) -> Option<DoctorFinding> {
     let folders: Vec<PathBuf> = files.handlers.iter().map(|file| parent(file)).collect();
-    let schema = files.schemas.first().map(|file| parent(file));
-    if let Some(first) = folders.first()
-        && let Some(schema) = &schema
-        && first != schema
+    let (first, others) = folders.split_first()?;
+    if let Some(schema) = files.schemas.first().map(|file| parent(file))
+        && *first != schema
     {
         let message = format!(
             "Lua finds the handler and the schema of {name} in different folders: {} and {}",
@@ -178,7 +182,6 @@ fn check_copies(name: &str, files: &PluginFiles) -> Option<DoctorFinding> {
         );
     }
 
-    let (first, others) = folders.split_first()?;
     if others.is_empty() {
         return None;
     }

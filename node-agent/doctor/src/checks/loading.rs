@@ -1,12 +1,14 @@
 //! Checks that the node would survive a restart: the plugin list in kong.conf loads and contains
 //! every plugin in use.
 //!
-//! The main evidence is a scratch Kong: a second one in a temporary prefix, which was started with
-//! that list. If none could run, the check only looks for missing files. A plugin is in use if one
-//! of Kong's plugin entities refers to it.
+//! The main evidence is the startup test, which has started a scratch Kong, a second one in a
+//! temporary prefix, with that list. Without its result, the check only looks for missing files. A
+//! plugin is in use if one of Kong's plugin entities refers to it.
 //!
-//! The [`ConfOrigin`] says where the running Kong took its settings from: this kong.conf, another file,
-//! or environment variables.
+//! The [`ConfOrigin`] says where the running Kong took its settings from: this kong.conf, another
+//! file, or environment variables.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 mod in_use;
 
@@ -22,18 +24,19 @@ use crate::origin::{ConfOrigin, origin};
 use crate::{DoctorFacts, DoctorFinding, Repair, Severity};
 
 pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
-    let mut findings: Vec<DoctorFinding> = match &facts.load_failures {
-        Some(load_failures) => load_failures
-            .iter()
-            .map(|load_failure| report_load_failure(facts, load_failure))
-            .collect(),
-        // No scratch Kong could run.
-        None => find_missing_plugins(facts),
+    let mut findings: Vec<DoctorFinding> = if facts.startup_test.has_result() {
+        let failures = facts.startup_test.failures().iter();
+        failures
+            .map(|failure| report_load_failure(facts, failure))
+            .collect()
+    } else {
+        find_missing_plugins(facts)
     };
-    findings.extend(facts.untested_reason.as_ref().map(report_untested));
+    findings.extend(facts.startup_test.obstacle().map(report_untested));
     findings.extend(in_use::check_used_plugins(facts));
     findings.extend(in_use::check_declarative_config(facts));
 
+    // Each of these errors keeps Kong from starting, so warn that a running one only seems fine.
     let has_error = findings
         .iter()
         .any(|finding| finding.severity == Severity::Error);
@@ -70,9 +73,9 @@ fn next_start_plugins(facts: &DoctorFacts) -> Option<BTreeSet<String>> {
     );
     // `prepared` is the output of the last `kong prepare`, which has seen all sources of settings.
     let names = match (conf_with_readable_list(facts), facts.prepared()) {
-        (Some(_), Some(prepared)) if is_set_elsewhere => &prepared.names,
-        (Some(conf), _) => &conf.names,
-        (None, Some(prepared)) => &prepared.names,
+        (Some(_), Some(prepared)) if is_set_elsewhere => &prepared.plugin_names,
+        (Some(conf), _) => &conf.plugin_names,
+        (None, Some(prepared)) => &prepared.plugin_names,
         (None, None) => return None,
     };
     Some(facts.dialect.expand_bundled(names))
@@ -177,13 +180,13 @@ fn describe_files(files: &PluginFiles, code: &Code) -> Vec<String> {
 fn suggest_fix(facts: &DoctorFacts, LoadFailure { plugin, failure }: &LoadFailure) -> String {
     let name = plugin.as_deref();
     match failure.code {
-        Code::NO_HANDLER => facts.or_unlist("install it", name),
-        Code::NO_SCHEMA => facts.or_unlist("add schema.lua beside its handler.lua", name),
+        Code::NO_HANDLER => facts.or_drop_plugin("install it", name),
+        Code::NO_SCHEMA => facts.or_drop_plugin("add schema.lua beside its handler.lua", name),
         Code::MISSING_DEPENDENCY => {
             "install the module on this node (or correct lua_package_path), then reload".to_owned()
         }
         _ if name.is_none() => "fix the error that Kong reports".to_owned(),
-        _ => facts.or_unlist("fix the error that Kong reports", name),
+        _ => facts.or_drop_plugin("fix the error that Kong reports", name),
     }
 }
 
@@ -192,7 +195,7 @@ fn suggest_fix(facts: &DoctorFacts, LoadFailure { plugin, failure }: &LoadFailur
 fn fails_only_in_scratch(facts: &DoctorFacts, code: &Code) -> bool {
     let may_need_database =
         matches!(code, Code::INIT_WORKER_FAILED | Code::ADMIN_API_BROKEN) && facts.database.is_used;
-    let has_admin_api_answered = facts.root().is_some();
+    let has_admin_api_answered = facts.admin_root().is_some();
     let is_healthy = facts.is_running() && has_admin_api_answered && !has_worker_init_error(facts);
     // The running Kong is evidence only if it has the same settings as the scratch Kong.
     may_need_database && is_healthy && origin(facts) == ConfOrigin::Conf
@@ -221,7 +224,7 @@ fn offer_removal(facts: &DoctorFacts, finding: DoctorFinding, name: &str) -> Doc
         _ => {}
     }
 
-    let repair = Repair::List {
+    let repair = Repair::EditPlugins {
         add: Vec::new(),
         remove: vec![name.to_owned()],
     };
@@ -278,7 +281,7 @@ fn check_files_exist(
     let finding = DoctorFinding::error(code, message)
         .about(name)
         .detail("its files are neither on lua_package_path nor in the default places")
-        .fix(facts.or_unlist("install it", Some(name)));
+        .fix(facts.or_drop_plugin("install it", Some(name)));
     Some(
         misplaced::diagnose_listed_plugin(facts, name)
             .unwrap_or_else(|| offer_removal(facts, finding, name)),

@@ -1,5 +1,7 @@
 //! Checks `lua_package_path` for malformed entries, and for relative ones, which depend on where
 //! Kong is started.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural;
@@ -159,10 +161,12 @@ fn check_relative_entries(facts: &DoctorFacts) -> Option<DoctorFinding> {
         .iter()
         .filter_map(|(name, files)| Some((name.as_str(), files.relative_path_entry.as_ref()?)));
     let (names, entries): (Vec<&str>, Vec<&String>) = relative_plugins.unzip();
+    // The message names all such plugins, and the entry of the first as an example.
     let entry = entries.first()?;
     let directory = facts.working_dir.display();
     let mut configured = lua_path(facts).to_owned();
     let mut origin = describe_setting(facts);
+    // Lua also searches its default entries. The advised path must name such an entry explicitly.
     if !configured.contains(*entry) {
         configured += &format!(";{entry}");
         origin = "Lua's default path".to_owned();

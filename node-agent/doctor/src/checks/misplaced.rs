@@ -1,5 +1,7 @@
 //! Explains why Kong misses a plugin that is on the node: its name in the list is spelled
 //! differently, a folder stands where a Lua file should be, or its files are off the Lua path.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use std::path::{Path, PathBuf};
 
@@ -77,8 +79,9 @@ fn check_name(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> Option<Do
         .about(name)
         .detail("the list must contain the exact name of the plugin's folder in kong/plugins");
 
+    // `--fix` can correct the name only if it stands in the text of kong.conf.
     let editable_conf = facts.conf().filter(|conf| {
-        conf.plugin_list_error.is_none() && conf.names.iter().any(|listed| listed == name)
+        conf.plugin_list_error.is_none() && conf.plugin_names.iter().any(|listed| listed == name)
     });
     let Some(conf) = editable_conf else {
         return Some(finding.fix(format!(
@@ -89,17 +92,17 @@ fn check_name(facts: &DoctorFacts, name: &str, files: &PluginFiles) -> Option<Do
     // If the list has the right name too, only the wrong one has to go.
     let lists_right_name = facts
         .dialect
-        .expand_bundled(&conf.names)
+        .expand_bundled(&conf.plugin_names)
         .contains(right_name);
     let add = if lists_right_name {
         Vec::new()
     } else {
         vec![right_name.clone()]
     };
-    let corrected_list = replace_in_list(key, &conf.names, name, &add);
+    let corrected_list = replace_in_list(key, &conf.plugin_names, name, &add);
 
     let finding = finding.fix(facts.advise_setting(key, &corrected_list));
-    Some(finding.repair(Repair::List {
+    Some(finding.repair(Repair::EditPlugins {
         add,
         remove: vec![name.to_owned()],
     }))
@@ -198,6 +201,7 @@ fn find_expected_dir(
     let mut roots = Vec::new();
     for root in search_path.split(';').filter_map(parse_root) {
         let folder = working_dir.join(root.trim_start_matches("./"));
+        // Never advise the user to move files into kctl's own folders.
         if is_managed_by_kctl(&folder) {
             continue;
         }
@@ -287,6 +291,7 @@ fn prepend_root(search_path: &str, root: &Path) -> String {
     if !entries.contains(&entry.as_str()) {
         entries.insert(0, &entry);
     }
+    // `;;` stands for Lua's default path.
     entries.join(";") + ";;"
 }
 

@@ -1,5 +1,7 @@
 //! Checks Kong's processes: a master that is down or suspended, a stale pid file, and workers that
 //! outlive their master or a reload.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::plural;
@@ -31,7 +33,7 @@ fn check_master(facts: &DoctorFacts) -> Option<DoctorFinding> {
             )
             .detail("it was sent SIGSTOP, or a debugger is attached")
             .fix(format!("kill -CONT {master}"))
-            .repair_with_consent(Repair::Continue(master)),
+            .repair_with_consent(Repair::Resume(master)),
         ),
         MasterState::Down => Some(report_down(facts)),
     }
@@ -79,7 +81,7 @@ fn check_orphans(facts: &DoctorFacts) -> Option<DoctorFinding> {
         DoctorFinding::error(Code::ORPHAN_WORKERS, message)
             .detail("they hold the ports, so a new Kong cannot start")
             .fix(format!("kill {pids}"))
-            .repair_with_consent(Repair::End(orphans.clone())),
+            .repair_with_consent(Repair::Terminate(orphans.clone())),
     )
 }
 
@@ -88,8 +90,8 @@ fn check_old_workers(processes: &Processes) -> Option<DoctorFinding> {
     if has_just_reloaded {
         return None;
     }
-    let oldest = processes.draining.iter().map(|(_, age)| *age).max()?;
-    let count = processes.draining.len();
+    let oldest = processes.draining_ages.iter().max()?;
+    let count = processes.draining_ages.len();
     let workers = plural::count(count, "worker");
     let serve = plural::verb(count, "serve");
     let message = format!(
@@ -107,12 +109,7 @@ fn report_down(facts: &DoctorFacts) -> DoctorFinding {
         Code::KONG_DOWN,
         format!("no Kong runs in {}", facts.prefix.display()),
     );
-    let finding = match facts
-        .log
-        .reload_error
-        .as_ref()
-        .or(facts.log.emergency.as_ref())
-    {
+    let finding = match facts.log.load_error() {
         Some(error) => finding.detail("the last error in its log:").says(error),
         None => finding,
     };

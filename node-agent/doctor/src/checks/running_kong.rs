@@ -2,8 +2,7 @@
 //! crashes of workers, Lua errors of plugins, a failing Admin API, and readiness.
 //!
 //! In a finding, `says` quotes Kong, `fix` is the advice for the user, and `repair` is what
-//! `kctl doctor --fix` does. `then_load` appends the advice to load kong.conf, and `root` is the
-//! Admin API's answer to `GET /`.
+//! `kctl doctor --fix` does. `then_load` appends the advice to load kong.conf.
 
 use kctl_kong::admin_api::KongReadiness;
 use kctl_kong::logs::kong_messages;
@@ -14,7 +13,7 @@ use kctl_protocol::plural;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::UncaughtError;
 
-use crate::facts::RecentLuaErrors;
+use crate::facts::{DoctorFact, RecentLuaErrors};
 use crate::{DoctorFacts, DoctorFinding, Repair};
 
 pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
@@ -28,8 +27,8 @@ pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 
     // Without its database Kong fails all other checks, whatever its plugins do.
     if let Some(outage) = find_database_outage(facts) {
-        // `trouble` comes from `kong migrations list`, and `checks/database.rs` reports it already.
-        if facts.database.trouble.is_none() {
+        // If the doctor's own test of the database has failed, `checks/database.rs` reports that.
+        if facts.database.failure.is_none() {
             findings.push(DoctorFinding::of(outage));
         }
         return findings;
@@ -50,18 +49,14 @@ pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 /// Finds out whether the running Kong lacks its database. Its Admin API knows best, if it has one.
 fn find_database_outage(facts: &DoctorFacts) -> Option<&Failure> {
     let failure = match &facts.api.root {
-        Some(answer) => answer.as_ref().err(),
-        None => facts.database.trouble.as_ref(),
+        DoctorFact::NotTried => facts.database.failure.as_ref(),
+        answer => answer.failure(),
     };
     failure.filter(|failure| failure.code == Code::DATABASE_UNREACHABLE)
 }
 
 fn check_last_reload(facts: &DoctorFacts) -> Option<DoctorFinding> {
-    let logged_error = facts
-        .log
-        .reload_error
-        .as_ref()
-        .or(facts.log.emergency.as_ref())?;
+    let logged_error = facts.log.load_error()?;
     // `load_failure_code` returns this general code if it recognizes no more specific cause.
     const UNKNOWN_CAUSE: Code = Code::RELOAD_NOT_TAKEN;
     let code = kong_messages::load_failure_code(&logged_error.as_str().into(), UNKNOWN_CAUSE);
@@ -71,7 +66,7 @@ fn check_last_reload(facts: &DoctorFacts) -> Option<DoctorFinding> {
     )
     .says(logged_error)
     .fix(facts.then_load("fix the cause"))
-    .repair(Repair::Load);
+    .repair(Repair::LoadConf);
     if code != UNKNOWN_CAUSE {
         finding = finding.detail(format!("the cause is {code}"));
     }
@@ -91,7 +86,7 @@ fn check_worker_init(facts: &DoctorFacts) -> Option<DoctorFinding> {
         "init_worker of a plugin failed, so all workers started with errors",
     )
     .says(logged_error)
-    .fix(facts.or_unlist(
+    .fix(facts.or_drop_plugin(
         "fix the plugin that Kong names and reload",
         plugin.as_deref(),
     ));
@@ -103,10 +98,10 @@ fn check_worker_init(facts: &DoctorFacts) -> Option<DoctorFinding> {
 }
 
 /// A reload repairs an error of the running workers if the plugins on disk load by now. The doctor
-/// has tested that in a scratch Kong.
+/// has tested that in a temporary Kong.
 fn offer_reload_if_plugins_load(facts: &DoctorFacts, finding: DoctorFinding) -> DoctorFinding {
-    if facts.has_passed_load_test() {
-        finding.repair(Repair::Load)
+    if facts.startup_test.has_passed() {
+        finding.repair(Repair::LoadConf)
     } else {
         finding
     }
@@ -115,11 +110,11 @@ fn offer_reload_if_plugins_load(facts: &DoctorFacts, finding: DoctorFinding) -> 
 fn report_worker_without_plugin(facts: &DoctorFacts, logged_error: &str) -> DoctorFinding {
     let name = find_plugin_name(logged_error);
     let repair = match &name {
-        Some(name) => Repair::List {
+        Some(name) => Repair::EditPlugins {
             add: vec![name.clone()],
             remove: Vec::new(),
         },
-        None => Repair::Load,
+        None => Repair::LoadConf,
     };
     let message = "a plugin is in use but not enabled, so all workers started with errors";
     let finding = DoctorFinding::error(Code::IN_USE_NOT_ENABLED, message)
@@ -135,7 +130,7 @@ fn report_worker_without_plugin(facts: &DoctorFacts, logged_error: &str) -> Doct
 /// Finds a node that no longer applies changes of plugin configurations. Kong cannot rebuild its
 /// plugins iterator while a plugin is in use that it has not loaded.
 fn check_plugins_iterator(facts: &DoctorFacts) -> Option<DoctorFinding> {
-    let Some(root) = facts.root() else {
+    let Some(root) = facts.admin_root() else {
         // The logged error may be out of date, so it counts only if the Admin API gave no answer.
         let is_logged = facts.log.stale_iterator.is_some();
         return is_logged.then(|| report_stale_iterator(facts, &[]));
@@ -229,11 +224,9 @@ fn check_crashes(facts: &DoctorFacts) -> Option<DoctorFinding> {
 }
 
 fn check_admin_api(facts: &DoctorFacts) -> Option<DoctorFinding> {
-    let failure = match &facts.api.root {
-        Some(Err(failure)) => failure,
-        // The Admin API is fine or absent, but the Status API may have failed.
-        _ => facts.api.status_failure.as_ref()?,
-    };
+    // If the Admin API is fine or absent, the Status API may still have failed.
+    let status_failure = facts.api.status_failure.as_ref();
+    let failure = facts.api.root.failure().or(status_failure)?;
 
     let finding = match failure.code {
         Code::ADMIN_API_BROKEN => report_broken_admin_api(facts, failure),
@@ -262,14 +255,14 @@ fn check_admin_api(facts: &DoctorFacts) -> Option<DoctorFinding> {
 fn report_broken_admin_api(facts: &DoctorFacts, failure: &Failure) -> DoctorFinding {
     let message = "every request to the Admin API fails with an internal error";
     let finding = DoctorFinding::error(failure.code.clone(), message)
-        .fix(facts.or_unlist("fix the api.lua that Kong names and reload", None));
+        .fix(facts.or_drop_plugin("fix the api.lua that Kong names and reload", None));
     let mut finding = match &facts.log.runtime {
         Some(logged_error) => finding.says(logged_error),
         None => finding.because(failure),
     };
 
-    // Take the plugin from the scratch Kong's failure, or else from the error's text.
-    let mut load_failures = facts.load_failures.iter().flatten();
+    // Take the plugin from the same failure in the temporary Kong, or else from the error's text.
+    let mut load_failures = facts.startup_test.failures().iter();
     let error = facts.log.runtime.as_ref().unwrap_or(&failure.message);
     finding.subject = load_failures
         .find(|other| other.failure.code == failure.code)
@@ -290,7 +283,7 @@ fn check_readiness(facts: &DoctorFacts) -> Option<DoctorFinding> {
                 "the node is draining: load balancers with health checks send it no requests",
             )
             .fix(format!("to end draining: {}", facts.reload_command()))
-            .repair_with_consent(Repair::Load),
+            .repair_with_consent(Repair::LoadConf),
         );
     }
     // Normal for a node without a database that has no configuration yet.
@@ -306,6 +299,6 @@ fn check_readiness(facts: &DoctorFacts) -> Option<DoctorFinding> {
         .says(reason)
         .detail("after a rejected reload Kong stays not ready until a reload succeeds")
         .fix(facts.then_load("fix the cause"))
-        .repair(Repair::Load),
+        .repair(Repair::LoadConf),
     )
 }

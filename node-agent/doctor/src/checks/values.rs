@@ -1,5 +1,7 @@
 //! Finds values in kong.conf that Kong cuts off at a `#`, which it takes for the start of a
 //! comment. A typical case is a password.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_conf_editor::dialect::Grammar;
 use kctl_conf_editor::kong_conf::Comments;
@@ -24,7 +26,7 @@ pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
             continue;
         }
         let kongs_value = conf.values.get(&line.key).unwrap_or(&line.value);
-        // Before 3.2, Kong keeps a `#` at the start of a value, and so reads all of it.
+        // Kong may read the whole value after all: before 3.2, it keeps a `#` at its start.
         if line.intended_value().as_ref() != Some(kongs_value) {
             findings.push(report_cut_value(facts, line, kongs_value));
         }
@@ -33,6 +35,7 @@ pub fn check(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 }
 
 fn may_be_cut(facts: &DoctorFacts, line: &SettingLine) -> bool {
+    // `escaped_value` is set for a `#` that does not look like a comment, as in `summer#26`.
     let has_hash_inside_value = line.escaped_value.is_some();
     if has_hash_inside_value {
         return true;
@@ -45,12 +48,9 @@ fn may_be_cut(facts: &DoctorFacts, line: &SettingLine) -> bool {
 /// Whether the database has rejected Kong's settings. A server that does not answer proves nothing
 /// about them.
 fn is_login_rejected(facts: &DoctorFacts) -> bool {
-    let trouble = facts
-        .database
-        .trouble
-        .as_ref()
-        .filter(|failure| failure.code == Code::DATABASE_UNREACHABLE);
-    trouble.is_some_and(|failure| is_login_error(&failure.message))
+    facts.database.failure.as_ref().is_some_and(|failure| {
+        failure.code == Code::DATABASE_UNREACHABLE && is_login_error(&failure.message)
+    })
 }
 
 fn is_login_error(message: &str) -> bool {

@@ -1,4 +1,6 @@
 //! Corrects a list of plugins that is written under a key that this Kong ignores.
+//!
+//! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
 use kctl_conf_editor::kong_conf::names_without_custom_plugins;
 
@@ -19,9 +21,9 @@ pub fn with_correction(
     let key = facts.plugins_key();
     let path = facts.conf_path.display();
     let ignored_names = line.names();
-    // One of the two lists is switched off on purpose, so the user has to decide.
+    // If one of the two lists is empty, `off` or unreadable, leave the merge to the user.
     let is_switched_off =
-        conf.names.is_empty() || ignored_names.first().is_none_or(|name| name == "off");
+        conf.plugin_names.is_empty() || ignored_names.first().is_none_or(|name| name == "off");
     if conf.plugin_list_error.is_some() || is_switched_off {
         return finding.fix(format!(
             "delete line {} of {path}, or add its names to `{key}`",
@@ -29,10 +31,10 @@ pub fn with_correction(
         ));
     }
 
-    // Merge the ignored names into the list that is in effect.
-    let mut names = names_without_custom_plugins(Some(&conf.names.join(",")), &line.value);
+    // Append the ignored names to the list that is in effect, as for an obsolete `custom_plugins`.
+    let mut names = names_without_custom_plugins(Some(&conf.plugin_names.join(",")), &line.value);
     if key != "plugins" {
-        // Kong always loads its bundled plugins.
+        // An old Kong with another key always loads its bundled plugins, and has no such keyword.
         names.retain(|name| name != "bundled");
     }
     let text = format!("{key} = {}", names.join(","));
@@ -51,7 +53,7 @@ pub fn with_correction(
                 "write `{text}` in line {} of {path} and delete line {}, then: {load}",
                 effective_line.number, line.number
             ))
-            .repair_with_consent(Repair::Lines(vec![
+            .repair_with_consent(Repair::EditLines(vec![
                 LineEdit::delete(line.number),
                 LineEdit::replace(effective_line.number, text),
             ])),

@@ -41,7 +41,7 @@ impl DoctorFacts {
 
     /// The advice to do `step` for a broken plugin, or else to stop loading it. Kong does not start
     /// without a plugin that has configurations, so those go first.
-    pub fn or_unlist(&self, step: &str, plugin: Option<&str>) -> String {
+    pub fn or_drop_plugin(&self, step: &str, plugin: Option<&str>) -> String {
         let name = plugin.unwrap_or("the plugin");
         let list = self.setting(self.plugins_key());
         let is_unused = plugin

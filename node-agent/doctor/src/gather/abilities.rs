@@ -1,5 +1,8 @@
 //! Tries what a rehearsal needs on this node: reading Kong's entities, and observing a request in a
-//! sealed scratch Kong. Only a report for a bug takes the time for that.
+//! temporary Kong. That Kong is sealed: the kernel denies it the network, and writes to the node's
+//! files.
+//!
+//! These checks are slow, so the doctor runs them only for a bug report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -25,7 +28,7 @@ use super::{KongLocation, prepared_env};
 use crate::DoctorFacts;
 use crate::bug_report::{Abilities, DoctorCause, DoctorVerdict, require};
 
-/// Every Kong has it, and it needs no values.
+/// The plugin to observe. Every Kong bundles it, and it needs no configuration values.
 const SAMPLE_PLUGIN: &str = "correlation-id";
 
 pub async fn try_abilities(
@@ -34,7 +37,7 @@ pub async fn try_abilities(
     progress: &(dyn Fn(&str) + Sync),
 ) -> Abilities {
     let mut abilities = Abilities::untried(has_shell());
-    if !matches!(facts.version, Some(Ok(_))) {
+    if facts.version.value().is_none() {
         return abilities;
     }
     let cli = location.cli(&facts.prefix);
@@ -55,14 +58,15 @@ pub async fn try_abilities(
         abilities.home = Some(env.home());
         abilities.entities = read_entities(&trials, facts, env).await;
     }
-    // Otherwise Kong rejects kong.conf, or its user may not read the file.
-    if facts.rendered().is_some() {
+    // A temporary Kong can start only if the doctor's `kong prepare` has accepted kong.conf.
+    if facts.dry_run.value().is_some() {
         progress("a request in a sealed Kong");
         abilities.rehearsal = Box::pin(rehearse(&trials, facts)).await;
     }
     abilities
 }
 
+/// Tries the Admin API, or else a data plane's cache, or else the declarative file.
 async fn read_entities(trials: &Trials<'_>, facts: &DoctorFacts, env: &KongEnv) -> DoctorVerdict {
     let kinds = [
         EntityKind::Services,
@@ -93,6 +97,7 @@ async fn read_entities(trials: &Trials<'_>, facts: &DoctorFacts, env: &KongEnv) 
     }
 }
 
+/// Sends a request through [`SAMPLE_PLUGIN`], and checks that kctl sees the plugin run.
 async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
     require(facts.dialect.is_3_or_later(), "It needs Kong 3.0 or later.")?;
     require(
@@ -100,18 +105,19 @@ async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
         "There is too little memory for a scratch Kong.",
     )?;
 
+    // Load the node's plugins and the sample. A leading `off` would turn them all off.
     let mut environment = trials.start_environment(facts).await;
     let mut plugins = facts
         .conf()
-        .map(|conf| conf.names.clone())
+        .map(|conf| conf.plugin_names.clone())
         .unwrap_or_default();
     plugins.retain(|name| name != "off");
     plugins.push(SAMPLE_PLUGIN.into());
     environment.insert("KONG_PLUGINS".into(), plugins.join(","));
 
-    let prefix = scratch_tag(&facts.prefix);
+    let tag = scratch_tag(&facts.prefix);
     let rehearser = Rehearser {
-        launcher: build_launcher(trials.location, trials.cli, facts, &environment, &prefix),
+        launcher: build_launcher(trials.location, trials.cli, facts, &environment, &tag),
         confinement: Confinement::Sealed,
         log_level: "warn",
     };
@@ -119,6 +125,7 @@ async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
     let setup = Setup {
         conf: trials.file.text.clone(),
         document: plan.document.clone(),
+        // With this set, Kong loads no unneeded bundled plugins, and so starts sooner.
         plugins_in_use: Some(BTreeSet::new()),
         go_plugins: Vec::new(),
         tested: BTreeMap::new(),
@@ -138,6 +145,7 @@ async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
     )
 }
 
+/// Plans the requests for a gateway that has one route and [`SAMPLE_PLUGIN`].
 async fn plan_sample() -> Result<RehearsalPlan, Failure> {
     let gateway = EntityStore::from_declarative(&json!({
         "services": [{"name": "sample", "host": "127.0.0.1", "routes": [{"paths": ["/"]}]}],

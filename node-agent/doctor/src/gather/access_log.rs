@@ -14,7 +14,8 @@ use crate::notes::log_settings;
 pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLog {
     let is_supervised = location.surroundings.is_supervised();
     let mut chosen = access_log::choose(prefix, env);
-    // Unlike this process, a supervised agent can also read Kong's standard streams.
+    // An agent that has started Kong (`kctl node-agent run`) can also read a log that goes to
+    // Kong's standard output or error. So choose again, with those logs included.
     if is_supervised && !matches!(chosen, Err(NoLog::NoProxy)) {
         let is_readable = |name: &str| {
             let path = prefix.join(name);
@@ -22,7 +23,7 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
         };
         chosen = access_log::choose_readable(prefix, |key| env.get(key), is_readable);
     }
-    // A log that may only count requests needs the same advice as none.
+    // A log whose format does not show statuses needs the same advice as a missing log.
     let chosen = chosen.and_then(|log| log.format_problem.clone().map_or(Ok(log), Err));
 
     let settings = log_settings::KEYS
@@ -32,13 +33,15 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
         chosen,
         settings: settings.collect(),
         is_supervised,
+        // `look_for_grpc_routes` sets it.
         has_grpc_routes: false,
     }
 }
 
-/// Finds out whether the log needs the statuses of gRPC calls.
+/// Records whether Kong has gRPC routes, whose statuses the log then needs. No answer counts as
+/// none.
 pub async fn look_for_grpc_routes(facts: &mut DoctorFacts, location: &KongLocation, env: &KongEnv) {
-    let admin = facts.root().and_then(|_| location.admin_api(env));
+    let admin = location.working_admin_api(facts, env);
     let Some(log) = &mut facts.access_log else {
         return;
     };

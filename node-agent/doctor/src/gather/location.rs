@@ -25,7 +25,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 use super::HTTP_TIMEOUT;
-use crate::facts::ConfSource;
+use crate::facts::{ConfSource, DoctorFacts};
 
 /// The node to look at.
 #[derive(Clone, Debug)]
@@ -79,12 +79,10 @@ impl KongLocation {
         credentials: AdminCredentials,
         limit: Duration,
     ) -> Self {
-        let (kong, stderr_copy) = match (container::find_running_kong(), &conf) {
-            // Ignore the supervised Kong if the user asks about another kong.conf.
-            (Some((kong, _)), Some(conf)) if *conf != kong.conf => (None, None),
-            (Some((kong, stderr_copy)), _) => (Some(kong), Some(stderr_copy)),
-            (None, _) => (None, None),
-        };
+        // Ignore the supervised Kong if the user asks about another kong.conf.
+        let (kong, stderr_copy) = container::find_running_kong()
+            .filter(|(kong, _)| conf.as_ref().is_none_or(|conf| *conf == kong.conf))
+            .unzip();
         let surroundings = Surroundings {
             variables: start_environment::own(),
             may_lack_conf: conf.is_none(),
@@ -259,8 +257,8 @@ impl KongLocation {
             .prefix
             .clone()
             .or(variable)
-            .or_else(|| self.read_prefix_from_conf(grammar));
-        let prefix = prefix.unwrap_or_else(|| locate::DEFAULT_PREFIX.into());
+            .or_else(|| self.read_prefix_from_conf(grammar))
+            .unwrap_or_else(|| locate::DEFAULT_PREFIX.into());
         // Drop a slash at the end, because nginx's process title has none.
         prefix.components().collect()
     }
@@ -277,8 +275,15 @@ impl KongLocation {
             .map(PathBuf::from)
     }
 
+    /// The Admin API that `env`, the output of `kong prepare`, configures.
     pub(super) fn admin_api(&self, env: &KongEnv) -> Option<AdminApi> {
         AdminApi::admin(env, &self.credentials, HTTP_TIMEOUT)
+    }
+
+    /// The Admin API, if it has answered the doctor's first request.
+    pub(super) fn working_admin_api(&self, facts: &DoctorFacts, env: &KongEnv) -> Option<AdminApi> {
+        let _first_answer = facts.admin_root()?;
+        self.admin_api(env)
     }
 }
 

@@ -13,12 +13,14 @@ use kctl_reconcile::gateway::Crash;
 use crate::facts::RecentLuaErrors;
 use crate::log;
 
-/// Counts the errors of each plugin, and keeps the latest one.
+/// Counts the errors of each plugin, and keeps the latest one. `env` has the settings of the last
+/// `kong prepare`, and `tree` has Kong's processes.
 pub fn read(
     logs: &[PathBuf],
     env: &KongEnv,
     tree: &ProcessTree,
 ) -> BTreeMap<String, RecentLuaErrors> {
+    // Lua logs only the end of a long path. The parser needs these paths to find the plugin then.
     let handler = |plugin: String| Module {
         path: format!("kong/plugins/{plugin}/handler.lua"),
         plugin,
@@ -35,31 +37,29 @@ pub fn read(
         let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
         let errors = error_log::recent_entries(&text, log_idle_time)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
-            .map(|error| {
-                let message = error.mask(None);
-                error.with_message(message)
+            .map(|raw_error| {
+                // The message may quote secrets, or parts of the request.
+                let masked_message = raw_error.mask(None);
+                raw_error.with_message(masked_message)
             })
-            .filter(|error| {
-                !error.plugin.is_empty() && tree.serving().any(|worker| worker.pid == error.pid)
-            });
+            // Workers from before a reload run old code, so their errors do not count.
+            .filter(|error| tree.serving().any(|worker| worker.pid == error.pid))
+            .filter(|error| !error.plugin.is_empty());
         for latest in errors {
-            let count = errors_by_plugin
-                .get(&latest.plugin)
-                .map_or(0, |errors| errors.count)
-                + 1;
+            let earlier = errors_by_plugin.get(&latest.plugin);
+            let count = earlier.map_or(0, |earlier| earlier.count) + 1;
             errors_by_plugin.insert(latest.plugin.clone(), RecentLuaErrors { latest, count });
         }
     }
     errors_by_plugin
 }
 
-/// Finds the crashes of workers since the last reload, oldest first.
+/// Finds the crashes of workers in the last minute, oldest first. Those before a reload do not
+/// count, because it may have fixed their cause.
 pub fn read_crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
     let mut crashes = Vec::new();
-    for (text, log_idle_time) in logs
-        .iter()
-        .map(|path| error_log::tail(path, log::TAIL_BYTES))
-    {
+    for path in logs {
+        let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
         let recent: Vec<_> = error_log::recent_entries(&text, log_idle_time).collect();
         let since_reload = recent
             .rsplit(|entry| entry.pid == master && error_log::starts_workers(entry))

@@ -15,8 +15,9 @@ use kctl_host::guarded;
 use super::plugins::real_path;
 use crate::spelling::is_folder_of;
 
-/// Limits of the search: folders below each starting folder, and time for all.
+/// The most folders to visit below each starting folder.
 const MAX_FOLDERS: usize = 2000;
+/// Time limit for the search below all starting folders.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How deep to search below each starting folder.
 const MAX_DEPTH: usize = 7;
@@ -105,7 +106,7 @@ fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<(Pat
     let entries = lua_path.split(';').filter(|entry| !entry.is_empty());
     // The root of an entry is its part before the pattern: `/opt/lua/` for `/opt/lua/?.lua`.
     let roots = entries.map(|entry| entry.split(['?', '*']).next().unwrap_or(entry).trim());
-    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the owner
+    // `./?.lua` is Kong's default. Like the folder of kong.conf, it says less about where the user
     // keeps plugins.
     let (default_roots, custom_roots): (Vec<_>, Vec<_>) =
         roots.partition(|root| matches!(*root, "" | "./"));
@@ -166,12 +167,12 @@ pub fn find(name: &str, start_dirs: &[PathBuf]) -> Option<PathBuf> {
 /// Whether `folder` has a handler, and its own name or its schema says that it is the plugin.
 fn is_plugin(folder: &Path, name: &str) -> bool {
     let has = |file: &str| folder.join(file).is_file();
-    let folder_name = folder
-        .file_name()
-        .and_then(|n| n.to_str())
-        .unwrap_or_default();
-    (has("handler.lua") || has("handler/init.lua"))
-        && (is_folder_of(folder_name, name) || schema_has_name(&folder.join("schema.lua"), name))
+    if !has("handler.lua") && !has("handler/init.lua") {
+        return false;
+    }
+    let folder_name = folder.file_name().and_then(|name| name.to_str());
+    is_folder_of(folder_name.unwrap_or_default(), name)
+        || schema_has_name(&folder.join("schema.lua"), name)
 }
 
 /// Whether a schema names the plugin, whose folder may have any name.
@@ -192,6 +193,7 @@ fn schema_has_name(schema: &Path, name: &str) -> bool {
 
 /// Subfolders that may contain plugins, without the releases that kctl manages.
 fn list_subfolders(folder: &Path) -> Vec<PathBuf> {
+    // kctl's own Lua directory, such as `/opt/kctl`, has these three subfolders.
     let is_kctl_lua_dir = ["gen", "store", "staging"]
         .iter()
         .all(|own| folder.join(own).is_dir());

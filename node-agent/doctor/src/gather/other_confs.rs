@@ -21,6 +21,7 @@ pub(super) fn find_better_matches(
     env: &KongEnv,
     grammar: Grammar,
 ) -> Vec<PathBuf> {
+    // A Kong with a kong.yml prepares no settings to compare with.
     if matches!(grammar, Grammar::Yml(_)) {
         return Vec::new();
     }

@@ -2,22 +2,16 @@
 
 use kctl_kong::installation::resolve::resolve;
 
-use crate::facts::DoctorFacts;
+use crate::facts::{DoctorFact, DoctorFacts};
 
 /// Records for each missing plugin the overridden line that leads to its files. Call it after the
 /// search for the plugins' files.
 pub fn gather(facts: &mut DoctorFacts) {
-    let Some(Ok(conf)) = &mut facts.conf else {
+    let DoctorFact::Known(conf) = &mut facts.conf else {
         return;
     };
-    let duplicate_keys = conf
-        .text
-        .as_ref()
-        .map(|text| text.duplicate_keys())
-        .unwrap_or_default();
-    let Some(lua_paths) = duplicate_keys
-        .iter()
-        .find(|duplicate| duplicate.key == "lua_package_path")
+    let mut duplicate_keys = conf.text.iter().flat_map(|text| text.duplicate_keys());
+    let Some(lua_paths) = duplicate_keys.find(|duplicate| duplicate.key == "lua_package_path")
     else {
         return;
     };
@@ -27,6 +21,7 @@ pub fn gather(facts: &mut DoctorFacts) {
             continue;
         }
         let module = format!("kong.plugins.{name}.handler");
+        // The last line does not lead to the handler, so a line that does is an overridden one.
         let setting = lua_paths
             .settings
             .iter()

@@ -24,7 +24,7 @@ use crate::facts::{DoctorFacts, PluginFiles};
 use crate::origin::lua_path;
 use crate::spelling::find_similar;
 
-/// How many files of one plugin are checked.
+/// Limits for the walk through one plugin's directory, whose links may form a cycle.
 const MAX_FILES: usize = 2000;
 const MAX_DEPTH: usize = 16;
 
@@ -60,10 +60,8 @@ fn read_setting(facts: &DoctorFacts, prepared: Option<&KongEnv>, key: &str) -> O
 
 /// Returns the user's id, and the ids of all its groups.
 fn to_worker_user(rights: Rights) -> WorkerUser {
-    (
-        rights.user,
-        rights.groups.into_iter().chain([rights.group]).collect(),
-    )
+    let groups = rights.groups.into_iter().chain([rights.group]).collect();
+    (rights.user, groups)
 }
 
 /// Whether the user has the `needed` permission.
@@ -76,8 +74,8 @@ pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| resolve::permits(&metadata, needed, &identity))
 }
 
-/// Fills in the facts about files. `reader` is the workers' user.
-pub fn gather(facts: &mut DoctorFacts, reader: &WorkerUser) {
+/// Fills in the facts about the plugins' files. It needs those about the startup test and servers.
+pub fn gather(facts: &mut DoctorFacts, worker_user: &WorkerUser) {
     // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
     // shell, and then the default places.
     let configured_path = lua_path(facts).to_owned();
@@ -91,8 +89,8 @@ pub fn gather(facts: &mut DoctorFacts, reader: &WorkerUser) {
     let search = LuaSearch {
         path: &full_path,
         directory: &facts.working_dir,
-        reader,
-        is_modern_kong: facts.dialect.is_3_or_later(),
+        worker_user,
+        rejects_old_style: facts.dialect.is_3_or_later(),
     };
     let mut plugins: BTreeMap<String, PluginFiles> = custom_plugin_names(facts)
         .into_iter()
@@ -119,13 +117,10 @@ pub fn gather(facts: &mut DoctorFacts, reader: &WorkerUser) {
 /// The plugins that are listed or in use, except those bundled with Kong.
 fn custom_plugin_names(facts: &DoctorFacts) -> BTreeSet<&String> {
     let mut names = BTreeSet::new();
-    names.extend(facts.conf().into_iter().flat_map(|conf| &conf.names));
-    names.extend(
-        facts
-            .prepared()
-            .into_iter()
-            .flat_map(|prepared| &prepared.names),
-    );
+    names.extend(facts.conf().into_iter().flat_map(|conf| &conf.plugin_names));
+    if let Some(prepared) = facts.prepared() {
+        names.extend(&prepared.plugin_names);
+    }
     names.extend(facts.in_use().into_iter().flatten());
     // `://` marks a reference to a vault.
     names
@@ -138,18 +133,13 @@ fn is_missing(files: &PluginFiles) -> bool {
     files.folders_named_lua.is_empty() && files.handlers.is_empty()
 }
 
-/// Whether the plugin has loaded, in the running Kong or in the doctor's temporary scratch Kong.
+/// Whether the plugin has loaded, in the running Kong or in the temporary Kong of the startup test.
 fn is_known_to_load(facts: &DoctorFacts, name: &str) -> bool {
-    let has_failed = facts
-        .load_failures
-        .iter()
-        .flatten()
-        .any(|failure| failure.plugin.as_deref() == Some(name));
-    if has_failed {
+    let mut failures = facts.startup_test.failures().iter();
+    if failures.any(|failure| failure.plugin.as_deref() == Some(name)) {
         return false;
     }
-    let has_scratch_kong_run = facts.load_failures.is_some();
-    let was_tested = facts.is_in_conf(name) && has_scratch_kong_run;
+    let was_tested = facts.is_in_conf(name) && facts.startup_test.has_result();
     facts.is_loaded(name) || was_tested
 }
 
@@ -185,6 +175,7 @@ fn find_shadowed_bundled_plugins(
     facts: &DoctorFacts,
     configured_path: &str,
 ) -> BTreeMap<String, PathBuf> {
+    // Only absolute entries count. Kong's default path consists of relative ones.
     let absolute_entries: Vec<_> = configured_path
         .split(';')
         .filter(|entry| entry.starts_with('/'))
@@ -215,11 +206,13 @@ fn is_in_kongs_own_tree(handler: &Path) -> bool {
 
 /// Where Lua searches, and the user that must be able to read the files.
 struct LuaSearch<'a> {
+    /// The whole Lua path.
     path: &'a str,
+    /// Kong's working directory, where relative entries of the path start.
     directory: &'a Path,
-    reader: &'a WorkerUser,
-    /// Kong 3.0 or later.
-    is_modern_kong: bool,
+    worker_user: &'a WorkerUser,
+    /// Only Kong 3.0 and later reject plugins in the old style.
+    rejects_old_style: bool,
 }
 
 impl LuaSearch<'_> {
@@ -246,7 +239,7 @@ impl LuaSearch<'_> {
 
     /// Collects all facts about the files of one plugin.
     fn examine(&self, name: &str) -> PluginFiles {
-        let (worker_uid, _groups) = self.reader;
+        let (worker_uid, _groups) = self.worker_user;
         let mut files = PluginFiles {
             handlers: self.find_copies(name, "handler"),
             schemas: self.find_copies(name, "schema"),
@@ -311,11 +304,11 @@ impl LuaSearch<'_> {
 
         let unreadable: BTreeSet<PathBuf> = tree
             .iter()
-            .flat_map(|file| find_unreadable(file, self.reader))
+            .flat_map(|file| find_unreadable(file, self.worker_user))
             .collect();
         files.unreadable = unreadable.into_iter().collect();
         files.digest_mismatch = check_digest(directory, name);
-        if self.is_modern_kong {
+        if self.rejects_old_style {
             files.old_style_sign = tree
                 .iter()
                 .find_map(|file| old_style::find_old_style_sign(file, directory));
@@ -350,23 +343,24 @@ fn walk(directory: &Path, depth: usize, paths: &mut Vec<PathBuf>) {
     }
 }
 
-/// Files and folders on the way to `path` that the reader may not read or enter.
-fn find_unreadable(path: &Path, reader: &WorkerUser) -> Vec<PathBuf> {
+/// Files and folders on the way to `path` that the workers' user may not read or enter.
+fn find_unreadable(path: &Path, worker_user: &WorkerUser) -> Vec<PathBuf> {
     let Some(real) = resolve_trusted_links(path) else {
         return Vec::new();
     };
+    // Workers need the folders above a link, and those above its target.
     path.ancestors()
         .chain(real.ancestors())
-        .filter(|step| is_denied(step, reader))
+        .filter(|step| is_denied(step, worker_user))
         .filter_map(resolve_trusted_links)
         .collect()
 }
 
-/// Whether the reader may not read this file, or not enter this folder.
-fn is_denied(path: &Path, reader: &WorkerUser) -> bool {
+/// Whether the workers' user may not read this file, or not enter this folder.
+fn is_denied(path: &Path, worker_user: &WorkerUser) -> bool {
     fs::metadata(path).is_ok_and(|metadata| {
         let needed = if metadata.is_dir() { ENTER } else { READ };
-        !resolve::permits(&metadata, needed, reader)
+        !resolve::permits(&metadata, needed, worker_user)
     })
 }
 

@@ -1,14 +1,14 @@
-//! Tests the node's files with Kong's own commands. These run in scratch prefixes, so that the
-//! running Kong is not touched.
+//! Tests the node's files with Kong's own commands. These run in temporary (scratch) prefixes, so
+//! that the running Kong is not touched.
 //!
-//! 1. Render kong.conf with `kong prepare`, and compare the result with the node's prefix.
+//! 1. Do a dry run of `kong prepare`, and compare the result with the node's prefix.
 //! 2. Check the database and its migrations.
 //! 3. Start a scratch Kong with the list of plugins. Leave out each plugin that fails, and try
 //!    again.
 //! 4. Parse the declarative configuration.
 //!
-//! `kong prepare` writes all settings to `.kong_env` in a prefix, here a temporary one: the
-//! *prepared* configuration. A `Dialect` describes what one version of Kong supports.
+//! `kong prepare` writes all settings to `.kong_env` in a prefix: the prepared configuration. A
+//! `Dialect` describes what one version of Kong supports.
 
 mod database;
 mod plugin_list;
@@ -33,7 +33,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 use super::KongLocation;
-use crate::facts::{DoctorFacts, RenderedKeys};
+use crate::facts::{DoctorFact, DoctorFacts, PrepareDryRun, StartupTest};
 use crate::origin::keys_from_environment;
 pub use plugin_list::remove_plugin;
 
@@ -51,19 +51,19 @@ impl Trials<'_> {
     /// Runs the tests that this version of Kong supports, and stores their results in `facts`.
     pub async fn run(&self, facts: &mut DoctorFacts) {
         if let Err(failure) = self.cli.check_can_read(&self.location.conf) {
-            facts.untested_reason = Some(failure);
+            facts.startup_test = StartupTest::Inconclusive(failure);
             return;
         }
 
         // Kong before 0.11, which is restarted for a change, has no `kong prepare`.
         if facts.dialect.reload_method == ReloadMethod::Reload {
             (self.progress)("what Kong makes of kong.conf");
-            facts.rendered = Some(self.render_conf(facts).await);
-            self.render_prepared_conf(facts).await;
-            if matches!(facts.rendered, Some(Err(_))) {
-                self.mark_untested_if_inconclusive(facts);
+            facts.dry_run = self.dry_run_prepare(facts).await.into();
+            if let Some(failure) = facts.dry_run.failure().cloned() {
+                self.record_if_inconclusive(facts, failure);
                 return;
             }
+            self.test_prepared_conf(facts).await;
         }
 
         let environment = self.start_environment(facts).await;
@@ -77,7 +77,7 @@ impl Trials<'_> {
             return;
         }
         (self.progress)("the plugins in a scratch Kong");
-        self.load_plugins(facts, &environment).await;
+        facts.startup_test = self.load_plugins(facts, &environment).await;
         if facts.dialect.preflight_support == PreflightSupport::BootOnDatabase {
             // Such an old Kong needs the node's database, and has no declarative configuration.
             self.discard_if_database_down(facts);
@@ -88,44 +88,40 @@ impl Trials<'_> {
         facts.declarative_error = self.check_declarative_config(facts, &environment).await;
     }
 
-    /// Marks the node as untested if the failure of `kong prepare` may not be the file's fault.
-    fn mark_untested_if_inconclusive(&self, facts: &mut DoctorFacts) {
-        let Some(Err(failure)) = &facts.rendered else {
-            return;
-        };
-        if failure.code == Code::KONG_HANGS {
-            facts.untested_reason = Some(failure.clone());
-        }
+    /// Marks the startup test as inconclusive if the `failure` of the dry run may not be the file's
+    /// fault.
+    fn record_if_inconclusive(&self, facts: &mut DoctorFacts, failure: Failure) {
         // If Kong's user is unknown, the command ran as a guessed user. The real one may have the
-        // rights that were missing, so the failure is dropped.
+        // rights that were missing, so the dry run does not count.
         if let Some(doubt) = self.cli.identity.guess_note()
             && kong_messages::may_lack_rights(&failure.message)
         {
             let message = format!("{doubt}, and as that user: {}", failure.message);
-            facts.untested_reason = Some(Failure::new(Code::NO_PREFLIGHT, message));
-            facts.rendered = None;
+            facts.startup_test =
+                StartupTest::Inconclusive(Failure::new(Code::NO_PREFLIGHT, message));
+            facts.dry_run = DoctorFact::NotTried;
+        } else if failure.code == Code::KONG_HANGS {
+            facts.startup_test = StartupTest::Inconclusive(failure);
         }
     }
 
     /// Discards the errors of a scratch Kong that could not reach the node's database. They say
     /// nothing about plugins.
     fn discard_if_database_down(&self, facts: &mut DoctorFacts) {
-        let outage = facts.load_failures.iter().flatten().find(|load_failure| {
+        let outage = facts.startup_test.failures().iter().find(|load_failure| {
             load_failure.plugin.is_none()
                 && kong_messages::is_about_database(&load_failure.failure.message.as_str().into())
         });
         if let Some(load_failure) = outage {
-            facts.database.trouble = Some(Failure::new(
+            facts.database.failure = Some(Failure::new(
                 Code::DATABASE_UNREACHABLE,
                 &load_failure.failure.message,
             ));
-            // `None` means untested, whereas an empty list means that all plugins load.
-            facts.load_failures = None;
+            facts.startup_test = StartupTest::NotTried;
         }
     }
 
-    /// Makes a scratch directory. Its name differs from those of the agent, because an agent that
-    /// starts meanwhile deletes its own old scratch directories.
+    /// Makes a scratch directory, which is deleted when the result is dropped.
     fn scratch(&self, facts: &DoctorFacts) -> Result<Scratch, Failure> {
         Scratch::for_nginx(&scratch_tag(&facts.prefix), self.cli)
     }
@@ -159,46 +155,40 @@ impl Trials<'_> {
         Ok((scratch, env))
     }
 
-    /// Renders kong.conf. That shows which keys Kong knows, and which have other values in the
-    /// node's prefix.
-    async fn render_conf(&self, facts: &mut DoctorFacts) -> Result<RenderedKeys, Failure> {
-        let (scratch, rendered) = self.prepare(facts, &self.file.text).await?;
-        if let Some(Ok(prepared)) = &mut facts.prepared {
+    /// Runs `kong prepare` with kong.conf. That shows which keys Kong knows, and which have other
+    /// values in the node's prefix.
+    async fn dry_run_prepare(&self, facts: &mut DoctorFacts) -> Result<PrepareDryRun, Failure> {
+        let (scratch, scratch_env) = self.prepare(facts, &self.file.text).await?;
+        if let DoctorFact::Known(prepared) = &mut facts.prepared {
             // `leaked_lua_path` has entries of Kong's Lua path that seem to come from `LUA_PATH` in
             // a user's shell. Drop those that this clean run has too: Kong's executable is then a
             // wrapper script that always sets them.
             let wrapper_entries =
-                kong_env::extra_lua_path_entries(&scratch.prefix(), rendered.lua_path());
+                kong_env::extra_lua_path_entries(&scratch.prefix(), scratch_env.lua_path());
             prepared
                 .leaked_lua_path
                 .retain(|entry| !wrapper_entries.contains(entry));
         }
         let differing = self.env.map(|env| {
             let node_prefix = env.get("prefix").map_or(facts.prefix.as_path(), Path::new);
-            env.differences(node_prefix, &rendered, &scratch.prefix())
+            env.differences(node_prefix, &scratch_env, &scratch.prefix())
         });
-        Ok(RenderedKeys {
-            known: rendered.keys().map(str::to_owned).collect(),
-            differing: differing.unwrap_or_default(),
+        Ok(PrepareDryRun {
+            known_keys: scratch_env.keys().map(str::to_owned).collect(),
+            differing_keys: differing.unwrap_or_default(),
         })
     }
 
-    /// Checks that Kong can render `.kong_env` again, as a reload does. kong.conf has been tested
-    /// already, so this runs only if the two files differ in `nginx_*` settings.
-    async fn render_prepared_conf(&self, facts: &mut DoctorFacts) {
-        let Some(Ok(rendered)) = &facts.rendered else {
+    /// Checks that Kong accepts the node's `.kong_env`, which a reload reads. kong.conf has passed
+    /// the dry run, so this runs only if the two files differ in `nginx_*` settings.
+    async fn test_prepared_conf(&self, facts: &mut DoctorFacts) {
+        let (Some(dry_run), Some(env)) = (facts.dry_run.value(), self.env) else {
             return;
         };
-        let has_other_nginx_settings = rendered
-            .differing
-            .iter()
-            .any(|key| key.starts_with("nginx_"));
-        if !has_other_nginx_settings {
+        let mut differing_keys = dry_run.differing_keys.iter();
+        if !differing_keys.any(|key| key.starts_with("nginx_")) {
             return;
         }
-        let Some(env) = self.env else {
-            return;
-        };
         let Ok(text) = guarded::read(KongEnv::path(&facts.prefix, &facts.dialect)) else {
             return;
         };
@@ -209,22 +199,20 @@ impl Trials<'_> {
             }
             _ => None,
         };
-        tracing::debug!(
-            owner = env.owner.0,
-            ?refused,
-            "rendered the prepared configuration again"
-        );
-        if let Some(Ok(prepared)) = &mut facts.prepared {
-            prepared.render_error = refused;
+        let (owner, _group) = env.owner;
+        tracing::debug!(owner, ?refused, "rendered the prepared configuration again");
+        if let DoctorFact::Known(prepared) = &mut facts.prepared {
+            prepared.rejection = refused;
         }
     }
 
-    /// The environment of the next start of this node, as far as it is known.
+    /// The variables with which a scratch Kong starts like this node, as far as they are known.
     pub(super) async fn start_environment(&self, facts: &DoctorFacts) -> Environment {
         let mut start_variables = self
             .env
             .map(|env| env.as_environment(&keys_from_environment(facts)))
             .unwrap_or_default();
+        // Kong Enterprise also needs its licence, which a variable can pass.
         if let Some(prepared) = self.env
             && facts.dialect.version.is_enterprise()
         {
@@ -237,6 +225,7 @@ impl Trials<'_> {
             };
             start_variables.extend(search.find_variables().await);
         }
+        // Relative entries of the Lua path must lead to the same files as for the node's Kong.
         resolve::with_absolute_lua_path(
             &start_variables,
             &self.file.text,
@@ -282,11 +271,7 @@ impl Trials<'_> {
             .get("KONG_DECLARATIVE_CONFIG")
             .or_else(|| conf.values.get("declarative_config"))?;
         let uses_file = !facts.database.is_used && !setting.is_empty();
-        let has_load_failures = facts
-            .load_failures
-            .as_ref()
-            .is_some_and(|failures| !failures.is_empty());
-        if !uses_file || has_load_failures {
+        if !uses_file || !facts.startup_test.failures().is_empty() {
             return None;
         }
         let path = facts.working_dir.join(setting);
@@ -328,7 +313,7 @@ pub async fn boot_scratch_kong(
     trial.test_conf(text).await
 }
 
-/// `prefix` comes from [`scratch_tag`].
+/// Describes how to start a scratch Kong for this node. `prefix` comes from [`scratch_tag`].
 pub(super) fn build_launcher<'a>(
     location: &KongLocation,
     cli: &'a KongCli,
@@ -347,7 +332,8 @@ pub(super) fn build_launcher<'a>(
     }
 }
 
-/// The path from which the names of the doctor's scratch directories are derived.
+/// The path from which the names of the doctor's scratch directories are derived. They differ from
+/// the agent's, because an agent that starts meanwhile deletes its own old scratch directories.
 pub(super) fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
 }

@@ -16,10 +16,8 @@ use super::KongLocation;
 /// `KONG_VERSION_UNSUPPORTED`.
 pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), Failure> {
     // The version is not known yet, so assume the newest format of kong.conf.
-    let cli = KongCli::new(
-        &location.bin,
-        location.identity(&location.prefix(Dialect::default().grammar)),
-    );
+    let assumed_prefix = location.prefix(Dialect::default().grammar);
+    let cli = KongCli::new(&location.bin, location.identity(&assumed_prefix));
     let output = cli
         .run(&["version"], &Environment::new(), location.limit)
         .await?;
@@ -32,14 +30,8 @@ pub async fn read_version(location: &KongLocation) -> Result<(String, Dialect), 
 
     // Prefer the installation's own bundled plugins and Lua path to those that kctl knows.
     let mut dialect = Dialect::of(output.stdout.expose())?;
-    if let Some(distribution) = Distribution::ask(
-        &cli,
-        &location.prefix(dialect.grammar),
-        &dialect,
-        location.limit,
-    )
-    .await
-    {
+    let prefix = location.prefix(dialect.grammar);
+    if let Some(distribution) = Distribution::ask(&cli, &prefix, &dialect, location.limit).await {
         distribution.apply_to(&mut dialect);
     }
 

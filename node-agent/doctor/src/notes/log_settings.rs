@@ -1,6 +1,6 @@
 //! Chooses the settings that give the agent a complete access log.
 //!
-//! Other programs may parse the owner's log, so these settings usually add a second one.
+//! Other programs may parse the user's log, so these settings usually add a second one.
 //!
 //! Kong writes the value of an `nginx_*` setting into nginx's configuration verbatim. So if a key
 //! has a value already, it gets a second directive:
@@ -40,39 +40,41 @@ const GRPC_FIELDS: &str = r#" "$sent_http_grpc_status" "$sent_trailer_grpc_statu
 const LOG_FILE: &str = "logs/kctl_access.log";
 const STANDARD_OUTPUT: &str = "/dev/stdout";
 
-/// No change of the present log's settings makes it complete.
+/// The current log cannot be made complete, or must stay as it is.
 pub struct NeedsSecondLog;
 
 pub struct LogSettings<'a> {
     /// How Kong logs now.
-    present: &'a AccessLog,
+    current: &'a AccessLog,
     /// The new values by key.
     pub settings: BTreeMap<&'static str, String>,
-    /// What the owner should know about them.
+    /// What the user should know about them.
     pub effects: Vec<String>,
 }
 
 impl<'a> LogSettings<'a> {
-    pub fn new(present: &'a AccessLog) -> Self {
+    pub fn new(current: &'a AccessLog) -> Self {
         Self {
-            present,
+            current,
             settings: BTreeMap::new(),
             effects: Vec::new(),
         }
     }
 
-    /// Changes the settings of the present log. Changes that were made before an error stay.
+    /// Changes the settings of the current log. If it needs a second log after all, an earlier
+    /// `flush=1s` stays in the advice, because it helps on its own.
     pub fn improve(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
-        // With `if=`, the owner leaves requests out on purpose.
+        // With `if=`, the user leaves requests out on purpose.
         if log.condition.is_some() {
             return Err(NeedsSecondLog);
         }
+        // nginx may keep lines in a buffer for so long that the agent sees failures too late.
         if log.buffering.is_too_slow() {
             self.flush_sooner(log)?;
         }
         let has_needed_fields =
             log.fields.request_line && log.fields.host && log.fields.request_time;
-        let lacks_grpc_status = self.present.has_grpc_routes && !log.fields.grpc_status;
+        let lacks_grpc_status = self.current.has_grpc_routes && !log.fields.grpc_status;
         if !has_needed_fields || lacks_grpc_status {
             self.extend_default_format(log)?;
         }
@@ -117,9 +119,11 @@ impl<'a> LogSettings<'a> {
     }
 
     /// Adds a second log with all fields.
+    ///
+    /// If kctl's own second log exists already, it only gets a new format.
     pub fn add_log(&mut self) {
         // The user has added this log on earlier advice, before Kong had gRPC routes.
-        if let Ok(log) = &self.present.chosen
+        if let Ok(log) = &self.current.chosen
             && log.name == LOG_FILE
             && let Some((key, _)) = self.find_setting(log)
         {
@@ -161,7 +165,7 @@ impl<'a> LogSettings<'a> {
 
     /// `kctl node-agent run` supervises Kong only in a container.
     fn is_in_container(&self) -> bool {
-        self.present.is_supervised
+        self.current.is_supervised
     }
 
     /// Adds the fields for gRPC if Kong needs them. Returns the name of the new format.
@@ -171,7 +175,7 @@ impl<'a> LogSettings<'a> {
         while KEYS.iter().any(|key| self.value(key).contains(&name)) {
             name += "_new";
         }
-        let grpc_fields = if self.present.has_grpc_routes {
+        let grpc_fields = if self.current.has_grpc_routes {
             GRPC_FIELDS
         } else {
             ""
@@ -207,7 +211,7 @@ impl<'a> LogSettings<'a> {
 
     /// Includes the changes so far. Empty if the key is not set.
     fn value(&self, key: &str) -> &str {
-        let value = self.settings.get(key).or(self.present.settings.get(key));
+        let value = self.settings.get(key).or(self.current.settings.get(key));
         value.map_or("", String::as_str)
     }
 }

@@ -16,17 +16,18 @@ use crate::Repair;
 
 /// Carries out the part of a repair that needs neither kong.conf nor Kong.
 pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
+    // Gives the function that turns an I/O error about `path` into a failure.
     let failed = |path: &Path| {
         let path = path.display().to_string();
         move |error: std::io::Error| Failure::new(Code::REPAIR_FAILED, format!("{path}: {error}"))
     };
     match repair {
-        Repair::Readable(paths) => paths.iter().try_for_each(|path| {
+        Repair::MakeReadable(paths) => paths.iter().try_for_each(|path| {
             GuardedPath::to_change(path)
                 .and_then(|place| place.make_readable())
                 .map_err(failed(path))
         }),
-        Repair::Owner { path, user } => {
+        Repair::ChangeOwner { path, user } => {
             // The group comes from the user's account, if there is one.
             let fallback_group = *user;
             change_prefix_owner(path, &Rights::of_owner((*user, fallback_group)))
@@ -36,10 +37,12 @@ pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
             _ => Ok(()),
         },
-        Repair::Continue(pid) => signal(*pid, Signal::CONT),
-        Repair::End(pids) => pids.iter().try_for_each(|pid| signal(*pid, Signal::TERM)),
-        // `Repairer` carries these out.
-        Repair::List { .. } | Repair::Lines(_) | Repair::Load | Repair::Migrate => Ok(()),
+        Repair::Resume(pid) => signal(*pid, Signal::CONT),
+        Repair::Terminate(pids) => pids.iter().try_for_each(|pid| signal(*pid, Signal::TERM)),
+        // These need kong.conf, so `super::repair` carries them out afterwards.
+        Repair::EditPlugins { .. } | Repair::EditLines(_) | Repair::LoadConf | Repair::Migrate => {
+            Ok(())
+        }
     }
 }
 
@@ -51,6 +54,7 @@ fn change_prefix_owner(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
     directory.give_to(owner)?;
     for entry in directory.entries()? {
         let name = entry.name().to_string_lossy();
+        // Kong also writes files such as `.kong_env`, and its combined CA certificates.
         let is_kongs = rendered::is_rendered_by_kong(&name)
             || [".kong_", "kong.", ".ca_combined"]
                 .iter()

@@ -7,6 +7,7 @@ use kctl_conf_editor::node_conf::NodeConf;
 use kctl_protocol::spec::Failure;
 
 use super::Repairer;
+use crate::facts::DoctorFact;
 use crate::{DoctorFacts, LineEdit, Repair, checks, lines};
 
 /// How many further mistakes are corrected that only appear after a correction.
@@ -23,8 +24,8 @@ impl Repairer<'_> {
         };
         for repair in repairs {
             match repair {
-                Repair::Lines(lines) => edits.extend(lines.iter().cloned()),
-                Repair::List { add, remove } => {
+                Repair::EditLines(lines) => edits.extend(lines.iter().cloned()),
+                Repair::EditPlugins { add, remove } => {
                     change.add.extend(add.iter().cloned());
                     change.remove.extend(remove.iter().cloned());
                 }
@@ -72,13 +73,13 @@ impl Repairer<'_> {
             .clone()
             .with_text(&parsed, lines::scan(text));
         let facts = DoctorFacts {
-            conf: Some(Ok(conf)),
+            conf: DoctorFact::Known(conf),
             ..self.facts.clone()
         };
         checks::conf::check(&facts)
             .into_iter()
             .find_map(|finding| match finding.repair {
-                Some(Repair::Lines(edits)) if !finding.asks => Some(edits),
+                Some(Repair::EditLines(edits)) if !finding.asks => Some(edits),
                 _ => None,
             })
     }

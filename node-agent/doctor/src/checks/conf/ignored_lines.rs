@@ -27,7 +27,7 @@ pub fn check_malformed_lines(facts: &DoctorFacts, conf: &ConfFacts) -> Vec<Docto
             .detail(format!("`{shown}` is not in effect"))
             .fix(facts.then_load(&format!("write `{shown}` in line {number}")));
 
-        let edits = Repair::Lines(replace_lines(&setting.lines, setting.corrected_line()));
+        let edits = Repair::EditLines(replace_lines(&setting.lines, setting.corrected_line()));
         // A line without a value gets no repair, because there is nothing to put into effect.
         findings.push(if setting.value.is_empty() {
             finding
@@ -48,8 +48,8 @@ pub fn check_duplicate_keys(facts: &DoctorFacts, conf: &ConfFacts) -> Vec<Doctor
     if facts.conf_source == ConfSource::Environment {
         return Vec::new();
     }
-    let duplicate = conf.text.iter().flat_map(|text| text.duplicate_keys());
-    duplicate
+    let duplicates = conf.text.iter().flat_map(|text| text.duplicate_keys());
+    duplicates
         .filter_map(|duplicate| report_duplicate_key(facts, conf, &duplicate))
         .collect()
 }
@@ -85,6 +85,7 @@ fn report_duplicate_key(
         finding = finding.about(key);
     }
     if key == "lua_package_path" {
+        // These plugins are missing because only an earlier line leads to their files.
         for (name, line) in &conf.overridden_path_lines {
             finding = finding.detail(format!(
                 "Kong needs line {line} to find the files of {name}"
@@ -100,7 +101,7 @@ fn report_duplicate_key(
     let earlier_lines = earlier.iter().flat_map(|setting| setting.lines.clone());
     let mut edits: Vec<LineEdit> = earlier_lines.map(LineEdit::delete).collect();
     if merged_value == last.value {
-        return Some(finding.repair(Repair::Lines(edits)));
+        return Some(finding.repair(Repair::EditLines(edits)));
     }
     // The merged value differs from the one that Kong uses, so ask first.
     let last_lines: Vec<usize> = last.lines.clone().collect();
@@ -108,7 +109,7 @@ fn report_duplicate_key(
         &last_lines,
         line_with_value(conf, key, &merged_value),
     ));
-    Some(finding.repair_with_consent(Repair::Lines(edits)))
+    Some(finding.repair_with_consent(Repair::EditLines(edits)))
 }
 
 /// Names the plugins that Kong misses because of the ignored lines, if there are any.
@@ -152,7 +153,7 @@ pub fn report_misread_list(
         list.names.join(", ")
     ))
     .fix(facts.then_load(&format!("change it to `{}`", list.corrected_line())))
-    .repair(Repair::Lines(replace_lines(&list.lines, line)))
+    .repair(Repair::EditLines(replace_lines(&list.lines, line)))
 }
 
 /// Replaces the first of `lines` with `text`, and deletes the others.

@@ -47,7 +47,7 @@ pub(super) fn check_leaked_lua_path(facts: &DoctorFacts) -> Option<DoctorFinding
             "add the entries you need to lua_package_path, then without LUA_PATH: {}",
             facts.load_command()
         ))
-        .repair_with_consent(Repair::Load),
+        .repair_with_consent(Repair::LoadConf),
     )
 }
 
@@ -57,12 +57,12 @@ fn find_plugin_on_leaked_path<'a>(
     facts: &'a DoctorFacts,
     leaked_path: &str,
 ) -> Option<(&'a str, String)> {
-    // `load_failures` come from a test of the next start. The search for `handlers` has also
-    // covered the leaked entries, so it finds files that this test has missed.
+    // The startup test has started a temporary Kong without the leaked entries. The search for
+    // `handlers` has covered them, so it finds files that this test has missed.
     let missing_plugins = facts
-        .load_failures
+        .startup_test
+        .failures()
         .iter()
-        .flatten()
         .filter(|load_failure| load_failure.failure.code == Code::NO_HANDLER)
         .filter_map(|load_failure| load_failure.plugin.as_deref());
     for name in missing_plugins {

@@ -28,15 +28,11 @@ pub(super) fn check_used_plugins(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 /// Whether the running Kong loads a plugin that its list does not name, such as a bundled one that
 /// kctl does not know. `lists_bundled` says that the next start loads bundled plugins too.
 fn is_loaded_implicitly(facts: &DoctorFacts, name: &str, lists_bundled: bool) -> bool {
-    // This is the Admin API's answer to `GET /`.
-    let Some(root) = facts.root() else {
+    let Some(root) = facts.admin_root() else {
         return false;
     };
     // Trust only a Kong that reports the `plugins` setting with which it was started.
-    if root.configured_plugins.is_none() {
-        return false;
-    }
-    root.loads_implicitly(name, lists_bundled)
+    root.configured_plugins.is_some() && root.loads_implicitly(name, lists_bundled)
 }
 
 /// Quotes the list of plugins from kong.conf. If Kong takes its list from a variable or another
@@ -47,14 +43,14 @@ fn describe_list(facts: &DoctorFacts) -> String {
             format!(
                 "Kong has `{} = {}`",
                 facts.plugins_key(),
-                prepared.names.join(",")
+                prepared.plugin_names.join(",")
             )
         }
         (_, Some(conf), _) => {
             format!(
                 "`{} = {}` in {}",
                 facts.plugins_key(),
-                conf.names.join(","),
+                conf.plugin_names.join(","),
                 facts.conf_name()
             )
         }
@@ -134,7 +130,7 @@ fn advise_listing(facts: &DoctorFacts, finding: DoctorFinding, name: &str) -> Do
     }
     let finding = finding.fix(facts.then_load(&describe_addition(facts, name)));
     if conf_with_readable_list(facts).is_some() {
-        finding.repair(Repair::List {
+        finding.repair(Repair::EditPlugins {
             add: vec![name.to_owned()],
             remove: Vec::new(),
         })

@@ -32,7 +32,7 @@ impl Trials<'_> {
         environment: &Environment,
     ) {
         if let Some(outage) = self.ask_kong_for_outage(facts).await {
-            facts.database.trouble = Some(outage);
+            facts.database.failure = Some(outage);
             return;
         }
 
@@ -40,11 +40,12 @@ impl Trials<'_> {
             return;
         }
 
-        facts.database.trouble = match self
+        facts.database.failure = match self
             .run_with_conf(facts, &["migrations", "list"], environment)
             .await
         {
-            Ok(output) => parse_migration_trouble(&output),
+            Ok(output) => parse_migration_failure(&output),
+            // The command hangs while it waits for a database that does not answer.
             Err(failure) if failure.code == Code::KONG_HANGS => {
                 Some(Failure::new(Code::DATABASE_UNREACHABLE, failure.message))
             }
@@ -56,10 +57,10 @@ impl Trials<'_> {
 
         let is_database_unusable = facts
             .database
-            .trouble
+            .failure
             .as_ref()
             .is_some_and(|failure| UNUSABLE_DATABASE_CODES.contains(&failure.code));
-        let has_admin_api_answered = facts.root().is_some();
+        let has_admin_api_answered = facts.admin_root().is_some();
         if !has_admin_api_answered && !is_database_unusable {
             facts.database.in_use = self.export_used_plugins(facts, environment).await;
         }
@@ -103,7 +104,8 @@ impl Trials<'_> {
 }
 
 /// What `kong migrations list` found wrong with the database.
-fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
+fn parse_migration_failure(output: &CommandOutput) -> Option<Failure> {
+    // Kong's output may contain secrets. `expose` gives the raw text, and `quote` masks them.
     let words = output.error_message();
     let outstanding = outstanding_migrations(output.stdout.expose());
     let (code, text) = match output.code {
@@ -129,19 +131,12 @@ fn parse_migration_trouble(output: &CommandOutput) -> Option<Failure> {
         }
     };
 
-    let lines = text
+    let lines: Vec<&str> = text
         .lines()
-        .filter(|line| !line.trim().is_empty() && !line.starts_with(phrases::CREATING_PREFIX));
-    Some(Failure::new(
-        code,
-        quote(
-            &lines
-                .take(MAX_QUOTED_LINES)
-                .collect::<Vec<_>>()
-                .join(" ")
-                .into(),
-        ),
-    ))
+        .filter(|line| !line.trim().is_empty() && !line.starts_with(phrases::CREATING_PREFIX))
+        .take(MAX_QUOTED_LINES)
+        .collect();
+    Some(Failure::new(code, quote(&lines.join(" ").into())))
 }
 
 /// The part of `kong migrations list` about migrations that are left to run.

@@ -15,7 +15,7 @@ use kctl_kong::scratch::preflight;
 use kctl_protocol::spec::Failure;
 
 use super::{Trials, boot_scratch_kong};
-use crate::facts::{ConfFacts, DoctorFacts, LoadFailure};
+use crate::facts::{ConfFacts, DoctorFacts, LoadFailure, StartupTest};
 
 /// Stop the trials after this many failed plugins, each of which is left out of the next trial.
 const MAX_LOAD_FAILURES: usize = 5;
@@ -30,14 +30,17 @@ struct TrialInput {
 }
 
 impl Trials<'_> {
-    /// Starts scratch Kongs until the list loads, and records the plugins that fail.
-    pub(super) async fn load_plugins(&self, facts: &mut DoctorFacts, environment: &Environment) {
+    /// Starts scratch Kongs until the list loads, and returns the plugins that fail.
+    pub(super) async fn load_plugins(
+        &self,
+        facts: &DoctorFacts,
+        environment: &Environment,
+    ) -> StartupTest {
         let Some(conf) = facts.conf() else {
-            return;
+            return StartupTest::NotTried;
         };
         if !has_plugins_to_test(conf, environment) {
-            facts.load_failures = Some(Vec::new());
-            return;
+            return tested(Vec::new(), None);
         }
 
         let mut failures = Vec::new();
@@ -55,18 +58,14 @@ impl Trials<'_> {
             )
             .await;
             let failure = match outcome {
-                Ok(checked) => {
-                    // The remaining plugins load. A warning means that some checks were skipped.
-                    facts.untested_reason = checked.into_warning();
-                    break;
-                }
-                Err(failure) if preflight::is_inconclusive(&failure.code) => {
-                    facts.untested_reason = Some(failure);
-                    // An empty list of failures would claim that the plugins load.
-                    if !failures.is_empty() {
-                        facts.load_failures = Some(failures);
+                // The remaining plugins load. A warning means that some checks were skipped.
+                Ok(checked) => return tested(failures, checked.into_warning()),
+                // The trial itself has failed. Only the failures of earlier trials are known.
+                Err(obstacle) if preflight::is_inconclusive(&obstacle.code) => {
+                    if failures.is_empty() {
+                        return StartupTest::Inconclusive(obstacle);
                     }
-                    return;
+                    return tested(failures, Some(obstacle));
                 }
                 Err(failure) => failure,
             };
@@ -87,7 +86,15 @@ impl Trials<'_> {
             failures.push(LoadFailure { plugin, failure });
             input = next_input;
         }
-        facts.load_failures = Some(failures);
+        tested(failures, None)
+    }
+}
+
+/// The result of the trials. `incomplete` says why they have skipped checks or plugins.
+fn tested(failures: Vec<LoadFailure>, incomplete: Option<Failure>) -> StartupTest {
+    StartupTest::Tested {
+        failures,
+        incomplete,
     }
 }
 
@@ -99,7 +106,7 @@ fn has_plugins_to_test(conf: &ConfFacts, environment: &Environment) -> bool {
     let has_list_variable = LIST_VARIABLES
         .iter()
         .any(|name| environment.contains_key(*name));
-    has_list_variable || !conf.names.is_empty()
+    has_list_variable || !conf.plugin_names.is_empty()
 }
 
 /// The input with `name` removed from the list; `None` if the list lacks it or cannot be changed.
@@ -115,8 +122,8 @@ fn without_plugin(mut input: TrialInput, name: &str, grammar: Grammar) -> Option
     let conf = NodeConf::parse(&input.conf_text, grammar).ok()?;
     let names = conf.plugins().ok()?;
     let shorter_list = format_list_without(names.iter().map(String::as_str).collect(), name)?;
-    // The editor needs a Lua directory of kctl. A fixed one will do, because this edit changes only
-    // the list.
+    // The editor must be told the directory of kctl's releases. The default one will do, because
+    // this edit changes only the list, and not the Lua path.
     let managed_path = ManagedLuaPath::new(Path::new("/opt/kctl"));
     if let Ok(edited) = remove_plugin(&conf, name, &managed_path) {
         input.conf_text = edited;

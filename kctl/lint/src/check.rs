@@ -11,8 +11,8 @@ use super::job::{ChildMessage, FileHeader, Job, PluginJob, RawFinding};
 use super::report::{LintReport, apply_policies};
 use super::rules::RuleOverride;
 
-/// How many directories above a file are tried as its Lua root.
-const MAX_LUA_ROOTS: usize = 5;
+/// The most module names that are guessed for one file; see [`list_possible_modules`].
+const MAX_GUESSED_NAMES: usize = 5;
 
 /// The `file` of a finding that is about the whole plugin.
 const NO_FILE: &str = "";
@@ -26,7 +26,7 @@ const LOAD_RULES: [Code; 5] = [
     Code::LOAD_UNCERTAIN,
 ];
 
-/// Checks a package in the isolated child.
+/// Checks a package in the isolated child. `policies` are the user's changes of severities.
 ///
 /// # Errors
 /// Those of starting a process.
@@ -99,7 +99,7 @@ impl ChildResults {
             death: output.death,
             ..Self::default()
         };
-        for message in output.lines {
+        for message in output.messages {
             match message {
                 ChildMessage::Found(finding) => results.findings.push(finding),
                 ChildMessage::Needs(module) if !results.needs.contains(&module) => {
@@ -143,9 +143,8 @@ pub(super) fn build_job<'a>(
         .filter(|(_, bytes)| !is_loader(bytes))
     {
         files.push(FileHeader {
-            // Lua's error messages show this name.
-            chunk: user_path(loaded, &path_in_release),
-            key: path_in_release,
+            users_path: user_path(loaded, &path_in_release),
+            path: path_in_release,
             size: bytes.len(),
         });
         contents.push(bytes);
@@ -154,12 +153,11 @@ pub(super) fn build_job<'a>(
     let job = PluginJob {
         configs: Vec::new(),
         plugin: package.plugin.to_string(),
-        // `kong` is only Kong's version; `known` also has its modules.
         kong: kong.into(),
-        known: kong.clone(),
+        kong_contents: kong.clone(),
         files,
         // Files of the sources that were not packed, in case the plugin requires one.
-        beside: package
+        unpacked_modules: package
             .left_out
             .iter()
             .flat_map(|f| list_possible_modules(f))
@@ -174,14 +172,14 @@ pub(super) fn build_job<'a>(
     (job, contents)
 }
 
-/// Translates `key`, a file's path in the release, to its path in the user's sources.
-fn user_path(loaded: &LoadedPackage, key: &str) -> String {
+/// Translates a file's path in the release to its path in the user's sources.
+fn user_path(loaded: &LoadedPackage, path: &str) -> String {
     for (path_in_release, path_in_sources) in &loaded.origins {
-        if path_in_release == key {
+        if path_in_release == path {
             return path_in_sources.clone();
         }
     }
-    key.to_owned()
+    path.to_owned()
 }
 
 fn user_path_of_module(loaded: &LoadedPackage, module: Option<&str>) -> String {
@@ -204,8 +202,8 @@ fn user_path_of_module(loaded: &LoadedPackage, module: Option<&str>) -> String {
     }
 }
 
-/// The module names that a file outside the plugin may have, with each of its parent directories as
-/// the Lua root. `lib/resty/x.lua` gives `lib.resty.x`, `resty.x` and `x`, each with the file.
+/// The module names that a file outside the plugin may have, if one of its parent directories is on
+/// the Lua path. `lib/resty/x.lua` gives `lib.resty.x`, `resty.x` and `x`, each with the file.
 fn list_possible_modules(file: &str) -> Vec<(String, String)> {
     let Some(stem) = file.strip_suffix(".lua") else {
         return Vec::new();
@@ -213,7 +211,7 @@ fn list_possible_modules(file: &str) -> Vec<(String, String)> {
     let stem = stem.strip_suffix("/init").unwrap_or(stem);
     let segment_starts = std::iter::once(0).chain(stem.match_indices('/').map(|(at, _)| at + 1));
     segment_starts
-        .take(MAX_LUA_ROOTS)
+        .take(MAX_GUESSED_NAMES)
         .map(|at| (stem[at..].replace('/', "."), file.to_owned()))
         .collect()
 }

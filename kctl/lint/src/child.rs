@@ -24,7 +24,7 @@ const SIGXCPU: i32 = 24;
 /// The output of a child, and whether it is complete.
 #[derive(Debug, Default)]
 pub struct ChildOutput {
-    pub lines: Vec<ChildMessage>,
+    pub messages: Vec<ChildMessage>,
     /// Why the output is incomplete; `None` if it is complete.
     pub death: Option<Death>,
 }
@@ -101,15 +101,15 @@ fn communicate(child: &mut Child, input: Vec<u8>) -> (Vec<u8>, Death) {
 /// Parses one JSON message from each line. The output is complete if the last one is `Done`.
 fn parse_output(output: &[u8], death: Death) -> ChildOutput {
     let text = String::from_utf8_lossy(output);
-    let mut lines: Vec<ChildMessage> = text
+    let mut messages: Vec<ChildMessage> = text
         .lines()
         .filter_map(|l| serde_json::from_str(l).ok())
         .collect();
-    let is_complete = lines
+    let is_complete = messages
         .pop_if(|last| matches!(last, ChildMessage::Done))
         .is_some();
     ChildOutput {
-        lines,
+        messages,
         death: if is_complete { None } else { Some(death) },
     }
 }

@@ -3,10 +3,11 @@
 
 use super::target::KongTarget;
 
-/// (name, first version, last version), from Kong's `templates/nginx_kong.lua` at the first release
-/// of each minor version, 0.9 to 3.9, and the one that its `conf_loader` adds. Includes those that
-/// depend on the node's settings. Versions are written as by [`KongTarget::number`]: 303 is 3.3,
-/// and 14 is 0.14.
+/// (name, first version, last version). Versions are written as by [`KongTarget::number`]: 303 is
+/// 3.3, and 14 is 0.14.
+///
+/// The source is Kong's `templates/nginx_kong.lua` and `conf_loader`, at the first release of each
+/// minor version from 0.9 to 3.9. Dictionaries that depend on the node's settings count as present.
 const DICTS: &[(&str, u32, u32)] = &[
     ("kong", 10, STILL_PRESENT),
     ("kong_cache", 11, 13),

@@ -6,7 +6,8 @@ use kctl_package::{LoadedPackage, Package};
 use kctl_protocol::spec::DUMP_FILE;
 use serde_json::Value;
 
-/// `None` for a plugin in Lua.
+/// A Lua plugin with the same priority, phases and schema. `None` if the package has no dump, as
+/// with a plugin in Lua.
 pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     let dump = Dump::of(&loaded.package)?;
     let plugin = &loaded.package.plugin;
@@ -19,23 +20,15 @@ pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     let priority = lua_literal(&description["Priority"]);
     let version = lua_literal(&description["Version"]);
     let handler = format!("return {{ PRIORITY = {priority}, VERSION = {version}, {phases}}}");
-    let files = [
-        ("handler.lua", handler),
-        (
-            "schema.lua",
-            format!("return {}", lua_literal(&description["Schema"])),
-        ),
-    ];
+    let schema = format!("return {}", lua_literal(&description["Schema"]));
+    let files = [("handler.lua", handler), ("schema.lua", schema)];
 
-    // Findings name the dump, because the user has no such Lua files.
+    // `origins` has the name that findings show for each file. That is the dump, because the user
+    // has no such Lua files.
     let origins = files
         .iter()
-        .map(|(file, _)| {
-            (
-                format!("kong/plugins/{plugin}/{file}"),
-                DUMP_FILE.to_owned(),
-            )
-        })
+        .map(|(file, _)| format!("kong/plugins/{plugin}/{file}"))
+        .map(|path| (path, DUMP_FILE.to_owned()))
         .collect();
     let files = files.map(|(file, text)| (file.to_owned(), text.into_bytes()));
     let package = Package {
@@ -48,6 +41,7 @@ pub(super) fn as_lua(loaded: &LoadedPackage) -> Option<LoadedPackage> {
     })
 }
 
+/// Quotes the text. Every byte that is special or not printable becomes a decimal escape: `\034`.
 fn lua_string(text: &str) -> String {
     let escape = |byte: u8| match byte {
         b' '..=b'~' if !b"\"\\".contains(&byte) => char::from(byte).to_string(),

@@ -1,5 +1,5 @@
-//! Loads a plugin in the isolated child, and describes its handler and schema instead of judging
-//! them.
+//! Describes a plugin's handler and schema, without looking for findings. That runs the plugin's
+//! Lua, so it happens in the linter's isolated child process.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,8 @@ pub struct InspectedSchema {
     /// `None` in the format from before Kong 1.0.
     pub name: Option<String>,
     pub fields: FieldsByPath,
-    /// Paths whose definitions come from modules that the linter only simulates.
+    /// Fields whose attributes are unreliable, because they come from modules that the linter only
+    /// simulates.
     pub simulated: Vec<String>,
 }
 
@@ -55,11 +56,8 @@ impl Inspection {
     }
 
     fn errors(&self) -> impl Iterator<Item = &String> {
-        self.handler
-            .as_ref()
-            .err()
-            .into_iter()
-            .chain(self.schema.as_ref().err())
+        let errors = [self.handler.as_ref().err(), self.schema.as_ref().err()];
+        errors.into_iter().flatten()
     }
 }
 
@@ -103,12 +101,13 @@ pub(super) fn run_and_parse<T: DeserializeOwned>(
     on_failure: fn(String) -> T,
 ) -> std::io::Result<T> {
     let output = child::run(job, files)?;
-    for message in output.lines {
+    for message in output.messages {
         match message {
             ChildMessage::Inspected(json) => {
                 let description = serde_json::from_str(&json);
                 return Ok(description.unwrap_or_else(|e| on_failure(e.to_string())));
             }
+            // Such a job sends a finding only if the linter itself has failed.
             ChildMessage::Found(failure) => return Ok(on_failure(failure.message)),
             _ => {}
         }

@@ -1,4 +1,5 @@
-//! `--as` and `--priority`: makes a second instance of a plugin, which is a release of its own.
+//! `--as` and `--priority`: makes an instance of a plugin, a copy with another name or priority.
+//! It is a release of its own, and with another name it can run beside the original.
 //!
 //! 1. [`rename`] changes the module names, which [`reader`] and [`expression`] find in the code.
 //! 2. [`wrap`] sets the schema's name and the handler's PRIORITY.
@@ -95,6 +96,7 @@ pub fn make(
     result.map_err(|fault| mention_request(fault, &old, name.as_ref()))
 }
 
+/// Begins the message of an [`unsupported`] error with what the user has asked for.
 fn mention_request(fault: Fault, old: &PluginName, name: Option<&PluginName>) -> Fault {
     if fault.code != Code::INSTANCE_UNSUPPORTED {
         return fault;
@@ -232,7 +234,8 @@ fn verify(
     name: Option<&PluginName>,
     priority: Option<i32>,
 ) -> Result<(), Fault> {
-    // Bundled plugins use parts of Kong that the linter lacks. A node tests them before it changes.
+    // A copy of a bundled plugin may not load here, because it uses parts of Kong that the linter
+    // lacks. So a mere rename is left to the test on each node. A priority must be checked here.
     if is_bundled(old.as_str()) && priority.is_none() {
         return Ok(());
     }
@@ -320,7 +323,8 @@ fn edit_module(
     rebuild(package, &package.plugin, files.collect())
 }
 
-/// A package like `old` with other files; their paths are relative to a Lua root.
+/// A package like `old` with other files, whose paths are like `kong/plugins/NAME/handler.lua`.
+/// Files outside the plugin's directory become its `extras`.
 fn rebuild(
     old: &Package,
     name: &PluginName,

@@ -1,6 +1,6 @@
-//! The child process that runs foreign Lua. It reads one job from standard input, writes lines to
-//! standard output, and can reach nothing else. It sets its limits after reading the job and before
-//! using any of it.
+//! The linter's child process, which runs untrusted Lua. It reads one job from standard input,
+//! writes one message per line to standard output, and can reach nothing else. It sets its limits
+//! after reading the job and before using any of it.
 //!
 //! The child is this executable again (`kctl lint-sandbox`), with none of the user's environment,
 //! no right to open files or sockets, 2 seconds of processor time and a memory limit. LuaJIT runs
@@ -39,20 +39,22 @@ fn run() -> io::Result<()> {
     let mut rest = Vec::new();
     input.read_to_end(&mut rest)?;
     limits::set()?;
-    run_job(&job, &rest, Rc::new(|line| write_message(&line)));
+    run_job(&job, &rest, Rc::new(|message| write_message(&message)));
     write_message(&ChildMessage::Done);
     Ok(())
 }
 
-/// Takes each line at once, so that the output of a child that dies shows what it was doing.
-pub type LineSink = Rc<dyn Fn(ChildMessage)>;
+/// Sends a message to the parent without delay, so that the output of a child that dies shows what
+/// it was doing.
+pub type MessageSink = Rc<dyn Fn(ChildMessage)>;
 
-/// Runs the job in this process. `sink` gets every line except `ChildMessage::Done`.
-pub fn run_job(job: &Job, bytes: &[u8], sink: LineSink) {
+/// Runs the job in this process. `sink` gets every message except `ChildMessage::Done`.
+pub fn run_job(job: &Job, bytes: &[u8], sink: MessageSink) {
     match job {
-        Job::Rockspec(name) => sink(ChildMessage::Rockspec(evaluate::evaluate_rockspec(
-            name, bytes,
-        ))),
+        Job::Rockspec(name) => {
+            let globals = evaluate::evaluate_rockspec(name, bytes);
+            sink(ChildMessage::Rockspec(globals));
+        }
         Job::Plugin(job) => plugin::check(job, split_files(job, bytes), sink),
         Job::Inspect(job) => plugin::inspect(plugin::INSPECT, job, &split_files(job, bytes), &sink),
         Job::Validate(job) => plugin::inspect(plugin::VALUES, job, &split_files(job, bytes), &sink),
@@ -70,8 +72,8 @@ fn split_files(job: &PluginJob, mut rest: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Writes a line to standard output. Ignores errors: they mean that the parent is gone.
-fn write_message(line: &ChildMessage) {
+fn write_message(message: &ChildMessage) {
     let mut out = io::stdout().lock();
-    let text = serde_json::to_string(line).unwrap_or_default();
+    let text = serde_json::to_string(message).unwrap_or_default();
     let _gone = writeln!(out, "{text}").and_then(|()| out.flush());
 }

@@ -26,23 +26,27 @@ pub enum Job {
 pub struct PluginJob {
     pub plugin: String,
     pub kong: KongTarget,
-    /// The same Kong, with its modules.
-    pub known: KnownKong,
+    /// The modules and bundled plugins of that Kong.
+    #[serde(rename = "known")]
+    pub kong_contents: KnownKong,
     pub files: Vec<FileHeader>,
-    /// Modules that lie beside the plugin but are not part of the release: (module, file).
-    pub beside: Vec<(String, String)>,
-    /// Shared dictionaries that the plugin declares.
+    /// Modules in the user's sources that were not packed into the release: (module, file).
+    #[serde(rename = "beside")]
+    pub unpacked_modules: Vec<(String, String)>,
+    /// Shared dictionaries that the plugin asks nginx to create, in its kctl.toml.
     pub dicts: Vec<String>,
-    /// For [`Job::Validate`]: the JSON of each `config`.
+    /// For [`Job::Validate`]: the JSON of each plugin entity.
     pub configs: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FileHeader {
-    /// Path below the Lua root, e.g. `kong/plugins/x/handler.lua`.
-    pub key: String,
-    /// Name for Lua's messages: the path that the user knows.
-    pub chunk: String,
+    /// The path in the release, such as `kong/plugins/x/handler.lua`.
+    #[serde(rename = "key")]
+    pub path: String,
+    /// The path in the user's sources, which messages show.
+    #[serde(rename = "chunk")]
+    pub users_path: String,
     pub size: usize,
 }
 
@@ -50,7 +54,8 @@ pub struct FileHeader {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChildMessage {
-    /// The module that is loaded next. If the child dies, this module is the cause.
+    /// The module that is loaded next. If the child dies, this module is the cause. An empty
+    /// name says that no module is being loaded.
     Loading(String),
     Found(RawFinding),
     /// A module from outside the release, without which loading fails.
@@ -72,7 +77,7 @@ pub enum ChildMessage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RawFinding {
     pub rule: Code,
-    /// A file's [`FileHeader::key`] or [`FileHeader::chunk`]; may be empty.
+    /// A file's [`FileHeader::path`] or [`FileHeader::users_path`]; empty for the whole plugin.
     pub file: String,
     /// From 1; 0 if unknown.
     pub line: u32,

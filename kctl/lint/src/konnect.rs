@@ -14,13 +14,16 @@ use super::report::{LintReport, apply_policies};
 use super::rules::RuleOverride;
 
 const SCHEMA: &str = "schema.lua";
+/// The `file` of a finding that is about the whole plugin.
+const NO_FILE: &str = "";
 const TYPEDEFS: &str = "kong.db.schema.typedefs";
 const MAX_SCHEMA_CHARS: usize = 8192;
-/// A schema that derives its name from its path gets this one.
+/// The plugin's directory in [`isolate_schema`]. A schema that derives its name from its path gets
+/// this name, and so fails the check: Konnect does not know the path either.
 const UNRELATED_NAME: &str = "name-from-the-path";
 
 impl LintReport {
-    /// Adds the findings of Konnect's rules.
+    /// Adds the findings of Konnect's rules. `policies` are the user's changes of severities.
     ///
     /// # Errors
     /// Those of starting a process.
@@ -32,6 +35,7 @@ impl LintReport {
         let package = &loaded.package;
         let mut found = check_sources(package);
         found.extend(check_name(package)?);
+        // Name each file by its path in the user's sources.
         for finding in &mut found {
             let key = format!("kong/plugins/{}/{}", package.plugin, finding.file);
             if let Some((_, users_path)) = loaded.origins.iter().find(|(path, _)| *path == key) {
@@ -59,25 +63,22 @@ fn check_sources(package: &Package) -> Vec<RawFinding> {
     }
     if package.plugin.as_str().contains('_') {
         let message = "Konnect may reject a name with `_`".to_owned();
-        found.push(RawFinding::new(Code::KONNECT_DOUBTFUL, "", message));
+        found.push(RawFinding::new(Code::KONNECT_DOUBTFUL, NO_FILE, message));
     }
     match package.file(SCHEMA).map(std::str::from_utf8) {
         Some(Ok(text)) => found.extend(check_schema_text(text)),
         _ if !package.runtime().is_lua() => {
             let message = "for a plugin in Go, write a schema.lua with the same fields, and \
-                           upload it to Konnect yourself once all nodes run the release";
-            found.push(RawFinding::new(
-                Code::KONNECT_DOUBTFUL,
-                "",
-                message.to_owned(),
-            ));
+                           upload it to Konnect yourself once all nodes run the release"
+                .to_owned();
+            found.push(RawFinding::new(Code::KONNECT_DOUBTFUL, NO_FILE, message));
         }
         _ => {
-            let message = "Konnect needs a schema.lua in UTF-8";
+            let message = "Konnect needs a schema.lua in UTF-8".to_owned();
             found.push(RawFinding::new(
                 Code::KONNECT_SCHEMA_UNUSABLE,
-                "",
-                message.to_owned(),
+                NO_FILE,
+                message,
             ));
         }
     }
@@ -131,6 +132,8 @@ fn check_name(package: &Package) -> std::io::Result<Option<RawFinding>> {
     Ok(Some(RawFinding::new(rule, SCHEMA, message)))
 }
 
+/// A package with only the schema, as Konnect sees it, and an empty handler. `None` if there is no
+/// schema.lua, which `check_sources` reports.
 fn isolate_schema(package: &Package) -> Option<Package> {
     let files = [
         ("handler.lua".to_owned(), b"return {}".to_vec()),

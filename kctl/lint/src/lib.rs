@@ -8,7 +8,8 @@
 //!
 //! A plugin can harm only its own child process; a child that dies is a finding.
 //!
-//! [`instance`] rewrites a plugin for `--as` and `--priority`, and loads the result in the same way.
+//! [`instance`] rewrites a plugin for `--as` and `--priority`, and loads the result in the same
+//! way.
 //!
 //! May use: `kctl-protocol`, `kctl-package`, `kctl-stand-in`.
 

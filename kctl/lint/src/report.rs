@@ -1,5 +1,5 @@
-//! The result of linting one plugin: its findings, with the severities that the policies set, and
-//! the verdict that follows from them.
+//! The result of linting one plugin: its findings, and the verdict that follows from them. Each
+//! finding has the severity of its rule, unless the user's `--policy` changes that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,9 +85,11 @@ word_enum! {
         Loads = "loads",
         /// It loads on a node that has the modules in [`LintReport::needs`].
         LoadsWithNeeds = "loads with needs",
+        /// The linter could not load all of it, for example because it needs files of the node.
         Uncertain = "uncertain",
+        /// It has an error.
         Refused = "refused",
-        /// An installed plugin without its files.
+        /// The cluster does not have the files of this installed plugin.
         Unchecked = "unchecked",
     }
 }
@@ -137,8 +139,8 @@ impl LintReport {
         Self::new(name, "", kong).with_findings(vec![LintFinding::of_pack_error(error)])
     }
 
-    /// The report for a plugin that is refused only for its rockspec or name: that error and the
-    /// findings in its files.
+    /// Adds an error of packing that still left the files readable, such as one in the rockspec or
+    /// the plugin's name, to the `report` on those files.
     pub fn with_pack_error(error: &Fault, report: Self) -> Self {
         let mut findings = vec![LintFinding::of_pack_error(error)];
         findings.extend(report.findings);
@@ -154,14 +156,11 @@ impl LintReport {
 
     /// Adds a finding for each module that clashes with one of another release.
     pub fn with_clashes(mut self, clashes: &[Clash], policies: &[RuleOverride]) -> Self {
-        let raw =
-            |clash: &Clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string());
+        let raw_findings = clashes
+            .iter()
+            .map(|clash| RawFinding::new(Code::MODULE_CLASH, &clash.path, clash.to_string()));
         let mut all = self.take_findings();
-        all.extend(apply_policies(
-            clashes.iter().map(raw).collect(),
-            &[],
-            policies,
-        ));
+        all.extend(apply_policies(raw_findings.collect(), &[], policies));
         self.with_findings(all)
     }
 
@@ -207,8 +206,8 @@ fn take_excess(findings: &mut Vec<LintFinding>) -> Vec<LintFinding> {
     excess.collect()
 }
 
-/// Sets each finding's severity and path. Drops duplicates, and findings whose rule is unknown or
-/// turned off.
+/// Sets each finding's severity, and gives it the user's path if it names one of the `files`. Drops
+/// duplicates, and findings whose rule is unknown or turned off.
 pub fn apply_policies(
     raw_findings: Vec<RawFinding>,
     files: &[FileHeader],
@@ -223,7 +222,7 @@ pub fn apply_policies(
         let Some(severity) = effective_severity(rule, policies) else {
             continue;
         };
-        let users_path = find_file(files, &raw.file).map(|header| header.chunk.clone());
+        let users_path = find_file(files, &raw.file).map(|header| header.users_path.clone());
         let missing_module = match raw.rule {
             Code::DEPENDENCY | Code::OTHER_PLUGIN => raw.module,
             _ => None,
@@ -259,16 +258,16 @@ fn effective_severity(rule: &rules::LintRule, policies: &[RuleOverride]) -> Opti
     }
 }
 
-/// Finds the file that a finding names. The scan of the sources uses the path in the release
-/// (`key`). Lua's errors use the user's path (`chunk`), or only the file name if that path is long.
+/// Finds the file that a finding names. The scan of the sources uses the path in the release.
+/// Lua's errors use the user's path, or only the file name if that path is long.
 fn find_file<'a>(files: &'a [FileHeader], name: &str) -> Option<&'a FileHeader> {
     let exact = files
         .iter()
-        .find(|file| file.key == name || file.chunk == name);
+        .find(|file| file.path == name || file.users_path == name);
     if exact.is_some() || name.is_empty() {
         return exact;
     }
     files
         .iter()
-        .find(|file| file.chunk.ends_with(&format!("/{name}")))
+        .find(|file| file.users_path.ends_with(&format!("/{name}")))
 }

@@ -1,4 +1,5 @@
-//! Evaluates rockspecs for packing. They are untrusted Lua, so they run in the isolated child.
+//! Evaluates rockspecs for packing. They are untrusted Lua, so they run in the linter's isolated
+//! child process.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -17,7 +18,7 @@ static CACHE: Mutex<BTreeMap<Source, Result<RockspecGlobals, Fault>>> = Mutex::n
 /// A rockspec's file name and text.
 type Source = (String, Vec<u8>);
 
-/// The evaluator that packing gets.
+/// Runs rockspecs for `kctl-package`, which has no Lua of its own.
 #[derive(Clone, Copy, Debug)]
 pub struct SandboxEvaluator;
 
@@ -34,8 +35,8 @@ impl Evaluator for SandboxEvaluator {
 fn run(name: &str, source: &[u8]) -> Result<RockspecGlobals, Fault> {
     let output = child::run(&Job::Rockspec(name.to_owned()), &[source])
         .map_err(|e| packing_error(Code::ROCKSPEC_INVALID, format!("{name} cannot be run: {e}")))?;
-    for line in output.lines {
-        if let ChildMessage::Rockspec(result) = line {
+    for message in output.messages {
+        if let ChildMessage::Rockspec(result) = message {
             return result.map_err(|(code, message)| packing_error(code, message));
         }
     }

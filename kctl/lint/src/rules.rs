@@ -123,6 +123,8 @@ pub struct RuleOverride {
     pub severity: Option<Severity>,
 }
 
+/// Parses the value of `--policy`.
+///
 /// # Errors
 /// A message for the command line. Rules about what Kong refuses always stay errors.
 pub fn parse_policy(text: &str) -> Result<RuleOverride, String> {
@@ -134,7 +136,7 @@ pub fn parse_policy(text: &str) -> Result<RuleOverride, String> {
         format!("there is no rule {code}{}", did_you_mean(code, rules))
     })?;
     let severity = match Severity::parse(level) {
-        known @ Some(_) => known,
+        Some(severity) => Some(severity),
         None if level == "off" => None,
         None => return Err(format!("{level:?} is not error, warning, note or off")),
     };

@@ -2,8 +2,7 @@
 //! to its node.
 //!
 //! This finds problems in code that loading does not run. A `require` is `optional` in or after a
-//! `pcall` of its module. A file's `key` is its path below the Lua root. `job.known` lists the
-//! modules of the target Kong.
+//! `pcall` of its module. A `file` is a path in the release, such as `kong/plugins/x/handler.lua`.
 
 mod versions;
 
@@ -15,7 +14,7 @@ use kctl_protocol::codes::Code;
 use super::dicts;
 use super::job::{PluginJob, RawFinding};
 
-/// Modules below `kong.plugins.NAME` that Kong or its worker loads by itself.
+/// Modules below `kong.plugins.NAME` that Kong loads by itself.
 const ENTRY_POINTS: [&str; 7] = [
     "handler",
     "schema",
@@ -26,7 +25,7 @@ const ENTRY_POINTS: [&str; 7] = [
     "migrations.init",
 ];
 
-/// The plugin's files by key, read once.
+/// The result of scanning each Lua file of the release.
 #[derive(Debug)]
 pub struct PluginTexts<'a> {
     job: &'a PluginJob,
@@ -39,11 +38,11 @@ impl<'a> PluginTexts<'a> {
             .files
             .iter()
             .zip(files)
-            .filter(|(header, _)| header.key.ends_with(".lua"));
+            .filter(|(header, _)| header.path.ends_with(".lua"));
         Self {
             job,
             scans: lua
-                .map(|(header, bytes)| (header.key.as_str(), Scan::of(bytes)))
+                .map(|(header, bytes)| (header.path.as_str(), Scan::of(bytes)))
                 .collect(),
         }
     }
@@ -53,22 +52,25 @@ impl<'a> PluginTexts<'a> {
         format!("kong.plugins.{}.", self.job.plugin)
     }
 
-    /// The key of a module's file.
+    /// The file that `require` finds for a module.
     fn find_file(&self, module: &str) -> Option<&'a str> {
         let path = module.replace('.', "/");
         let paths = [format!("{path}.lua"), format!("{path}/init.lua")];
-        paths
-            .iter()
-            .find_map(|path| self.scans.get_key_value(path.as_str()).map(|(key, _)| *key))
+        paths.iter().find_map(|path| {
+            self.scans
+                .get_key_value(path.as_str())
+                .map(|(file, _)| *file)
+        })
     }
 
     /// Whether the release has the module, in Lua or as a compiled library.
     fn is_packed(&self, module: &str) -> bool {
         let library = format!("{}.so", module.replace('.', "/"));
-        self.find_file(module).is_some() || self.job.files.iter().any(|file| file.key == library)
+        self.find_file(module).is_some() || self.job.files.iter().any(|file| file.path == library)
     }
 
-    /// Whether the plugin registers the module itself. A mock in an unused file does not count.
+    /// Whether the plugin's code puts the module into `package.loaded` or `package.preload`, so
+    /// that it needs no file. A mock in an unused file does not count.
     fn is_defined_in_code(&self, module: &str) -> bool {
         self.scans.iter().any(|(file, scan)| {
             scan.defined_modules.iter().any(|defined| defined == module)
@@ -180,13 +182,11 @@ impl<'a> PluginTexts<'a> {
         scan: &Scan,
         kong_includes: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        let mut findings = Vec::new();
-        for require in &scan.requires {
-            if let Some((rule, message)) = self.check_require(require, kong_includes) {
-                findings.push(RawFinding::of_require(rule, file, require, message));
-            }
-        }
-        findings
+        let findings = scan.requires.iter().filter_map(|require| {
+            let (rule, message) = self.check_require(require, kong_includes)?;
+            Some(RawFinding::of_require(rule, file, require, message))
+        });
+        findings.collect()
     }
 
     fn check_require(
@@ -205,7 +205,8 @@ impl<'a> PluginTexts<'a> {
         self.check_module(module, require.optional, kong_includes)
     }
 
-    /// Finds shared dictionaries that neither Kong creates nor the plugin declares.
+    /// Finds shared dictionaries that Kong does not create, and that the plugin does not ask for
+    /// in its kctl.toml.
     fn check_dicts(&self, file: &str, scan: &Scan) -> Vec<RawFinding> {
         let mut findings = Vec::new();
         for dict in &scan.dicts {
@@ -257,7 +258,8 @@ impl<'a> PluginTexts<'a> {
 
     /// The file of a module that the user's sources have, but that packing has left out.
     fn find_left_out_file(&self, module: &str) -> Option<&str> {
-        let (_, file) = self.job.beside.iter().find(|(name, _)| name == module)?;
+        let modules = &self.job.unpacked_modules;
+        let (_, file) = modules.iter().find(|(name, _)| name == module)?;
         Some(file)
     }
 
@@ -267,7 +269,7 @@ impl<'a> PluginTexts<'a> {
         file: &str,
         kong_includes: &dyn Fn(&str) -> bool,
     ) -> (Code, String) {
-        if self.job.known.has_module(module) || kong_includes(module) {
+        if self.job.kong_contents.has_module(module) || kong_includes(module) {
             let message =
                 format!("{module} is required; Kong loads its own one, and {file} is not packed");
             return (Code::MODULE_KONGS_OWN, message);
@@ -281,7 +283,7 @@ impl<'a> PluginTexts<'a> {
     /// Of Kong's modules, only those inside another plugin are worth a finding.
     fn check_kong_module(&self, module: &str) -> Option<(Code, String)> {
         let plugin = plugin_of(module)?;
-        if self.job.known.has_module(module) {
+        if self.job.kong_contents.has_module(module) {
             let message = format!("{module} is a part of Kong's own plugin {plugin}");
             return Some((Code::BUNDLED_MODULE, message));
         }
@@ -319,12 +321,14 @@ fn check_third_party_module(
 
 /// The plugin in whose directory a module is.
 fn plugin_of(module: &str) -> Option<&str> {
-    Some(module.strip_prefix("kong.plugins.")?.split_once('.')?.0)
+    let (plugin, _rest) = module.strip_prefix("kong.plugins.")?.split_once('.')?;
+    Some(plugin)
 }
 
 /// Reports functions such as `os.execute`, each once for the file.
 fn check_risky_functions(file: &str, scan: &Scan) -> Vec<RawFinding> {
     let mut reported = BTreeSet::new();
+    // `mentions` has only the uses of a fixed list of risky functions.
     scan.mentions
         .iter()
         .filter(|mention| reported.insert(&mention.name))
@@ -346,6 +350,7 @@ fn describe_risk(name: &str) -> (Code, &'static str) {
         "loadstring" | "load" | "loadfile" | "dofile" | "string.dump" => {
             (Code::LOADS_CODE, "creates code from text or files")
         }
+        // `io.open`, `io.lines`, `os.remove` and `os.rename`
         _ => (Code::TOUCHES_FILES, "accesses files of the node"),
     }
 }

@@ -10,47 +10,44 @@ use super::rules::{self, Severity};
 pub fn render_text(reports: &[LintReport], show_notes: bool) -> String {
     let mut out = String::new();
     for report in reports {
-        let mark = match report.verdict {
-            Verdict::Refused => '✖',
-            Verdict::Uncertain | Verdict::Unchecked => '?',
-            _ => '✔',
-        };
-        let name = match (report.plugin.as_str(), report.version.as_str()) {
-            ("", _) => String::new(),
-            (name, "") => format!(" {name}"),
-            (name, version) => format!(" {name} {version}"),
-        };
-        let errors = plural::count(report.errors, "error");
-        let warnings = plural::count(report.warnings, "warning");
-        out.push_str(&format!(
-            "{mark} lint {name}   {errors}, {warnings}   (Kong {})\n",
-            report.kong
-        ));
-        if report.verdict == Verdict::LoadsWithNeeds {
-            out.push_str(&format!(
-                "  loads only on nodes that have {}\n",
-                report.needs.join(", ")
-            ));
-        }
-
+        out.push_str(&render_heading(report));
+        let mut hidden_notes = 0;
         for finding in &report.findings {
             if show_notes || finding.severity > Severity::Note {
                 out.push_str(&render_finding(finding));
+            } else {
+                hidden_notes += 1;
             }
         }
-        let note_count = report
-            .findings
-            .iter()
-            .filter(|f| f.severity == Severity::Note)
-            .count();
-        if !show_notes && note_count > 0 {
-            out.push_str(&format!(
-                "  {} more with --notes\n",
-                plural::count(note_count, "note")
-            ));
+        if hidden_notes > 0 {
+            let notes = plural::count(hidden_notes, "note");
+            out.push_str(&format!("  {notes} more with --notes\n"));
         }
     }
     out
+}
+
+/// The verdict, with the modules that a node must have for the plugin to load.
+fn render_heading(report: &LintReport) -> String {
+    let mark = match report.verdict {
+        Verdict::Refused => '✖',
+        Verdict::Uncertain | Verdict::Unchecked => '?',
+        _ => '✔',
+    };
+    let name = match (report.plugin.as_str(), report.version.as_str()) {
+        ("", _) => String::new(),
+        (name, "") => format!(" {name}"),
+        (name, version) => format!(" {name} {version}"),
+    };
+    let errors = plural::count(report.errors, "error");
+    let warnings = plural::count(report.warnings, "warning");
+    let kong = &report.kong;
+    let mut heading = format!("{mark} lint {name}   {errors}, {warnings}   (Kong {kong})\n");
+    if report.verdict == Verdict::LoadsWithNeeds {
+        let modules = report.needs.join(", ");
+        heading.push_str(&format!("  loads only on nodes that have {modules}\n"));
+    }
+    heading
 }
 
 fn render_finding(finding: &LintFinding) -> String {
@@ -73,7 +70,7 @@ fn render_finding(finding: &LintFinding) -> String {
     )
 }
 
-/// One run over all plugins.
+/// A SARIF document with the findings of all plugins in one `run`.
 pub fn render_sarif(reports: &[LintReport]) -> Value {
     let results = reports
         .iter()

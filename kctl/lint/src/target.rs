@@ -1,6 +1,6 @@
 //! The version of Kong that a plugin is checked for.
 //!
-//! A [`KnownKong`] has what kctl knows about one major and minor version of Kong.
+//! A [`KnownKong`] lists the modules and bundled plugins of one release line, such as 3.9.
 
 use kctl_package::KnownKong;
 use kctl_protocol::codes::Code;
@@ -96,9 +96,10 @@ impl From<KongTarget> for KnownKong {
 
 impl From<&KnownKong> for KongTarget {
     fn from(kong: &KnownKong) -> Self {
+        let (major, minor) = kong.line;
         Self {
-            major: kong.line.0.into(),
-            minor: kong.line.1.into(),
+            major: major.into(),
+            minor: minor.into(),
         }
     }
 }

@@ -31,18 +31,18 @@ const NONE: [&str; 0] = [];
 /// limits of the child process are tested through the executable.
 fn lint(kong: &str, files: &[(&str, &str)]) -> Vec<RawFinding> {
     let headers = files.iter().map(|(path, text)| FileHeader {
-        key: format!("kong/plugins/p/{path}"),
-        chunk: format!("src/{path}"),
+        path: format!("kong/plugins/p/{path}"),
+        users_path: format!("src/{path}"),
         size: text.len(),
     });
     let job = Job::Plugin(PluginJob {
         configs: Vec::new(),
         plugin: "p".into(),
         kong: KongTarget::parse(kong).unwrap(),
-        known: KnownKong::new(kong, Arc::default()).unwrap(),
+        kong_contents: KnownKong::new(kong, Arc::default()).unwrap(),
         files: headers.collect(),
         // A module in the user's sources that was not packed, and a dictionary of the plugin's own.
-        beside: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
+        unpacked_modules: vec![("resty.beside".into(), "lib/resty/beside.lua".into())],
         dicts: vec!["declared".into()],
     });
     let bytes: String = files.iter().map(|(_, text)| *text).collect();

@@ -47,7 +47,7 @@ const SCHEMA_KEYWORDS: [&str; 7] = [
 /// The results of loading the plugin, from `lua/facts.lua`.
 #[derive(Debug)]
 pub struct LoadFacts {
-    /// The files that LuaJIT compiles.
+    /// The files without syntax errors.
     pub valid_files: BTreeSet<String>,
     /// The globals that Kong or a file of the release sets.
     pub globals: BTreeSet<String>,
@@ -85,10 +85,7 @@ pub fn find(
     let has_computed_require = sources.has_computed_require(&reachable);
     // Check globals only in the plugin's own files that may run in Kong: tests and libraries are
     // written for other environments too. A computed `require` may reach any file.
-    for nodes in program
-        .nodes
-        .chunk_by(|left, right| left.file == right.file)
-    {
+    for nodes in program.nodes.chunk_by(|a, b| a.file == b.file) {
         let file = nodes[0].file;
         let may_run_in_kong = is_used(file) || (has_computed_require && !is_test(file));
         if is_own(file) && may_run_in_kong {
@@ -109,7 +106,7 @@ fn parse_files<'a>(
     let mut program = Program::default();
     let mut modules = BTreeMap::new();
     for (header, source) in job.files.iter().zip(files) {
-        let file = header.key.as_str();
+        let file = header.path.as_str();
         let can_parse = facts.valid_files.contains(file) && source.len() <= MAX_FILE_BYTES;
         if can_parse && (is_own(file) || is_used(file)) {
             // The first node of a file stands for the value that the file returns.
@@ -219,6 +216,8 @@ fn check_member<'a>(
     else {
         return None;
     };
+    // The expression may stand for several tables. One that may have the member is enough for
+    // silence.
     let mut typo = None;
     for &table in flow.values(table) {
         match judge_member(program, flow, facts, table, name) {

@@ -31,7 +31,8 @@ pub struct UpgradeCheck<'a> {
 
 impl UpgradeCheck<'_> {
     /// Lints a release for the target version. `current_kong` is the version that runs the release
-    /// now, if there is one to compare with. `group` has the releases that Kong loads with it.
+    /// now, if there is one to compare with. `group` has the releases that Kong loads with it. The
+    /// release may borrow their modules, that is, require them.
     ///
     /// # Errors
     /// Those of starting a process.

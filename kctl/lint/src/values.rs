@@ -8,10 +8,10 @@ use super::inspect::run_and_parse;
 use super::job::Job;
 use super::{check, go_plugin};
 
-/// As many as fit well into the time limit of one child process.
+/// One child process validates at most this many configurations, to stay within its time limit.
 const CONFIGS_PER_CHILD: usize = 500;
 
-/// What `lua/values.lua` found.
+/// The result of loading a release's schema in the linter's child process, with `lua/values.lua`.
 #[derive(Debug)]
 pub enum SchemaReading {
     Known(KnownSchema),
@@ -55,6 +55,7 @@ pub struct ValueVerdict {
     pub is_certain: bool,
 }
 
+/// Why the schema rejects one field of a configuration.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Objection {
     /// Like `config.redis.port`.

@@ -9,7 +9,7 @@ pub(super) struct Place {
     pub byte: usize,
 }
 
-/// A file with its path relative to a Lua root.
+/// A file of the package, with a path such as `kong/plugins/x/handler.lua`.
 pub(super) struct Chunk<'a> {
     pub path: &'a str,
     pub source: &'a [u8],
@@ -42,10 +42,9 @@ impl<'a> Chunk<'a> {
         let bytes = &self.program.nodes[node].bytes;
         let literal = &self.source[bytes.clone()];
         // A long string opens with `[[` or `[==[`.
-        let quote_length = if literal.starts_with(b"[") {
-            literal[1..].iter().position(|byte| *byte == b'[')? + 2
-        } else {
-            1
+        let quote_length = match literal.strip_prefix(b"[") {
+            Some(rest) => rest.iter().position(|byte| *byte == b'[')? + "[[".len(),
+            None => "'".len(),
         };
         literal[quote_length..]
             .starts_with(text.as_bytes())
@@ -53,7 +52,7 @@ impl<'a> Chunk<'a> {
     }
 }
 
-/// The number of the file that `require` finds for a module.
+/// The index of the file that `require` finds for a module.
 pub(super) fn file_of(chunks: &[Chunk<'_>], module: &str) -> Option<usize> {
     let path = module.replace('.', "/");
     let paths = [format!("{path}.lua"), format!("{path}/init.lua")];

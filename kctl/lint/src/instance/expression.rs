@@ -23,9 +23,9 @@ use super::chunk::{Chunk, Place, file_of};
 
 /// Limit for hostile sources, which can double a value with each line.
 const MAX_PIECES: usize = 32;
-/// Each use of a literal reads it again. A module's name must fit in a path, so it is far shorter.
+/// Longer literals count as unknown, which bounds the work. No module's name is that long.
 const MAX_LITERAL_BYTES: usize = 1024;
-/// Kong's own wrapper of `require`.
+/// Kong's own wrapper of `require`. A field of this name in any table counts as that function.
 const KONG_LOADER: &str = "load_module_if_exists";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,12 +39,13 @@ pub(super) enum Piece<'a> {
     Table(usize),
     /// `require`, or a function that passes its argument to it.
     Loader,
-    /// The first parameter of a named function, by its declaration.
+    /// The first parameter of a named function, by its declaration. If it reaches `require`, that
+    /// function is a loader.
     Parameter(NodeId),
     Unknown,
 }
 
-/// Pieces, joined by `..`.
+/// The pieces that Lua's `..` concatenates.
 pub(super) type Value<'a> = Rc<[Piece<'a>]>;
 
 /// The fields of all tables of each file, by file and key.
@@ -124,6 +125,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             }
             SyntaxKind::LocalUse { .. } | SyntaxKind::Global { .. } => self.evaluate_variable(node),
             SyntaxKind::Member { table, name, .. } => self.evaluate_member(table, name),
+            // `table[key]`
             SyntaxKind::Element { table, .. } => self.evaluate_unknown_operation(&[table]),
             SyntaxKind::Call {
                 function,

@@ -31,12 +31,12 @@ pub(super) struct Argument<'a> {
 
 /// The expressions of one file that may contain the plugin's name.
 pub(super) struct Names<'a> {
-    /// Arguments of `require`.
+    /// Arguments of `require` and other loaders.
     pub modules: Vec<Argument<'a>>,
     /// Keys of `ngx.shared[…]`.
     pub dicts: Vec<Argument<'a>>,
     /// Values of constants such as `PLUGIN_NAME`, and of the `name` beside a schema's `fields`.
-    pub plugin: Vec<Value<'a>>,
+    pub name_constants: Vec<Value<'a>>,
 }
 
 /// Reads all files; the result has their order.
@@ -52,13 +52,11 @@ pub(super) fn read<'a>(chunks: &'a [Chunk<'a>]) -> Vec<Names<'a>> {
             value: values[node].clone(),
             node,
         };
+        let dict_keys = find_dict_keys(program);
         names_by_file.push(Names {
             modules: modules.into_iter().map(with_value).collect(),
-            dicts: find_dict_keys(program)
-                .into_iter()
-                .map(with_value)
-                .collect(),
-            plugin: find_plugin_names(program)
+            dicts: dict_keys.into_iter().map(with_value).collect(),
+            name_constants: find_plugin_names(program)
                 .into_iter()
                 .map(|node| values[node].clone())
                 .collect(),

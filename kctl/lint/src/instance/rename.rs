@@ -31,7 +31,7 @@ use super::{InstanceEdits, edit_module, rebuild, wrap};
 /// The start of the name of every module of a plugin.
 const ROOT: &str = "kong.plugins.";
 
-/// (path relative to a Lua root, content)
+/// Each file with its path, such as `kong/plugins/x/handler.lua`, and its content.
 type Files = Vec<(String, Vec<u8>)>;
 type Edits = BTreeMap<Place, Edit>;
 
@@ -95,7 +95,10 @@ fn record_rename(earlier: InstanceEdits, old: &str, new: &PluginName) -> Instanc
 
 /// The package without the code that an earlier `--as` or `--priority` added.
 fn remove_wrappers(package: &Package) -> Result<Package, Fault> {
-    let package = edit_module(package, "handler", |source| wrap::unwrap_handler(source).0)?;
+    let package = edit_module(package, "handler", |source| {
+        let (as_written, _changes) = wrap::unwrap_handler(source);
+        as_written
+    })?;
     edit_module(&package, "schema", wrap::unwrap_schema)
 }
 
@@ -150,6 +153,7 @@ impl<'a> Renamer<'a> {
     }
 
     /// Whether the old name is at `offset`, after [`ROOT`], and not as a part of a longer name.
+    /// `offset` must be at least the length of `ROOT`.
     fn is_mention_at(&self, text: &[u8], offset: usize) -> bool {
         let (before, from_root) = text.split_at(offset - ROOT.len());
         let (root, from_name) = from_root.split_at(ROOT.len());
@@ -181,8 +185,7 @@ impl<'a> Renamer<'a> {
     fn plan_constant_edits(&self) -> Edits {
         let mut edits = Edits::new();
         for names_in_file in self.names.iter().take(self.plugin_file_count) {
-            let possible_plugin_names = &names_in_file.plugin;
-            for value in possible_plugin_names {
+            for value in &names_in_file.name_constants {
                 // A file of the plugin may import the value from a library. `place` is then in
                 // that library, whose constants stay as they are.
                 if let [Piece::Literal(text, Some(place))] = &value[..]

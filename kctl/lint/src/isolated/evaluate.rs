@@ -24,6 +24,7 @@ pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (
     let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));
     let internal = |e: mlua::Error| invalid(format!("{name}: {e}"));
 
+    // The `budget` counts instructions, and stops code that does not end.
     let (lua, budget) = vm::new(StdLib::STRING).map_err(internal)?;
     // With a leading `=`, Lua shows the name unchanged in its messages.
     let chunk = vm::compile(&lua, source, &format!("={name}")).map_err(invalid)?;
@@ -67,7 +68,7 @@ fn copy_globals(
             copies.push((key.to_string_lossy(), value));
         }
     }
-    copies.sort_by(|a, b| a.0.cmp(&b.0));
+    copies.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(copies)
 }
 
@@ -123,6 +124,7 @@ fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Ro
                     LuaValue::Integer(n) => Key::Index(n),
                     LuaValue::Number(n) => Key::Index(n as i64),
                     LuaValue::String(text) => Key::Name(text.to_string_lossy()),
+                    // A table or function cannot be copied, so its type stands in.
                     other => Key::Name(other.type_name().to_owned()),
                 };
                 entries.push((key, convert_value(&value, depth + 1, count)?));

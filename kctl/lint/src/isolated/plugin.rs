@@ -21,7 +21,7 @@ use kctl_protocol::text::abbreviate;
 use mlua::{Function, Lua, StdLib, Table, Value as LuaValue};
 
 use self::host::{create_host, create_sender, load_builtin};
-use super::LineSink;
+use super::MessageSink;
 use super::vm;
 use crate::job::{ChildMessage, PluginJob, RawFinding};
 use crate::scan::PluginTexts;
@@ -30,8 +30,11 @@ use crate::typos::{self, LoadFacts};
 /// Limit for each loaded module. Plugins need some thousands.
 const MAX_INSTRUCTIONS: u64 = 20_000_000;
 
+/// Builds the simulated Kong.
 const BOOT: &str = include_str!("../lua/boot.lua");
+/// Builds Kong's checks of a schema.
 const META: &str = include_str!("../lua/meta.lua");
+/// Loads the plugin, and reports what Kong would reject.
 const JUDGE: &str = include_str!("../lua/judge.lua");
 pub const INSPECT: &str = include_str!("../lua/inspect.lua");
 pub const VALUES: &str = include_str!("../lua/values.lua");
@@ -49,8 +52,9 @@ struct LoadedVm {
 }
 
 /// Reports all findings about the plugin.
-pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
+pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: MessageSink) {
     let sources = PluginTexts::new(job, &files);
+    // These are the files that the plugin cannot work without, even if loading does not run them.
     let needed_files: BTreeSet<String> = sources
         .needed_files()
         .into_iter()
@@ -80,7 +84,9 @@ pub fn check(job: &PluginJob, files: Vec<Vec<u8>>, sink: LineSink) {
     // The verdict is complete, so the parent does not blame the plugin for a later crash. Only
     // warnings about likely typos follow.
     sink(ChildMessage::Judged);
-    if let Some(Ok(facts)) = vm.facts.as_ref().map(read_facts) {
+    if let Some(table) = &vm.facts
+        && let Ok(facts) = read_facts(table)
+    {
         for finding in typos::find(job, &files, &sources, &facts, &has_run) {
             sink(ChildMessage::Found(finding));
         }
@@ -108,10 +114,10 @@ fn read_facts(table: &Table) -> mlua::Result<LoadFacts> {
 /// error in one of the `needed_files` fatal, and adds each module that Lua did not find to
 /// `missing_modules`.
 fn create_loading_sink(
-    sink: LineSink,
+    sink: MessageSink,
     needed_files: BTreeSet<String>,
     missing_modules: Rc<RefCell<BTreeSet<String>>>,
-) -> LineSink {
+) -> MessageSink {
     Rc::new(move |mut message: ChildMessage| {
         if let ChildMessage::Found(finding) = &mut message {
             // Loading did not reach this file, but the scan knows that a request would.
@@ -132,8 +138,9 @@ fn parse_lua_missing_module(message: &str) -> Option<String> {
     Some(module.replace('/', "."))
 }
 
-/// Describes the plugin with [`INSPECT`] or [`VALUES`].
-pub fn inspect(script: &str, job: &PluginJob, files: &[Vec<u8>], sink: &LineSink) {
+/// Loads the plugin without linting it. The `script` is [`INSPECT`], which describes handler and
+/// schema, or [`VALUES`], which validates the job's configurations.
+pub fn inspect(script: &str, job: &PluginJob, files: &[Vec<u8>], sink: &MessageSink) {
     if let Err(e) = run(script, &PluginTexts::new(job, files), job, files, sink) {
         sink(crash_message(&e));
     }
@@ -145,7 +152,7 @@ fn run(
     sources: &PluginTexts<'_>,
     job: &PluginJob,
     files: &[Vec<u8>],
-    sink: &LineSink,
+    sink: &MessageSink,
 ) -> mlua::Result<LoadedVm> {
     let libraries =
         StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::BIT | StdLib::PACKAGE | StdLib::OS;

@@ -12,7 +12,7 @@ const MAX_MEMORY_BYTES: usize = 192 << 20;
 /// Instructions between two checks of the budget.
 const CHECK_INTERVAL: u32 = 10_000;
 
-/// Instructions left, and whether they ever ran out.
+/// The instructions that Lua may still run, and whether they have run out since the last renewal.
 #[derive(Debug, Default)]
 pub struct Budget {
     left: Cell<u64>,
@@ -20,7 +20,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Starts a new part of the work.
+    /// Allows this many instructions from now on, for example for the next module.
     pub fn renew(&self, instructions: u64) {
         self.left.set(instructions);
         self.is_spent.set(false);
@@ -39,7 +39,7 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     let lua = Lua::new_with(libraries | StdLib::JIT, LuaOptions::default())?;
     lua.load("jit.off() jit.flush()").exec()?;
     // A literal such as 1LL makes LuaJIT open its ffi library and put it into the table of loaded
-    // modules. So open it now, before any foreign code is compiled, and remove it from the table.
+    // modules. So open it now, before any untrusted code is compiled, and remove it from the table.
     let _opened = lua.load("return 1LL").into_function()?;
     let loaded: Option<mlua::Table> = lua.named_registry_value("_LOADED")?;
     if let Some(loaded) = loaded {

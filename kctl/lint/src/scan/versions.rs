@@ -4,8 +4,6 @@
 //!
 //! A `require` is `optional` inside a `pcall`. `has_run` tells whether a file ran when the linter
 //! loaded the plugin.
-//!
-//! `job.known` lists the modules and bundled plugins of this Kong.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +18,7 @@ use crate::job::RawFinding;
 #[derive(Clone, Copy)]
 struct FileUsage {
     /// The plugin loads the file, or may require it later without a `pcall`.
-    is_needed: bool,
+    is_used: bool,
     /// The file ran to its end when the linter loaded the plugin.
     has_run: bool,
 }
@@ -30,14 +28,14 @@ impl PluginTexts<'_> {
     /// module.
     pub(super) fn is_missing_in_kong(&self, module: &str) -> bool {
         let belongs_to_kong = match plugin_of(module) {
-            Some(plugin) => plugin != self.job.plugin && self.job.known.bundles(plugin),
+            Some(plugin) => plugin != self.job.plugin && self.job.kong_contents.bundles(plugin),
             None => module.starts_with("kong."),
         };
         belongs_to_kong && !self.exists_anywhere(module)
     }
 
     fn exists_anywhere(&self, module: &str) -> bool {
-        self.job.known.has_module(module)
+        self.job.kong_contents.has_module(module)
             || self.is_packed(module)
             || self.find_left_out_file(module).is_some()
     }
@@ -49,15 +47,15 @@ impl PluginTexts<'_> {
         reachable: &BTreeSet<&str>,
         has_run: &dyn Fn(&str) -> bool,
     ) -> Vec<RawFinding> {
-        let needed = self.find_files_used_on_this_kong(has_run);
-        let has_computed_require = self.has_computed_require(&needed);
+        let used = self.find_files_used_on_this_kong(has_run);
+        let has_computed_require = self.has_computed_require(&used);
 
         let mut findings = Vec::new();
         for (file, scan) in &self.scans {
             // A computed name may stand for any file that no constant name reaches.
             let may_be_required = has_computed_require && !reachable.contains(file);
             let usage = FileUsage {
-                is_needed: needed.contains(file) || may_be_required,
+                is_used: used.contains(file) || may_be_required,
                 has_run: has_run(file),
             };
             let mut reported = BTreeSet::new();
@@ -103,16 +101,16 @@ impl PluginTexts<'_> {
         if usage.has_run && is_top_level_branch(require) {
             return None;
         }
-        if usage.is_needed {
+        if usage.is_used {
             let message = format!("{module} is required, but Kong {kong} does not have it");
             return Some((Code::MODULE_GONE, message));
         }
-        // The plugin does not need this file on this Kong, so the module is optional.
+        // The plugin does not use this file on this Kong, so the module is optional.
         let message = format!("this file needs {module}, which Kong {kong} does not have");
         Some((Code::DEPENDENCY_OPTIONAL, message))
     }
 
-    /// The files that the plugin needs on this version of Kong: those that were loaded, and those
+    /// The files that the plugin uses on this version of Kong: those that were loaded, and those
     /// that it may require later without a `pcall`.
     fn find_files_used_on_this_kong(&self, has_run: &dyn Fn(&str) -> bool) -> BTreeSet<&str> {
         self.reachable_by(|file, require| {
@@ -132,8 +130,9 @@ impl PluginTexts<'_> {
     /// Whether the `require` is only a fallback for other versions of Kong: the file can avoid it,
     /// and also requires the module that replaces `module` in this version.
     fn is_fallback(&self, require: &Require, module: &str, file: &Scan) -> bool {
-        let replaces =
-            |other: &str| self.job.known.has_module(other) && KnownKong::may_replace(other, module);
+        let replaces = |other: &str| {
+            self.job.kong_contents.has_module(other) && KnownKong::may_replace(other, module)
+        };
         (require.optional || require.is_in_branch) && file.modules().any(replaces)
     }
 
@@ -145,7 +144,7 @@ impl PluginTexts<'_> {
         for file in self.scans.keys() {
             let module = module_name(file);
             let is_own = module.starts_with(&self.module_prefix());
-            if is_own || !self.job.known.has_module(&module) {
+            if is_own || !self.job.kong_contents.has_module(&module) {
                 continue;
             }
             // `resty.http.connect` belongs to the library `resty.http`.

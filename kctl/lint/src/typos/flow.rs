@@ -17,7 +17,8 @@ use kctl_package::lua::{NodeId, Program, SyntaxKind};
 use super::LoadFacts;
 use super::pdk;
 
-/// Limit for the values of a slot, which bounds the work. Further ones become [`FlowValue::Unknown`].
+/// Limit for the values of a slot, which bounds the work. Further ones become
+/// [`FlowValue::Unknown`].
 const MAX_VALUES: usize = 24;
 /// A made-up member that stands for all computed keys, as in `t[key]`. `lua/facts.lua` uses it too.
 pub const ELEMENT: &str = "*";
@@ -44,7 +45,7 @@ pub enum FlowValue<'a> {
     Library(&'a str),
     /// The configuration or a part of it, by its path: `config.redis`.
     Config(&'a str),
-    /// The argument of the phase `configure`.
+    /// The argument of the phase `configure`: a list of configurations.
     ConfigList,
     /// The value that this node creates.
     Table(NodeId),
@@ -70,6 +71,8 @@ struct Contents<'a> {
     values: Vec<FlowValue<'a>>,
     /// The nodes to evaluate again when a value is added.
     readers: BTreeSet<NodeId>,
+    /// Whether anything writes to the slot, even something without tracked values, such as a
+    /// string.
     is_assigned: bool,
 }
 
@@ -96,10 +99,13 @@ pub struct Flow<'a> {
     module_prefix: &'a str,
     /// The node for the value that handler.lua returns.
     handler: Option<NodeId>,
+    /// The slot of each node.
     nodes: Vec<Contents<'a>>,
+    /// The slot of each member, by table and name.
     members: BTreeMap<(FlowValue<'a>, &'a str), Contents<'a>>,
     /// The node that is being evaluated.
     current: NodeId,
+    /// The nodes that must be evaluated, or evaluated again.
     pending: BTreeSet<NodeId>,
 }
 
@@ -238,6 +244,7 @@ impl<'a> Flow<'a> {
             .collect()
     }
 
+    /// Returns the values of the current node, and carries out its assignments and calls.
     fn evaluate(&mut self) -> Vec<FlowValue<'a>> {
         let node = self.current;
         match *self.program.kind(node) {
@@ -249,12 +256,11 @@ impl<'a> Flow<'a> {
                 .follow(Slot::Node(table), |flow, table| {
                     flow.read_member(table, name)
                 }),
+            // `table[key]`
             SyntaxKind::Element { table, .. } => self.follow(Slot::Node(table), |flow, table| {
-                [
-                    flow.read_member(table, ELEMENT),
-                    flow.read(Slot::Member(table, DISPATCH)),
-                ]
-                .concat()
+                let mut values = flow.read_member(table, ELEMENT);
+                values.extend(flow.read(Slot::Member(table, DISPATCH)));
+                values
             }),
             // `left or right`
             SyntaxKind::Either(left, right) => [left, right]
@@ -273,6 +279,8 @@ impl<'a> Flow<'a> {
                 self.call_all_phases(node);
                 Vec::new()
             }
+            // Others write the values of results and variables. The rest have none that matter
+            // here.
             SyntaxKind::Result
             | SyntaxKind::Local { .. }
             | SyntaxKind::Other

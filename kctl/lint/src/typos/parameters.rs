@@ -32,7 +32,8 @@ pub fn check_phases<'a>(
 ) -> Vec<RawFinding> {
     let mut findings = Vec::new();
     for &handler in flow.list_handlers() {
-        // With computed keys, a loop may wrap each phase.
+        // The plugin assigns `handler[key]`, so a loop may wrap each phase and change its
+        // arguments.
         if flow.is_assigned(handler, ELEMENT) {
             continue;
         }
@@ -59,17 +60,20 @@ impl<'a> Check<'a, '_> {
     /// A phase with several functions is reported only if all are wrong: one may wrap the others.
     fn check_phase(&self, phase: &'a str) -> Option<RawFinding> {
         let functions = self.flow.list_assigned(self.handler, phase);
-        let findings: Option<Vec<_>> = functions
-            .into_iter()
-            .map(|function| self.check_function(phase, function))
-            .collect();
-        findings?.pop()
+        let mut last_finding = None;
+        for function in functions {
+            last_finding = Some(self.check_function(phase, function)?);
+        }
+        last_finding
     }
 
+    /// `None` if the function's parameters may be right. With a colon, `self` is the first of them.
     fn check_function(&self, phase: &str, function: FlowValue<'a>) -> Option<RawFinding> {
         let (parameters, _) = self.flow.find_signature(function)?;
         let (parameter, message) = match *parameters {
+            // `:access(conf)` is right.
             [_, second, ..] if self.has_config_name(second) => return None,
+            // `:access(self, conf)`
             [_, second, third, ..] if self.is_second_self(second, third) => {
                 let name = self.name(third);
                 let message = format!(
@@ -78,9 +82,11 @@ impl<'a> Check<'a, '_> {
                 );
                 (third, message)
             }
+            // `.access(conf)`
             [first, ..] if self.has_config_name(first) => {
                 (first, self.describe_missing_self(phase, first))
             }
+            // `.access(c)`, where the body reads `c.timeout`.
             [only] if self.is_read_as_config(only) => {
                 (only, self.describe_missing_self(phase, only))
             }
@@ -122,8 +128,9 @@ impl<'a> Check<'a, '_> {
         !name.starts_with('_') && CONFIG_NAMES.iter().any(|ending| name.ends_with(ending))
     }
 
-    /// Whether the function uses the parameter, and the plugin looks for a field in the handler.
-    /// That may happen in another function, under another name.
+    /// Whether a parameter that gets the handler is mistaken for the configuration: the function
+    /// uses it, and the plugin reads a field of the schema from the handler. That read may be in
+    /// another function, to which the parameter is passed.
     fn is_read_as_config(&self, parameter: NodeId) -> bool {
         let kinds = || self.program.nodes.iter().map(|node| &node.kind);
         !HANDLER_NAMES.contains(&self.name(parameter))
@@ -148,6 +155,7 @@ impl<'a> Check<'a, '_> {
         access != NameUse::Write
             && fields.is_some_and(|fields| fields.contains(name))
             && self.flow.values(table).contains(&self.handler)
+            // Code that reads `self.field` means the handler.
             && !HANDLER_NAMES.contains(&self.name(table))
             && !self.flow.is_assigned(self.handler, name)
     }

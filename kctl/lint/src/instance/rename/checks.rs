@@ -53,8 +53,9 @@ impl Renamer<'_> {
         }
     }
 
-    /// Rejects a plugin whose name also decides a shared dictionary, or is in a file that kctl
-    /// cannot edit.
+    /// Rejects a plugin that derives the name of a shared dictionary from its own, because the
+    /// renamed plugin would use a dictionary that nginx lacks. Also rejects one that has its name
+    /// in a file that kctl cannot edit.
     pub(super) fn ensure_own_files_can_move(&self) -> Result<(), Fault> {
         // The plugin's own files come before the libraries.
         for (file, chunk) in self.chunks.iter().enumerate().take(self.plugin_file_count) {
@@ -101,7 +102,8 @@ impl Renamer<'_> {
         let mut new_names = names
             .iter()
             .flat_map(|names| &names.modules)
-            .map(|module| split_literal_prefix(&module.value).0);
+            .map(|module| split_literal_prefix(&module.value))
+            .map(|(literal_prefix, _)| literal_prefix);
         // The edits add and remove no `require`, so old and new ones pair up in order.
         for (file, module) in self.required_modules() {
             if new_names.next() != Some(self.expected_name(module, moved)) {

@@ -1,8 +1,7 @@
 //! Builds `host`, the table through which the linter's Lua scripts read their job and send results.
 //!
 //! This runs in the linter's child process. A `sink` sends each message to the parent, and a
-//! [`Budget`] limits the instructions of Lua. A file's `key` is its path below the Lua root, and
-//! its `chunk` is the path that the user knows. The stand-in is kctl's imitation of Kong for tests.
+//! [`Budget`] limits the instructions of Lua. The stand-in is kctl's imitation of Kong for tests.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -11,7 +10,7 @@ use kctl_protocol::codes::Code;
 use mlua::{FromLuaMulti, Function, Lua, Table, Value as LuaValue};
 
 use super::finding_message;
-use crate::isolated::LineSink;
+use crate::isolated::MessageSink;
 use crate::isolated::vm::{self, Budget};
 use crate::job::{ChildMessage, FileHeader, PluginJob};
 use crate::scan::PluginTexts;
@@ -32,7 +31,7 @@ pub(super) fn create_host(
     sources: &PluginTexts<'_>,
     job: &PluginJob,
     files: &[Vec<u8>],
-    sink: &LineSink,
+    sink: &MessageSink,
     budget: &Rc<Budget>,
 ) -> mlua::Result<Table> {
     let host = lua.create_table()?;
@@ -62,17 +61,17 @@ fn describe_job(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
     let lua_files = job
         .files
         .iter()
-        .map(|f| f.key.as_str())
-        .filter(|k| k.ends_with(".lua"));
+        .map(|file| file.path.as_str())
+        .filter(|path| path.ends_with(".lua"));
     host.set("files", lua_files.collect::<Vec<_>>())?;
 
     // `host.provides(module)` and `host.bundled(plugin)` tell what comes with this Kong.
-    let kong_contents = job.known.clone();
+    let kong_contents = job.kong_contents.clone();
     host.set(
         "provides",
         lua.create_function(move |_, name: String| Ok(kong_contents.has_module(&name)))?,
     )?;
-    let kong_contents = job.known.clone();
+    let kong_contents = job.kong_contents.clone();
     host.set(
         "bundled",
         lua.create_function(move |_, name: String| Ok(kong_contents.bundles(&name)))?,
@@ -90,7 +89,7 @@ fn describe_job(lua: &Lua, host: &Table, job: &PluginJob) -> mlua::Result<()> {
 /// Whether the linter knows the rules of this Kong. Later versions and Enterprise have more.
 fn knows_rules_of_kong(job: &PluginJob) -> bool {
     // Enterprise has four numbers, as in 3.4.3.5.
-    let is_open_source = job.known.version.split('.').count() <= 3;
+    let is_open_source = job.kong_contents.version.split('.').count() <= 3;
     is_open_source && job.kong.number() <= KongTarget::default().number()
 }
 
@@ -101,19 +100,15 @@ fn add_file_access(
     job: &PluginJob,
     files: &[Vec<u8>],
 ) -> mlua::Result<()> {
-    // `host.file(path)` returns the source and its name for messages, or nil.
-    let mut files_by_key: HashMap<String, (mlua::LuaString, String)> = HashMap::new();
+    // `host.file(path)` returns the source and its name for messages, or two nils.
+    let mut files_by_path: HashMap<String, (mlua::LuaString, String)> = HashMap::new();
     for (header, bytes) in job.files.iter().zip(files) {
         let source = lua.create_string(bytes)?;
-        files_by_key.insert(header.key.clone(), (source, name_for_lua_messages(header)));
+        files_by_path.insert(header.path.clone(), (source, name_for_lua_messages(header)));
     }
-    host.set(
-        "file",
-        lua.create_function(move |_, key: String| {
-            let (source, name) = files_by_key.get(&key).cloned().unzip();
-            Ok((source, name))
-        })?,
-    )?;
+    let find_file = move |_: &Lua, path: String| Ok(files_by_path.get(&path).cloned().unzip());
+    host.set("file", lua.create_function(find_file)?)?;
+    // `host.prelude(name)` compiles a module of the linter or of the stand-in.
     host.set(
         "prelude",
         lua.create_function(|lua, name: String| load_builtin(lua, &name))?,
@@ -128,11 +123,12 @@ fn add_file_access(
 
 /// The name of a file for Lua, short enough that Lua's messages do not cut it.
 fn name_for_lua_messages(header: &FileHeader) -> String {
+    // LuaJIT's messages have room for about 60 bytes of a name.
     const MAX_LENGTH: usize = 55;
-    let short = if header.chunk.len() <= MAX_LENGTH {
-        &header.chunk
+    let short = if header.users_path.len() <= MAX_LENGTH {
+        &header.users_path
     } else {
-        header.key.rsplit('/').next().unwrap_or("")
+        header.path.rsplit('/').next().unwrap_or("")
     };
     // A leading `@` tells Lua that this is the name of a file.
     format!("@{short}")
@@ -153,7 +149,7 @@ pub(super) fn load_builtin(lua: &Lua, name: &str) -> mlua::Result<Function> {
 }
 
 /// Gives Lua the functions with which it sends its results.
-fn add_reporting(lua: &Lua, host: &Table, sink: &LineSink) -> mlua::Result<()> {
+fn add_reporting(lua: &Lua, host: &Table, sink: &MessageSink) -> mlua::Result<()> {
     // `host.found(rule, file, line, message)` reports a violation of a lint rule.
     let finding = |(rule, file, line, message): (String, String, u32, mlua::LuaString)| {
         finding_message(Code::parse(&rule), &file, line, message.to_string_lossy())
@@ -201,7 +197,7 @@ fn add_guards(lua: &Lua, host: &Table, budget: &Rc<Budget>) -> mlua::Result<()> 
 /// Creates a Lua function that turns its arguments into a message, and sends that.
 pub(super) fn create_sender<A: FromLuaMulti>(
     lua: &Lua,
-    sink: &LineSink,
+    sink: &MessageSink,
     to_message: impl Fn(A) -> ChildMessage + 'static,
 ) -> mlua::Result<Function> {
     let sink = Rc::clone(sink);

@@ -2,14 +2,15 @@
 //!
 //! A *node* is an expression of the parsed plugin, and its *slot* holds its possible values. A call
 //! copies the values of each argument to the slot of its parameter, and yields those of the
-//! function's result. [`Flow::follow`] does a step for each value of a slot. [`FlowValue::Library`] is
-//! a global such as `ngx.timer.at`, and [`FlowValue::Foreign`] is the result of unknown code.
+//! function's result. [`Flow::follow`] does a step for each value of a slot. [`FlowValue::Library`]
+//! is a global such as `ngx.timer.at`, and [`FlowValue::Foreign`] is the result of unknown code.
 
 use kctl_package::lua::{NodeId, SyntaxKind};
 
 use super::{CONFIG, Flow, FlowValue, METATABLE, Slot};
 use crate::typos::pdk::PHASES;
 
+/// The only module of Kong that is tracked, because it passes the configuration to a callback.
 const QUEUE: &str = "kong.tools.queue";
 
 /// How many parameters [`Flow::call`] skips.

@@ -78,16 +78,16 @@ pub struct Dialect {
     pub grammar: Grammar,
     pub reload_method: ReloadMethod,
     pub preflight_support: PreflightSupport,
-    /// File in the prefix with the settings in force; none before 0.9, where nginx reads the node's
-    /// own file.
+    /// The file in the prefix to which Kong writes the settings in force; none before 0.9, where
+    /// nginx reads the node's own file.
     pub prepared_file: Option<&'static str>,
     /// The `_format_version` for an empty declarative configuration.
     pub format_version: &'static str,
-    /// The plugins that `bundled` stands for: those of open-source Kong, until the node's Kong has
-    /// named its own.
+    /// The plugins that `bundled` stands for. At first these are those of open-source Kong. A
+    /// caller that can ask the node's Kong replaces them.
     pub bundled: Arc<BTreeSet<String>>,
-    /// Where Lua searches besides `lua_package_path`: [`ROCKS_LUA_PATH`], until the node's Kong has
-    /// named its own entries.
+    /// Where Lua searches besides `lua_package_path`: at first [`ROCKS_LUA_PATH`]. A caller that
+    /// can ask the node's Kong replaces it.
     pub default_lua_path: Arc<str>,
 }
 
@@ -140,10 +140,11 @@ impl Dialect {
     }
 
     /// All entries that Lua searches with this `lua_package_path`, each once. `;;` stands for the
-    /// default ones.
+    /// default ones, which also come last.
     pub fn expand_lua_path(&self, lua_package_path: &str) -> String {
         let defaults = format!(";{};", self.default_lua_path);
         let expanded = lua_package_path.replace(";;", &defaults) + &defaults;
+        // Empty entries count as seen, so they are dropped too.
         let mut seen = BTreeSet::from([""]);
         let entries = expanded.split(';').filter(|entry| seen.insert(entry));
         Vec::from_iter(entries).join(";")

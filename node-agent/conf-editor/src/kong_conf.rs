@@ -1,12 +1,13 @@
-//! Lossless editor for the kong.conf of every Kong version. It reads the file as that Kong does. It
-//! changes only two values, its own lines with the nginx settings that plugins need, and its own
-//! plugin [`servers`].
+//! Lossless editor for the kong.conf of every Kong version. It reads the file as that Kong does,
+//! and changes only:
+//!
+//! - The names in `plugins`.
+//! - The start of `lua_package_path`. kctl puts its link directory there, which has a link to the
+//!   release of each plugin. The user's own path follows.
+//! - kctl's own lines: the nginx settings that plugins need, and the [`servers`] of Go plugins.
 //!
 //! Pure: bytes in, bytes out. It reads the result of every edit again, and returns an error if
 //! anything else changed.
-//!
-//! The two values are the names in `plugins`, and `lua_package_path`. There, the *link directory*,
-//! in which kctl links its releases, comes before the user's own path.
 
 mod directive;
 mod grammar;
@@ -54,7 +55,7 @@ pub(super) const MARK: &str = "# added by kctl";
 pub struct ConfChange {
     pub add: BTreeSet<String>,
     pub remove: BTreeSet<String>,
-    /// Our link directory, first in `lua_package_path`; `None`: no entry of ours.
+    /// The link directory to put first in `lua_package_path`. `None` removes kctl's entries.
     pub link_dir: Option<PathBuf>,
     /// All nginx settings in kctl's own lines; `None` leaves these lines unchanged.
     pub nginx: Option<BTreeSet<NginxSetting>>,
@@ -112,25 +113,22 @@ impl KongConf {
         self.style.lists.all_keys().contains(&key)
     }
 
-    /// All keys at the top level.
+    /// The value in effect for each key at the top level, that is, before any `[section]`.
     pub fn to_map(&self) -> BTreeMap<String, String> {
-        let entries = self.parsed.entries.iter();
-        entries
-            .map(|entry| {
-                (
-                    entry.key.clone(),
-                    String::from_utf8_lossy(&entry.value).into_owned(),
-                )
-            })
-            .collect()
+        let mut values = BTreeMap::new();
+        for entry in &self.parsed.entries {
+            let value = String::from_utf8_lossy(&entry.value).into_owned();
+            values.insert(entry.key.clone(), value);
+        }
+        values
     }
 
-    /// Our link directory at the head of `lua_package_path`, if any of ours is in it.
+    /// kctl's link directory, if `lua_package_path` has one.
     pub fn link_dir(&self, managed_path: &ManagedLuaPath) -> Option<PathBuf> {
         managed_path.link_dir_in(&self.get("lua_package_path").unwrap_or_default())
     }
 
-    /// `lua_package_path` without our entries; Kong's default when the file has none.
+    /// `lua_package_path` without kctl's entries; Kong's default when the file has none.
     pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
         managed_path.strip_from(
             &self
@@ -195,13 +193,13 @@ impl KongConf {
         }
     }
 
-    /// The file with `change` applied. Every byte outside the two values and kctl's own lines stays
-    /// the same.
+    /// The file with `change` applied. Every byte outside the list of plugins, the Lua path and
+    /// kctl's own lines stays the same.
     ///
     /// # Errors
     /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`, `PLUGINS_OFF`, `PLUGINS_EMPTY`, `PLUGINS_QUOTED`,
     /// `PLUGINS_MALFORMED`, `PLUGINS_WOULD_BE_EMPTY`, `LUA_DIR_UNUSABLE`, `CONF_EDIT_UNSAFE`. In
-    /// each case, the owner must edit the file.
+    /// each case, the user must edit the file.
     pub fn edit(
         &self,
         change: &ConfChange,
@@ -313,6 +311,7 @@ impl KongConf {
             // Kong uses its default.
             return true;
         };
+        // Kong converts a value that looks like a number, for example.
         !entry.is_converted_by_kong && !has_vault_reference(&entry.value)
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! YAML has too many notations for the same value to edit all of them. The editor works on lines.
 //! Before and after the edit, it compares them with the result of a YAML parser. If they differ, it
-//! returns an error and leaves the file to its owner.
+//! returns an error and leaves the file to the user.
 //!
 //! ```text
 //! custom_plugins:
@@ -127,13 +127,8 @@ impl KongYml {
     }
 
     fn lua_path(&self) -> String {
-        nginx::lua_path(
-            self.values
-                .get("nginx")
-                .and_then(Value::as_str)
-                .unwrap_or_default(),
-        )
-        .unwrap_or_default()
+        let nginx_conf = self.values.get("nginx").and_then(Value::as_str);
+        nginx_conf.and_then(nginx::lua_path).unwrap_or_default()
     }
 
     /// The file with `change` applied. Every byte outside the list and the path stays the same.
@@ -146,11 +141,8 @@ impl KongYml {
         managed_path: &ManagedLuaPath,
     ) -> Result<Vec<u8>, Failure> {
         let with_names = self.reparse(self.with_names(change)?)?;
-        let edited = self.reparse(nginx::edit(
-            &with_names.text,
-            change.link_dir.as_deref(),
-            managed_path,
-        )?)?;
+        let text = nginx::edit(&with_names.text, change.link_dir.as_deref(), managed_path)?;
+        let edited = self.reparse(text)?;
 
         if !self.is_exact_edit(&edited, change, managed_path) {
             return Err(unsafe_yaml("the edit would change other settings as well"));
@@ -203,24 +195,17 @@ impl KongYml {
             return Ok(self.text.clone());
         }
 
-        let notation = lines::find(&self.text, self.key.as_str())?;
+        let key = self.key.as_str();
+        let notation = lines::find(&self.text, key)?;
         // The line editor must see the same key and names as the YAML parser.
-        let names_in_lines: Vec<&str> = notation.names();
-        let only_parser_sees_key = matches!(notation, ListNotation::Absent { .. })
-            && self.values.contains_key(self.key.as_str());
-        if names_in_lines != listed || only_parser_sees_key {
-            return Err(unsafe_yaml(&format!(
-                "`{}` is written in a way that kctl cannot edit",
-                self.key.as_str()
-            )));
+        let only_parser_sees_key =
+            matches!(notation, ListNotation::Absent { .. }) && self.values.contains_key(key);
+        if notation.names() != listed || only_parser_sees_key {
+            let why = format!("`{key}` is written in a way that kctl cannot edit");
+            return Err(unsafe_yaml(&why));
         }
-        Ok(items::edit(
-            &self.text,
-            self.key.as_str(),
-            &notation,
-            &add,
-            &change.remove,
-        ))
+        let text = items::edit(&self.text, key, &notation, &add, &change.remove);
+        Ok(text)
     }
 
     fn reparse(&self, text: impl Into<String>) -> Result<Self, Failure> {

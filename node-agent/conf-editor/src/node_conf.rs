@@ -66,7 +66,7 @@ impl NodeConf {
         }
     }
 
-    /// Our link directory, if one is on the Lua path.
+    /// kctl's link directory, if one is on the Lua path.
     pub fn link_dir(&self, managed_path: &ManagedLuaPath) -> Option<PathBuf> {
         match self {
             Self::Conf(conf) => conf.link_dir(managed_path),
@@ -74,7 +74,7 @@ impl NodeConf {
         }
     }
 
-    /// The Lua path without our entries.
+    /// The Lua path without kctl's entries.
     pub fn users_lua_path(&self, managed_path: &ManagedLuaPath) -> String {
         match self {
             Self::Conf(conf) => conf.users_lua_path(managed_path),

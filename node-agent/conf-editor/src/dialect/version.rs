@@ -10,6 +10,7 @@ use kctl_protocol::version::kong_numbers;
 const NEWEST_MAJOR: u16 = 3;
 /// Kong 0.15 was followed by 1.0.
 const LAST_MINOR_BEFORE_1: u16 = 15;
+/// An error quotes at most this much of the answer.
 const MAX_QUOTED_CHARS: usize = 80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

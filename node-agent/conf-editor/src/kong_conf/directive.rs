@@ -111,7 +111,8 @@ pub(super) fn edit_list(
         return Err(list.error());
     }
 
-    // kctl marks the lines that it adds, and deletes them once they are no longer needed.
+    // kctl marks the lines that it adds with a comment, and deletes them once they are no longer
+    // needed.
     if edit.leaves_only_default() && conf.is_marked(entry) {
         return Ok(conf.without_lines([entry]));
     }
@@ -224,6 +225,8 @@ impl LineEdit<'_> {
                 self.separator_before_new_names(),
                 join_names(self.add)
             );
+            // Map the value's last byte, because the position after it may be in the next line of
+            // the file.
             let last_byte_in_line = self.entry.value_range.end - 1;
             let end_in_file = self.entry.line.file_position(last_byte_in_line) + 1;
             splices.push((end_in_file..end_in_file, appended.into_bytes()));

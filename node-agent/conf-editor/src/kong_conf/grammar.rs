@@ -102,6 +102,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
         } else if parsed.sections.is_empty()
             && let Some(entry) = parse_entry(line, &joined, comments)
         {
+            // No section has begun yet, so this entry is at the top level.
             let indexes = parsed.indexes_by_key.entry(entry.key.clone()).or_default();
             indexes.push(parsed.entries.len());
             parsed.entries.push(entry);
@@ -113,7 +114,7 @@ pub(super) fn parse(text: &[u8], comments: Comments) -> Result<ParsedConf, Failu
     Ok(parsed)
 }
 
-/// The text in the first pair of brackets that is not empty.
+/// The text in the first pair of brackets that is not empty, which Penlight takes as the name.
 fn section_name(joined: &[u8]) -> Option<String> {
     let mut from = 0;
     while let Some(open) = joined[from..].iter().position(|b| *b == b'[') {

@@ -75,6 +75,7 @@ impl KongConf {
             let Some(mut setting) = parse_intended_setting(line) else {
                 continue;
             };
+            // `plugins:` may be followed by a list in YAML.
             if setting.value.is_empty() {
                 add_yaml_items(&mut setting, &top_level[index + 1..]);
             }

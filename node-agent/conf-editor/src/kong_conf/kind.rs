@@ -92,6 +92,7 @@ fn is_nginx(text: &[u8]) -> bool {
         if depth == 0 && code.ends_with([';', '{', '}']) {
             directives += 1;
         }
+        // `depth` counts the open blocks.
         depth = (depth + code.matches('{').count()).saturating_sub(code.matches('}').count());
     }
     directives > settings

@@ -1,7 +1,8 @@
 //! Recognizes and edits kctl's two entries at the head of `lua_package_path`.
 //!
-//! They point into the link directory: `LUA_DIR/gen/N/?.lua;LUA_DIR/gen/N/?/init.lua;`.
-//! Each change of plugins gets a new number `N`. The user's entries behind them stay as they are.
+//! They are `LUA_DIR/gen/N/?.lua;LUA_DIR/gen/N/?/init.lua;`. `LUA_DIR/gen/N` is the link directory,
+//! which has a link to the release of each plugin. Each change of plugins gets a new number `N`.
+//! The user's entries behind kctl's stay as they are.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -46,7 +47,7 @@ impl ManagedLuaPath {
             .is_some_and(|root| root == self.root || Some(root) == self.former_root.as_deref())
     }
 
-    /// The link directory, when `entry` is one of ours.
+    /// The link directory, when `entry` is one of kctl's.
     fn link_dir_of(&self, entry: &str) -> Option<PathBuf> {
         let entry = entry.trim();
         let directory = TEMPLATES
@@ -56,14 +57,14 @@ impl ManagedLuaPath {
         self.is_link_dir(directory).then(|| directory.to_path_buf())
     }
 
-    /// The link directory of the first entry of ours in a Lua path.
+    /// The link directory of the first of kctl's entries in a Lua path.
     pub fn link_dir_in(&self, lua_path: &str) -> Option<PathBuf> {
         lua_path
             .split(';')
             .find_map(|entry| self.link_dir_of(entry))
     }
 
-    /// A Lua path without our entries.
+    /// A Lua path without kctl's entries.
     pub fn strip_from(&self, lua_path: &str) -> String {
         lua_path
             .split(';')
@@ -72,7 +73,7 @@ impl ManagedLuaPath {
             .join(";")
     }
 
-    /// Our two entries for `link_dir`, each with its semicolon.
+    /// kctl's two entries for `link_dir`, each with its semicolon.
     ///
     /// # Errors
     /// `LUA_DIR_UNUSABLE`.

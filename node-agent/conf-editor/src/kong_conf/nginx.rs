@@ -1,8 +1,8 @@
-//! Writes the nginx settings that plugins need, in lines of our own below the user's.
+//! Writes the nginx settings that plugins need, in kctl's own lines below the user's.
 //!
-//! Only the last line of a key counts. So our line stands below the user's, repeats its value and
-//! adds to it. The user's line never changes, and ours can be deleted as a whole. A mark identifies
-//! each line of ours:
+//! Only the last line of a key counts. So kctl's line stands below the user's, repeats its value
+//! and adds to it. The user's line never changes, and kctl's can be deleted as a whole. A comment
+//! marks each of kctl's own lines:
 //!
 //! ```text
 //! nginx_http_lua_shared_dict = mine 1m
@@ -19,11 +19,11 @@ use super::grammar::{self, Entry};
 use super::{KongConf, has_vault_reference, unmanaged};
 
 impl KongConf {
-    /// The nginx settings in effect, from the user's lines and ours.
+    /// The nginx settings in effect, from the user's lines and kctl's.
     pub fn nginx(&self) -> BTreeSet<NginxSetting> {
         keys(self)
             .into_iter()
-            .filter_map(|key| relevant_line(self, key))
+            .filter_map(|key| find_current_line(self, key))
             .flat_map(settings_in)
             .collect()
     }
@@ -48,11 +48,12 @@ impl KongConf {
     }
 }
 
-/// The last line for `key`, unless it is a stale line of ours.
+/// The last line for `key`, unless it is kctl's and out of date.
 ///
-/// If the user has edited their line, ours below it still repeats the old value and hides the edit.
-/// Then the user's line is returned, so that our settings seem to be missing and are written again.
-fn relevant_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
+/// If the user has edited their line, kctl's below it still repeats the old value and hides the
+/// edit. Then this returns the user's line, so that kctl's settings seem to be missing and the
+/// agent writes them again.
+fn find_current_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
     let last = conf.entry(key)?;
     if is_own(conf, last)
         && let Some(users_line) = find_users_line(conf, key)
@@ -86,11 +87,12 @@ fn own_lines<'a>(conf: &'a KongConf, key: &str) -> Vec<&'a Entry> {
 /// Whether further directives can be appended to the value of this line. That needs a value that is
 /// set, and that Kong uses as written: neither converted to a number or a list, nor from a vault.
 fn can_be_extended(entry: &Entry) -> bool {
+    // Kong reads `NONE` as no value.
     let is_unset = matches!(trimmed_value(entry).as_str(), "" | "NONE");
     !entry.is_converted_by_kong && !has_vault_reference(&entry.value) && !is_unset
 }
 
-/// The user's line that would be in effect without ours.
+/// The user's line that would be in effect without kctl's.
 fn find_users_line<'a>(conf: &'a KongConf, key: &str) -> Option<&'a Entry> {
     conf.entries_of(key).rfind(|entry| !is_own(conf, entry))
 }
@@ -114,8 +116,8 @@ fn keys(conf: &KongConf) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The file with lines of ours that set exactly `wanted`, except for settings that the user's lines
-/// already have.
+/// The file with kctl's own lines, which set exactly `wanted`, except for settings that the user's
+/// lines already have.
 ///
 /// # Errors
 /// `NGINX_CONFLICT`, `UNMANAGED_VALUE`.
@@ -168,7 +170,7 @@ fn check_conflicts(
     Ok(())
 }
 
-/// The file with one line of ours for `key` that adds `additions`.
+/// The file with one line of kctl's for `key` that adds `additions`.
 fn set_own_line(
     conf: &KongConf,
     key: &str,
@@ -200,7 +202,7 @@ fn set_own_line(
     })
 }
 
-/// Whether we have exactly one line for `key`, which is in effect and has `value`.
+/// Whether kctl has exactly one line for `key`, which is in effect and has `value`.
 fn is_up_to_date(conf: &KongConf, key: &str, value: &str) -> bool {
     let [own_line] = own_lines(conf, key)[..] else {
         return false;

@@ -8,7 +8,8 @@ use kctl_protocol::nginx::{NginxSetting, find_contradiction, split_settings};
 use super::style::{CUSTOM, PLUGINS};
 use super::{KongConf, intended_names, nginx};
 
-/// A longer line is no useful advice, and each directive is compared with all others.
+/// More nginx directives are not merged: the line would be too long to advise, and the search for
+/// contradictions takes quadratic time.
 const MAX_MERGED_DIRECTIVES: usize = 200;
 
 /// A line that sets a key.
@@ -94,7 +95,8 @@ impl DuplicateKey {
         }
     }
 
-    /// One value that combines all lines, if the key allows it.
+    /// One value that combines all lines. That is possible for equal values, lists of plugins, Lua
+    /// paths and repeatable nginx directives.
     pub fn merged_value(&self) -> Option<String> {
         let values: Vec<&str> = self
             .settings

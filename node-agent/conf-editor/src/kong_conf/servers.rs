@@ -8,9 +8,9 @@
 //! pluginserver_kctl_hello_socket = …
 //! ```
 //!
-//! The user had a server `hello` for the same plugin, and kctl's has replaced it in the list. The
-//! `replaces` line lets a rollback list it again. The user's `pluginserver_hello_…` lines stay
-//! until the plugin is removed.
+//! In this example, the user had a server `hello` for the same plugin, and kctl's has replaced it
+//! in the list. The `replaces` line lets a rollback list it again. The user's
+//! `pluginserver_hello_…` lines stay until the plugin is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +75,8 @@ impl KongConf {
             .collect()
     }
 
-    /// The settings of kctl's servers that are listed, by the name of the server.
+    /// The settings of kctl's servers that are listed, by the name of the server. A server that
+    /// lacks its socket or query command is left out.
     pub fn own_servers(&self) -> BTreeMap<String, ServerSettings> {
         self.servers()
             .into_iter()
@@ -158,6 +159,8 @@ pub(super) fn edit(
         return Ok(conf);
     }
 
+    // Change the list, delete all of kctl's lines and the user's obsolete ones, and write kctl's
+    // anew.
     let obsolete_keys = user_servers.obsolete_keys(&new_list);
     let edited = edit_names(&conf, &old_list, &new_list)?;
     let edited = edited.without_keys(|key| is_own_key(key) || obsolete_keys.contains(key))?;

@@ -108,8 +108,8 @@ impl KongConf {
         &comment[grammar::trim(comment)] == MARK.as_bytes()
     }
 
-    /// Whether the mark stands above the line, because this Kong reads a comment after a list as
-    /// part of it.
+    /// Whether the mark stands above the line and not behind it. Kong 0.9.0 would read a comment
+    /// after a list as part of that list.
     fn marks_above(&self) -> bool {
         self.style.comments == Comments::FirstButNotInLists
     }

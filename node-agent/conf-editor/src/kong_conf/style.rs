@@ -23,7 +23,7 @@ impl Default for Style {
 /// Which keys list plugins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lists {
-    /// `plugins` lists all plugins (1.0).
+    /// `plugins` lists all plugins (since Kong 1.0).
     Plugins,
     /// `plugins`, and also the deprecated `custom_plugins` (0.14, 0.15).
     PluginsAndCustom,
@@ -56,7 +56,7 @@ pub(super) const CUSTOM: &str = "custom_plugins";
 /// Where Kong sees the beginning of a comment after a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comments {
-    /// At the first `#` without a backslash right before it (3.2).
+    /// At the first `#` without a backslash right before it (since Kong 3.2).
     Unescaped,
     /// One character before the first `#` that follows a character other than a backslash. So `a#b`
     /// is an empty value, and a value that begins with `#` is not a comment (0.10.4 to 3.1).

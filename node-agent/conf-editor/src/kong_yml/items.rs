@@ -63,7 +63,9 @@ pub fn edit(
 
 /// What the file had in place of a block list before kctl edited it, according to the marks.
 enum Origin {
+    /// The key's line has the mark.
     NoKey,
+    /// Every item has the mark.
     EmptyKey,
     UsersNames,
 }

@@ -39,6 +39,7 @@ fn find_value_in_line(line: &str) -> Option<Range<usize>> {
         .filter(|c| matches!(c, '\'' | '"'))?;
     let (value, rest) = argument[1..].split_once(quote)?;
 
+    // The value begins after the opening quote.
     let start = line.len() - argument.len() + 1;
     rest.trim_start()
         .starts_with(';')

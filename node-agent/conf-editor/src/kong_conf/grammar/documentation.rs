@@ -21,7 +21,8 @@ pub fn after_comment(text: &[u8], key: &str) -> Option<usize> {
     (!is_in_continuation && !is_in_section).then_some(at)
 }
 
-/// The start of the line after `#key = …` and the indented comments below it.
+/// The start of the line after `#key = …` and the indented comments below it. `None` also if these
+/// end the file without a line break, because no line starts there.
 fn end_of_documentation(text: &[u8], key: &str) -> Option<usize> {
     let mut lines = text.split_inclusive(|byte| *byte == b'\n');
     let mut end = 0;

@@ -1,4 +1,5 @@
-//! Groups a kong.conf into logical [`ConfLine`]s. A line that ends with `\` continues in the next one:
+//! Groups a kong.conf into logical [`ConfLine`]s. A line that ends with `\` continues in the next
+//! one:
 //!
 //! ```text
 //! plugins = bundled,\     first piece
@@ -62,6 +63,7 @@ impl ConfLine {
     /// two pieces, their ranges stay separate, so that it survives.
     pub fn file_ranges(&self, text: &[u8], range: Range<usize>) -> Vec<Range<usize>> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
+        // Skip the pieces that end before `range` begins.
         let first = self.joined_ends.partition_point(|end| *end <= range.start);
         for (piece, end) in self.pieces[first..].iter().zip(&self.joined_ends[first..]) {
             let offset_in_joined = end - piece.len();
@@ -70,7 +72,7 @@ impl ConfLine {
             }
             // The part of `range` that is in this piece.
             let from = range.start.max(offset_in_joined);
-            let to = range.end.min(offset_in_joined + piece.len());
+            let to = range.end.min(*end);
             if from < to {
                 let in_file =
                     piece.start + (from - offset_in_joined)..piece.start + (to - offset_in_joined);

@@ -104,6 +104,7 @@ pub fn without_comment(line: &str) -> &str {
     line
 }
 
+/// Whether a value may begin after `c`. A quote elsewhere is plain text, as in `it's`.
 fn may_precede_value(c: char) -> bool {
     c.is_ascii_whitespace() || matches!(c, '[' | ',' | '{')
 }

@@ -1,6 +1,7 @@
 //! Sends Raft's messages to other members. Each is a [`crate::wire`] type, encoded into the payload
-//! of a gRPC envelope. The envelope also names the sender's cluster (`epoch`), and the stores of
-//! both members as the [`Roster`] has them.
+//! of a gRPC envelope. The envelope also names the sender's cluster (`epoch`), and the ids of
+//! both members' Raft stores. The [`Roster`] records these ids, to detect a member that has
+//! returned with another store, and so has forgotten its votes and entries.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 //! A message reaches Raft only if it passes two checks:
 //!
 //! - It comes from the same cluster. Its epoch tells a restored cluster from its original.
-//! - Neither member has lost its data. The [`Roster`] notices a member with another store, which
-//!   has forgotten its votes.
+//! - Neither member has lost its data. Each Raft store on disk has a random id, and the [`Roster`]
+//!   remembers that of each member. A member that returns with a new id has forgotten its votes.
 
 use std::sync::Arc;
 
@@ -65,10 +65,10 @@ impl RaftRpc {
             .map_err(|fault| fault.to_status(None))
     }
 
-    /// Ends this member if the sender knows it by another store, which means that it lost its data.
+    /// Stops this member if the sender expects another store id: this member has lost its data.
     fn check_own_store(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         // A sender that has not joined yet passes `check_epoch`, although its roster may come from
-        // another cluster. So a member that has joined does not end on that sender's word.
+        // another cluster. So a member that has joined ignores the id that this sender expects.
         if envelope.epoch == NO_EPOCH && self.epoch.get() != NO_EPOCH {
             return Ok(());
         }
@@ -163,8 +163,8 @@ async fn receive_snapshot_body(stream: &mut Streaming<pb::Envelope>) -> Result<V
 
 /// Rejects a snapshot that Raft could not install, because that failure would end this member.
 ///
-/// tonic reports a cancelled request as its normal end, and the head has no length. But no fragment
-/// of a state decodes, whichever release has sent it.
+/// The body may be cut off: tonic reports a cancelled stream as a normal end, and the first message
+/// does not announce a length. Decoding detects that, because a truncated state never decodes.
 fn validate_snapshot(body: &[u8]) -> Result<(), Fault> {
     ClusterState::check_level(body)?;
     if let Err(error) = ClusterState::decoded(body) {

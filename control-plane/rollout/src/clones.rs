@@ -1,5 +1,5 @@
-//! Stops an operation while two machines run under one node id. The report of one says nothing
-//! about the other, so it ends no step.
+//! Makes an operation wait while two machines run under one node id. A report from one machine says
+//! nothing about the other, so it must not complete a step.
 //!
 //! Such clones have copies of the same agent state. The leader finds one when a second process of a
 //! connected agent asks for a session (`Inventory::check_clone`). It keeps that only in memory,
@@ -24,11 +24,12 @@ pub fn fault(node: &NodeId) -> Fault {
     Fault::new(CODE, message(node))
 }
 
-/// Returns the wait for the node, if it is cloned.
+/// Returns the reason to wait, if the node is cloned.
 pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<WaitingOn> {
     if !round.fleet.is_cloned(node, round.now) {
         return None;
     }
+    // If the leader rejects the remaining copy, the node counts as cloned until a person approves.
     let message = if round.fleet.refused.contains_key(node) {
         format!(
             "one of two copies of the agent of {node} has stopped; to go on with the other: \
@@ -41,8 +42,9 @@ pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<Wai
     Some(WaitingOn::new(Some(node), CODE, message, since))
 }
 
-/// Returns the wait for any cloned node of the operation. Each barrier checks this, because a clone
-/// may appear after its node was verified.
+/// Returns the reason to wait, if a node of the operation is cloned. Each barrier checks this,
+/// because a clone may appear after its node was verified. A rollback does not wait here, and nodes
+/// that have failed or were excused (`missed_nodes`) do not count.
 pub(super) fn check_operation(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
     if operation.phase == Phase::RollingBack {

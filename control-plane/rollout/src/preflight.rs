@@ -1,4 +1,4 @@
-//! Words which checks the nodes of a preflight step ran.
+//! Describes the checks that the nodes ran in a preflight step.
 //!
 //! This follows the agents' reports and not the policy, because a node may run another check than
 //! it was asked to.

@@ -49,7 +49,7 @@ pub enum UndoObstacle<'a> {
     Configured(&'a ChangeRecord),
 }
 
-/// The kept changes of one group.
+/// Judges undos of the changes in one group's history.
 #[derive(Debug)]
 pub struct UndoPlanner<'a> {
     pub state: &'a ClusterState,
@@ -164,8 +164,11 @@ impl<'a> UndoPlanner<'a> {
             .any(|later| may_overlap(effect.edits(), later.edits()))
     }
 
-    /// A later change and its undo normally cancel out. They do not if one of them overwrote the
-    /// values of another tool (drift), or if the undone change is older than `revision`.
+    /// Whether a later revision may have altered the plugin's values, even though it is an undo or
+    /// was undone. A change and its undo normally cancel out, except in two cases:
+    ///
+    /// - One of them overwrote the values of another tool (drift).
+    /// - The undo goes back to before `revision`, and may have edited the same fields.
     fn has_uncancelled_edits(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
         let revisions = self.group.configs.revisions.iter();
         let mut of_later_changes = revisions
@@ -183,7 +186,8 @@ impl<'a> UndoPlanner<'a> {
 
     /// Whether Kong rejected configurations when it got the revision. No drift shows those.
     fn has_refused_configs(&self, revision: &ConfigRevision) -> bool {
-        // If the revision was superseded before Kong had it, a later one has the result.
+        // `applied` is set once Kong has a revision, and lists the rejected configurations. If the
+        // revision was superseded before Kong had it, the first later one with that field counts.
         let revisions = self.group.configs.revisions.iter();
         let refused = revisions
             .filter(|later| later.number >= revision.number)
@@ -213,7 +217,8 @@ fn shows_conflict(report: &ConfigReport, effect: &PartEffect<'_>) -> bool {
         || differences.any(|drift| edits.is_none_or(|edits| may_touch(edits, drift)))
 }
 
-/// An edit without `fields` is about a whole configuration. `more` counts the unlisted edits.
+/// An edit without `fields` is about a whole configuration. Only the `first` edits are recorded;
+/// `more` counts the others, which may be of any kind.
 fn may_edit_whole_config(edits: &PluginEdits) -> bool {
     edits.more > 0 || edits.first.iter().any(|edit| edit.fields.is_empty())
 }

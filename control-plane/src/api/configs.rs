@@ -87,14 +87,16 @@ impl ConfigService for ConfigApi {
             .await?;
 
         let group = &compared.group;
-        let with_secret_fields = self.member.with_state(|state| {
+        let plugins_with_secret_fields = self.member.with_state(|state| {
             let secrets = &state.groups.get(group)?.configs.secrets;
             Some(secrets.keys().cloned().collect())
         });
         Ok(Response::new(v1::ConfigForecast {
             comparison: Some(self.comparison_view(&compared, TrafficCheck::Enforce)),
-            with_secret_fields: with_secret_fields.unwrap_or_default(),
+            with_secret_fields: plugins_with_secret_fields.unwrap_or_default(),
+            // The routes, services and consumers of the request that Kong still lacks.
             awaited: compared.answer.forecast.awaited.clone(),
+            // The configurations in Kong that the pending releases will start with.
             inherited: list_inherited(&compared.answer, configs.configs.len()),
             read_only: self.member.view(|sources| is_read_only(sources, group)),
         }))
@@ -167,6 +169,7 @@ impl ConfigService for ConfigApi {
         let mut accepted = self.apply_configs(update).await?;
         if let Some(comparison) = &mut accepted.comparison {
             comparison.warnings.extend(advice);
+            // Mask values that may be secret although no schema or user has marked them.
             self.revisions
                 .mask_unmarked(&group, &mut comparison.changes);
         }

@@ -45,10 +45,11 @@ pub(super) fn http_status(code: tonic::Code) -> StatusCode {
     }
 }
 
+/// The HTTP status with which the dashboard reports a fault.
 pub(super) fn status_of(fault: &Fault) -> StatusCode {
     match fault.code.class() {
-        // The REST API answers these with 400. On the dashboard, the cause is not an invalid
-        // argument but the state of the cluster.
+        // `http_status` would give 400, as in the REST API. On the dashboard, the cause is the
+        // state of the cluster and not an invalid argument.
         Class::General => StatusCode::CONFLICT,
         class => http_status(class.into()),
     }

@@ -45,7 +45,8 @@ impl Levels {
         if is_allowed() {
             return Ok(());
         }
-        // No command raises the level to less than 3, so the members' reports decide.
+        // The stored level stays too low while a member is old or silent; this names that member.
+        // It can also succeed: `raise` never stores a level below 3, which all may still support.
         self.consensus
             .with_state(|state| ensure_all_support(state, &reports, needed))
     }

@@ -46,12 +46,12 @@ impl ViewSources<'_> {
             return Vec::new();
         };
         let changes = changes::list(self.state, name);
-        let history = self.undo_planner(name, group, &changes);
+        let undo_planner = self.undo_planner(name, group, &changes);
         changes
             .iter()
             .rev()
-            .filter(|change| is_wanted(&history, change))
-            .map(|change| self.build_change_view(&history, change))
+            .filter(|change| is_wanted(&undo_planner, change))
+            .map(|change| self.build_change_view(&undo_planner, change))
             .collect()
     }
 
@@ -78,10 +78,10 @@ impl ViewSources<'_> {
         let mut views = Vec::new();
         for (name, group) in &self.state.groups {
             if let Some(newest) = group.changes.last() {
-                let latest = self.select_changes(name, |history, change| {
+                let latest = self.select_changes(name, |undo_planner, change| {
                     change.number + CHANGES_IN_STATUS > newest.number
                         || progress::is_running(self.state, group, change)
-                        || is_incomplete(self.state, group, change, &history.effects)
+                        || is_incomplete(self.state, group, change, &undo_planner.effects)
                 });
                 views.extend(latest.into_iter().map(|view| hide_refusal(group, view)));
             }
@@ -92,11 +92,11 @@ impl ViewSources<'_> {
 
     fn build_change_view(
         &self,
-        history: &UndoPlanner<'_>,
+        undo_planner: &UndoPlanner<'_>,
         change: &ChangeRecord,
     ) -> v1::ChangeView {
-        let UndoPlanner { name, group, .. } = *history;
-        let effects: Vec<_> = history
+        let UndoPlanner { name, group, .. } = *undo_planner;
+        let effects: Vec<_> = undo_planner
             .effects
             .iter()
             .filter(|effect| effect.change.number == change.number)
@@ -156,8 +156,8 @@ impl ViewSources<'_> {
             obstacle: None,
             // `kctl undo` exists from level 6. `is_certain` says whether it will be accepted.
             undoable: self.state.feature_level >= FeatureLevel::SIX
-                && history.is_certain(change, &[]),
-            incomplete: is_incomplete(self.state, group, change, &history.effects),
+                && undo_planner.is_certain(change, &[]),
+            incomplete: is_incomplete(self.state, group, change, &undo_planner.effects),
         }
     }
 
@@ -181,11 +181,11 @@ impl ViewSources<'_> {
                 "not undone, because it was changed without kctl: {kept}"
             ));
         }
-        // A step without operations or a revision shows its task. If it has succeeded like that, it
-        // had nothing to do and shows nothing. But an abort or a repair never has any.
-        let shows_task = state != ChangeStepState::Succeeded
-            || matches!(step.kind, ChangeStepKind::Abort | ChangeStepKind::Repair);
-        if what.is_empty() && shows_task {
+        // With nothing else to show, show the step's task, unless the step succeeded because it had
+        // nothing to do. Aborts and repairs do their work without operations or a revision.
+        let had_nothing_to_do = state == ChangeStepState::Succeeded
+            && !matches!(step.kind, ChangeStepKind::Abort | ChangeStepKind::Repair);
+        if what.is_empty() && !had_nothing_to_do {
             what.push(step.task.clone());
         }
 

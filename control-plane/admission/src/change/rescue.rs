@@ -24,9 +24,10 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEf
         return true;
     }
 
-    // Denials by a revision count only for the plugins that `is_denying` has accepted above.
-    let on_routes = traffic::later::routes::find_caused_by(state, fleet, group, now);
-    if on_routes
+    // Look for harm on single routes. Skip the requests that a revision denies: it may edit several
+    // plugins, and `is_denying` has already checked whether this plugin is the cause.
+    let route_harms = traffic::later::routes::find_caused_by(state, fleet, group, now);
+    if route_harms
         .iter()
         .any(|harm| harm.part.is(effect.part) && harm.denying_revision().is_none())
     {
@@ -39,9 +40,10 @@ pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEf
 
     let nodes = list_reached_nodes(sources, group, effect.part);
     for node in &nodes {
-        // Uncaught errors with another cause may explain all harm. Then the effect counts only if
-        // the status blames its change.
-        if !ongoing::list(state, fleet, node, now).is_empty() {
+        // The check above has found no uncaught errors of this effect. Other errors may explain all
+        // harm, so the effect then counts only if `kctl status` suggests undoing its change.
+        let has_other_errors = !ongoing::list(state, fleet, node, now).is_empty();
+        if has_other_errors {
             return is_blamed(sources, node, group, effect.change.number);
         }
     }

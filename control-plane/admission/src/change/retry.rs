@@ -1,7 +1,7 @@
 //! Decides whether a `kctl apply` may use the request id of an earlier one.
 //!
-//! A retry leaves out the steps that are done, so its body may differ. It has the same intent,
-//! which is the client's hash of the state that it wants.
+//! A [`RequestKey`] has the request's id and a hash of its body. A retry leaves out the steps that
+//! are done, so its body may differ. It has the same intent: the client's hash of the wanted state.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -33,9 +33,10 @@ pub fn ensure_valid_retry(
     }
 }
 
-/// Rejects a request that is about to write configurations, if an earlier change has its id but
-/// another body. That is the retry of an `apply` whose installs are done, and it must not write
-/// again. With the same body too, it is the very request of that change.
+/// Keeps a retried `apply` from writing configurations a second time. Call it before the write.
+///
+/// Once its installs are done, a retry sends only the configurations: the id of the earlier change
+/// with another body. This rejects such a request, and accepts the one that created the change.
 pub fn ensure_no_second_effect(
     sources: ViewSources<'_>,
     group: &GroupName,

@@ -89,7 +89,8 @@ pub fn plan_undo(
 /// repeat of the whole command is a retry.
 fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<RequestKey, Fault> {
     let id = request::parse_request_id(&request.request_id)?;
-    let mut explicit = v1::UndoChangeRequest {
+    // Clear the flags that may differ between the dry run and the real request.
+    let mut normalized = v1::UndoChangeRequest {
         dry_run: false,
         spare_foreign_configs: false,
         ..request.clone()
@@ -101,11 +102,11 @@ fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<R
             Some(first_try) => first_try.undoes,
             None => find_newest(changes).map(|newest| newest.number),
         };
-        explicit.id = undone.unwrap_or(NEWEST);
+        normalized.id = undone.unwrap_or(NEWEST);
     }
     Ok(RequestKey {
         id,
-        body: request::body_hash(&explicit),
+        body: request::body_hash(&normalized),
     })
 }
 
@@ -142,11 +143,11 @@ impl<'a> Planner<'a> {
         let effects = self.select_effects()?;
         self.ensure_no_return_to_harm(&effects)?;
         self.add_abort(plan, &effects);
-        for of_step in order_steps(&effects) {
+        for step_effects in order_steps(&effects) {
             // A step has either one revision of configurations, or only operations.
-            match of_step[0].part {
-                ChangePart::Configs(revision) => self.add_revert(plan, revision, of_step)?,
-                ChangePart::Release(_) => self.add_returns_and_removals(plan, of_step)?,
+            match step_effects[0].part {
+                ChangePart::Configs(revision) => self.add_revert(plan, revision, step_effects)?,
+                ChangePart::Release(_) => self.add_returns_and_removals(plan, step_effects)?,
             }
         }
         if plan.change.steps.is_empty() {
@@ -154,7 +155,8 @@ impl<'a> Planner<'a> {
         }
 
         plan.change.undoes = Some(self.undone.number);
-        // The undo is a rescue if any of its plugins may be harming clients.
+        // The undo is a rescue, which fewer checks may delay, if any of its plugins may be harming
+        // clients.
         let suspects = list_suspects(self.sources, self.name, &effects);
         plan.change.is_rescue = !suspects.is_empty();
         // Older members cannot store the names.
@@ -253,7 +255,7 @@ impl<'a> Planner<'a> {
                     plan.warnings.push(warning);
                 }
                 UndoVerdict::Refused(_) => return Err(self.explain_forgotten("the configurations")),
-                // The step's dry run checks the doubtful cases.
+                // Restore all others. The step's dry run finds conflicts with Kong's values.
                 _ => drop(plugins.insert(plugin.to_owned())),
             }
         }
@@ -301,7 +303,8 @@ impl<'a> Planner<'a> {
             format!("nothing of change {number} is in effect")
         };
         let fault = Fault::new(Code::NOTHING_TO_UNDO, message);
-        // A user who repeats a failed `kctl undo` means the change that it was about.
+        // The selected change is itself an undo, and has failed. The user has probably run
+        // `kctl undo` again to retry it, so suggest the command that does.
         if let Some(target) = self.undone.undoes
             && view.error.is_some()
         {

@@ -34,8 +34,8 @@ pub struct ComparedRequest {
     pub answer: ConfigAnswer,
     /// The result of the rehearsal, if there was one. The fingerprints leave it out.
     pub rehearsal: Option<RehearsalResult>,
-    /// The requested values that have harmed clients before: a warning for each, and whether a
-    /// person (a rescue) or kctl took it back. Only a rescue makes it an error, `harm` in the view.
+    /// A warning for each harmful change that this request would repeat, and who took that change
+    /// back. If a person did, and not kctl's rollback, the view also has it as the error `harm`.
     pub former_harm: Vec<(String, TakenBack)>,
 }
 
@@ -110,7 +110,7 @@ impl ComparedRequest {
         let rehearsal = self.rehearsal.as_ref();
         let failure = rehearsal.and_then(RehearsalResult::find_problem);
         let mut former_harm = self.former_harm.iter();
-        let rescued = former_harm.find(|(_, taken_back)| taken_back.is_rescue());
+        let undone_by_person = former_harm.find(|(_, taken_back)| taken_back.is_rescue());
         v1::ConfigComparison {
             changes: changes.iter().map(change_view).collect(),
             problems: problems.iter().map(problem_view).chain(failure).collect(),
@@ -130,7 +130,7 @@ impl ComparedRequest {
                 .iter()
                 .map(|(text, _)| text.clone())
                 .collect(),
-            harm: rescued.map(|(text, _)| v1::ErrorView {
+            harm: undone_by_person.map(|(text, _)| v1::ErrorView {
                 code: Code::RETURNS_TO_HARM.into(),
                 message: text.clone(),
             }),
@@ -173,7 +173,7 @@ fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String>
         .filter(|change| change.next_step().is_some())
     {
         let coming = change.steps[change.started..].iter();
-        // A step that `has_parts` has made its revision already.
+        // Skip the steps that have made their revision already (`has_parts`).
         let shared: Vec<_> = coming
             .filter(|step| step.kind == ChangeStepKind::Configure && !step.has_parts())
             .flat_map(|step| &step.plugins)

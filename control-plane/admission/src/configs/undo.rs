@@ -16,8 +16,8 @@ use crate::change::{is_harm_seen, repeat_undo};
 /// The value of `UndoConfigsRequest::to` if the user named no revision.
 pub const UNSPECIFIED: u32 = 0;
 
-/// Rejects the undo of the newest revision if that has replaced configurations that harmed
-/// clients. The retry of an undo passes, because the newest revision may then be its own.
+/// Rejects an undo of the newest revision if it would bring back configurations that harmed
+/// clients. A retried request passes, because its first attempt may have made the newest revision.
 pub fn ensure_no_return_to_harm(
     state: &ClusterState,
     group: &GroupName,
@@ -51,7 +51,8 @@ pub fn ensure_no_return_to_harm(
     }
 }
 
-/// Whether the return to revision `target` is a rescue: a later one may be harming clients.
+/// Whether going back to revision `target` is a rescue, an undo that begins during harm. It is if a
+/// later revision that is still in effect may be harming clients.
 pub fn is_rescue(sources: ViewSources<'_>, name: &GroupName, target: u32) -> bool {
     let Some(group) = sources.state.groups.get(name) else {
         return false;
@@ -73,8 +74,8 @@ pub fn revision_not_found(group: &GroupName, to: u32) -> Fault {
     Fault::new(Code::REVISION_NOT_FOUND, message).hint("kctl config history")
 }
 
-/// The command that repeats `undo`. It names plugins only if `undo` covers just some of those that
-/// the undone change has touched.
+/// The `kctl undo` command that repeats `undo`. If `undo` takes back only some plugins of the
+/// undone change, the command names them with `--plugin`.
 pub fn suggest_repeat(
     state: &ClusterState,
     name: &GroupName,

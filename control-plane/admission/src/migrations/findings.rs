@@ -1,4 +1,4 @@
-//! Words the error and the warnings about a release that lacks or changes an applied migration.
+//! Writes the error and the warnings about a release that lacks or changes an applied migration.
 //! `title` is the release's plugin and version.
 //!
 //! A migration of Kong has two parts: `up`, and a later `teardown`, which deletes the old data.
@@ -32,16 +32,16 @@ pub(super) fn list_warnings(title: &str, plan: &MigrationPlan) -> Vec<String> {
         warnings.push(describe_lacking(title, plan));
     }
     for applied in &plan.applied {
-        let own = plan.find_in_release(applied.name());
-        if own.is_some_and(|own| own.content != applied.migration.content) {
+        let in_release = plan.find_in_release(applied.name());
+        if in_release.is_some_and(|migration| migration.content != applied.migration.content) {
             warnings.push(describe_changed(title, applied));
         }
     }
     warnings
 }
 
-/// Whether the teardown may have run. A `Due` one runs by itself after its install, so it counts
-/// unless the agents' reports show that it has not begun (`interrupted`).
+/// Whether the teardown may have run. kctl starts a `Due` teardown automatically, so it counts as
+/// run, unless `plan.interrupted` lists it: the agents have reported that it has not begun.
 fn is_torn_down(plan: &MigrationPlan, applied: &AppliedMigration) -> bool {
     applied.migration.has_teardown
         && matches!(
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn only_other_content_under_the_same_name_gets_the_cure() {
+    fn only_a_changed_migration_gets_the_advice_to_use_a_new_name() {
         let mut plan = plan(true, MigrationProgress::Finished);
         plan.of_release = vec![plan.applied[0].migration.clone()];
         assert!(list_warnings("a 3.0.0", &plan).is_empty());

@@ -1,8 +1,8 @@
 //! Keeps the routes of an operation or revision (a [`ChangePart`] of a change) watched for ten
 //! minutes after its end.
 //!
-//! A problem must not vanish while its route is broken. So an agent extends a watch while one of
-//! its routes is worse than before, and the leader does while the agent reports that.
+//! A watch lasts longer while the agent reports that one of its routes is worse than before.
+//! Otherwise the problem would vanish from the status while the route is still broken.
 
 use std::collections::BTreeSet;
 
@@ -55,14 +55,15 @@ pub fn list_watches<'a>(
     node: &NodeId,
     now: Timestamp,
 ) -> Vec<WatchedChange<'a>> {
+    // A trail is the recent traffic of a route. It names its watches only if harm is suspected.
     let suspected: BTreeSet<&str> = find_report(fleet, node)
         .into_iter()
         .flat_map(|report| report.trails.values())
         .flat_map(|trail| &trail.watches)
         .map(String::as_str)
         .collect();
-    // Only a change that has passed its check can be blamed later. Others are watched only if they
-    // follow such a change, so that it is not blamed for their harm.
+    // Begin with the oldest part that has passed its check, because only such a part can be blamed
+    // later. Watch all newer parts too, so that it is not blamed for harm that they cause.
     let parts = list_parts(state, fleet, node, &suspected, now)
         .into_iter()
         .skip_while(|recent| !recent.has_passed());
@@ -96,18 +97,19 @@ pub(crate) fn list_parts<'a>(
         return Vec::new();
     }
     let own_group = state.nodes.get(node).map(|record| &record.group);
-    let cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
+    // In hybrid mode, a data plane also serves the configurations of its control plane's group.
+    let hybrid_cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);
     let mut parts = Vec::new();
     for (name, group) in &state.groups {
         let is_own_group = Some(name) == own_group;
-        if !is_own_group && cluster.is_empty() {
+        if !is_own_group && hybrid_cluster.is_empty() {
             continue;
         }
-        for (part, ended_at) in list_ends(state, group) {
+        for (part, ended_at) in list_parts_with_ends(state, group) {
             let watched_until = ended_at.map(|at| at.plus_ms(AFTER_CHANGE_MS));
             let reaches_node = is_own_group
                 || find_writer(group, part)
-                    .is_some_and(|writer| may_be_in_cluster(fleet, writer, cluster));
+                    .is_some_and(|writer| may_be_in_cluster(fleet, writer, hybrid_cluster));
             let is_extended = |until: Timestamp| {
                 now.since(until) < MAX_OVERTIME_MS
                     && !suspected.is_empty()
@@ -126,8 +128,9 @@ pub(crate) fn list_parts<'a>(
     parts
 }
 
-/// The kept parts of a group, each with its end if it has one.
-fn list_ends<'a>(
+/// Lists the operations and revisions in the group's history, each with the time of its end.
+/// That is `None` for a part in progress.
+fn list_parts_with_ends<'a>(
     state: &'a ClusterState,
     group: &'a Group,
 ) -> Vec<(ChangePart<'a>, Option<Timestamp>)> {

@@ -19,7 +19,7 @@ use super::verdict::routes::NodeRoutes;
 
 pub(super) use judge::judge;
 
-/// Its times are on the leader's clock.
+/// A node that has the change. All times are on the leader's clock.
 #[derive(Clone, Debug)]
 pub struct ChangedNode<'a> {
     pub traffic: NodeTraffic<'a>,
@@ -101,8 +101,9 @@ impl<'a> ChangedNode<'a> {
         self.routes.is_none() && self.traffic.report.routes.is_some() && self.is_busy(now)
     }
 
-    /// Whether a watch that has started again after a gap needs more requests. The node may have
-    /// lost the past that tells which requests to expect, and its clients may take time to return.
+    /// Whether the watch must go on because the counts have a gap since the change, as after a
+    /// restart of the agent. The node may have lost the earlier counts that tell which requests to
+    /// expect, and its clients may take time to return.
     pub(super) fn needs_requests_after_gap(&self, watched_ms: u64) -> bool {
         let history = self.traffic.history;
         let gap_end = self.traffic.complete_since();
@@ -114,6 +115,7 @@ impl<'a> ChangedNode<'a> {
         watched_ms < WATCH_MS || (has_had_requests && !has_success)
     }
 
+    /// The recent periods in which this node ran a change that was then rolled back or undone.
     pub(super) fn list_reverted_effects(&self, state: &ClusterState) -> Vec<Range<Timestamp>> {
         self.traffic.list_reverted_effects(state, self.changed_at)
     }

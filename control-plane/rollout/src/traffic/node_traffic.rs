@@ -23,9 +23,9 @@ use super::reverts;
 use super::verdict::routes::{NodeRoutes, TestedRequests, convert_to_node_time};
 use crate::fleet::Fleet;
 
-/// A node with traffic reports more often than this.
+/// An older report is stale: a node that has traffic sends reports more often.
 pub(super) const MAX_REPORT_AGE_MS: u64 = 4_500;
-/// A peer must have had a request within this time.
+/// A peer, another node to compare a changed one with, must have had a request within this time.
 const MAX_PEER_IDLE_MS: u64 = 30_000;
 /// More peers add nothing to a comparison.
 const MAX_PEERS: usize = 16;
@@ -108,8 +108,8 @@ impl<'a> NodeTraffic<'a> {
         is_complete || Mutant::RestartForgetsChange.is_planted()
     }
 
-    /// Sums the answers within `times` for the whole node, for all routes of the change `key`
-    /// together, and for each of those routes that the report lists.
+    /// Sums the answers within `times` for the whole node, for all routes under `key` together (see
+    /// [`Self::routes`]), and for each of those routes that the report lists.
     pub(super) fn count_by_place(
         &self,
         key: &str,
@@ -145,15 +145,16 @@ impl<'a> NodeTraffic<'a> {
         writer: Option<&NodeId>,
     ) -> Timestamp {
         // A Kong learns of its own writes without a poll.
-        let saved_ms = if writer == Some(self.node) {
+        let skipped_poll_ms = if writer == Some(self.node) {
             self.poll_ms
         } else {
             0
         };
-        written_at.plus_ms(self.report.config_delay_ms.saturating_sub(saved_ms))
+        written_at.plus_ms(self.report.config_delay_ms.saturating_sub(skipped_poll_ms))
     }
 
-    /// The traffic of the routes that the agent reports under `key`.
+    /// The traffic of the routes that a change affects. `key` is the name under which the leader
+    /// has asked the agent to watch them.
     pub fn routes(&self, key: &str) -> Option<&'a WatchedRoutes> {
         self.select_routes(key).map(|routes| routes.watched)
     }

@@ -1,7 +1,8 @@
-//! Finds in a node's timeline by when a harm had begun.
+//! Estimates when crashes, slowness or 5xx began on a node.
 //!
-//! The answer is the end of the first harmed slice, so it is never earlier than the cause. Old
-//! slices are long, which makes it late by up to a third of its age.
+//! The node's timeline counts its traffic in slices of time. The estimate is the end of the first
+//! harmed slice, so it is never earlier than the cause. Older slices are longer, so the estimate
+//! may be late by up to a third of the time that has passed since.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History};
@@ -9,13 +10,15 @@ use kctl_protocol::timeline::{Counts, History};
 use super::verdict::finding::Harm;
 use super::verdict::latency_ms;
 
-/// A healthy stretch is no chance if the harm would have shown this often in it.
-const MISSING_SIGNS: f64 = 5.0;
-/// A slice is harmed if it shows this part of the rise. The first one is harmed only in part.
+/// Slices may look healthy by chance. They prove that the harm had not begun only if it would have
+/// caused this many crashes, slow requests or 5xx in them.
+const MIN_EXPECTED_SIGNS: f64 = 5.0;
+/// A slice is harmed if it shows more than this fraction of the rise. The fraction is low, because
+/// the harm may begin in the middle of a slice.
 const PART_OF_RISE: f64 = 0.25;
 
-/// Walks back to the last healthy stretch. `baseline` is traffic without the harm, and `harmed` is
-/// traffic with it.
+/// Walks back from the newest slice, until enough healthy traffic precedes the oldest harmed one.
+/// `baseline` is traffic without the harm, and `harmed` is traffic with it.
 pub(super) fn find(
     history: History<'_>,
     harm: Harm,
@@ -34,13 +37,14 @@ pub(super) fn find(
             continue;
         }
         healthy += slice.counts;
-        if onset.is_some() && count_expected_signs(harm, rise, healthy) >= MISSING_SIGNS {
+        if onset.is_some() && count_expected_signs(harm, rise, healthy) >= MIN_EXPECTED_SIGNS {
             break;
         }
     }
     onset.unwrap_or(history.until)
 }
 
+/// The level of the harm: crashes per millisecond, latency, or the share of 5xx.
 fn measure(harm: Harm, counts: Counts) -> f64 {
     match harm {
         Harm::Crashes => counts.crashes as f64 / counts.ms.max(1) as f64,

@@ -30,7 +30,7 @@ use crate::waiting::WaitingOn;
 pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<'a>> {
     let operation = round.operation;
     let group = &operation.group;
-    let changed_at = find_start(operation)?;
+    let changed_at = find_watch_start(operation)?;
     let mut nodes = Vec::new();
     for traffic in NodeTraffic::of_serving_nodes(round.state, round.fleet, group) {
         // Kong's workers serve a change in the database only after a delay.
@@ -52,7 +52,9 @@ pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<
     })
 }
 
-fn find_start(operation: &Operation) -> Option<Timestamp> {
+/// When the removal began to affect clients. `None` if it has not yet, if it is not watched, or if
+/// it can no longer be aborted.
+fn find_watch_start(operation: &Operation) -> Option<Timestamp> {
     let is_watched = operation.kind == OperationKind::Remove
         && operation.policy.traffic == TrafficCheck::Enforce
         && operation.phase == Phase::Progressing
@@ -90,8 +92,8 @@ pub(crate) fn plan_abort(round: &PlanningRound<'_>) -> Option<Command> {
     Some(round.reroute_command(Phase::RollingBack, Some(failure), rollback_steps))
 }
 
-/// Returns the wait for a busy node that has not served enough requests without the configurations.
-/// The step `detach` deleted the last of them at `deleted_at`.
+/// Returns the reason to wait after the step `detach`, which finished deleting the plugin's
+/// configurations at `deleted_at`. Busy nodes must first serve enough requests without them.
 pub(crate) fn check_watch_after_detach(
     round: &PlanningRound<'_>,
     deleted_at: Timestamp,
@@ -115,14 +117,14 @@ pub(crate) fn check_watch_after_detach(
     watch.check_traffic(served_at, lacks_requests.then_some(Awaited::Requests))
 }
 
-/// Returns the wait for a busy node of the wave that has not served enough requests without the
-/// plugin.
+/// Returns the reason to wait after a wave. Its busy nodes must first serve enough requests without
+/// the plugin.
 pub(super) fn check_watch_after_wave(
     round: &PlanningRound<'_>,
     wave: &OperationStep,
 ) -> Option<WaitingOn> {
-    // Only a removal that is watched has a start.
-    find_start(round.operation)?;
+    // Do not wait if there is no watch.
+    find_watch_start(round.operation)?;
     let group = round.state.groups.get(&round.operation.group);
     let limit_ms = choose_limit_ms(round.operation.policy.max_watch_ms, group);
     wave.verified_nodes().find_map(|(name, entry)| {

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Harm that the revision has surely caused ends the watch at once, and the leader then undoes the
-//! revision. 4xx in place of a route's successes end the watch too, which records them as
-//! `Denials`; the group's setting says whether the leader undoes those. Only the newest revision is
-//! ever undone.
+//! revision. If a route answers 4xx where it used to succeed, the watch records `Denials`. They
+//! count as such harm only if the group has set `undoes_denials`. Only the newest revision is ever
+//! undone.
 
 mod denials;
 mod unseen;
@@ -114,7 +114,8 @@ pub(crate) fn evaluate_watch(
         // Idle nodes, too, need time to learn what one node has written to their database.
         .or_else(|| check_propagation(state, fleet, now, group, writer, written_at))
         .or_else(|| waits::check_errors_ended(&watch, configs, revision, written_at));
-    // Denials are a result already. And within an undo, its next step may watch the same routes.
+    // More traffic is not needed once denials are found, or if this is a step of an undo whose next
+    // step watches the same routes.
     let needs_traffic =
         denials.is_none() && !is_watched_by_next_step(group_record, revision.number);
     let suspects_harm = watch
@@ -123,7 +124,7 @@ pub(crate) fn evaluate_watch(
     if record.check != TrafficCheck::Off && (needs_traffic || suspects_harm) {
         waiting = waiting.or_else(|| waits::check_traffic(&watch, written_at));
     }
-    // Do not pass a revision only because faults have hidden its traffic.
+    // Keep watching while the traffic of every busy node cannot be read.
     if needs_traffic && can_undo && watch.may_affect_routes {
         waiting = waiting.or_else(|| unseen::check(&watch, changed_at, written_at));
     }
@@ -170,14 +171,16 @@ fn judge(
     }));
     findings.extend(total_failure::find(node, &[]));
 
-    // Keep a lock-out, 4xx in place of successes, only if this revision answers for it.
+    // A lock-out means that 4xx have replaced successes. Drop it if the revision cannot have caused
+    // it, or is exempt. An undo is exempt, because it may close a route on purpose.
     for finding in &mut findings {
         finding.lockout = finding.lockout.filter(|lockout| {
             revision.checks_denials()
                 && denials::may_be_due_to_revision(node, *lockout, superseded_at)
         });
     }
-    // A clear finding makes the others of its harm redundant, unless they add a lock-out.
+    // After a certain (`is_clear`) finding, drop the others about the same kind of harm, unless
+    // they add a lock-out.
     sort_findings(&mut findings);
     findings.dedup_by(|later, first| {
         let adds_lockout = later.lockout.is_some() && first.lockout.is_none();
@@ -186,13 +189,14 @@ fn judge(
     findings
 }
 
-/// Finds the end of the timeline's slice in which the change happened.
+/// Finds the end of the baseline, the traffic that counts as before the change.
 ///
-/// Only a reload forces a boundary between slices, and a revision needs none. So the change falls
-/// inside a slice, and a baseline that ended at `changed_at` would lose all of that slice.
+/// An agent counts traffic in slices of time, and starts a new slice at a reload. A revision needs
+/// no reload, so it falls inside a slice. The baseline extends to the end of that slice, because it
+/// would otherwise lose the whole slice.
 fn find_baseline_end(node: &ChangedNode<'_>) -> Timestamp {
     let changed_at = node.changed_at;
-    // An agent that started later has merged the change's errors into that slice.
+    // If the agent started after the change, the slice also has the errors that the change caused.
     if !node.has_complete_counts() {
         return changed_at;
     }

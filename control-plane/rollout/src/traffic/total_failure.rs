@@ -24,9 +24,12 @@ use super::verdict::shares::describe_rise;
 const MIN_ERRORS: u64 = 5;
 /// A Kong that has just started or reloaded may fail requests for a moment.
 const MIN_DURATION_MS: u64 = 3_000;
-/// The peers' first answers after the change may precede an outage that all nodes share.
+/// The peers' answers count only from this long after the change. Earlier successes may precede an
+/// outage that all nodes share.
 const PEER_DELAY_MS: u64 = 1_000;
 
+/// Judges each place (the node, a route or a sum of routes) that has had 5xx and no success since
+/// `served_at`, when all of Kong's workers had the change.
 pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<TrafficFinding> {
     let until = node.traffic.history.until;
     let mut failing = node
@@ -45,7 +48,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
             *on_peers.entry(tested).or_default() += counts;
         }
     }
-    // A peer's next report may show the same failure.
+    // Measure the failure only up to the oldest report: a peer may yet report the same failure.
     let compared_until = peers
         .iter()
         .map(|peer| peer.history.until)
@@ -77,16 +80,20 @@ pub(super) fn has_served_well(node: &ChangedNode<'_>, wave_start: Timestamp) -> 
     counts.all(|(tested, mut since)| {
         let past = past.get(&tested).copied().unwrap_or_default();
         let before_wave = before_wave.get(&tested).copied().unwrap_or_default();
+
+        // Without a success before the wave, the release itself may cause the upstream's errors.
+        // So the node needs one, and so does each route that has begun to fail with the release.
         let has_begun_to_fail = since.server_errors > 0 && past.server_errors == 0;
-        // Where the release has never succeeded, it may be what keeps the upstream from answering.
-        let is_untried =
-            before_wave.successes == 0 && (tested == TestedRequests::Node || has_begun_to_fail);
-        // Leave out the upstreams' errors since `wave_start`.
-        let outage = since
+        let needs_success = tested == TestedRequests::Node || has_begun_to_fail;
+        if needs_success && before_wave.successes == 0 {
+            return false;
+        }
+
+        let upstream_errors_in_wave = since
             .upstream_errors
             .saturating_sub(before_wave.upstream_errors);
-        since.server_errors = since.server_errors.saturating_sub(outage);
-        !is_untried && !error_share(since).exceeds(error_share(past), 0.0, Significance::Weak)
+        since.server_errors = since.server_errors.saturating_sub(upstream_errors_in_wave);
+        !error_share(since).exceeds(error_share(past), 0.0, Significance::Weak)
     })
 }
 
@@ -98,7 +105,9 @@ fn count_past(node: &ChangedNode<'_>) -> BTreeMap<TestedRequests, Counts> {
 
 /// The answers of a node, a route or a sum of routes that has had 5xx and no success.
 struct Evidence {
+    /// Since the change.
     since: Counts,
+    /// Before the change.
     past: Counts,
     on_peers: Counts,
     may_have_lost_past: bool,
@@ -111,7 +120,8 @@ impl Evidence {
         let has_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
         let is_mostly_upstream = 2 * self.since.upstream_errors >= self.since.server_errors;
         let do_peers_fail = error_share(self.on_peers).ratio() >= DRASTIC;
-        // One node may have lacked its upstream for long. With a past, the other tests decide that.
+        // The change is not the cause if the peers fail too. And errors of an upstream may be older
+        // than the change: if the past is known, the tests for a rise judge them.
         if do_peers_fail || (is_mostly_upstream && has_past) {
             return None;
         }

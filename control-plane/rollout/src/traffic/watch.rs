@@ -3,9 +3,9 @@
 //!
 //! | Part | Compares a node with | Stops for | Built by |
 //! |---|---|---|---|
-//! | Install, upgrade | its past, and unchanged nodes | any harm but that of `--accept` | [`super::release`] |
+//! | Install, upgrade | its past, and unchanged nodes | any harm that `--accept` does not allow | [`super::release`] |
 //! | Removal | its past | crashes and Lua errors | [`super::removal`] |
-//! | Revision | its past | the same, and 5xx | [`super::revision`] |
+//! | Revision | its past | crashes, Lua errors and 5xx | [`super::revision`] |
 //!
 //! Other harm is often what a removal or a revision is for, so it is only reported.
 //!
@@ -98,12 +98,12 @@ impl<'a> TrafficWatch<'a> {
         }
     }
 
-    /// Whether a sign of this harm on a route extends the watch. Mostly that is harm that stops the
-    /// part. But a revision also records 4xx that lock clients out, and a removal stops only for
-    /// harm that shows on whole nodes.
+    /// Whether an uncertain sign of this harm on a route extends the watch, to get more requests.
     fn awaits_proof_of(&self, harm: Harm) -> bool {
         match self.part {
+            // New 4xx do not stop a revision here, but it records them if they lock clients out.
             ChangePart::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
+            // A removal stops only for crashes and Lua errors, which show on the node as a whole.
             ChangePart::Release(operation) if operation.kind == OperationKind::Remove => false,
             _ => self.stops_for(harm),
         }
@@ -164,8 +164,9 @@ impl<'a> TrafficWatch<'a> {
         }
     }
 
-    /// Returns the wait of a part that all nodes serve from `served_at` on: for what the nodes as a
-    /// whole need, or for requests on its routes.
+    /// Returns the reason to keep watching a part that all nodes have served since `served_at`.
+    /// That is either `on_nodes`, which the caller has found for whole nodes, or a lack of requests
+    /// on the part's routes. Returns `None` if there is neither, or if the time is over.
     pub(super) fn check_traffic(
         &self,
         served_at: Timestamp,

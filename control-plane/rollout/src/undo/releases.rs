@@ -72,8 +72,8 @@ impl<'a> UndoPlanner<'a> {
             .list_later(effect, operation)
             .find(|later| matches!(later.part, ChangePart::Release(_)));
         let is_replaced = if operation.kind == OperationKind::Remove {
-            // The plugin is back, or a later removal has replaced the configurations that this
-            // saved.
+            // The plugin was installed again. If it was then removed again, that removal has
+            // replaced the configurations that this operation saved for an undo.
             installed.is_some() || later.is_some()
         } else {
             installed != Some(operation.subject_release())
@@ -110,8 +110,8 @@ impl<'a> UndoPlanner<'a> {
             .map(|later| later.change)
     }
 
-    /// What other changes have done to the operation's plugin since, newest first. An undo only
-    /// cancels another change, and neither an adoption nor a repair sets a new value.
+    /// Lists the effects of later changes on the operation's plugin, newest first. It leaves out
+    /// effects that were undone, and those that set no new value: undos, adoptions and repairs.
     fn list_later(
         &self,
         effect: &PartEffect<'_>,
@@ -127,17 +127,18 @@ impl<'a> UndoPlanner<'a> {
             .filter(|later| !later.is_undo() && !later.only_adopts() && !later.is_repair())
     }
 
-    /// Whether admission will accept the entry's release.
+    /// Whether the leader will accept a return to the entry's release: it is still stored, no pin
+    /// forbids it, it was not undone for harming clients, and the database still suits it.
     pub fn can_return_to(&self, plugin: &PluginName, entry: &HistoryEntry) -> bool {
         self.state.releases.contains_key(&entry.release)
             && ensure_not_pinned(self.state, self.name, plugin, &entry.version).is_ok()
             && find_rescue(self.state, self.group, plugin, entry.release).is_none()
-            && !self.lacks_finished_teardown(plugin, entry)
+            && !self.predates_teardown(plugin, entry)
     }
 
-    /// Whether the teardown of a migration has run that the entry's release does not know. A
-    /// teardown deletes data that such a release may still read.
-    fn lacks_finished_teardown(&self, plugin: &PluginName, entry: &HistoryEntry) -> bool {
+    /// Whether the database has lost data that the entry's release may read. That is so if a
+    /// migration which the release lacks has run its teardown (`kong migrations finish`).
+    fn predates_teardown(&self, plugin: &PluginName, entry: &HistoryEntry) -> bool {
         let operation = self.state.operations.get(&entry.operation);
         let plan = operation.and_then(|operation| operation.migrations.as_ref());
         let applied = self.group.migrations.get(plugin).into_iter().flatten();

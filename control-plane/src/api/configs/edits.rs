@@ -1,4 +1,5 @@
-//! Keeps and reads a revision's edits: what it has changed in Kong.
+//! Stores and reads a revision's edits: what it has changed in Kong. A revision is one version of
+//! the group's set of plugin configurations.
 //!
 //! The names of plugins, scopes and fields go into the log. The values go into an encrypted file,
 //! with secrets masked, because only the agent's comparison knows which fields are secret. For an
@@ -156,13 +157,15 @@ impl RevisionStore {
         if former.is_none() && number > 1 {
             return Ok(None);
         }
-        // Unlike `load_current_set`, do not mark the former set's pending writes as done: Kong may
-        // have got them only after the comparison for `revision`, whose set then lists them too.
+        // A stored set lists the writes that Kong still needed at that time. Leave that list as it
+        // is, unlike `load_current_set`: these writes may have been unfinished when `revision` was
+        // planned, and then its set lists them too.
         let mut before = self
             .load_set(group, former.map(|former| former.set))
             .await?;
         self.member.with_state(|state| {
-            // A removal and a new install between the two have deleted the plugin's configurations.
+            // If a plugin was removed and installed again between the two revisions, its former
+            // configurations were already gone before `revision`.
             if let Some((record, former)) = state.groups.get(group).zip(former) {
                 before.forget(|entry| {
                     is_outdated(record, &entry.name, former.at)

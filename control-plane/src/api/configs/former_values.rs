@@ -19,7 +19,9 @@ use crate::status_publisher::StatusPublisher;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Follows new revisions until the cluster is at feature level 7 and all their sets are loaded.
+/// Follows new revisions until the cluster is at feature level 7, which came with 0.6.0, and the
+/// masker has the configurations of every revision.
+///
 /// Then idles, because a task that returned would stop the member.
 pub(crate) async fn learn_former_values(publisher: StatusPublisher, vault: Vault) {
     let mut loaded_sets = HashSet::new();
@@ -32,6 +34,7 @@ pub(crate) async fn learn_former_values(publisher: StatusPublisher, vault: Vault
         });
         let mut has_loaded_all = true;
         for (group, configs) in groups {
+            // `set` is the digest of the stored file that has all of a revision's configurations.
             for set in configs.revisions.iter().map(|revision| revision.set) {
                 if loaded_sets.contains(&set) {
                     continue;

@@ -15,9 +15,11 @@ use kctl_views::configs::change_view;
 use super::store::RevisionStore;
 
 impl RevisionStore {
-    /// Returns a sentence for each revision and plugin whose harm the plan would repeat, and how
-    /// that revision was undone. The plan, an agent's `answer`, turns the set `stored` into
-    /// `answer.set`.
+    /// Compares a planned change with the revisions that were taken back for harm. `stored` has
+    /// the configurations before the change, and the agent's `answer` has those after it.
+    ///
+    /// Returns a sentence for each revision and plugin whose edits the change repeats, such as
+    /// "this change of … was rolled back for harm in change 7", with how it was taken back.
     pub(super) async fn find_former_harm(
         &self,
         group: &GroupName,
@@ -35,21 +37,21 @@ impl RevisionStore {
         harmful.retain(|(_, plugin, _)| changes.iter().any(|change| change.plugin == *plugin));
 
         let mut findings = Vec::new();
-        for (number, plugin, how) in &harmful {
+        for (revision, plugin, taken_back) in &harmful {
             // If the agent has not listed the edits, derive them from the two sets.
             let mut planned = answer.set.edits.clone().unwrap_or_else(|| {
                 let written: Vec<_> = changes.iter().map(change_view).collect();
                 derive_edits(stored, &answer.set, &written)
             });
             planned.retain(|edit| edit.entry.name == *plugin);
-            let mut repeated = self.list_repeated_edits(group, *number, &planned).await?;
+            let mut repeated = self.list_repeated_edits(group, *revision, &planned).await?;
 
             // If a later revision has set the same value again without being undone, a person has
             // accepted that value.
             for later in self.copy_configs(group).revisions {
-                let is_harmless = harmful.iter().all(|(other, ..)| *other != later.number);
-                let has_edited = later.number > *number && later.edits_of(plugin).is_some();
-                if is_harmless && has_edited && !repeated.is_empty() {
+                let was_kept = harmful.iter().all(|(other, ..)| *other != later.number);
+                let has_edited = later.number > *revision && later.edits_of(plugin).is_some();
+                if was_kept && has_edited && !repeated.is_empty() {
                     let accepted = self
                         .list_repeated_edits(group, later.number, &planned)
                         .await?;
@@ -58,8 +60,8 @@ impl RevisionStore {
             }
             if !repeated.is_empty() {
                 let subjects: Vec<_> = repeated.iter().map(Conflict::subject).collect();
-                let sentence = format!("this change of {} {how}", join_names(&subjects));
-                findings.push((sentence, *how));
+                let sentence = format!("this change of {} {taken_back}", join_names(&subjects));
+                findings.push((sentence, *taken_back));
             }
         }
         Ok(findings)

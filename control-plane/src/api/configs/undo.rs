@@ -84,7 +84,8 @@ impl ConfigApi {
     ) -> Result<exchange::ConfigRequest, Fault> {
         let mut old_set = self.revisions.load_set(group, Some(target.set)).await?;
         let ids_at_target = old_set.ids();
-        // A removal has deleted the configurations of a plugin that was installed anew since.
+        // Do not restore the configurations of a plugin that was removed and installed anew after
+        // the target revision. The removal has deleted them.
         self.member.with_state(|state| {
             if let Some(record) = state.groups.get(group) {
                 old_set.forget(|entry| is_outdated(record, &entry.name, target.at));

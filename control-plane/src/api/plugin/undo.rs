@@ -2,7 +2,8 @@
 //!
 //! Normally a running operation makes the plugin busy. While traffic shows harm to clients, the
 //! undo aborts that operation instead (invariant I24 in invariants.md: an undo that ends harm
-//! does not wait). A dry run that blocks the undo is ended even without harm.
+//! does not wait). `--dry-run --rehearse` also runs an operation that locks the plugin. The undo
+//! ends that one even without harm.
 
 use std::time::Duration;
 
@@ -121,7 +122,7 @@ impl PluginApi {
         member.view(|sources| kctl_admission::undo(sources, request))
     }
 
-    /// It is no error if the operation has just ended by itself.
+    /// Ends an operation that only rehearses. It is no error if it has just ended by itself.
     async fn end_dry_run(&self, operation: &OperationId, key: RequestKey) -> Result<(), Fault> {
         let command = Command::Intervene {
             operation: operation.clone(),

@@ -65,7 +65,7 @@ impl ChangeId {
 /// The cache that a live page keeps between renderings.
 #[derive(Default)]
 pub(super) struct Change {
-    /// Keyed by this member's view of the change.
+    /// The leader's answers. They are fetched again if they are old, or the change has moved on.
     details: Cached<Option<ChangeView>, ChangeDetails>,
     revisions: Cached<ChangeView, ConfigHistoryResponse>,
 }
@@ -78,7 +78,7 @@ struct ChangePage<'a> {
     buttons: Buttons,
     problems: Attention<'a>,
     running: Vec<OperationCard<'a>>,
-    /// What the command has printed.
+    /// The findings and the result, as the command line prints them.
     report: ReportCard,
     /// The responses that clients got on the routes of the change.
     charts: Vec<AnswerChart>,
@@ -94,8 +94,8 @@ impl Page for Change {
     async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
         let ChangeId { group, number } = ChangeId::from_request(request)?;
         request.viewer.ensure_may_read(group.as_str())?;
-        let kept = request.reads().changes(group.as_str());
-        let local = kept.into_iter().find(|change| change.id == number);
+        let local_changes = request.reads().changes(group.as_str());
+        let local = local_changes.into_iter().find(|change| change.id == number);
 
         let mut client = request.change_client();
         let call = client.get(GetChangeRequest {
@@ -105,7 +105,7 @@ impl Page for Change {
             with_variable_values: false,
         });
         let details = self.details.get(local.clone(), call).await;
-        // Right after a confirmation, a follower may not have the new change yet.
+        // A follower may not have a change that has just begun, so fall back to the leader's copy.
         let change = local
             .or_else(|| details.as_ref().ok()?.change.clone())
             .ok_or_else(|| changes::not_found(&group, number))?;

@@ -196,7 +196,7 @@ pub(super) fn register_release(
     };
 
     let accepted_signatures = select_accepted_signatures(state, &release);
-    // Dry runs may have left two kinds of records: this version with other files, and these files.
+    // A dry run may have registered other files under this version, or the same files.
     drop_provisional_releases_of_version(state, &release);
     replace_provisional_record(state, at, &release);
 
@@ -206,7 +206,7 @@ pub(super) fn register_release(
         retained: false,
         ..release
     });
-    // Only a record that existed before can lack any: a new one has all signatures of the upload.
+    // Add the upload's signatures to a record that existed before. A new record has them already.
     let lacks_signatures = !accepted_signatures.is_subset(&stored.signatures);
     if lacks_signatures {
         stored.signatures.extend(accepted_signatures);
@@ -219,7 +219,7 @@ pub(super) fn register_release(
     Ok(vec![event])
 }
 
-/// Whether the upload gives a signature to a release that is in the catalogue for good.
+/// Whether the upload adds a signature to a registered release that is not provisional.
 pub(super) fn adds_signature(state: &ClusterState, release: &Release) -> bool {
     state.releases.get(&release.digest).is_some_and(|stored| {
         !stored.provisional

@@ -31,8 +31,8 @@ pub(super) fn intern_target(nodes: &BTreeMap<NodeId, Node>, target: &mut Target)
 }
 
 impl ClusterState {
-    /// Makes a decoded state as small as the one that was encoded. This also holds if the member
-    /// that encoded it kept the details of more operations.
+    /// Interns the names in a decoded state. Also drops the details of operations that ended long
+    /// ago, in case the member that encoded the state kept more of them.
     pub(super) fn compact(&mut self) {
         let Self {
             nodes,

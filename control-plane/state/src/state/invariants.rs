@@ -86,8 +86,11 @@ fn check_plugins(state: &ClusterState, fail: &mut impl FnMut(&'static str, Strin
     }
 }
 
-/// A change keeps its parts, has its requests exactly while a step may start, and starts a step
-/// only after the operations of the former ones have ended and Kong has their revisions.
+/// Checks three rules of a change:
+///
+/// - Its parts still exist: the operations and revisions of configurations that its steps made.
+/// - It keeps the file with its steps' requests exactly as long as another step may start.
+/// - A step starts only after earlier steps' operations have ended and Kong has their revisions.
 fn check_change(
     state: &ClusterState,
     group: &Group,
@@ -109,17 +112,18 @@ fn check_change(
         fail("requests-iff-a-step-may-start");
     }
 
-    let Some(latest) = change.steps.iter().rposition(ChangeStep::has_parts) else {
+    let Some(last_with_parts) = change.steps.iter().rposition(ChangeStep::has_parts) else {
         return;
     };
-    let are_former_steps_over = change.steps[..latest].iter().all(|step| {
+    let are_former_steps_over = change.steps[..last_with_parts].iter().all(|step| {
         progress::operations_of(state, step).all(|operation| operation.phase.has_ended())
             && step
                 .revision
                 .is_none_or(|number| progress::find_written(&group.configs, number).is_some())
     });
-    // A step gets its parts just before the leader records its start.
-    if latest > change.started || !are_former_steps_over {
+    // `started` counts the started steps. The next one, at that index, may have parts too: it gets
+    // them just before the leader records its start.
+    if last_with_parts > change.started || !are_former_steps_over {
         fail("steps-of-a-change-start-in-order");
     }
 }

@@ -1,8 +1,8 @@
 //! Turns the state of a backup into the first state of a new cluster.
 //!
-//! The new cluster has another *epoch*, so agents follow it only after a person's approval. If a
-//! node differs from the restored state, its agent leaves the plugins unchanged until there is a
-//! new decision. `node approve` reaches the agent in its spec (`supersedes`).
+//! The new cluster has another epoch, the number that identifies a cluster. So an agent follows it
+//! only after `kctl node approve`, which names the former epoch in the node's spec. If a node's
+//! plugins differ from the restored state, its agent keeps them until there is a new decision.
 
 use std::collections::BTreeMap;
 

@@ -10,16 +10,17 @@ pub use super::stored::sealing::Sealing;
 
 /// Records a new key, unless the cluster's keys have changed since the leader proposed it.
 ///
-/// The leader saw the key with the id `replaces`, and if `minted`, also a key that the cluster had
-/// generated itself. `sealing` contains only those, so the data of any other key would be lost.
+/// The last two parameters say which keys the leader saw. `sealing` preserves only those, so data
+/// that was sealed with any other key would become unreadable.
 pub(super) fn change(
     state: &mut ClusterState,
     sealing: Sealing,
-    replaces: Option<&str>,
-    minted: bool,
+    expected_file_key_id: Option<&str>,
+    expects_generated_key: bool,
 ) -> Result<Vec<Event>, Rejection> {
-    let recorded = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
-    if recorded != replaces || state.sealing_key.is_some() != minted {
+    let file_key_id = state.sealing.as_ref().map(|sealing| sealing.key.as_str());
+    // `sealing_key` is the key that the cluster generates if the members have no key file.
+    if file_key_id != expected_file_key_id || state.sealing_key.is_some() != expects_generated_key {
         return Err(superseded(
             "the cluster's sealing key has changed in the meantime",
         ));

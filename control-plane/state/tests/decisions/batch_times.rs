@@ -111,7 +111,7 @@ impl Gateway {
                 ..self.build_request(TrafficCheck::Off).undo()
             });
         }
-        let plan = plan_apply(&mut self.world, vec![step]);
+        let plan = plan_apply(&self.world, vec![step]);
         let mut change = Box::new(plan.change);
         change.requests = Some(digest_of("requests"));
         self.propose(Command::StartChange {

@@ -38,7 +38,7 @@ pub(super) struct Incident<'a> {
     pub releases: BTreeSet<Digest>,
     pub began_at: Timestamp,
     pub latest_at: Timestamp,
-    /// It comes and goes, so it is older than `began_at`.
+    /// The errors resumed after a short pause, so the problem is older than `began_at`.
     pub is_recurring: bool,
     /// How long workers need to get a configuration.
     pub config_delay_ms: u64,
@@ -106,32 +106,33 @@ impl<'a> ViewSources<'a> {
         })
     }
 
-    /// The plugin with the most errors, if errors account for a rise of 5xx: its server exits, or
-    /// uncaught errors make up at least half of the 5xx.
+    /// Finds the plugin with the most errors, if they explain a rise of 5xx. They do if the plugin
+    /// is in Go and its server exits, or if uncaught errors make up at least half of the 5xx.
     fn find_plugin_behind(&self, code: &Code, errors: &[ErrorSeries<'a>]) -> Option<&'a str> {
         if *code != Code::ERRORS_ROSE {
             return None;
         }
         let error = errors.iter().max_by_key(|series| series.error.count)?.error;
-        let counts: Counts = errors
+        let recent: Counts = errors
             .iter()
             .filter_map(|series| NodeTraffic::of(self.fleet, series.node))
             .map(|traffic| traffic.history.last(COMPARED_MS))
             .sum();
-        // An agent that has just started may have earlier 5xx in `counts`, but not their uncaught
-        // errors. So also try the errors' own totals, except those that include an earlier series.
-        let total: u64 = errors
+        // `recent` may have the 5xx from before an agent's start, but lack their uncaught errors.
+        // So also use each error's own count. Skip errors that have paused before (`earlier`),
+        // because their count includes the old occurrences.
+        let series_total: u64 = errors
             .iter()
             .filter(|series| series.error.earlier.is_none())
             .map(|series| series.error.count)
             .sum();
-        let explains_most = counts.lua_errors.max(total) >= counts.server_errors.div_ceil(2);
+        let explains_most = recent.lua_errors.max(series_total) >= recent.server_errors.div_ceil(2);
         (error.is_exit || explains_most).then_some(error.plugin.as_str())
     }
 
     fn merge_errors(&self, mut errors: Vec<ErrorSeries<'a>>, plugin: &str) -> Option<Incident<'a>> {
         errors.retain(|series| series.error.plugin == plugin);
-        // The last report of a lost node may be about an earlier incident.
+        // Prefer nodes whose Kong runs. A lost node's last report may be about an earlier incident.
         let first = errors.iter().min_by_key(|series| {
             let is_stale = !self.fleet.is_kong_running(series.node, self.now);
             (is_stale, series.first_at)

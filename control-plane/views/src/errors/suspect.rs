@@ -4,10 +4,11 @@
 //! Only a change that began before the incident and is still in effect can be its cause. [`find`]
 //! takes the first of these:
 //!
-//! 1. The change that the traffic of its own routes blames.
-//! 2. A change that is newer than the usual suspect, may be on the same routes, and reached the
-//!    nodes just as the incident began.
-//! 3. The usual suspect: the last change of the plugin that throws, or of any plugin if none does.
+//! 1. The change on whose routes the harm began, if the traffic of single routes shows that.
+//! 2. A change that is newer than that of rule 3, may be on the same routes, and reached the nodes
+//!    just as the incident began.
+//! 3. The last change of the plugin that throws, or of any plugin if none does. The code calls it
+//!    the usual suspect.
 //! 4. The last change that may have touched the plugin that throws, and is no undo.
 
 use std::cmp::Reverse;
@@ -82,13 +83,14 @@ fn find_newer<'s, 'a>(
     if incident.is_recurring {
         return None;
     }
-    // A recent usual suspect gives way only to a change that had not yet reached all nodes.
+    // If the usual suspect is recent itself, prefer a newer change only if the incident began
+    // before that change had reached all nodes. `ms_before` is 0 then.
     let is_usual_recent = usual.is_some_and(|usual| usual.ms_before(incident) < AFTER_CHANGE_MS);
-    let max_ms = if is_usual_recent { 0 } else { JUST_BEFORE_MS };
+    let max_ms_before = if is_usual_recent { 0 } else { JUST_BEFORE_MS };
     suspects
         .iter()
         .take_while(|suspect| !suspect.is_usual_suspect(incident))
-        .filter(|suspect| suspect.ms_before(incident) <= max_ms)
+        .filter(|suspect| suspect.ms_before(incident) <= max_ms_before)
         .find(|suspect| suspect.may_share_routes(incident))
 }
 
@@ -135,7 +137,7 @@ impl<'a> Suspect<'a> {
         })
     }
 
-    /// For how long all nodes had the change before the incident began.
+    /// For how long all nodes had the change before the incident began; 0 if some still lacked it.
     pub fn ms_before(&self, incident: &Incident<'_>) -> u64 {
         find_arrival(self.effect.part, incident).map_or(0, |at| incident.began_at.since(at))
     }
@@ -153,8 +155,8 @@ impl<'a> Suspect<'a> {
     fn may_have_caused(&self, incident: &Incident<'_>) -> bool {
         let UndoPlanner { state, group, .. } = *self.history;
         let effect = &self.effect;
-        let is_cure = effect.is_undo() && effect.has_ended_harm(state, group);
-        if is_cure || effect.part.began_at() > incident.began_at {
+        let has_ended_harm = effect.is_undo() && effect.has_ended_harm(state, group);
+        if has_ended_harm || effect.part.began_at() > incident.began_at {
             return false;
         }
         // An undone change stays a suspect until its undo has had time to work.
@@ -170,7 +172,7 @@ impl<'a> Suspect<'a> {
         let has_changed_plugin = incident
             .plugin
             .is_none_or(|plugin| plugin == self.effect.plugin && self.is_plugin_certain());
-        // A change and its undo cancel out.
+        // Skip an undo of a known change, because the two together have changed nothing.
         has_changed_plugin && !self.effect.cancels_any(&self.history.effects)
     }
 

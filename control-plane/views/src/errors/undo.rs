@@ -1,4 +1,4 @@
-//! Words the command that takes a suspect change back, and avoids those that would be refused.
+//! Suggests a command that takes a suspect change back, and that the leader would accept.
 //!
 //! The first choice is `kctl undo`, then `plugin undo` or `config undo`, and last a look at the
 //! history. `kctl undo` takes a whole change back, and exists from feature level 6. The other two
@@ -22,73 +22,73 @@ use super::incident::Incident;
 
 /// `suspect` is what one operation or revision of the suspect change did to one plugin.
 pub(super) fn suggest_undo(
-    history: &UndoPlanner<'_>,
+    planner: &UndoPlanner<'_>,
     suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Fix {
-    let effects: Vec<_> = history.list_effects(suspect.change.number).collect();
-    let has_undo = history.state.feature_level >= FeatureLevel::SIX;
-    if has_undo && let Some(plugins) = select_plugins(history, &effects, suspect, incident) {
-        return format_undo(history.name, suspect.change, plugins);
+    let effects: Vec<_> = planner.list_effects(suspect.change.number).collect();
+    let has_kctl_undo = planner.state.feature_level >= FeatureLevel::SIX;
+    if has_kctl_undo && let Some(plugins) = select_plugins(planner, &effects, suspect, incident) {
+        return format_undo(planner.name, suspect.change, plugins);
     }
     let command = effects
         .iter()
         .filter(|effect| effect.plugin == suspect.plugin)
         .find_map(|effect| match effect.part {
             ChangePart::Release(operation) => {
-                let last = history_of(history.group, &operation.plugin).last()?;
+                let last = history_of(planner.group, &operation.plugin).last()?;
                 // `plugin undo` takes back only the plugin's last operation.
                 if last.operation != operation.id {
                     return None;
                 }
-                format_plugin_undo(history, &operation.plugin)
+                format_plugin_undo(planner, &operation.plugin)
             }
             // `config undo` would overwrite the later change that keeps `kctl undo` from working.
-            ChangePart::Configs(_) if has_undo => None,
-            ChangePart::Configs(revision) => format_config_undo(&history.group.configs, revision),
+            ChangePart::Configs(_) if has_kctl_undo => None,
+            ChangePart::Configs(revision) => format_config_undo(&planner.group.configs, revision),
         });
     fall_back_to_history(
-        history.name,
+        planner.name,
         command,
         incident.plugin.unwrap_or(suspect.plugin),
     )
 }
 
-/// The fix if none of the changes that the group still keeps is suspect. The histories of releases
-/// and of configurations may reach further back. This takes the plugin's last entry there that
-/// belongs to no kept change.
-pub(super) fn suggest_undo_of_forgotten(history: &UndoPlanner<'_>, plugin: &str) -> Option<Fix> {
+/// Suggests a fix when no change in `kctl history` is suspect. The cause may be older than those
+/// changes, and still be in the plugin's history of releases or of configurations. So this
+/// suggests undoing the latest entry there, unless it belongs to a change in `kctl history`.
+pub(super) fn suggest_undo_of_forgotten(planner: &UndoPlanner<'_>, plugin: &str) -> Option<Fix> {
     let name = PluginName::parse(plugin).ok()?;
-    let configs = &history.group.configs;
-    let last_release = history_of(history.group, &name).last();
+    let configs = &planner.group.configs;
+    let last_release = history_of(planner.group, &name).last();
     let forgotten_revision = configs
         .revisions
         .iter()
         .filter(|revision| last_release.is_none_or(|release| release.at < revision.at))
         .filter(|revision| {
-            let mut kept = history.changes.iter().flat_map(ChangeRecord::revisions);
+            let mut kept = planner.changes.iter().flat_map(ChangeRecord::revisions);
             kept.all(|number| number != revision.number)
         })
         .rfind(|revision| configs.list_edited_plugins(revision).contains(plugin));
     if let Some(revision) = forgotten_revision {
         let command = format_config_undo(configs, revision);
-        return Some(fall_back_to_history(history.name, command, plugin));
+        return Some(fall_back_to_history(planner.name, command, plugin));
     }
 
     let operation = &last_release?.operation;
-    let mut kept = history.changes.iter().flat_map(ChangeRecord::operations);
+    let mut kept = planner.changes.iter().flat_map(ChangeRecord::operations);
     let command = if kept.any(|id| id == operation) {
         None
     } else {
-        format_plugin_undo(history, &name)
+        format_plugin_undo(planner, &name)
     };
-    Some(fall_back_to_history(history.name, command, plugin))
+    Some(fall_back_to_history(planner.name, command, plugin))
 }
 
-pub(super) fn suggest_look_at(history: &UndoPlanner<'_>, change: &ChangeRecord) -> Fix {
+pub(super) fn suggest_look_at(planner: &UndoPlanner<'_>, change: &ChangeRecord) -> Fix {
     SuggestedCommand::new("history")
         .arg(change.number)
-        .group(history.name)
+        .group(planner.name)
         .into()
 }
 
@@ -99,16 +99,18 @@ fn fall_back_to_history(group: &GroupName, command: Option<SuggestedCommand>, pl
         .into()
 }
 
-/// The values of `--plugin` for an undo that is certain to be accepted; `None` if there is no such
-/// undo. The first choice is the whole change, with an empty list. The second is the suspect's
-/// plugin and the one that throws, or any plugin of the change if none throws.
+/// Chooses the values of `--plugin` so that the leader will accept `kctl undo`; `None` if it would
+/// accept no choice. An empty list undoes the whole change, which is preferred.
+///
+/// Otherwise the list has each plugin of the change that can be undone alone. If the incident
+/// names a plugin, only that plugin and the suspect's qualify.
 fn select_plugins(
-    history: &UndoPlanner<'_>,
+    planner: &UndoPlanner<'_>,
     effects: &[&PartEffect<'_>],
     suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Option<Vec<String>> {
-    if history.is_certain(suspect.change, &[]) {
+    if planner.is_certain(suspect.change, &[]) {
         return Some(Vec::new());
     }
     let plugins: BTreeSet<_> = effects
@@ -117,7 +119,7 @@ fn select_plugins(
         .filter(|plugin| {
             *plugin == suspect.plugin || incident.plugin.is_none_or(|faulty| faulty == *plugin)
         })
-        .filter(|plugin| history.is_certain(suspect.change, &[(*plugin).to_owned()]))
+        .filter(|plugin| planner.is_certain(suspect.change, &[(*plugin).to_owned()]))
         .collect();
     (!plugins.is_empty()).then(|| plugins.into_iter().map(str::to_owned).collect())
 }
@@ -136,15 +138,15 @@ fn format_undo(group: &GroupName, change: &ChangeRecord, plugins: Vec<String>) -
 }
 
 /// The command that takes back the plugin's last revision.
-fn format_plugin_undo(history: &UndoPlanner<'_>, plugin: &PluginName) -> Option<SuggestedCommand> {
-    let revisions = history_of(history.group, plugin);
+fn format_plugin_undo(planner: &UndoPlanner<'_>, plugin: &PluginName) -> Option<SuggestedCommand> {
+    let revisions = history_of(planner.group, plugin);
     let last = revisions.last()?;
-    let operation = history.state.operations.get(&last.operation);
+    let operation = planner.state.operations.get(&last.operation);
     // `plugin undo` can take a removal back, but cannot return to one.
     let former =
         find_undo_target(revisions).filter(|former| last.is_removal() || !former.is_removal());
     let subcommand = match former {
-        Some(former) if history.can_return_to(plugin, former) => "plugin undo",
+        Some(former) if planner.can_return_to(plugin, former) => "plugin undo",
         // Only a removal takes a first install back. But if the install adopted a copy that was
         // there already, clients relied on the plugin before.
         None if operation.is_none_or(|operation| !operation.adopt) => "plugin remove",

@@ -26,19 +26,21 @@ impl Planner<'_> {
     ) -> Result<(), Fault> {
         let mut returns = v1::ChangeStepRequest::default();
         let mut removals = v1::ChangeStepRequest::default();
-        let mut releases = BTreeSet::new();
+        let mut former_releases = BTreeSet::new();
         for effect in effects {
             let ChangePart::Release(operation) = effect.part else {
                 continue;
             };
             match self.history.judge(effect) {
                 UndoVerdict::Nothing => continue,
-                UndoVerdict::Refused(obstacle) => self.ensure_overwritten(operation, obstacle)?,
-                // The step's dry run checks the doubtful cases.
+                UndoVerdict::Refused(obstacle) => {
+                    self.fail_unless_overwritable(operation, obstacle)?
+                }
+                // Take all others back. The step's dry run checks whether that is possible.
                 _ => {}
             }
             if let Some(former) = operation.former_release() {
-                releases.insert(former.release);
+                former_releases.insert(former.release);
                 returns.undos.push(self.build_return(operation)?);
                 plan.warnings
                     .extend(self.warn_of_later_values(effect, operation));
@@ -48,7 +50,7 @@ impl Planner<'_> {
         }
         if !returns.undos.is_empty() {
             let step = ChangeStep {
-                releases,
+                releases: former_releases,
                 ..describe_step(&returns)?
             };
             plan.add_step(step, returns);
@@ -60,7 +62,7 @@ impl Planner<'_> {
     }
 
     /// Turns the obstacle into an error, unless it is a later change and `--overwrite` is set.
-    fn ensure_overwritten(
+    fn fail_unless_overwritable(
         &self,
         operation: &Operation,
         obstacle: UndoObstacle<'_>,

@@ -19,9 +19,9 @@ use crate::traffic::ongoing::find_served_at;
 use crate::traffic::verdict::finding::Harm;
 use crate::traffic::verdict::routes::turn::Turn;
 
-/// Logs and samples date an answer no more exactly than this.
+/// How far off the time of a response may be in logs and samples.
 const BLUR_MS: u64 = 1_000;
-/// A rollout does not wait for a route with such pauses between its requests.
+/// A route is rarely used if its requests are this far apart. A rollout does not wait for it.
 const RARE_PAUSE_MS: u64 = 3_500;
 
 /// A recent operation or revision, and what has become of it.
@@ -31,7 +31,7 @@ pub(super) struct Cause<'a> {
     key: String,
     /// The plugins for which it is in effect.
     plugins: BTreeSet<&'a str>,
-    /// The agents say which routes it affects.
+    /// Whether agents report which routes it affects. If not, it may affect any.
     is_watched: bool,
     began_at: Timestamp,
     /// Since when all of Kong's workers have it.
@@ -48,12 +48,14 @@ enum Fate {
     },
     /// It takes an earlier change back.
     Undo {
+        /// When that earlier change began.
         undone_start: Timestamp,
         has_ended_harm: bool,
     },
 }
 
-/// `parts` are oldest first, and so is the result. Workers get a configuration within `delay_ms`.
+/// Lists the `parts` that may be to blame, oldest first like `parts`. Kong's workers get a
+/// configuration within `delay_ms`.
 pub(super) fn list<'a>(
     state: &'a ClusterState,
     parts: &[RecentPart<'a>],
@@ -76,7 +78,7 @@ pub(super) fn list<'a>(
         });
         // Agents watch the first part that has passed a check on traffic, and all parts after it.
         is_watched |= recent.has_passed();
-        let own = history.list_own(recent.part);
+        let own = history.list_effects_of(recent.part);
         // Taking existing configurations over changes nothing for clients.
         if own.iter().any(PartEffect::only_adopts) {
             continue;
@@ -88,7 +90,7 @@ pub(super) fn list<'a>(
             plugins: lasting.map(|effect| effect.plugin).collect(),
             is_watched,
             began_at: find_start(recent.part),
-            served_at: history.find_arrival(recent.part),
+            served_at: history.find_served_since(recent.part),
             fate: history.find_fate(recent.part, &own),
         });
     }
@@ -120,7 +122,7 @@ struct History<'a> {
 }
 
 impl<'a> History<'a> {
-    fn list_own(&self, part: ChangePart<'_>) -> Vec<PartEffect<'a>> {
+    fn list_effects_of(&self, part: ChangePart<'_>) -> Vec<PartEffect<'a>> {
         self.effects
             .iter()
             .filter(|effect| effect.part.is(part))
@@ -129,7 +131,7 @@ impl<'a> History<'a> {
     }
 
     /// Since when all of Kong's workers have the part.
-    fn find_arrival(&self, part: ChangePart<'_>) -> Option<Timestamp> {
+    fn find_served_since(&self, part: ChangePart<'_>) -> Option<Timestamp> {
         match part {
             ChangePart::Release(operation) => operation.finished_at,
             ChangePart::Configs(revision) => find_served_at(revision, self.delay_ms),
@@ -140,8 +142,8 @@ impl<'a> History<'a> {
     fn find_fate(&self, part: ChangePart<'a>, own: &[PartEffect<'a>]) -> Fate {
         let Some(lasting) = own.iter().find(|effect| effect.undone_by.is_none()) else {
             let revert = self.find_revert(part, own);
-            let arrival = revert.and_then(|revert| self.find_arrival(revert));
-            let at = arrival.unwrap_or(self.now);
+            let served_since = revert.and_then(|revert| self.find_served_since(revert));
+            let at = served_since.unwrap_or(self.now);
             return Fate::Reverted { at };
         };
         if !lasting.is_undo() {
@@ -183,8 +185,8 @@ impl Cause<'_> {
         !self.is_watched || watches.contains(self.key.as_str())
     }
 
-    /// Whether it was reverted, and the span is from its time. Such answers say nothing about the
-    /// present.
+    /// Whether it was reverted, and the responses in `span` are from while it was in effect. They
+    /// say nothing about the present.
     pub fn invalidates(&self, span: &Span) -> bool {
         let Fate::Reverted { at } = self.fate else {
             return false;
@@ -205,7 +207,8 @@ impl Cause<'_> {
                     || matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue)
                     || (operation.kind == OperationKind::Remove && harm != Harm::Slowness)
             }
-            // Opening a route is an ordinary edit. So is closing one, unless its watch checks that.
+            // Users often edit configurations to admit or deny clients. Denials count as harm only
+            // if the revision is checked for them.
             ChangePart::Configs(revision) => {
                 harm == Harm::Admissions || (harm == Harm::Rejections && !revision.checks_denials())
             }
@@ -217,8 +220,8 @@ impl Cause<'_> {
         self.served_at.is_some_and(|at| at < *turn.began.start())
     }
 
-    /// Whether it has changed the plugin of `cause` since the last harm. The next request will
-    /// tell.
+    /// Whether this is a later change to a plugin of `cause`, and the route has shown no harm since
+    /// all workers got it.
     fn may_have_fixed(&self, cause: &Self, turn: &Turn) -> bool {
         self.began_at > cause.began_at
             && self.shares_plugin_with(cause)
@@ -237,13 +240,14 @@ impl Cause<'_> {
             .any(|change| change.recent.part.began_at() == undone_start)
     }
 
-    /// Whether it is a release that may send a rare route to a wrong upstream. On a busier route,
-    /// the rollout would have found that, by comparing nodes with and without the release.
+    /// Whether it is a release that may send a rarely used route to a wrong upstream. On a busier
+    /// route, the rollout would have found that, by comparing nodes with and without the release.
     fn may_misdirect(&self, turn: &Turn) -> bool {
         let ChangePart::Release(operation) = self.recent.part else {
             return false;
         };
         let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
+        // `began` runs from the last usual response until the harm had surely begun.
         let is_rare = turn.began.end().since(*turn.began.start()) >= RARE_PAUSE_MS;
         is_new_code && is_rare && !self.has_served_well(turn)
     }
@@ -252,8 +256,8 @@ impl Cause<'_> {
         !self.plugins.is_disjoint(&other.plugins)
     }
 
-    /// Whether its own watch has found this harm.
-    fn is_known_for(&self, harm: Harm) -> bool {
+    /// Whether the traffic check right after this change has already found this harm.
+    fn was_found_to_cause(&self, harm: Harm) -> bool {
         let ChangePart::Configs(revision) = self.recent.part else {
             return false;
         };
@@ -281,16 +285,16 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
     let cause = match turn.harm {
         Harm::UpstreamErrors => suspects.rfind(|other| other.may_misdirect(turn))?,
         harm => suspects
-            .find(|other| other.is_known_for(harm))
+            .find(|other| other.was_found_to_cause(harm))
             .unwrap_or(last),
     };
 
     let may_be_fixed = changes
         .iter()
         .any(|later| later.may_have_fixed(cause, turn));
-    // The harm counts only within the minutes after a change has passed its own check. An undo that
-    // has ended harm is never blamed.
+    // An undo that has ended harm is never blamed.
     let is_cure = matches!(cause.fate, Fate::Undo { has_ended_harm, .. } if has_ended_harm);
+    // The harm counts only within the minutes after a change has passed its own traffic check.
     let watched_until = cause.recent.watched_until;
     let began_in_time = watched_until.is_some_and(|until| *turn.began.end() < until);
     (cause.recent.has_passed() && began_in_time && !is_cure && !may_be_fixed).then_some(cause)

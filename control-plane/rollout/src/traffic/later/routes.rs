@@ -1,8 +1,8 @@
 //! Finds harm that began on the routes of a change within ten minutes after it.
 //!
-//! Agents report many minutes of responses (a [`RouteTrail`]) for each route on which they suspect
-//! harm, and for each pool of routes that share a configuration. A moment at which the responses
-//! got worse (a [`Turn`]) is harm if a change is to blame for it.
+//! Agents report many minutes of response counts (a [`RouteTrail`]) for each route on which they
+//! suspect harm. A pool of routes that share a configuration is treated like one route. A moment at
+//! which the responses got worse (a [`Turn`]) is harm if a change is to blame for it.
 //!
 //! A rare route has too few answers on any one node, so a group's nodes are judged together. That
 //! reads all their reports: ask once for a group, not for each node.
@@ -31,13 +31,13 @@ const MAX_SUMMED_NODES: usize = 16;
 /// of a large group would add up to a total failure.
 const SUSPECTING_ONE_IN: usize = 4;
 
-/// One kind of harm that one operation or revision does.
+/// One kind of harm that one part of a change does: an operation, or a revision of configurations.
 #[derive(Clone, Debug)]
 pub struct RouteHarm<'a> {
     /// The group of the change. For data planes, it may be that of their control plane.
     pub group: &'a GroupName,
     pub part: ChangePart<'a>,
-    /// The turn of the route on which the harm began. Its figures name all harmed routes.
+    /// The earliest turn of any route. Its text, `figures`, names all harmed routes.
     pub turn: Turn,
     /// Such as `route pay` or `service shop`.
     place: String,
@@ -45,7 +45,7 @@ pub struct RouteHarm<'a> {
 }
 
 impl RouteHarm<'_> {
-    /// The number of the revision, if the harm is a lock-out by one.
+    /// The number of the revision, if it locks clients out: they get 4xx in place of successes.
     pub fn denying_revision(&self) -> Option<u32> {
         match (self.part, self.turn.harm) {
             (ChangePart::Configs(revision), Harm::Rejections) => Some(revision.number),
@@ -85,14 +85,16 @@ pub fn find_in_group<'a>(
     let Some((traffic, _)) = routes.iter().flatten().next() else {
         return Vec::new();
     };
-    let suspected: BTreeSet<&str> = routes
+    // A trail's `watches` are the keys of the changes that affect its route.
+    let suspected_changes: BTreeSet<&str> = routes
         .iter()
         .flat_map(|by_node| select_suspected(by_node))
         .flat_map(|trail| &trail.watches)
         .map(String::as_str)
         .collect();
-    let parts = recent::list_parts(state, fleet, traffic.node, &suspected, now);
+    let parts = recent::list_parts(state, fleet, traffic.node, &suspected_changes, now);
     let causes = causes::list(state, &parts, traffic.report.config_delay_ms, now);
+    // The baseline: the recent responses of all routes that are not suspected.
     let usual: RouteCounts = reports
         .iter()
         .take(MAX_SUMMED_NODES)
@@ -107,7 +109,8 @@ pub fn find_in_group<'a>(
         has_outage |= verdict.has_outage;
     }
     if has_outage {
-        // The same outage may have hit a rare route before its first request after a release.
+        // An upstream has an outage. A rare route shows that only at its next request,
+        // which may follow a release by chance. So blame no change for errors of upstreams.
         found.retain(|harm| harm.turn.harm != Harm::UpstreamErrors);
     }
     merge_routes(found)
@@ -135,7 +138,8 @@ fn merge_routes<'a>(mut found: Vec<RouteHarm<'a>>) -> Vec<RouteHarm<'a>> {
             }
         }
     }
-    // Quote the first route by name. The earliest one is an estimate, and may differ between calls.
+    // Quote the figures of the alphabetically first route, so that the text is stable. Which route
+    // was harmed first is an estimate, and may differ between calls.
     for (harm, mut by_place) in harms.iter_mut().zip(figures) {
         if let Some((_, first)) = by_place.pop_first()
             && !by_place.is_empty()
@@ -166,7 +170,7 @@ pub fn find_caused_by<'a>(
         .collect()
 }
 
-/// Finds the lock-outs that the group's traffic shows now, by the numbers of their revisions.
+/// Finds the group's revisions that lock clients out now, by their numbers.
 pub fn find_denials(
     state: &ClusterState,
     fleet: &Fleet,
@@ -233,8 +237,9 @@ fn judge<'a>(
         .filter(|cause| cause.may_touch(&watches))
         .collect();
 
-    // Opening a route that denied everybody may be a fix. It is harm only if other routes of the
-    // same changes admitted clients meanwhile, because the denials were then probably intended.
+    // If a route denied everybody and now admits clients, that may be a fix. Count it as harm only
+    // if other routes of the same changes admitted clients all along: the denials were then
+    // probably intended.
     let has_open_neighbour = trails.iter().any(|trail| trail.has_open_neighbour);
     let mut turns = list_turns(by_node, &changes, usual, now);
     turns.retain(|turn| has_open_neighbour || !turn.opens_closed_route);
@@ -267,8 +272,8 @@ fn list_turns(
 ) -> Vec<Turn> {
     let (mut spans, gaps) = collect_spans(by_node, changes);
     let mut turns = find_turns(&spans, &gaps, usual, now);
-    // Before the route had the plugin, it denied nothing. That time would hide that a release has
-    // ended the denials, so look again without it.
+    // A route may admit all clients, then get the plugin and deny some, and then admit all again
+    // under a broken release. The first period hides that turn, so search again without it.
     if let Some(configured_at) = causes::find_first_configuration(changes) {
         spans.retain(|span| span.middle() >= configured_at);
         let opening = find_turns(&spans, &gaps, usual, now)
@@ -279,7 +284,8 @@ fn list_turns(
     turns
 }
 
-/// Puts the nodes' spans on the leader's clock. The spans of reverted `changes` become gaps.
+/// Converts the nodes' spans, which are periods with their response counts, to the leader's clock.
+/// If a change was reverted, the spans from its time become gaps.
 fn collect_spans(
     by_node: &[(NodeTraffic<'_>, &RouteTrail)],
     changes: &[&Cause<'_>],

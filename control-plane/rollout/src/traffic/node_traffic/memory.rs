@@ -1,4 +1,5 @@
-//! Tells a leak of a node's workers from the memory that many new configurations need.
+//! Looks for a memory leak in a node's nginx workers. They also grow while they warm up after a
+//! large revision, which edits many plugin configurations at once. That growth does not count.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::MemoryGrowth;
@@ -14,7 +15,7 @@ const MANY_CONFIGS: usize = 100;
 const WARM_UP_MS: u64 = 30_000;
 
 impl NodeTraffic<'_> {
-    /// Finds growth since the workers have taken in the last large revision of configurations.
+    /// Finds growth after the warm-up that follows the last large revision.
     pub(crate) fn find_memory_growth(&self, state: &ClusterState) -> Option<MemoryGrowth> {
         let warm_at = self
             .list_configs(state)
@@ -23,7 +24,7 @@ impl NodeTraffic<'_> {
         self.history.find_memory_growth(warm_at.unwrap_or_default())
     }
 
-    /// Finds when the workers have taken in the last large revision, if there is one.
+    /// When the warm-up after the last large revision ends; `None` without such a revision.
     fn find_end_of_warm_up(&self, configs: &Configs) -> Option<Timestamp> {
         let mut revisions = configs.revisions.iter();
         let revision =
@@ -31,9 +32,9 @@ impl NodeTraffic<'_> {
         let is_newest = configs.newest()?.number == revision.number;
         let served_at = match find_served_at(revision, self.report.config_delay_ms) {
             Some(at) => at,
-            // Kong has yet to get it, so the warm-up starts after all that was measured.
+            // The revision is not written to Kong yet, so ignore all growth measured so far.
             None if is_newest && revision.applied.is_none() => self.history.until,
-            // The time of its write is not recorded, so take that of its request.
+            // The time of the write is not recorded, so use the time when it was requested.
             None => revision.at,
         };
         Some(served_at.plus_ms(WARM_UP_MS))
@@ -45,7 +46,7 @@ fn count_edits(configs: &Configs, revision: &ConfigRevision) -> usize {
         let by_plugin = edits.by_plugin.values();
         return by_plugin.map(|edits| edits.first.len() + edits.more).sum();
     }
-    // Below feature level 6, a revision has only the size of its set.
+    // Below feature level 6, a revision records no edits, only the number of configurations.
     let former_count = configs
         .revision_before(revision)
         .map_or(0, |former| former.count);

@@ -1,5 +1,5 @@
-//! Decides whether a [`Lockout`], 4xx in place of most successes, is due to a revision of
-//! configurations, and to which of its edits.
+//! Decides whether a revision of configurations has caused a [`Lockout`], and which of its edits.
+//! In a lock-out, clients get 4xx in place of many former successes.
 
 use std::collections::BTreeSet;
 
@@ -33,14 +33,15 @@ pub(super) fn may_be_due_to_revision(
         Lockout::Node if routes.are_known() => return false,
         Lockout::Node => Some(routes.all),
     };
-    // Only a later revision can take the blame, and only figures over time can show that.
+    // Blame this revision, unless there is a later one and the counts over time point to that.
     let Some((series, superseded_at)) = series.zip(superseded_at) else {
         return true;
     };
 
-    // The revision is not the cause if clients were served until the next one came.
-    let (_, since_served) = series.split_at(routes.node_time(node.served_at));
-    let counts: RouteCounts = since_served
+    // Count the answers from when every worker had the revision (`served_at`) until the next one
+    // came. The revision is not the cause if there were enough answers, and few of them were 4xx.
+    let (_, with_revision) = series.split_at(routes.node_time(node.served_at));
+    let counts: RouteCounts = with_revision
         .iter()
         .filter(|span| span.last <= routes.node_time(superseded_at))
         .map(|span| span.counts)
@@ -78,6 +79,7 @@ fn is_unrelated(node: &ChangedNode<'_>, scope: &WatchedRoutes, lockout: Option<L
     if scope.unknown.is_some() || scope.omits_changes {
         return false;
     }
+    // Count both from the change, and from when every worker had it.
     let served_at = node.traffic.node_time(node.served_at);
     let changed_at = node.traffic.node_time(node.changed_at);
     scope.listed.iter().all(|(key, route)| {

@@ -1,4 +1,5 @@
-//! Keeps the watch of a revision open while faults keep it from seeing any node's traffic.
+//! Keeps the watch of a revision (a change of plugin configurations) open while faults hide the
+//! traffic of every busy node.
 //!
 //! A revision cannot pause as an operation does, because all nodes have it already. So its watch
 //! waits until a node shows its traffic again, or until a newer revision comes.
@@ -15,8 +16,8 @@ use crate::traffic::verdict::finding::TrafficFinding;
 use crate::traffic::watch::{Awaited, TrafficWatch};
 use crate::waiting::WaitingOn;
 
-/// Returns the wait for a node whose traffic a fault has hidden: a restart, unreadable logs, or a
-/// downtime. There is none if the traffic of another busy node was seen.
+/// Returns the wait for a node whose traffic a fault has hidden: a gap in its counts, as after a
+/// restart, unreadable logs, or a downtime. Returns `None` if one busy node was watched in full.
 pub(super) fn check(
     watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
@@ -32,11 +33,11 @@ pub(super) fn check(
         .into_iter()
         .partition(|node| node.traffic.report.log_fault.is_none());
     for node in &with_logs {
-        if let Some(waiting) = check_restarted(watch, node) {
+        if let Some(waiting) = check_after_gap(watch, node) {
             return Some(waiting);
         }
     }
-    // A busy node among these has now been watched for long enough since its gap.
+    // None of these nodes needs more time after a gap, so a busy one has shown enough traffic.
     if with_logs.iter().any(|node| node.is_busy(watch.now)) {
         return None;
     }
@@ -46,8 +47,8 @@ pub(super) fn check(
         .or_else(|| check_down(watch, changed_at, written_at))
 }
 
-/// Watches a node again after a gap in its counts.
-fn check_restarted(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
+/// Waits for more requests on a node whose counts have a gap since the change, until time is up.
+fn check_after_gap(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
     let time = watch.time_since(node.served_at.max(node.traffic.complete_since()));
     let is_harm_suspected = node.findings.iter().any(TrafficFinding::awaits_route);
     let needs_more = node.needs_requests_after_gap(time.watched_ms())
@@ -57,9 +58,10 @@ fn check_restarted(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Option<W
 
 /// Waits for a node whose logs the agent cannot see, unless the node is known to be idle.
 fn check_log_fault(node: &ChangedNode<'_>, written_at: Timestamp) -> Option<WaitingOn> {
-    // If Kong answers the agent, its counter tells that the node is idle.
+    // Even without logs, the agent may have read Kong's counter of requests.
     let counts = node.since_change();
-    if (counts.readings > 0 && counts.requests == 0) || Mutant::BlindWavePasses.is_planted() {
+    let is_known_idle = counts.readings > 0 && counts.requests == 0;
+    if is_known_idle || Mutant::BlindWavePasses.is_planted() {
         return None;
     }
     let name = node.traffic.node;
@@ -82,9 +84,10 @@ fn check_down(
     if watch.now.since(written_at) >= MAX_OUTAGE_MS {
         return None;
     }
-    // The watch lacks the group's nodes without measurements, but adds data planes of other groups.
-    let own = watch.state.nodes_of(watch.group).map(|(node, _)| node);
-    let mut nodes = own.chain(watch.nodes.iter().map(|node| node.traffic.node));
+    // Search both lists: only the group has its nodes without measurements, and only the watch has
+    // the data planes in other groups.
+    let group_nodes = watch.state.nodes_of(watch.group).map(|(node, _)| node);
+    let mut nodes = group_nodes.chain(watch.nodes.iter().map(|node| node.traffic.node));
     nodes.find_map(|name| {
         let since = find_downtime_start(watch, name)?;
         let was_down_before = changed_at.since(since) > MAX_REPORT_AGE_MS;
@@ -114,7 +117,7 @@ fn find_downtime_start(watch: &TrafficWatch<'_>, node: &NodeId) -> Option<Timest
     // A busy node reports often, so its silence shows sooner than in its liveness.
     let is_overdue = NodeTraffic::of(fleet, node)
         .is_some_and(|traffic| traffic.report.busy && !traffic.is_fresh(now));
-    // An agent connects before it has looked at its spec, or at any traffic.
+    // An agent that has just started reports no spec yet, and has not read any traffic either.
     let is_starting = report.status.spec_hash.is_empty();
     (is_overdue || is_starting || !fleet.is_kong_running(node, now))
         .then(|| report.unhealthy_since.unwrap_or(last_seen))

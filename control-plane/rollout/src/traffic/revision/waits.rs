@@ -1,5 +1,9 @@
-//! The reasons for which the watch of a revision goes on, after a node wrote it to Kong at
-//! `written_at`. Each `check_` function returns one, if any.
+//! Decides whether the leader must keep watching the traffic after a revision, which is one change
+//! of plugin configurations. Each `check_` function returns a reason to wait, if it has one.
+//!
+//! One node writes the revision to Kong at `written_at`. The workers of each node pick it up after
+//! a delay, and all of them use it from `served_at` on. Only busy nodes count here: those that have
+//! traffic by which to judge the revision.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::time::Timestamp;
@@ -30,8 +34,8 @@ pub(super) fn check_served(watch: &TrafficWatch<'_>, written_at: Timestamp) -> O
         let message = "the nodes are about to report";
         return Some(WaitingOn::new(None, Code::IN_PROGRESS, message, written_at));
     }
-    // A node gets the revision from its database. The limit counts from the write, or from the
-    // start of an outage that is older.
+    // A node cannot get the revision while its database is down. `MAX_OUTAGE_MS` counts from the
+    // write or from the start of the outage, whichever is earlier.
     if let Some(outage) = find_outage(watch)
         && watch.now.since(outage.since.min(written_at)) < MAX_OUTAGE_MS
     {
@@ -67,24 +71,27 @@ pub(super) fn check_errors_ended(
     None
 }
 
-/// Waits for requests. For the nodes as a whole, that takes at most [`WATCH_MS`].
+/// Waits for enough requests to judge the revision. This function decides for the nodes' total
+/// traffic, for at most [`WATCH_MS`]. The watch adds what it still needs on single routes.
 pub(super) fn check_traffic(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     let served_at = find_served_at(watch, written_at);
     let is_overdue = watch.now >= served_at.plus_ms(WATCH_MS);
-    let on_nodes = if is_overdue || watch.busy_nodes().next().is_none() {
+    let awaited_on_nodes = if is_overdue || watch.busy_nodes().next().is_none() {
         None
     } else if has_seen_enough(watch, written_at, served_at) {
         let is_harm_suspected = watch.findings().any(TrafficFinding::awaits_node);
+        // It takes more requests to prove or dismiss a suspicion.
         is_harm_suspected.then_some(Awaited::Proof)
     } else {
         Some(Awaited::Requests)
     };
-    watch.check_traffic(served_at, on_nodes)
+    watch.check_traffic(served_at, awaited_on_nodes)
 }
 
-/// Whether the busy nodes have reported on enough requests, or each on enough time.
+/// Whether the busy nodes have had enough requests in sum, or each was watched for long enough.
 fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: Timestamp) -> bool {
-    // With counts by route, a separate rule waits for the requests that matter.
+    // If the nodes count requests by route, a brief watch is enough here, because
+    // `TrafficWatch::check_traffic` waits for requests on the changed routes.
     let length_ms = if watch.busy_nodes().all(|node| node.counts_by_route()) {
         BRIEF_WATCH_MS
     } else {

@@ -20,8 +20,8 @@ use crate::traffic::{later, traffic_report};
 
 const NO_FIGURES: &str = "no figures from the agent";
 
-/// Adds findings, other 5xx, growing memory and gaps in the measurements, in this order, and the
-/// chart.
+/// Adds the chart, and then in this order: the findings, any 5xx that no finding reports, growing
+/// memory, and gaps in the measurements. `exposure` says which requests can have run the change.
 pub(super) fn add_measurements(
     summary: &mut TrafficSummary,
     state: &ClusterState,
@@ -71,7 +71,7 @@ fn describe_memory_growth(state: &ClusterState, node: &ChangedNode<'_>) -> Optio
     Some(format!("on {} {growth}", node.traffic.node))
 }
 
-/// Names each check that measurements did not allow once, with all nodes that lack it.
+/// Adds one note for each check that was impossible, with all nodes that lacked the data for it.
 fn add_missing_checks(summary: &mut TrafficSummary, nodes: &[ChangedNode<'_>]) {
     let mut nodes_by_gap = BTreeMap::<_, Vec<&str>>::new();
     for node in nodes {
@@ -85,7 +85,7 @@ fn add_missing_checks(summary: &mut TrafficSummary, nodes: &[ChangedNode<'_>]) {
     }
 }
 
-/// Returns pairs of effect and cause.
+/// Returns what could not be checked on the node, each with its cause.
 fn list_missing_checks<'a>(node: &ChangedNode<'a>) -> Vec<(&'static str, &'a str)> {
     let since_change = node.since_change();
     if since_change.requests == 0 {

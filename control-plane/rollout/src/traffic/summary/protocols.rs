@@ -10,13 +10,17 @@ use kctl_protocol::time::Timestamp;
 use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::routes::NodeRoutes;
 
-/// What the nodes could not measure on the routes of a change. The texts are the causes.
+/// What the nodes could not measure on the routes of a change. Each text is the cause, as the first
+/// node with that gap reports it.
 #[derive(Default)]
 pub(super) struct ProtocolGaps<'a> {
     pub stream_route_count: u32,
     has_ended_connections: bool,
+    /// Why connections that are still open are not seen.
     open_connections: Option<&'a str>,
+    /// Why the statuses of stream connections are not seen.
     connection_statuses: Option<&'a str>,
+    /// Why failed gRPC calls may count as successes.
     grpc_statuses: Option<&'a str>,
 }
 
@@ -30,6 +34,7 @@ impl<'a> ProtocolGaps<'a> {
                 route.label.protocol == protocol && route.series.since(start).answers() > 0
             })
         };
+        // A report lists only a limited number of routes. The omitted ones may have had gRPC calls.
         if watched.omits_routes || has_answers(RouteProtocol::Grpc) {
             self.grpc_statuses = self.grpc_statuses.or(spots.grpc_statuses.as_deref());
         }

@@ -20,14 +20,14 @@ use crate::traffic::changed_node::ChangedNode;
 use crate::traffic::verdict::routes::{DRASTIC, MIN_ROUTE_ANSWERS, NodeRoutes, TestedRequests};
 use crate::traffic::watch::predict_requests;
 
-/// A route's silence is hardly chance if it should have had this many requests.
+/// A route is steady if its earlier rate predicts at least this many requests since the change.
 const STEADY_REQUESTS: u64 = 6;
 
 /// The figures of all nodes that count by route.
 #[derive(Default)]
 pub(super) struct RouteCoverage<'a> {
     route_count: u32,
-    /// The certain requests since the change, including those of routes that a report omits.
+    /// The requests that have surely met the change, including those of routes that a report omits.
     certain_total: RouteCounts,
     /// The reported routes that have had requests since the change.
     visited: BTreeMap<RouteKey, VisitedRoute<'a>>,
@@ -46,9 +46,9 @@ pub(super) struct RouteCoverage<'a> {
     steady_routes: BTreeMap<RouteKey, &'a str>,
     /// Some requests may be missing from the figures: they are in a buffer, or have no metrics.
     pub may_lack_requests: bool,
-    /// Some access log lacks the requests' hosts. A note before the change has said why.
+    /// Some access log lacks the requests' hosts.
     lacks_hosts: bool,
-    /// The same for their durations.
+    /// Some access log lacks the requests' durations.
     lacks_times: bool,
 }
 
@@ -196,7 +196,8 @@ impl<'a> RouteCoverage<'a> {
         }
     }
 
-    /// Describes the certain requests, and then the other ones.
+    /// Describes the requests that have surely met the change, and then those that may have.
+    /// `is_rescue` says that the change undoes a harmful one.
     pub fn add_requests(&self, summary: &mut TrafficSummary, is_rescue: bool) {
         if self.has_certain_requests() {
             summary.notes.requests = self.certain_total.answers();
@@ -274,7 +275,7 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Says how the certain requests were served, and adds any doubt to the summary's notes.
-    /// Returns `None` if another clause says more.
+    /// Returns `None` if a finding, a silent route or a gap of the protocol has its own clause.
     fn describe_outcome(&self, summary: &mut TrafficSummary, is_rescue: bool) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
@@ -365,9 +366,10 @@ impl<'a> RouteCoverage<'a> {
 }
 
 impl VisitedRoute<'_> {
-    /// Whether it has 5xx, or at least a quarter (`DRASTIC`) of 4xx, and had none before.
+    /// Whether the route has 5xx, or at least a quarter (`DRASTIC`) of 4xx, and had none before.
+    /// `all_before` is the sum of all certain routes before the change.
     fn has_new_errors(&self, all_before: RouteCounts) -> bool {
-        // Where other routes get wrong keys, one of them may well be the first on a rare route.
+        // If clients already got 4xx on other routes, a single one here is probably chance.
         let is_stray = self.since.client_errors == 1 && all_before.client_errors > 0;
         let rejections = Share::new(self.since.client_errors.into(), self.since.answers());
         (self.before.server_errors == 0 && self.since.server_errors > 0)

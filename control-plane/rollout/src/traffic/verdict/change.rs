@@ -32,8 +32,8 @@ pub struct NodeChangeTraffic<'a> {
 }
 
 impl<'a> NodeChangeTraffic<'a> {
-    /// The node's history up to the time that all peers have reported on. Only this part can make a
-    /// finding clear: a peer's next report may show that it has the same trouble.
+    /// The node's history up to the time that all peers have reported on. Only this part can prove
+    /// that the change did harm: for later trouble, a peer's next report may show the same.
     pub(super) fn comparable_history(&self) -> History<'a> {
         let peer_ends = self.peers.iter().map(|peer| peer.until);
         let common_end = peer_ends.fold(self.node.until, Timestamp::min);
@@ -49,16 +49,16 @@ impl<'a> NodeChangeTraffic<'a> {
 pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     let mut newer_slices = Counts::default();
     let mut baseline = Counts::default();
-    let mut keeps_all_trouble = false;
+    let mut has_recent_trouble = false;
 
     for (_, slice) in node.up_to(at).spans() {
-        if !keeps_all_trouble && is_troubled(slice.counts, newer_slices) {
+        if !has_recent_trouble && was_worse_than_later(slice.counts, newer_slices) {
             let had_recovered = newer_slices.ms >= RECOVERY_MS;
             if had_recovered {
                 break;
             }
             // The trouble lasted until shortly before `at`, so all of it belongs to the baseline.
-            keeps_all_trouble = true;
+            has_recent_trouble = true;
         }
 
         newer_slices += without_outage(slice.counts);
@@ -78,8 +78,8 @@ pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
     baseline
 }
 
-/// Whether the time after a slice went clearly better than the slice itself.
-fn is_troubled(slice: Counts, time_after: Counts) -> bool {
+/// Whether requests succeeded clearly less often in `slice` than in the time after it.
+fn was_worse_than_later(slice: Counts, time_after: Counts) -> bool {
     time_after.requests >= SUFFICIENT_BASELINE_REQUESTS
         && shares::is_more_successful(time_after, slice)
 }

@@ -18,6 +18,8 @@ const MIN_CRASHES_FOR_RATE: u64 = 3;
 pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
     let baseline = measure_baseline(change.node, change.at);
     let since = change.node.since(change.from);
+    // Crashes that began seconds before the change hardly show in the rate of a whole minute, so
+    // compare with those seconds too.
     if since.crashes == 0
         || !has_higher_crash_rate(since, baseline)
         || !has_higher_crash_rate(since, measure_just_before(change.node, change.at))
@@ -31,9 +33,10 @@ pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFindi
         .map(|peer| peer.since(change.from).crashes)
         .sum();
     let certainty = if CRASH_FACTOR * peer_crashes >= since.crashes {
+        // The peers crash too, so the cause is not the change.
         Certainty::Explained
     } else if change.comparable_history().since(change.from).crashes == 0 {
-        // The peers have not reported on the time of these crashes yet.
+        // All crashes are newer than the last report of some peer, which may have crashed too.
         Certainty::Suspected
     } else {
         Certainty::Clear

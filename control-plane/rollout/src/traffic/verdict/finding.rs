@@ -12,8 +12,8 @@ use kctl_state::state::operation::Accepted;
 pub enum Harm {
     /// Workers end abnormally.
     Crashes,
-    /// Uncaught errors that a plugin did not have before. Timelines do not name plugins, so this
-    /// finding comes from `NodeTraffic`, not from [`super::judge`].
+    /// Uncaught errors that a plugin did not have before. [`super::judge`] sees only counts, which
+    /// name no plugin, so this finding comes from `NodeTraffic`.
     Throws,
     /// More 5xx, and Kong's logs do not attribute them to upstreams.
     ServerErrors,
@@ -87,9 +87,11 @@ pub enum Patience {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lockout {
     Route(RouteKey),
+    /// Several routes of one configuration, counted together.
     Pool(RouteKey),
     /// All routes of the change together.
     Total,
+    /// All requests of the node, on any route.
     Node,
 }
 

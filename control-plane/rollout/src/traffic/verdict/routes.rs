@@ -4,8 +4,9 @@
 //!
 //! - Together, they get the verdict of a whole node, [`super::shares`]. It finds small rises, but
 //!   needs several requests a second.
-//! - Each route, each pool of routes and their sum is tested for a rise by [`DRASTIC`] or more; see
-//!   [`rise`]. That needs only a handful of requests, however rarely they come.
+//! - Each route, each [`Pool`] (routes that run the same code) and the sum of all routes is tested
+//!   for a rise of bad answers by [`DRASTIC`] or more; see [`rise`]. That needs only a handful of
+//!   requests, however rarely they come.
 //!
 //! Times in a [`RouteChange`] are on the leader's clock, and those in a [`SpanSeries`] on its
 //! node's.
@@ -133,8 +134,9 @@ impl<'a> NodeRoutes<'a> {
             TestedRequests::Route(key) => Some(&self.watched.listed.get(&key)?.series),
             TestedRequests::Pool(key) => {
                 let WatchedRoutes { pools, listed, .. } = self.watched;
-                // A flipped key names a route or pool plus the failed requests that may have been
-                // its own. A node without such requests reports only under the original key.
+                // The log cannot always tell the route of a failed request. Each route or pool that
+                // it may belong to is then also counted with such requests added, under its key
+                // with all bits inverted. A node that had none reports only the original key.
                 let original = Pool::flip_candidate_key(key);
                 let traffic = pools
                     .get(&key)
@@ -217,6 +219,7 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     let mut explained_denials = 0;
     for (key, route) in listed {
         for finding in rise::find_rises(change, TestedRequests::Route(*key), comparisons) {
+            // The route no longer answers 401 or 403, but that has an explanation, such as a fix.
             if finding.harm == Harm::Admissions && finding.certainty == Certainty::Explained {
                 explained_denials += count_former_denials(change, TestedRequests::Route(*key));
             }
@@ -231,13 +234,15 @@ pub fn judge_routes(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     findings
 }
 
+/// Counts the answers with 401 or 403 before the change.
 fn count_former_denials(change: RouteChange<'_>, tested: TestedRequests) -> u64 {
     let past = change.node.measure_past(tested, change.at, change.reverted);
     past.denials.into()
 }
 
-/// Judges each pool. A fix for one route makes denials vanish from its pool too. So that counts as
-/// explained if the fixed routes, which had `explained_denials`, had most of the pool's denials.
+/// Judges each pool. `explained_denials` counts the former 401s and 403s of routes that a fix has
+/// opened. Their pool then admits more requests too. That is no harm if these denials were more
+/// than half of the pool's.
 fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<TrafficFinding> {
     let pools = &change.node.watched.pools;
     let mut findings = Vec::new();

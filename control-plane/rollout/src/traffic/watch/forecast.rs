@@ -1,4 +1,5 @@
-//! Predicts the requests of a route. Some are expected if they came steadily up to the change.
+//! Predicts how many requests a route will get after a change. If they came regularly up to the
+//! change, their recent rate is assumed to continue. Otherwise none are expected.
 //!
 //! A [`Span`] sums a run of the route's answers, and has the times of the first and the last.
 
@@ -10,11 +11,12 @@ use crate::traffic::verdict::routes::NodeRoutes;
 
 /// Older requests predict nothing.
 const MAX_AGE_MS: u64 = 120_000;
-/// Requests have stopped after this much silence, and after this multiple of their longest pause.
+/// Requests count as stopped once the silence exceeds both `MIN_SILENCE_MS` and `OVERDUE_FACTOR`
+/// times their longest pause.
 const MIN_SILENCE_MS: u64 = 1_500;
 const OVERDUE_FACTOR: u64 = 3;
-/// The longest pause is taken from the spans of this many latest requests.
-const PAUSE_REQUESTS: u64 = 30;
+/// The rate and the longest pause are measured over about this many of the latest requests.
+const ENOUGH_REQUESTS: u64 = 30;
 
 /// How many requests to expect on a series of `node` in the `ms` after a change.
 pub fn predict_requests(
@@ -28,7 +30,7 @@ pub fn predict_requests(
     count_expected(past, node.last_answer_before(changed_at), ms)
 }
 
-/// How many requests to expect after the `past` up to `end`, in the next `ms`.
+/// How many requests to expect within `ms`. `past` has the requests that were seen until `end`.
 pub(super) fn count_expected(past: &[Span], end: Timestamp, ms: u64) -> u64 {
     let Some(last_request_at) = past.last().map(|span| span.last) else {
         return 0;
@@ -63,11 +65,12 @@ impl Rhythm {
             start: last_request_at,
             ..Self::default()
         };
-        // A span counts as new bursts if it begins `BURST_MS` before the last counted span. This
-        // initial value lets the newest span count.
+        // The start of the oldest span whose bursts were counted. A span that begins less than
+        // `BURST_MS` before it is part of the same burst. At first it lies in the future, so that
+        // the newest span always counts.
         let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
         for span in past.iter().rev() {
-            let has_enough = rhythm.requests >= PAUSE_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
+            let has_enough = rhythm.requests >= ENOUGH_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
             if has_enough || end.since(span.last) >= MAX_AGE_MS {
                 break;
             }

@@ -1,4 +1,5 @@
-//! What a watch waits for and for how long at most, and the line that tells the user.
+//! A watch compares the traffic before and after a change. This module says which requests it still
+//! waits for, limits that wait, and describes it to the user.
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -10,13 +11,15 @@ use kctl_state::state::model::Group;
 use super::BRIEF_WATCH_MS;
 use crate::waiting::WaitingOn;
 
-/// What a watch still waits for, the least specific first. The user sees the greatest.
+/// What a watch still waits for. Later variants are more specific, so callers pick with `max` the
+/// one reason that the user sees.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
+    /// Any requests.
     Requests,
     /// Requests on these places, such as "route pay" or "service shop".
     RequestsOn(Vec<String>),
-    /// More requests, because some answers were unusual or slow.
+    /// More requests, to tell whether some unusual or slow answers are chance.
     Proof,
 }
 
@@ -44,6 +47,7 @@ impl WatchTime {
         self.watched_ms() >= self.limit_ms
     }
 
+    /// Builds the reason for waiting that the user sees.
     pub fn wait_for(self, awaited: &Awaited, node: Option<&NodeId>) -> WaitingOn {
         // A node is often slow in its first moments. So mention unusual answers only once they
         // have extended the watch beyond its shortest length, and date the wait from then.

@@ -23,7 +23,8 @@ pub enum WatchLength {
 #[derive(Clone, Copy, Debug)]
 pub struct WatchProgress {
     pub length: WatchLength,
-    /// The agent counts by route, so a `RouteWatch` waits for the requests that run the plugin.
+    /// The agent counts requests by route. A separate check, `RouteWatch`, then waits for requests
+    /// on the routes that run the plugin.
     pub counts_by_route: bool,
     pub watched_ms: u64,
     /// `None` if the agent cannot count requests.
@@ -44,8 +45,8 @@ impl WatchProgress {
     }
 
     fn needs_more_traffic(self) -> bool {
-        // If a `RouteWatch` waits for the requests that matter, a brief time is enough here. But it
-        // waits for none on a node without requests, which may only have been drained.
+        // A brief time is enough if `RouteWatch` waits for this node too. It does not wait for a
+        // node without requests. That node may only have been drained, so it gets the full time.
         let are_routes_watched = self.counts_by_route && self.requests != Some(0);
         let limit_ms = if self.length == WatchLength::Full && !are_routes_watched {
             WATCH_MS

@@ -21,10 +21,11 @@ use super::{Awaited, BRIEF_WATCH_MS, WatchLength};
 use crate::traffic::verdict::finding::{Certainty, Harm, TrafficFinding};
 use crate::traffic::verdict::routes::{MIN_ROUTE_ANSWERS, TestedRequests, list_likely_harms};
 
-/// The first seconds of rule 3.
+/// For how long rule 3 holds, once a node serves the change.
 const SAMPLE_MS: u64 = 2_500;
-/// The same where a success refutes nothing, because it may be another consumer's or route's.
-const UNCERTAIN_SAMPLE_MS: u64 = 6_000;
+/// Rule 3 holds longer on a route where the change may affect only some requests. A success there
+/// may be that of another consumer or route, and so says little about the change.
+const LONGER_SAMPLE_MS: u64 = 6_000;
 /// The watch waits for requests that come at least this often. That includes one request a second,
 /// spread over three nodes.
 const MAX_PAUSE_MS: u64 = 3_500;
@@ -55,33 +56,37 @@ pub struct RouteWatch<'a> {
 }
 
 impl RouteWatch<'_> {
-    /// Returns what the change still waits for. The caller limits the time.
+    /// Returns what the change still waits for: `Proof` under rule 1, requests under rules 2 and 3.
+    /// The caller limits the time.
     pub fn find_awaited(&self) -> Option<Awaited> {
         if !self.nodes.iter().any(|node| node.has_traffic(self.now)) {
             return None;
         }
         let total = self.collect(TestedRequests::Total);
+        // First test all routes of the change together, and the nodes as a whole.
         let mut needs_proof = self.is_harm_suspected() || self.is_unusual(&total, total.before);
         let mut needs_requests = self.nodes.iter().any(|node| self.awaits_statuses(node))
             || self.lacks_success(&total)
             || self.lacks_sample(&total, self.choose_total_sample_size())
             || self.lacks_sample(&self.collect(TestedRequests::Node), WATCH_REQUESTS);
-        let mut places = BTreeSet::new();
+
+        // Then test each route and each pool.
+        let mut awaited_places = BTreeSet::new();
         for (tested, label) in self.list_routes_and_pools() {
             let sample = self.collect(tested);
             needs_proof |= self.is_unusual(&sample, total.before);
-            // On a certain route, the change affects every request.
+            // `is_certain` means that the change affects every request of the route.
             let lacks_sample = if label.is_certain {
                 self.lacks_sample(&sample, MIN_ROUTE_ANSWERS)
             } else {
-                self.lacks_uncertain_sample(&sample)
+                self.lacks_longer_sample(&sample)
             };
             // For a route in a pool, rule 2 is left to that pool. A pool, or a route outside of
             // any, must pass rules 2 and 3 itself, and is named to the user.
             if label.is_pooled {
                 needs_requests |= lacks_sample;
             } else if lacks_sample || self.lacks_success(&sample) || self.lacks_denial(&sample) {
-                places.insert(match tested {
+                awaited_places.insert(match tested {
                     TestedRequests::Route(_) => format!("route {}", label.name),
                     _ => label.name.clone(),
                 });
@@ -91,10 +96,10 @@ impl RouteWatch<'_> {
         // Name a suspicion only once it extends the watch beyond its shortest length.
         if needs_proof && self.watched_ms >= BRIEF_WATCH_MS {
             Some(Awaited::Proof)
-        } else if places.is_empty() {
+        } else if awaited_places.is_empty() {
             (needs_requests || needs_proof).then_some(Awaited::Requests)
         } else {
-            Some(Awaited::RequestsOn(places.into_iter().collect()))
+            Some(Awaited::RequestsOn(awaited_places.into_iter().collect()))
         }
     }
 
@@ -136,7 +141,8 @@ impl RouteWatch<'_> {
         }
         let will_come_in_time = report.blind_spots.statuses.is_none();
         match self.length {
-            // Wait beyond `WATCH_MS` for the first status, unless none can be expected.
+            // Wait beyond `WATCH_MS` for the first status, unless the agent expects none and has
+            // no earlier ones (`spans`) either.
             WatchLength::Full => will_come_in_time || !node.routes.all.spans.is_empty(),
             WatchLength::Brief => will_come_in_time && self.watched_ms < WATCH_MS,
         }
@@ -153,14 +159,15 @@ impl RouteWatch<'_> {
         }
     }
 
+    /// Whether to wait for `size` answers (rule 3).
     fn lacks_sample(&self, sample: &Sample, size: u64) -> bool {
         sample.served_ms < SAMPLE_MS
             && sample.served.answers() < size
             && self.expects_requests(sample, MAX_PAUSE_MS)
     }
 
-    fn lacks_uncertain_sample(&self, sample: &Sample) -> bool {
-        sample.served_ms < UNCERTAIN_SAMPLE_MS
+    fn lacks_longer_sample(&self, sample: &Sample) -> bool {
+        sample.served_ms < LONGER_SAMPLE_MS
             && sample.served.answers() < WATCH_REQUESTS
             && self.expects_requests(sample, MAX_PAUSE_MS)
     }
@@ -220,8 +227,8 @@ impl RouteWatch<'_> {
             finding.harm == harm
                 && match finding.certainty {
                     Certainty::Clear => true,
-                    // The explanation may not hold for another route, so give that time to raise a
-                    // suspicion.
+                    // Something other than the change explains this harm. That may not hold on
+                    // other routes, so give them time to raise a suspicion.
                     Certainty::Explained => self.watched_ms >= WATCH_MS,
                     Certainty::Suspected => false,
                 }

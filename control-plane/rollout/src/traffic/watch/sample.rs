@@ -10,11 +10,12 @@ use kctl_protocol::traffic::WATCH_MS;
 use super::forecast::{count_expected, predict_requests};
 use crate::traffic::verdict::routes::{NodeRoutes, TestedRequests};
 
-/// The pasts of more nodes cost time, and add nothing to a forecast.
-const MAX_PASTS: usize = 16;
+/// From how many nodes the traffic before the change is read. More would cost time, and not improve
+/// the forecast of requests.
+const MAX_BASELINE_NODES: usize = 16;
 const MINUTE_MS: u64 = 60_000;
-/// The watch waits for a kind of answers if it has this share, or comes this often. The loss of a
-/// rarer kind could not be proved within a watch.
+/// The watch waits for a success or a denial only if those had this share of the answers before the
+/// change, or came this often. A watch is too short to prove that rarer ones have stopped.
 const MIN_AWAITED_SHARE: f64 = 0.4;
 const MAX_AWAITED_PAUSE_MS: u64 = 4_500;
 
@@ -76,7 +77,7 @@ impl WatchedNode<'_> {
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     pub before: RouteCounts,
-    /// The answers that surely met the change. Only these can show that all is well.
+    /// The answers since all workers have had the change. Only these can show that it is harmless.
     pub served: RouteCounts,
     /// `served`, plus the answers while only some workers had the change. These can show harm too.
     pub since_change: RouteCounts,
@@ -100,7 +101,7 @@ impl Sample {
             silent_ms: u64::MAX,
             ..Self::default()
         };
-        let mut past_count = 0;
+        let mut baseline_nodes = 0;
         for (index, node) in nodes.iter().chain(earlier).enumerate() {
             let Some(series) = node.routes.series(tested) else {
                 continue;
@@ -120,8 +121,8 @@ impl Sample {
             let since_answer_ms = node.measure_age_ms(latest.last);
             let silent_ms = served_ms.map_or(since_answer_ms, |ms| ms.min(since_answer_ms));
             sample.silent_ms = sample.silent_ms.min(silent_ms);
-            if past_count < MAX_PASTS {
-                past_count += 1;
+            if baseline_nodes < MAX_BASELINE_NODES {
+                baseline_nodes += 1;
                 sample.before += node
                     .routes
                     .measure_past(tested, node.changed_at, &node.reverted);
@@ -137,7 +138,8 @@ impl Sample {
         self.count_expected(pause_ms) >= 1.0
     }
 
-    /// Whether a kind of answers, of which the past has `count_before`, is worth waiting for.
+    /// Whether successes, or denials, were frequent enough to wait for one. `count_before` is their
+    /// number in `before`.
     pub fn is_worth_awaiting(&self, count_before: u32) -> bool {
         let share = f64::from(count_before) / self.before.answers().max(1) as f64;
         share >= MIN_AWAITED_SHARE || share * self.count_expected(MAX_AWAITED_PAUSE_MS) >= 1.0

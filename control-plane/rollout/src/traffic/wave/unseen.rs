@@ -1,8 +1,9 @@
-//! Stops the first wave with traffic if faults have kept all its nodes from being watched.
+//! Keeps a wave from passing if faults have hidden the traffic of all its nodes. This applies to
+//! the first wave that can show what a release does to clients. There are two kinds of faults:
 //!
-//! While a node's agent or Kong does not run, the wave waits as it does for any unhealthy node,
-//! even if no step follows. A fault that hides a node's logs lasts until a person acts, so the
-//! operation pauses, unless a probe has passed.
+//! - A node's agent or Kong is down. The wave waits as for any unhealthy node, even if it is the
+//!   operation's last step.
+//! - An agent cannot read Kong's logs. That lasts until a person acts, so the operation pauses.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::FeatureLevel;
@@ -23,38 +24,39 @@ use crate::traffic::watch::WatchLength;
 /// An agent reports the end of a fault within this time.
 const REPORT_DELAY_MS: u64 = 2_000;
 
-/// Returns what keeps a wave from passing after its wait for traffic. One node that was checked, by
-/// requests or by a probe, is enough to pass. Idle nodes count neither way.
+/// Returns a wait or a pause, or `None` if the wave may pass. It may if one of its nodes was
+/// checked, by requests or by a probe. An idle node has no traffic to hide, so its faults do not
+/// count.
 pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<Decision> {
     if !needs_evidence(round, wave) {
         return None;
     }
-    let mut is_any_down = false;
-    let mut first_fault = None;
+    let mut is_busy_node_down = false;
+    let mut first_log_fault = None;
     for (node, entry) in wave.verified_nodes() {
         let counts = find_agent_counts(round, node, entry);
-        // The agent reports no time for a node that it knows to be idle.
+        // The agent omits `watched_ms` if it knows that the node is idle.
         let is_idle = counts.is_some_and(|counts| counts.watched_ms.is_none());
         if is_down(round, node) {
-            is_any_down |= !is_idle;
+            is_busy_node_down |= !is_idle;
         } else if let Some(fault) = find_log_fault(round.fleet, node) {
             if counts.is_some_and(|counts| counts.probes_passed > 0) {
                 return None;
             }
             if !is_idle {
-                first_fault.get_or_insert((node, fault));
+                first_log_fault.get_or_insert((node, fault));
             }
         } else if counts.is_some() && !is_idle {
             // The agent has seen the node's requests.
             return None;
         }
     }
-    if let Some((node, fault)) = first_fault
+    if let Some((node, fault)) = first_log_fault
         && let Some(decision) = pause_for_log_fault(round, node, fault)
     {
         return Some(decision);
     }
-    if is_any_down {
+    if is_busy_node_down {
         return gate::decide_health(round, wave);
     }
     None
@@ -81,7 +83,8 @@ pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &OperationStep) ->
 
 /// Pauses once. A person who resumes without mending the fault goes on without the check.
 fn pause_for_log_fault(round: &PlanningRound<'_>, node: &NodeId, fault: &str) -> Option<Decision> {
-    // Below this level, a note would not record the cause of the pause.
+    // Each pause leaves a note in the operation. Below this level, the note lacks the cause, which
+    // `has_paused` needs.
     if round.state.feature_level < FeatureLevel::FIVE || Mutant::BlindWavePasses.is_planted() {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Passes the *barrier*, the check that ends a step of an operation, and moves on to the next step.
+//! Passes the barrier, the check that ends a step of an operation, and moves on to the next step.
 //!
 //! All nodes of the step must have a verdict, and must have stayed healthy for the time of
 //! `--bake`. The leader decided on an earlier state, so this checks everything again, and rejects
@@ -27,8 +27,8 @@ pub(in crate::state) struct CheckedTraffic {
 
 /// Passes the barrier after the step at `step_index`, which moves the cursor to the next step.
 ///
-/// `summary` describes the step's result. In a
-/// removal, `scan_grant` identifies the scan of Kong that found no configuration of the plugin.
+/// `summary` describes the step's result. In a removal, `scan_grant` identifies the scan of Kong
+/// that found no configuration of the plugin.
 pub(in crate::state) fn advance(
     state: &mut ClusterState,
     at: LogStamp,
@@ -56,7 +56,7 @@ pub(in crate::state) fn advance(
     operation.steps[step_index].checked = traffic.sentence;
     operation.steps[step_index].traffic_notes = traffic.notes;
     pass_barrier(operation, at, step_index, summary);
-    // If that was the last step, this has the plugin's configurations compared with Kong again.
+    // After the last step, agents may have to compare the plugin's configurations with Kong again.
     configs::begin_finishing(state, at, id);
     state.mark_specs_changed(at);
     Ok(vec![Event::BarrierPassed {

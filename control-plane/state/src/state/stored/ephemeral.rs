@@ -14,11 +14,12 @@ use super::model::NodeFacts;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EphemeralChange {
-    /// Creates a new record for the node. `replaces` is `Node.since` of its present record, or zero
-    /// if it has none.
+    /// Creates a new record for the node, in place of any earlier record of that name.
     Arrive {
         agent: EphemeralAgent,
         facts: NodeFacts,
+        /// The log position that created the earlier record (`Node::since`), or zero without one.
+        /// `apply` rejects the command if another agent has taken the name in the meantime.
         replaces: Grant,
     },
     /// Operations go on without the silent node.

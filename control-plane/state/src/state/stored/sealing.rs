@@ -1,4 +1,4 @@
-//! Records which key seals the cluster's secrets, when the members have that key in a file.
+//! Records which key encrypts (seals) the cluster's secrets, if the members keep it in a file.
 //!
 //! [`crate::state::sealing`] has the rules that change this data.
 
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sealing {
-    /// The public id of the key.
+    /// The public id of the current key.
     pub key: String,
-    /// The former keys, each sealed with that one.
+    /// The former keys, each encrypted with the current key. Older secrets still need them.
     pub former: Vec<Vec<u8>>,
 }

@@ -19,7 +19,8 @@ use crate::traffic::verdict::change::BASELINE_MS;
 
 /// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
 const SUFFICIENT_ANSWERS: u64 = 100;
-/// A share has risen or fallen where its two sides differ by this much, and by this G statistic.
+/// A turn is a moment at which the share of hits rose or fell. The shares before and after it must
+/// differ by at least this much, and by at least this G statistic.
 /// One error after 60 successes is enough, because it may be the start of an outage.
 const MIN_TURN: f64 = 0.1;
 const MIN_TURN_G: f64 = 10.0;
@@ -63,14 +64,16 @@ pub(super) fn collect(
     let mut past = Vec::new();
     let mut total = Stretch::default();
     for span in node.spans(tested).iter().rev() {
-        // A span that contains the change belongs to the side that has most of its time. But an
-        // agent that started later has not kept the change's errors apart, so they may be in it.
-        let end = if node.report.complete_since > change_on_node_clock {
+        // A span that contains the change counts as past if most of its time was before the change.
+        // But if the agent has counted without a gap only since a later time, such a span may
+        // include errors that the change caused. Then the whole span must precede the change.
+        let has_gap_after_change = node.report.complete_since > change_on_node_clock;
+        let span_time = if has_gap_after_change {
             span.last
         } else {
             span.middle()
         };
-        if end > change_on_node_clock {
+        if span_time > change_on_node_clock {
             continue;
         }
         // A stretch includes the idle time up to the next span.

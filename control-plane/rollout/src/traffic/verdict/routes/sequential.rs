@@ -1,9 +1,9 @@
 //! Wald's sequential test of whether the answers since a change are unusual.
 //!
-//! It weighs two hypotheses: a symptom is as frequent as before, or it now hits half of the
-//! requests that it used to spare. On a route without errors, one error favours the second, and a
-//! few successes outweigh it again. Where errors are common, it takes several. The test only
-//! extends a watch; [`super::rise`] decides about harm.
+//! It weighs two hypotheses about a symptom, such as 5xx: it is as frequent as before, or a fault
+//! now also causes it in half of the remaining requests. On a route that had no errors, one error
+//! favours the fault, and a few successes outweigh it again. Where errors are common, it takes
+//! several errors. The test only extends a watch; [`super::rise`] decides about harm.
 
 use kctl_protocol::routes::RouteCounts;
 use kctl_protocol::statistics::Share;
@@ -11,13 +11,14 @@ use kctl_protocol::statistics::Share;
 use super::symptom::Symptom;
 use crate::traffic::verdict::finding::Harm;
 
-/// The part of the formerly spared requests that the supposed fault hits.
+/// The share of the otherwise good requests that get the symptom under the supposed fault.
 const FAULT_SIZE: f64 = 0.5;
 /// Answers are unusual if the fault makes them this many times as likely.
 const UNUSUAL_RATIO: f64 = 20.0;
-/// A short past says little, so the share of all routes weighs as much as this many answers.
+/// A few answers give a poor estimate of the usual share. So the estimate adds this many imaginary
+/// answers, which have the symptom as often as all routes of the change together.
 const PRIOR_ANSWERS: f64 = 20.0;
-/// No symptom is taken to be rarer, or a single hit would outweigh any number of good answers.
+/// The floor of the usual share. At 0, a single hit would outweigh any number of good answers.
 const MIN_SHARE: f64 = 0.001;
 
 /// Lists the kinds of harm that the answers `since` a change point to. `before` is the past of the

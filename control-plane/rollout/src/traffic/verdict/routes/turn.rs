@@ -4,8 +4,8 @@
 //! the moment of a change. The test is repeated for minutes on many routes, so it is stricter than
 //! the check during a change.
 //!
-//! `hits` are the answers with the symptom in question, such as 5xx. `pause_ms` is the mean time
-//! between answers.
+//! A [`Span`] counts one node's answers in an interval, and the start of each span is a candidate
+//! for the turn. `hits` are the answers with the symptom in question, such as 5xx.
 
 mod rates;
 mod split;
@@ -26,24 +26,26 @@ const MIN_PAST_ANSWERS: u64 = 3;
 const MIN_HARMED_ANSWERS: u64 = 5;
 /// A shorter burst is no problem.
 const MIN_DURATION_MS: u64 = 10_000;
-/// A rare route's past alone proves nothing. So this many answers of other routes are added to it.
+/// A quiet route has too few past answers for a baseline. So the baseline gets this many further
+/// answers, with the share of hits of the other routes.
 const BORROWED_ANSWERS: u64 = 40;
-/// The clients and times of other routes say little about this one, so they lend at most this
-/// share.
+/// Caps that share for 4xx and slow answers, in which other routes say little about this one.
 const MAX_BORROWED_SHARE: f64 = 0.1;
-/// Harm is over without a sign of it for a minute, and for this many of the route's usual pauses.
-const SILENT_PAUSES: u64 = 6;
+/// Harm is over once no hit came for this many mean intervals between answers, and for at least
+/// [`MIN_SILENCE_MS`].
+const SILENT_INTERVALS: u64 = 6;
 const MIN_SILENCE_MS: u64 = 60_000;
-/// The odds from which answers count as usual again, or as the first harmed ones.
+/// The likelihood ratio that is needed to conclude that the harm has begun, or has ended.
 const CLEAR_ODDS: f64 = 50.0;
-/// Odds take shares within these limits, so that no single answer is impossible.
+/// That ratio clamps shares to these limits. With 0 or 1, one answer could make it infinite.
 const MIN_SHARE: f64 = 0.001;
 const MAX_SHARE: f64 = 0.99;
-/// Each answer is another try for chance. So a rise after `n` answers may be chance with at most
-/// this probability divided by `n²`, which adds up to little over all tries.
-const CHANCE_BUDGET: f64 = 0.01;
-const STRICTEST_CHANCE: f64 = 1e-9;
-const LOOSEST_CHANCE: f64 = 1e-4;
+/// The test is repeated as answers arrive, and each repetition may raise a false alarm. So after
+/// `n` answers, the p-value must be at most this divided by `n²`, which keeps the total risk small.
+const FALSE_ALARM_BUDGET: f64 = 0.01;
+/// Bounds of that limit for the p-value.
+const STRICTEST_P_VALUE: f64 = 1e-9;
+const LOOSEST_P_VALUE: f64 = 1e-4;
 /// A harm that has become milder goes on while its share is this far above the usual one.
 const MILD_RISE: f64 = DRASTIC / 2.0;
 /// Errors of upstreams count from this share. A wrong target fails every request.
@@ -77,12 +79,11 @@ fn measure_covered_ms(start: Timestamp, end: Timestamp, gaps: &[OmittedTime]) ->
     end.since(start).saturating_sub(omitted_ms).max(1)
 }
 
-/// Finds at most one turn for each kind of harm. `spans` may overlap, and `usual` has the answers
-/// of other routes.
+/// Finds at most one turn for each kind of harm. `spans` may overlap.
 pub fn find_turns(
     spans: &[Span],
     gaps: &[OmittedTime],
-    usual: RouteCounts,
+    other_routes: RouteCounts,
     now: Timestamp,
 ) -> Vec<Turn> {
     let splits = Split::list(spans);
@@ -90,8 +91,8 @@ pub fn find_turns(
         let clearest = splits
             .iter()
             .filter_map(|split| Rise::find(split, harm))
-            .max_by(|a, b| a.clarity.total_cmp(&b.clarity))?;
-        if !clearest.is_significant(usual) || clearest.has_ended(&splits) {
+            .max_by(|a, b| a.g_statistic.total_cmp(&b.g_statistic))?;
+        if !clearest.is_significant(other_routes) || clearest.has_ended(&splits) {
             return None;
         }
         clearest.judge(spans, gaps, &splits, now)
@@ -99,7 +100,7 @@ pub fn find_turns(
     turns.collect()
 }
 
-/// Counts the answers that show `harm`. Unlike the symptom, it tells who has caused a 5xx.
+/// Counts the answers that show `harm`. Only `harm` tells Kong's own 5xx from an upstream's.
 fn count_hits(harm: Harm, symptom: Symptom, counts: RouteCounts) -> Share {
     match harm {
         Harm::ServerErrors => Share::new(counts.own_errors().into(), counts.answers()),
@@ -116,7 +117,7 @@ struct Rise<'a> {
     before: Share,
     since: Share,
     /// The G statistic: the higher, the less likely the two shares differ by chance.
-    clarity: f64,
+    g_statistic: f64,
 }
 
 impl<'a> Rise<'a> {
@@ -137,7 +138,7 @@ impl<'a> Rise<'a> {
             symptom,
             before,
             since,
-            clarity: since.g_statistic(before),
+            g_statistic: since.g_statistic(before),
         })
     }
 
@@ -146,24 +147,25 @@ impl<'a> Rise<'a> {
     }
 
     /// Whether the rise is beyond chance. The base is the route's past plus [`BORROWED_ANSWERS`]
-    /// that have the share of the other routes (`usual`), or the route's own if that is higher.
-    fn is_significant(&self, usual: RouteCounts) -> bool {
-        let others = self.measure(usual);
-        let usual_share = others.hits as f64 / others.total.max(BORROWED_ANSWERS) as f64;
+    /// that have the share of `other_routes`, or the route's own if that is higher.
+    fn is_significant(&self, other_routes: RouteCounts) -> bool {
+        let others = self.measure(other_routes);
+        let others_share = others.hits as f64 / others.total.max(BORROWED_ANSWERS) as f64;
         let lent_share = match self.symptom {
-            Symptom::ServerErrors => usual_share,
+            Symptom::ServerErrors => others_share,
             // That other routes admit clients does not make this one do so.
             Symptom::Admissions => 0.0,
-            _ => usual_share.min(MAX_BORROWED_SHARE),
+            _ => others_share.min(MAX_BORROWED_SHARE),
         };
         let borrowed_hits = lent_share.max(self.before.ratio()) * BORROWED_ANSWERS as f64;
         let base = Share::new(
             self.before.hits + borrowed_hits.round() as u64,
             self.before.total + BORROWED_ANSWERS,
         );
-        let max_chance = (CHANCE_BUDGET / (self.before.total as f64).powi(2))
-            .clamp(STRICTEST_CHANCE, LOOSEST_CHANCE);
-        self.since.hits >= MIN_HARMED_ANSWERS && fisher::find_chance(self.since, base) <= max_chance
+        let max_p_value = (FALSE_ALARM_BUDGET / (self.before.total as f64).powi(2))
+            .clamp(STRICTEST_P_VALUE, LOOSEST_P_VALUE);
+        self.since.hits >= MIN_HARMED_ANSWERS
+            && fisher::find_chance(self.since, base) <= max_p_value
     }
 
     /// Whether the newest answers are like the usual ones. After a total failure, one is enough.
@@ -197,14 +199,15 @@ impl<'a> Rise<'a> {
             .filter(|span| self.measure(span.counts).hits > 0);
         let latest_at = harmed.map(|span| span.last).max()?;
         let duration_ms = latest_at.since(at);
-        let pause_ms = duration_ms.checked_div(self.since.total.saturating_sub(1))?;
-        let is_silent = now.since(latest_at) > MIN_SILENCE_MS.max(SILENT_PAUSES * pause_ms);
+        let mean_interval_ms = duration_ms.checked_div(self.since.total.saturating_sub(1))?;
+        let is_silent =
+            now.since(latest_at) > MIN_SILENCE_MS.max(SILENT_INTERVALS * mean_interval_ms);
         if duration_ms < MIN_DURATION_MS || is_silent {
             return None;
         }
 
         let before_ms = measure_covered_ms(splits.first()?.at, at, gaps);
-        let since_ms = measure_covered_ms(at, latest_at, gaps) + pause_ms;
+        let since_ms = measure_covered_ms(at, latest_at, gaps) + mean_interval_ms;
         let rates = Rates {
             before,
             since,
@@ -217,7 +220,7 @@ impl<'a> Rise<'a> {
         // Where the symptom is common, its first answers may be chance and precede the cause.
         // So date the sure start later, by as many answers as it takes to reach `CLEAR_ODDS`.
         let doubtful_answers = CLEAR_ODDS.ln() / (self.since.ratio() / self.before.ratio()).ln();
-        let doubt_ms = ((doubtful_answers * pause_ms as f64) as u64).min(duration_ms);
+        let doubt_ms = ((doubtful_answers * mean_interval_ms as f64) as u64).min(duration_ms);
         let earlier = spans.iter().filter(|span| span.first < at);
         let last_usual_at = earlier.map(|span| span.last.min(at)).max()?;
         Some(Turn {

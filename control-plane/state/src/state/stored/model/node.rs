@@ -103,8 +103,8 @@ impl Node {
         }
     }
 
-    /// The log entry with which an ephemeral node arrived. Unlike the number of its start, it tells
-    /// two nodes of one name apart.
+    /// The log position at which an ephemeral node registered; `None` for other nodes. Two
+    /// containers that use the same name in turn may have the same `boot`, but differ in this.
     pub fn arrival_grant(&self) -> Option<Grant> {
         self.ephemeral.is_some().then_some(self.since)
     }

@@ -1,5 +1,5 @@
-//! Decides whether a rise on a route means that its usual clients are treated wrongly. Shares also
-//! move after a fix, and when a bot comes or goes.
+//! Decides whether a change harms a route's usual clients, once a symptom such as 5xx has risen in
+//! its answers. A symptom can also rise because the change is a fix, or a bot comes or goes.
 //!
 //! The [`Evidence`] has a route's answers `before` and `since` the change, on this node and on its
 //! *peers*, which did not get the change. `denials` are 401 and 403. The symptom `Rejections` means
@@ -61,7 +61,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// 5xx and 4xx may have begun at different times before the change. Takes the worse period.
+    /// The share of successes before the change. It is measured since the share of 5xx last rose or
+    /// fell, and likewise for 4xx; the lower result counts.
     fn find_lowest_former_success_share(&self) -> Share {
         let share_in_past_of = |symptom| {
             let past = select_own_past(self.change, self.tested, self.whole_past, symptom);
@@ -81,8 +82,9 @@ impl Evidence<'_> {
         were_steady_here || (self.before.counts.denials > 0 && self.do_peers_deny())
     }
 
-    /// Whether peers denied at least half the share that this node did, and still deny some. If
-    /// they deny more now, the reload may have sent a denied client to them.
+    /// Whether the peers show that the denied clients are still there. The peers must have denied
+    /// at least half the share that this node did, and still deny some. A higher share than before
+    /// proves nothing: the reload may only have moved a denied client from this node to them.
     pub(super) fn do_peers_deny(&self) -> bool {
         let own_before = denial_share(self.before.counts);
         let peers_before = denial_share(self.peers_before);
@@ -101,11 +103,11 @@ impl Evidence<'_> {
         if self.has_admitted_lately(self.tested) {
             return self.have_denials_replaced_successes();
         }
-        // The route denied everybody. That looks intended only if it has always done so, while
-        // the former release admitted clients on its other routes.
-        let was_closed =
+        // Lately the route denied everybody. That looks intended only if it has always done so,
+        // while the former release admitted clients on its other routes.
+        let was_closed_on_purpose =
             !self.has_ever_admitted() && self.has_admitted_lately(TestedRequests::Total);
-        !was_closed
+        !was_closed_on_purpose
     }
 
     /// Whether the route had any success before the change, except under a reverted change.
@@ -139,13 +141,14 @@ impl Evidence<'_> {
         let whole_past = past::collect(node, tested, at, reverted);
         let since_denials_changed = past::cut_at_last_turn(&whole_past, Symptom::Admissions);
         let (latest, _older) = past::split_in_halves(since_denials_changed);
-        let are_successes_stray = u64::from(latest.successes) * STRAY_ONE_IN <= latest.answers();
-        if are_successes_stray {
+        let are_successes_negligible =
+            u64::from(latest.successes) * STRAY_ONE_IN <= latest.answers();
+        if are_successes_negligible {
             return false;
         }
 
-        // The successes were stray after all if the peers have none. Successes of peers prove
-        // nothing: in the last wave they have the new release too.
+        // If the peers have no success at all, this node's came from the new release after all.
+        // Successes of peers prove nothing: in the last wave they have the new release too.
         let on_peers = self.sum_peer_answers_after_change(tested);
         // The peers need as many answers as this node had, but `STRAY_ONE_IN` are always enough.
         let min_answers = latest.answers().min(STRAY_ONE_IN);
@@ -170,7 +173,8 @@ impl Evidence<'_> {
     pub(super) fn affects_usual_clients(&self) -> bool {
         let before = self.before.counts;
         if before.answers() < MIN_ROUTE_ANSWERS {
-            // Without a rate, only peers can show that such clients are served otherwise.
+            // Too few answers to compute a former rate. Only peers can then show how the route's
+            // usual clients are answered.
             return self.peers_since.answers() >= MIN_ROUTE_ANSWERS;
         }
         match self.symptom {

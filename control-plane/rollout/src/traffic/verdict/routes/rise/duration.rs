@@ -16,13 +16,14 @@ use crate::traffic::verdict::time::find_slow_limit_ms;
 
 /// The answers with a symptom must be spread over this time, unlike those of a single hiccup.
 const LASTING_MS: u64 = 2_000;
-/// A symptom that has not recurred for this long would not be proved within a watch.
+/// A symptom that has not recurred for this long is too rare to be proved before the watch ends.
 const STALE_MS: u64 = 15_000;
 /// Caches may be cold for this long after a change.
 const COLD_CACHE_MS: u64 = 3_000;
 
 impl Evidence<'_> {
-    /// Chooses how long a suspicion extends the watch. A stray answer or a past burst does not.
+    /// Chooses whether the watch waits for more answers to prove a suspected rise. It waits up to
+    /// its time limit (`OfRoute`) if the symptom has occurred more than once, and recently.
     pub(super) fn choose_patience(&self) -> Patience {
         let until = self.change.node.report.timeline.until;
         let mut recent_spans = self

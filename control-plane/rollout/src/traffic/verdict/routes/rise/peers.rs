@@ -24,9 +24,10 @@ use crate::traffic::verdict::shares::{self, PEER_GRACE_MS};
 
 /// The highest p-value at which the node counts as worse than its peers.
 const PEER_CHANCE: f64 = 5e-3;
-/// It is also worse if a symptom has hit all of this many requests, and spared that many on peers.
-const MIN_TOTAL_HITS: u64 = 4;
-const MIN_USUAL_ON_PEERS: u64 = 2;
+/// A symptom that hits every request on the node needs at least this many hits to count.
+const MIN_HITS_ON_NODE: u64 = 4;
+/// This many answers without the symptom on the peers then rule out a common cause.
+const MIN_SPARED_ON_PEERS: u64 = 2;
 /// Peers that seldom serve a route get this long to show an outage of its upstream.
 const RARE_PEER_GRACE_MS: u64 = 25_000;
 /// The node's answers wait at most this long for those of a peer with a buffered log.
@@ -130,17 +131,19 @@ impl<'a> Evidence<'a> {
         if may_be_outage && !is_omitted_by_all {
             return false;
         }
-        self.is_total_and_refuted_by_peers(sample) || self.is_total_failure_after_grace(sample)
+        self.hits_all_here_but_spares_peers(sample) || self.hits_all_here_after_grace(sample)
     }
 
-    /// A common cause that hits every request here would do so on the peers too. So a few of their
-    /// usual answers rule it out, if they came while the symptom lasted.
-    fn is_total_and_refuted_by_peers(&self, sample: RouteCounts) -> bool {
+    /// Whether the symptom hits every request here, while the peers answer as usual. A common cause
+    /// would hit all of their requests too, so a few answers without the symptom rule it out.
+    fn hits_all_here_but_spares_peers(&self, sample: RouteCounts) -> bool {
         let on_node = self.share(sample);
         let Some(oldest) = self.spans.first() else {
             return false;
         };
         let node = self.change.node;
+        // Count the peers' answers from the node's first answer since the change. Its age converts
+        // that time from the node's clock to the leader's.
         let age_ms = node.report.timeline.until.since(oldest.first);
         let meanwhile = RouteChange {
             from: node.measured_at.minus_ms(age_ms),
@@ -149,12 +152,13 @@ impl<'a> Evidence<'a> {
         let on_peers = self.share(sum_since(meanwhile, self.tested, self.symptom));
         let are_peers_as_usual = match self.symptom {
             Symptom::ServerErrors | Symptom::Rejections => self.share(self.peers_since).hits == 0,
+            // The node admits clients that it used to deny, so the peers must still deny them.
             Symptom::Admissions => self.do_peers_deny(),
             Symptom::Slow { .. } => false,
         };
         on_node.hits == on_node.total
-            && on_node.hits >= MIN_TOTAL_HITS
-            && on_peers.total - on_peers.hits >= MIN_USUAL_ON_PEERS
+            && on_node.hits >= MIN_HITS_ON_NODE
+            && on_peers.total - on_peers.hits >= MIN_SPARED_ON_PEERS
             && are_peers_as_usual
     }
 
@@ -175,7 +179,7 @@ impl<'a> Evidence<'a> {
     /// Whether to blame the change although the peers have hardly any requests on the route. After
     /// a grace period, it is enough that every request here has had the symptom: an outage would
     /// hardly begin at the very moment of the change.
-    fn is_total_failure_after_grace(&self, sample: RouteCounts) -> bool {
+    fn hits_all_here_after_grace(&self, sample: RouteCounts) -> bool {
         let watched_ms = self.change.node.measured_at.since(self.change.from);
         let on_peers = self.share(self.peers_since);
         let is_unused_on_peers = on_peers.total == 0 && self.share(self.peers_before).total == 0;

@@ -11,8 +11,8 @@ const REMNANT: f64 = 0.25;
 const MIN_NEW_PART: f64 = 0.25;
 /// One kind of responses replaces another if loss and gain differ by at most this factor.
 const MAX_MISMATCH: f64 = 2.0;
-/// A time without any success is no chance if it is at most this likely.
-const OVERDUE_CHANCE: f64 = 0.01;
+/// A time without any success is significant if its probability by chance is at most this.
+const MAX_P_VALUE: f64 = 0.01;
 
 // The standard deviations by which a number must differ from its prediction.
 const NEW_REJECTIONS_DEVIATIONS: f64 = 3.0;
@@ -37,7 +37,7 @@ impl Rates {
         let usual_rejections = self.predict(self.before.client_errors);
         let added = f64::from(since.client_errors) - usual_rejections;
 
-        // If a good client leaves, the share of the wrong keys rises, but not their number.
+        // If a successful client leaves, the share of 4xx rises, but not their number.
         let are_rejections_new = added >= MIN_NEW_PART * f64::from(since.client_errors)
             && added >= NEW_REJECTIONS_DEVIATIONS * self.find_deviation(usual_rejections);
         // The new 4xx must account for a good part of the loss, unless nothing succeeds any more.
@@ -52,7 +52,8 @@ impl Rates {
         let are_successes_gone = lost >= (1.0 - REMNANT) * expected;
         if are_successes_gone {
             // Clients that retry look like a bot, so then the loss has to be beyond chance.
-            let is_total = since.successes == 0 && (has_same_clients || self.is_success_overdue());
+            let is_total = since.successes == 0
+                && (has_same_clients || self.is_lack_of_successes_significant());
             is_total || deviations >= TOTAL_LOSS_DEVIATIONS
         } else {
             has_same_clients && deviations >= PARTIAL_LOSS_DEVIATIONS
@@ -69,11 +70,11 @@ impl Rates {
             && gained >= NEW_SUCCESSES_DEVIATIONS * self.find_deviation(expected)
     }
 
-    /// Whether chance would hardly put all successes into the time of `before`. Unlike a number of
-    /// deviations, this also works for a past with only a few.
-    fn is_success_overdue(&self) -> bool {
+    /// Whether it is unlikely that, at a steady rate, all successes fell into `before` and none
+    /// into `since`. Unlike a test by standard deviations, this also works with few successes.
+    fn is_lack_of_successes_significant(&self) -> bool {
         let part_before = 1.0 / (1.0 + self.time_ratio);
-        part_before.powf(self.before.successes.into()) <= OVERDUE_CHANCE
+        part_before.powf(self.before.successes.into()) <= MAX_P_VALUE
     }
 
     fn predict(&self, count_before: u32) -> f64 {

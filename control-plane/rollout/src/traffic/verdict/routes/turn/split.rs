@@ -1,11 +1,12 @@
-//! Divides a route's answers at a moment.
+//! Sums a route's responses before and after a point in time. The caller tries many such points to
+//! find when the route got worse. Each [`Span`] of the input counts the responses of one interval.
 
 use std::collections::BTreeSet;
 
 use kctl_protocol::routes::{RouteCounts, Span};
 use kctl_protocol::time::Timestamp;
 
-/// The answers before a moment, and from then on.
+/// The responses before `at`, and from then on.
 #[derive(Default)]
 pub(super) struct Split {
     pub at: Timestamp,
@@ -31,10 +32,11 @@ impl Split {
             } else if span.first >= at {
                 split.since += span.counts;
             } else {
-                // The spans of several nodes overlap. Assume that the answers are spread evenly.
-                let part = at.since(span.first) as f64 / span.last.since(span.first) as f64;
-                split.before += span.counts.scale(part);
-                split.since += span.counts.scale(1.0 - part);
+                // `at` is inside this span, because the spans of several nodes overlap. Assume that
+                // its responses are spread evenly.
+                let share_before = at.since(span.first) as f64 / span.last.since(span.first) as f64;
+                split.before += span.counts.scale(share_before);
+                split.since += span.counts.scale(1.0 - share_before);
             }
         }
         split

@@ -6,8 +6,9 @@
 //! - [`configs`] compares and writes the entities that kctl manages.
 //! - [`references`] lists them for the preview of a removal.
 //!
-//! The first two write under the [`lease`]. All work beside the agent's loop, and reach Kong
-//! through the gateway only. The session calls into this module, never the other way round.
+//! [`applier`] and [`configs`] write only while this node holds the leader's [`lease`]. All three
+//! run beside the agent's main loop, and reach Kong only through the `Gateway` trait. The module
+//! `session`, the stream to the leader, calls this one, never the other way round.
 
 pub mod applier;
 pub mod configs;

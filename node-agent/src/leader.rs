@@ -1,5 +1,7 @@
-//! The member that this agent talks to. The session finds it; other tasks call it beside the
-//! session's stream.
+//! Connects to the member that this agent talks to, normally the leader.
+//!
+//! The agent's session, its stream of specs and reports, finds that member and publishes it as
+//! [`CurrentMember`]. Other tasks, such as downloads, then make their own calls to it.
 
 use std::time::Duration;
 
@@ -74,7 +76,7 @@ pub(crate) fn build_client(channel: Channel) -> AgentServiceClient<Channel> {
     AgentServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE)
 }
 
-/// The error of a call, without the leader that it may point to.
+/// Converts the error of a call. Drops the leader's URL, which a follower may add as a redirect.
 pub(crate) fn fault(status: Status) -> Fault {
     let (fault, _leader) = Fault::from_status(&status);
     fault

@@ -1,8 +1,10 @@
 //! Tells whether Kong is ready, and whether its workers crash or hang.
 //!
-//! Such workers may never answer, so the agent stops waiting for them. It does so only if the
-//! traffic samples have shown a recent crash or stall. A frozen database also delays `/status`, but
-//! then the workers still answer other requests, and a reload must wait for the database.
+//! Such workers may never answer, so the agent stops waiting for them if both of these hold:
+//!
+//! 1. The traffic samples show a recent crash, or a stall: a long wait for `/status`.
+//! 2. The workers do not answer even the simplest request. This rules out a frozen database, which
+//!    also stalls `/status`. In that case a reload must keep waiting for the database.
 
 pub(crate) mod database;
 
@@ -15,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::node::KongNode;
 
-/// A crash, a stall or a hang counts for so long.
+/// How long a crash, a stall or a hang counts as recent.
 const RECENT_WINDOW: Duration = Duration::from_secs(5);
 /// How long an answer that Kong is ready is reused.
 const READINESS_TTL: Duration = Duration::from_millis(200);
@@ -30,7 +32,7 @@ pub(crate) struct Health {
     pub ready_at: Option<Instant>,
     /// When a serving worker last crashed.
     pub crashed_at: Option<Instant>,
-    /// When a request for `/status` last had to wait.
+    /// When a request for `/status` last waited so long that the workers may hang.
     pub stalled_at: Option<Instant>,
     /// When the present workers last left the simplest request unanswered.
     pub hung_at: Option<Instant>,

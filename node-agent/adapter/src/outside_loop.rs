@@ -137,7 +137,8 @@ impl Kong {
         self.migrator.warn_if_unfinished()
     }
 
-    /// Tests the Kong on the disk while it is not the running one. Never returns.
+    /// Watches for a package upgrade of Kong. While the installed version differs from the running
+    /// one, tests whether it would start. Never returns.
     pub async fn watch_upgrades(&self) {
         upgrade::watch_upgrades(&self.node, &self.observer.upgrade, || self.is_changing()).await;
     }

@@ -22,6 +22,7 @@ impl Runtime for Kong {
     async fn observe(&self) -> KongObservation {
         let observation = self.observer.observe(&self.listings, &self.posted).await;
         let has_problem = observation.trouble.is_some() || !observation.facts.ready;
+        // Block while Kong's container shuts down, or the leader would blame a release for that.
         supervised::wait_if_stopping(self.node.prefix(), has_problem).await;
         observation
     }

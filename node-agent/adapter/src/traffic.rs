@@ -39,8 +39,8 @@ use crate::Kong;
 use crate::health::database::look_for_outage;
 use crate::node::KongNode;
 
-/// What the tasks that measure traffic share. One task fills each field, and the sampler also
-/// reads the other two. Code that holds several locks takes them in the order of the fields.
+/// The state of the three tasks that measure traffic, one field for each. The sampler also reads
+/// the other two fields. Code that holds several locks takes them in the order of the fields.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficState {
     sampler: Mutex<Sampler>,
@@ -68,7 +68,8 @@ impl Traffic for Kong {
     async fn sample_traffic(&self) -> Option<TrafficSample> {
         let (mut sample, mut raw) = self.traffic.take_sample(&self.node)?;
         let secrets = &self.secrets;
-        // `mask_errors` reads Kong's secrets when it needs them. `add_exits_and_past` does not.
+        // Errors from before the agent's start, and the exits of plugin servers, may quote secrets.
+        // `add_exits_and_past` masks only those that are known already, so read Kong's first.
         if !raw.past.is_empty() || !raw.exited.is_empty() {
             secrets.read().await;
         }

@@ -124,7 +124,7 @@ pub struct AccessLog {
     pub settings: BTreeMap<&'static str, String>,
     /// Kong runs under `kctl node-agent run`, so the agent can read its standard output.
     pub is_supervised: bool,
-    /// If so, the log needs the statuses of gRPC calls too.
+    /// Kong has routes for gRPC, so the log should also record the statuses of gRPC calls.
     pub has_grpc_routes: bool,
 }
 
@@ -133,9 +133,9 @@ pub struct AccessLog {
 pub struct ConfFacts {
     /// Every setting and section header, including those that Kong ignores.
     pub lines: Vec<SettingLine>,
-    /// Names in `plugins` as Kong reads them.
+    /// Names in `plugins` as Kong reads them. Empty if `plugin_list_error` is set.
     pub plugin_names: Vec<String>,
-    /// Why the text does not tell those names, as with a reference to a vault. They are then empty.
+    /// Why the doctor cannot read the names, for example because `plugins` refers to a vault.
     pub plugin_list_error: Option<Failure>,
     /// The value that Kong reads for each key.
     pub values: BTreeMap<String, String>,

@@ -183,16 +183,16 @@ async fn learn_secrets(
 ) -> Option<Reading> {
     let variables = location.identity(&facts.prefix).likely_variables();
     // Without a cluster, the doctor knows of no fields that a user has marked as secret.
-    let unmarked = Default::default();
+    let no_marked_fields = Default::default();
     let Some(admin) = location.working_admin_api(facts, env) else {
         // Fall back on the configuration that Kong has stored on disk.
         let stores = stored::read(&facts.prefix, env, &EntityKind::ALL)?;
-        return Reading::take(&stores, None, &unmarked, &variables)
+        return Reading::take(&stores, None, &no_marked_fields, &variables)
             .await
             .ok();
     };
     let workspaces = admin.open_workspaces().await.ok()?;
-    Reading::take(&workspaces, Some(&admin), &unmarked, &variables)
+    Reading::take(&workspaces, Some(&admin), &no_marked_fields, &variables)
         .await
         .ok()
 }

@@ -43,7 +43,7 @@ use super::{DoctorFacts, DoctorFinding, Repair};
 /// How long to wait for old workers after the reload.
 const OLD_WORKER_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Migrations may take so many times as long as another of Kong's commands.
+/// The timeout of migrations, as a multiple of the timeout of Kong's other commands.
 const MIGRATION_TIME_FACTOR: u32 = 5;
 /// Correcting a line that Kong has ignored, such as `plugin = a,b`, may enable plugins that the
 /// node lacks. At most this many of them are taken off the list again.
@@ -65,6 +65,7 @@ pub async fn repair(
         .iter()
         .filter_map(|finding| finding.repair.as_ref())
         .collect();
+    // Permissions, pid files and processes need neither kong.conf nor Kong's commands.
     for repair in &repairs {
         direct::apply_direct_repair(repair)?;
     }
@@ -297,7 +298,8 @@ impl<'a> Repairer<'a> {
     async fn migrate(&self) -> Result<(), Failure> {
         let migrations = Migrations {
             cli: &self.cli,
-            // This names the temporary prefix, so that it differs from that of a running agent.
+            // Migrations run in a temporary prefix whose name is derived from this path. The suffix
+            // keeps that name apart from the agent's, because a starting agent deletes its own.
             prefix: &self.facts.prefix.join("doctor"),
             conf: &self.file.text,
             environment: self.environment.clone(),

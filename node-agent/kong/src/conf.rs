@@ -5,10 +5,12 @@
 //! |---|---|
 //! | [`file`] | Reads the operator's file and replaces it atomically |
 //! | [`kong_env`] | Reads `.kong_env`, which the next reload loads |
-//! | [`effective`] | Compares what a `prepare` would render with what runs |
+//! | [`effective`] | Compares the settings that `kong prepare` would render with those that run |
 //! | [`overrides`] | Checks that no variable overrides the settings that kctl edits |
-//! | [`nginx_conf`], [`rendered`] | Read nginx's files, and compare them likewise |
-//! | [`targets`] | Remembers where the links to them lead |
+//! | [`inheritance`] | Chooses the settings that a temporary Kong gets from the running one |
+//! | [`nginx_conf`] | Parses nginx's configuration files |
+//! | [`rendered`] | Compares the nginx files that kctl would render with those that run |
+//! | [`targets`] | Notices if a symbolic link to kong.conf or the declarative file is redirected |
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod effective;

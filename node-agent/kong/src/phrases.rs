@@ -8,7 +8,8 @@
 macro_rules! phrases {
     ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
         $($(#[$doc])* pub const $name: &str = $text;)*
-        /// The masker spares these, so that a configured value such as `config` changes no decision.
+        /// The masking of secrets leaves these phrases intact. Otherwise a secret such as `config`
+        /// would be masked inside them, and kctl would no longer recognize them.
         pub(crate) const ALL: &[&str] = &[$($name),*];
     };
 }

@@ -25,6 +25,7 @@ const MAX_CHARS: usize = 1000;
 /// The most credentials that are read of each kind. A gateway may have millions.
 const MAX_CREDENTIALS: usize = 1000;
 
+/// The global masker. It leaves Kong's known phrases readable, even if one contains a secret value.
 static KNOWN: LazyLock<Mutex<Masker>> = LazyLock::new(|| Mutex::new(Masker::sparing(phrases::ALL)));
 
 /// Lets `add` teach values to the global masker.
@@ -32,21 +33,22 @@ pub fn learn(add: impl FnOnce(&mut Masker)) {
     add(&mut KNOWN.lock());
 }
 
-/// Learns the values that seem secret by their name or their look. Also learns those whose name
-/// ends with one of `vault_keys`, the keys in references such as `{vault://env/KEY}`.
+/// Learns the environment variables whose name or value suggests a secret. Also learns those whose
+/// name ends with one of `vault_keys`, the keys in references such as `{vault://env/KEY}`.
 pub fn learn_variables(variables: &Variables, vault_keys: &[String]) {
     for (name, value) in variables {
         let is_in_vault = vault_keys.iter().any(|key| name.ends_with(key));
-        let is_of_kong = name.starts_with("KONG_");
-        let has_sign = signs::names_secret(name) || (!is_of_kong && signs::looks_generated(value));
-        let may_be_secret = value.len() >= MIN_DISTINCTIVE_BYTES && !value.starts_with('/');
-        if is_in_vault || (has_sign && may_be_secret) {
+        let is_kongs = name.starts_with("KONG_");
+        let is_suspect = signs::names_secret(name) || (!is_kongs && signs::looks_generated(value));
+        let is_short_or_path = value.len() < MIN_DISTINCTIVE_BYTES || value.starts_with('/');
+        if is_in_vault || (is_suspect && !is_short_or_path) {
             KNOWN.lock().add_secret(value);
         }
     }
 }
 
-/// One pass over Kong's entities that has taught the masker their values, and what it has missed.
+/// The result of one scan of Kong's entities for secrets. The secrets go to the global masker; this
+/// records which ones the scan could not read.
 #[derive(Debug, Default)]
 pub struct Reading {
     /// How many entities were read.
@@ -126,14 +128,14 @@ pub fn mask(text: &KongText) -> String {
     to_line(&KNOWN.lock().mask(text, is_about), MAX_CHARS)
 }
 
-/// Masks an answer of Kong's APIs, which may quote an entity that no reading has seen.
+/// Masks an answer of Kong's APIs, which may quote an entity that no scan has read.
 pub fn mask_answer(text: &KongText) -> String {
     let is_about = |plugin: &str| text.contains(plugin);
     KNOWN.lock().mask_in_doubt(text, is_about)
 }
 
 /// Masks an error or a log message of `plugin`; an empty name stands for any plugin. Pass `reading`
-/// only if it began after the text was logged. An earlier one may lack the quoted values.
+/// only if its scan began after the text was logged. An earlier scan may lack the quoted values.
 pub fn mask_words_of(plugin: &str, text: &KongText, reading: Option<&Reading>) -> String {
     let is_about = |other: &str| plugin.is_empty() || other == plugin;
     let is_complete = |reading: &Reading| {

@@ -60,8 +60,8 @@ pub enum Action {
         plugin: PluginName,
         placement: Placement,
     },
-    /// Delete the directories of links to plugin files that nothing reads any more,
-    /// and end their plugin servers.
+    /// Delete the link directories that nothing reads any more, and end their plugin servers. Kong
+    /// loads each list of plugins through its own directory of links, a "generation" in the log.
     DeleteIdleLinkDirs,
 }
 

@@ -23,9 +23,9 @@ pub struct BootPlan {
     pub notes: Vec<String>,
 }
 
-/// Follows the spec. Plugins that the spec does not name, that are held after a restore, or that
-/// failed on this node, keep their last proven release. `conf_plugins` is the `plugins` setting of
-/// kong.conf.
+/// Plans the releases that the spec enables. A plugin keeps its last proven release if the spec
+/// does not name it, if it failed on this node, or if the spec may be out of date after a restore.
+/// `conf_plugins` is the `plugins` setting of kong.conf.
 pub fn plan(spec: &NodeSpec, ledger: &LedgerState, conf_plugins: &[String]) -> BootPlan {
     let mut plan = BootPlan::default();
     for (plugin, release) in &ledger.proven.listed {
@@ -64,6 +64,8 @@ fn choose_release<'a>(
     ledger: &'a LedgerState,
     notes: &mut Vec<String>,
 ) -> Option<&'a ReleaseRef> {
+    // `held` has the release that the cluster enabled right after its restore from a backup. That
+    // may be out of date, so the plugin stays unchanged until the cluster enables something else.
     if ledger.held.get(plugin) == Some(&plugin_spec.enabled) {
         let proven = ledger.proven.listed.get(plugin);
         if proven != plugin_spec.enabled.as_ref() {

@@ -38,9 +38,10 @@ pub fn remaining_task(task: &ConfigTask, finished: Option<&FinishedTask>) -> Con
     remaining
 }
 
-/// What a node's declarative file has got from kctl.
+/// What kctl has written to the declarative file of a node without a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileProgress {
+    /// The last revision that the file has got.
     pub revision: u32,
     /// The plugins whose configurations the agent has taken out of the file for their removal.
     pub withdrawn: BTreeSet<String>,
@@ -55,13 +56,13 @@ pub fn choose_duty(
     file: Option<&FileProgress>,
     is_passive: bool,
 ) -> Duty {
-    let repairs = match (task.heal, task.keeps_edits) {
+    let repairs = match file {
         _ if is_passive => DriftRepairs::None,
-        _ if file.is_some_and(|file| file.is_behind(task, set)) => DriftRepairs::CatchUp,
-        (false, _) => DriftRepairs::None,
-        // Restore only the configurations that kctl has created and that the file lacks.
-        (true, true) => DriftRepairs::OwnConfigs,
-        (true, false) => DriftRepairs::All,
+        Some(file) if file.is_behind(task, set) => DriftRepairs::CatchUp,
+        // Other tools' edits stay. Restore only what kctl has created and the file has lost.
+        _ if task.heal && task.keeps_edits => DriftRepairs::OwnConfigs,
+        _ if task.heal => DriftRepairs::All,
+        _ => DriftRepairs::None,
     };
     Duty {
         writes_revision: task.write,
@@ -90,8 +91,8 @@ impl FileProgress {
     }
 }
 
-/// Whether the agent must first ask the leader if it still has the task. The leader may have given
-/// the task to another node although the lease lasts.
+/// Whether the agent must first ask the leader if it still has the task. It must before it writes,
+/// because the leader can give the task to another node while this agent's lease is still valid.
 pub fn must_confirm_task(writes: bool) -> bool {
     writes && !Mutant::ConfigTaskUnconfirmed.is_planted()
 }

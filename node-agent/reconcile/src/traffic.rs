@@ -1,5 +1,5 @@
 //! Turns samples of Kong's traffic into the node's report, in the [`recorder`]. The agent only
-//! counts; the leader judges. The gateway makes the samples with the help of [`responses`].
+//! counts; the leader judges. The Kong adapter takes the samples, and uses [`responses`] for that.
 
 mod activity;
 pub mod recorder;

@@ -1,8 +1,9 @@
-//! Saves what plugins did with the requests of a trial as a file. To check a later run, it reads
-//! the file as a run too, and [`crate::compare`] compares the two.
+//! Saves what plugins did with the requests of `kctl plugin try` in a file. To check a later run,
+//! it turns the file back into a [`Run`], and [`crate::compare`] compares the two.
 //!
-//! Each side also has a *control*: a run of the same requests without the tried plugins. What the
-//! control shows too is Kong's own work, so it may change with Kong's version.
+//! Both the saved and the later run have a *control*: a run of the same requests without the tried
+//! plugins. An effect that also occurs in the control comes from Kong itself, and may change with
+//! Kong's version.
 //!
 //! | Step | Modules |
 //! |---|---|

@@ -6,8 +6,8 @@
 //! | Find the results that vary even with the former release | `noise` |
 //! | Look for new errors outside of requests | `background` |
 //! | Compare each request | `requests`, `rounds`, `messages`, `outputs`, `gaps` |
-//! | Find the invented parts on which a change may depend | `evidence`, `history`, `blame` |
-//! | Decide whether the change stops the upgrade | `severity` |
+//! | Find whether stubs or missing data may explain a difference | `evidence`, `history`, `blame` |
+//! | Decide whether the difference stops the upgrade | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
 //! | Count the changed lines that ran | `lines` |
 //! | Condense the findings | `causes`, `report` |
@@ -111,11 +111,12 @@ fn has_none_passed(
         plugins.contains(&&request.plugin) && request.head.method != "OPTIONS"
     });
     let mut exchanges = by_request.flat_map(|(_, exchanges)| exchanges).peekable();
+    // If another plugin answered, judge the repeat of the request without that plugin.
     exchanges.peek().is_some() && !exchanges.map(Exchange::bypassed).any(has_passed)
 }
 
-/// A plugin's own answer passes if it is a success. Otherwise a matched route is enough, because it
-/// may lack an upstream.
+/// Whether the request got past the plugins. If a plugin answered it, the status must be a success.
+/// If none did, a matched route is enough, because a route may lack an upstream.
 fn has_passed(exchange: &Exchange) -> bool {
     match exchange.answered_by() {
         Some(_) => exchange.status().is_some_and(|status| status < 300),
@@ -157,7 +158,8 @@ fn examine_runs(
     let mut findings = findings_by_run
         .reduce(|findings, other| findings.confirm(other, plan))
         .unwrap_or_default();
-    if intended.findings {
+    let user_accepts_all_findings = intended.findings;
+    if user_accepts_all_findings {
         findings.accept_failures();
     }
     findings.drop_gaps_beside_failures(plan);

@@ -1,6 +1,9 @@
-//! Splits what the client, the upstream and others got into *details* that can be compared one by
-//! one, such as "the upstream's header `x-user`". So a request id in one place does not hide all
-//! other changes.
+//! Splits the result of a request into details that can be compared one by one, such as "the
+//! upstream's header `x-user`". A value that always varies, such as a request id, then makes only
+//! its own detail useless for the comparison.
+//!
+//! The result is the client's response, the upstream's request, and the plugin's outputs: calls to
+//! other services, log lines and the like. A [`Channel`] is one kind of output.
 
 mod outputs;
 mod variations;
@@ -25,7 +28,8 @@ const IGNORED_HEADERS: [&str; 7] = [
     "x-kong-response-latency",
     "x-kong-upstream-latency",
 ];
-/// Prefixes of headers whose values follow from the clock and from the rehearsal's own volume.
+/// Prefixes of headers whose values depend on the clock and on how many requests the rehearsal has
+/// sent. Only their presence is compared.
 const COUNTERS: [&str; 3] = [
     "ratelimit-remaining",
     "ratelimit-reset",
@@ -60,9 +64,9 @@ pub enum MessagePart {
     Body(String),
     /// The number of outputs on a channel. It is absent without any.
     Count,
-    /// A line of text, with `N` for each word that has digits. It has no value.
+    /// A line of an output, with `N` for each word that has digits. Only its presence is compared.
     Message(String),
-    /// A word with digits, by its line and the word before it.
+    /// One of the words that `N` replaces there, identified by its line and the word before it.
     Number(String),
 }
 

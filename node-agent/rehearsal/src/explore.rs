@@ -1,11 +1,14 @@
 //! Varies the requests of a rehearsal, guided by what the plugins read and which lines they ran.
 //!
-//! A variant is a request of the planner, its base, with some inputs edited. A variant that shows
-//! something new is varied further.
+//! A variant is a copy of one of the planner's requests, with some inputs edited. The original is
+//! its base. A variant that shows something new is varied further.
 //!
 //! A stub plays the services that plugins call, such as an identity provider. Variants are sent in
-//! three stages, by the stub's answer: it refuses or fails, it answers 200 with fields that deny,
-//! and it approves. Approvals come last, because plugins cache them.
+//! three stages, by the stub's answer:
+//!
+//! 1. `Refusal`: no connection, or an error status.
+//! 2. `FalseFields`: status 200, but with fields that deny.
+//! 3. `Approval`: this comes last, because plugins cache approvals.
 //!
 //! | Step | Modules |
 //! |---|---|
@@ -61,8 +64,8 @@ use crate::stubs::Stage;
 pub const MAX_VARIANTS: usize = 400;
 /// The most variants for a change of configurations, which has less time and concerns few inputs.
 const MAX_VARIANTS_FOR_CONFIGS: usize = 100;
-/// A series repeats one request to exceed a plugin's limit. All series together get this share of
-/// the budget on top.
+/// A series repeats a request until it exceeds a plugin's limit, such as a rate limit. All series
+/// share a separate budget, of this percentage of the most variants.
 const SERIES_PERCENT: usize = 75;
 /// If a plugin calls a service, this share of the budget is reserved for the second stage.
 const FALSE_FIELDS_PERCENT: usize = 14;
@@ -185,13 +188,14 @@ impl Explorer {
     }
 
     /// Learns from the last variant, appends the next one to `plan`, and returns its position.
-    /// `None` ends the exploration. It is enough if one of the runs has the variants.
+    /// `None` ends the exploration. To explore a single release, pass an empty `former` run.
     pub fn extend(&mut self, plan: &mut RehearsalPlan, former: &Run, new: &Run) -> Option<usize> {
         let repeat = self.learn(plan, [former, new]);
         let request = repeat
             .or_else(|| self.continue_series(plan))
             .or_else(|| self.choose(plan))?;
         match request.series() {
+            // One entry of the plan is sent `times` times in a row.
             Some(series) => self.series_budget -= series.times,
             None => self.spent += 1,
         }

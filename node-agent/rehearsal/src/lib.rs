@@ -7,11 +7,11 @@
 //! | [`planner`] | Chooses routes and requests from Kong's [`entities`] |
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
-//! | [`outputs`] | What plugins sent, wrote and logged besides |
+//! | [`outputs`] | The side effects of plugins, such as calls to services and log lines |
 //! | [`stubs`] | What the upstream and the services of plugins answer |
-//! | [`explore`] | Varies the requests and these answers, guided by what the plugin read and ran |
-//! | `details` | Splits these results into values that can be compared one by one |
-//! | [`compare`] | Turns the runs of both sides into a report |
+//! | [`explore`] | Varies the requests and the stubs' answers, guided by what the plugin read and ran |
+//! | `details` | Splits the results of a run into values that can be compared one by one |
+//! | [`compare`] | Turns the runs before and after the change into a report |
 //! | [`behaviour`] | Saves a run as a file, and compares a later run with it |
 //!
 //! May use: `kctl-protocol`, `kctl-kong-config`, `kctl-package`, `kctl-router`.

@@ -2,7 +2,8 @@
 //! secrets, and never leaves the node.
 //!
 //! kctl generates requests for each distinct configuration of a plugin, and the user may add probes
-//! with `--probe`. While the Kongs run, [`crate::explore`] appends variants of them.
+//! with `--probe`. These are the base requests. While the Kongs run, [`crate::explore`] appends
+//! variants: edited copies of a base request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,8 +20,8 @@ use crate::stubs::StubAnswers;
 #[derive(Clone, Debug, Default)]
 pub struct RehearsalPlan {
     pub subject: RehearsalSubject,
-    /// A flat declarative configuration: each kind of entity is a list at the top. It is the
-    /// former side's, if the sides [differ](Self::new_document).
+    /// A flat declarative configuration: each kind of entity is a list at the top. The Kong
+    /// before the change (the former side) loads it; the other loads [`Self::new_document`].
     pub document: Value,
     /// The document's routes, by id.
     pub routes: BTreeMap<String, PlannedRoute>,
@@ -34,12 +35,13 @@ pub struct RehearsalPlan {
     pub proxy_ports: ProxyPorts,
     /// The node's `client_body_buffer_size`; `None` stands for Kong's default.
     pub body_buffer_bytes: Option<usize>,
-    /// What the plugins have read. A command turns off curl's own headers if they are among these.
+    /// The parts of requests that plugins have read. If curl would add such a header by itself,
+    /// the report's `curl` command turns that header off.
     pub read_inputs: BTreeSet<PluginInput>,
     /// The consumers that configurations name, and that the gateway lacks.
     pub absent_consumers: BTreeSet<String>,
-    /// The Kongs record no outputs of plugins and skip no waits. Set to replay a file that kctl
-    /// 0.5.0 saved in this way.
+    /// Set to replay a file that kctl 0.5.0 saved. As in that version, the Kongs skip no waits and
+    /// record no outputs, which are all that a plugin does besides changing request and answer.
     pub omits_outputs: bool,
 }
 
@@ -52,15 +54,15 @@ impl RehearsalPlan {
         }
     }
 
-    /// The position of the planner's request that the one at `position` is, or derives from.
+    /// The position of a variant's base request. For a base request, returns `position` itself.
     pub(crate) fn find_base(&self, position: usize) -> usize {
         let variant = self.requests[position].variant.as_ref();
         variant.map_or(position, |variant| variant.base)
     }
 
     /// Whether the request at `position` lacks credentials, and another one for its route has
-    /// invented ones. That one gets past Kong's authentication, so this one need not be repeated
-    /// without it.
+    /// invented ones. The other request gets past Kong's authentication, so this one needs no retry
+    /// that skips the auth plugins.
     pub fn is_also_sent_with_credentials(&self, position: usize) -> bool {
         let base = &self.requests[self.find_base(position)];
         let mut with_credentials = self
@@ -135,7 +137,8 @@ pub struct PlannedRoute {
 /// How many configurations one plugin has, and which of them the plan leaves out.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
-    /// The number of its enabled configurations; for [`RehearsalSubject::Configurations`], of the changed ones.
+    /// The number of its enabled configurations. For [`RehearsalSubject::Configurations`], only the
+    /// changed ones count.
     pub configurations: u32,
     /// Why some configurations or probes have no request.
     pub gaps: Vec<RehearsalGap>,
@@ -154,8 +157,9 @@ pub struct PlannedRequest {
     pub is_https: bool,
     /// The credentials in `head` that are valid only in the rehearsal's Kongs.
     pub credentials: Vec<InventedCredential>,
+    /// What the fake upstream and the fake services that plugins call will answer.
     pub stubs: StubAnswers,
-    /// `None` for a request of the planner.
+    /// `None` for a base request.
     pub variant: Option<crate::explore::Variant>,
 }
 
@@ -217,6 +221,7 @@ impl PlannedRequest {
             && own.consumer_id == others.consumer_id
     }
 
+    /// Set if the request belongs to a series: requests that are repeated to exceed a limit.
     pub fn series(&self) -> Option<&RequestSeries> {
         self.variant.as_ref()?.series.as_ref()
     }
@@ -226,8 +231,8 @@ impl PlannedRequest {
         self.series().map_or(1, |series| series.times)
     }
 
-    /// Whether time passes after it, so that the plugins' timers run. The planner's requests and a
-    /// series must meet the state that earlier requests have left.
+    /// Whether the Kongs skip time after this request, so that the plugins' timers run. They do not
+    /// after a base request or in a series, which must see the state that earlier requests left.
     pub fn runs_timers(&self) -> bool {
         self.variant.is_some() && self.series().is_none()
     }

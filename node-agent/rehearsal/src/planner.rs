@@ -10,6 +10,7 @@
 //! | Invent credentials that take them past Kong's authentication | `login` |
 //! | Write the *document*: the declarative configuration for the rehearsal's Kongs | `document` |
 //!
+//! A *spare* sample repeats another's configuration on a further route, and gets a single request.
 //! What a step has to leave out becomes a gap, which the report names with its reason.
 
 mod affected;
@@ -100,8 +101,10 @@ pub async fn plan(
     }
 }
 
-/// Plans the rehearsal of a change in one workspace. If the change leaves the settings of all enabled
-/// configurations as they are, the plan has no coverage. A moved configuration counts in both scopes.
+/// Plans the rehearsal of a change of configurations in one workspace.
+///
+/// The plan's `coverage` has each changed plugin's number of configurations, and its gaps. It is
+/// empty if no enabled configuration changes. A moved one counts in its old and its new scope.
 ///
 /// # Errors
 /// Those of [`plan`], and `NAME_INVALID` for the name of a changed plugin.
@@ -188,6 +191,7 @@ async fn plan_workspace(
     let logins = Logins::new(lookup);
     let mut requests = plan_samples(logins, &samples, &probe_requests, &mut contents).await;
     requests.extend(probe_requests);
+    // This catalog has no changed configurations, so the old and the new document are equal.
     let [document, _] = contents.write_documents(lookup).await?;
     Ok(RehearsalPlan {
         document,
@@ -220,7 +224,8 @@ async fn plan_samples(
         let mut sample = sample.clone();
         // An attempt is one request for the route, with or without invented credentials.
         let attempts = if logins.is_for_anonymous(&sample).await {
-            // Kong itself makes a request without credentials that consumer's.
+            // The sample's consumer is an auth plugin's `anonymous`. Kong assigns requests without
+            // credentials to that consumer by itself, so the rehearsal need not set it.
             sample.consumer_id = None;
             drafts.iter().map(Attempt::without_credentials).collect()
         } else {
@@ -233,18 +238,18 @@ async fn plan_samples(
 }
 
 fn list_requests(
-    choice: &ChosenSample,
+    chosen: &ChosenSample,
     route_id: &str,
     attempts: Vec<Attempt>,
 ) -> Vec<PlannedRequest> {
     let sample = Sample {
         route_id: route_id.to_owned(),
-        consumer_id: choice.consumer_id.clone(),
-        is_spare: choice.is_spare,
-        configurations: choice.configurations,
+        consumer_id: chosen.consumer_id.clone(),
+        is_spare: chosen.is_spare,
+        configurations: chosen.configurations,
     };
     let to_request = |attempt: Attempt| PlannedRequest {
-        plugin: choice.plugin.clone(),
+        plugin: chosen.plugin.clone(),
         origin: RequestOrigin::Generated(sample.clone()),
         head: attempt.draft.to_head(),
         body: attempt.body,

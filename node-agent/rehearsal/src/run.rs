@@ -2,7 +2,8 @@
 //! node.
 //!
 //! A [`Run`] has an [`Exchange`] for each time that a request was sent, and an exchange has a
-//! [`Call`] for each handler of a plugin that ran.
+//! [`Call`] for each handler of a plugin that ran. For the plugins under test, a run also records
+//! what they read and sent, and which of their lines ran.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,13 +27,13 @@ pub struct Run {
     /// By the request's position in the plan, one for each time that it was sent. A run that ends
     /// early lacks requests.
     pub exchanges: BTreeMap<usize, Vec<Exchange>>,
-    /// The Lua files of each tested plugin, by their names for people, such as `handler.lua`. A
+    /// The Lua files of each tested plugin, by their display names, such as `handler.lua`. A
     /// plugin whose lines are not measured has no entry.
     pub sources: BTreeMap<String, BTreeMap<String, SourceFile>>,
     /// The lines that ran outside of requests, also while modules loaded.
     pub background_lines: Lines,
-    /// What plugins sent, wrote and logged outside of requests, except in timers that ran at a time
-    /// of their own.
+    /// What plugins sent, wrote and logged outside of requests. Excludes timers that fired by
+    /// themselves after their delay, rather than when the rehearsal ran them.
     pub background_outputs: Outputs,
     /// Why the run lacks requests, if it does.
     pub early_end: Option<EarlyEnd>,
@@ -53,7 +54,7 @@ pub struct SourceFile {
     pub text: String,
     /// The lines that can run.
     pub code_lines: BTreeSet<u32>,
-    /// The strings and numbers that the code uses as values. Names of fields and globals are none.
+    /// The strings and numbers that the code uses as values. Excludes names of fields and globals.
     pub constants: Vec<Constant>,
 }
 
@@ -87,7 +88,7 @@ pub enum PluginInput {
     /// The plugin has tried to connect to a service.
     Service,
     ServiceField(String),
-    /// The plugin has a timer that waits for its time.
+    /// The plugin has set a timer that is not due yet.
     Timers,
     /// The plugin has written to a shared dictionary, or to a variable that outlasts the request.
     State,
@@ -111,7 +112,7 @@ pub struct Exchange {
     pub answer: ClientResponse,
     /// `None` if the request did not reach the upstream.
     pub upstream: Option<UpstreamRequest>,
-    /// Those of the tested plugins and their timers.
+    /// What the tested plugins and their timers sent, wrote and logged.
     pub outputs: Outputs,
     /// `None` if no route matched, or if the worker could not tell any more.
     pub route_id: Option<String>,
@@ -176,12 +177,12 @@ pub struct Call {
     pub has_answered: bool,
     /// An uncaught error, as Lua words it.
     pub error: Option<KongText>,
-    /// With an error or an output: the texts in the plugin's configuration, including values from
-    /// vaults.
+    /// The texts in the plugin's configuration, including values from vaults. Recorded only if the
+    /// call has an error or an output, which may quote them.
     pub secrets: Vec<String>,
     /// The plugin has looked for this consumer of its configuration, which the node lacks.
     pub absent_consumer: Option<String>,
-    /// The missing or invented things that the call used before it returned, answered or threw.
+    /// What the call used that the rehearsal lacks or fakes, until it returned, answered or threw.
     pub needs: BTreeSet<MissingPart>,
 }
 
@@ -230,8 +231,8 @@ pub enum MissingPart {
     Handshake,
     /// The captures of the route's path.
     Captures,
-    /// Finding no value where another plugin may leave one: in `kong.ctx.shared`, or in a header of
-    /// the response.
+    /// A value that the plugin read but did not find, and that another plugin may set on the real
+    /// gateway: in `kong.ctx.shared`, or in a header of the response.
     SharedValue,
     /// An environment variable that the node's Kong has, and a scratch Kong must not inherit.
     Variable,

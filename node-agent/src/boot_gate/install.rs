@@ -42,7 +42,7 @@ pub(super) async fn install_plugins(
         .map_err(BootObstacle::Plugin)?;
 
     // The spec, or else the fallback, chooses the plugins and has their signatures.
-    let (used_fallback, signed) = match (&spec, &options.fallback) {
+    let (used_fallback, signatures) = match (&spec, &options.fallback) {
         (Some(spec), _) => (None, Some(&spec.signed)),
         (None, Some(fallback)) => (Some(&fallback.releases), Some(&fallback.signed)),
         (None, None) => (None, None),
@@ -62,7 +62,7 @@ pub(super) async fn install_plugins(
         options,
         sources: &sources,
         packages: &packages,
-        signed,
+        signed: signatures,
         lua_path: observed.lua_path.as_deref(),
     };
     let missing_releases = files
@@ -85,7 +85,8 @@ pub(super) async fn install_plugins(
     // name in that file alone. The string names this write for tests that inject faults.
     let recorded = ledger.try_update("ledger.managed", |record| {
         record.managed.extend(managed_names);
-        // Without a spec, it is unknown which of the user's names are kctl's. The first spec tells.
+        // Without a spec, it is unknown which plugins in the user's list kctl should manage. This
+        // flag makes the agent manage all those that its first spec enables.
         record.takes_over = spec.is_none();
         record.fallback = used_fallback.cloned();
     });

@@ -116,13 +116,13 @@ pub(super) async fn check_only_edit_takes_effect(
     if changes_text && !edit.overwrites_file {
         // The edit was planned for what Kong runs. So it must not replace a row that the file's
         // owner has changed and not loaded yet.
-        let mut unloaded = find_differences(api, place, &file.text).await?;
-        // Keep the rows that `edit` itself changes: they differ, but are no side effect so far.
-        unloaded.retain(|owners_edit| {
+        let mut owners_edits = find_differences(api, place, &file.text).await?;
+        owners_edits.retain(|owners_edit| {
             let is_same_row = |other: &FileDifference| other.id == owners_edit.id;
+            // `edit` changes exactly those rows that differ without being a side effect.
             differences.iter().any(is_same_row) && !side_effects.iter().any(is_same_row)
         });
-        side_effects.append(&mut unloaded);
+        side_effects.append(&mut owners_edits);
     }
     ensure_no_differences(place, &side_effects, LOAD_THE_FILE)
 }

@@ -38,7 +38,7 @@ pub(super) async fn find_orderings(
         return declarative_plugins::find_orderings(&text, &place, plugin.as_str());
     }
     let api = node.entities_api()?;
-    // Spare a Kong without that field a second scan.
+    // The search reads all plugin entities, so skip it if this Kong has no field `ordering`.
     if !dialect.version.is_enterprise() && !api.shows_ordering().await? {
         return Ok(Vec::new());
     }

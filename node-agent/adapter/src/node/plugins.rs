@@ -54,7 +54,7 @@ impl KongNode {
         prepared.dialect.expand_lua_path(configured)
     }
 
-    /// That path without kctl's entries, and with no relative one.
+    /// The running Kong's Lua path without kctl's entries. Relative entries are made absolute.
     pub fn users_lua_path(&self, prepared: &KongEnv) -> String {
         let lua_path = self.running_lua_path(prepared);
         resolve::absolute(

@@ -55,8 +55,9 @@ impl ScratchTester {
 
             self.boot_to_learn_schemas(&[wanted]).await;
             let check = || self.check_defaults_of(plugin, wanted, &running, &prepared);
-            // Only the running release's schema tells a null that the user has set from a missing
-            // default. Learning it starts another Kong, so first try without it.
+            // A failure may be a false alarm: the user may have set the field to null on purpose.
+            // The running release's schema settles that. Learning it may start another Kong, so
+            // do that only after a failure.
             if check().await.is_err() {
                 self.boot_to_learn_schemas(&[&running]).await;
                 check().await?;
@@ -101,7 +102,7 @@ impl ScratchTester {
         running: &WantedPlugins,
         prepared: &KongEnv,
     ) -> Result<(), Failure> {
-        // Without the schema, no scratch Kong could start, and the preflight says so.
+        // The schema is unknown if no temporary Kong could start. The preflight reports that.
         let Some(new_schema) = self.node.schema_of(plugin, wanted) else {
             return Ok(());
         };

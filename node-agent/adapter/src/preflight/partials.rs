@@ -1,6 +1,9 @@
-//! Gives the configurations that a temporary Kong will test the values of their partials: the
-//! blocks of values that several of Kong's configurations link to. Kong's validator looks a link
-//! up, and would not find it in the temporary Kong.
+//! Copies the values of partials into plugin configurations, before a temporary Kong tests them.
+//!
+//! A partial is a Kong entity with a block of values, such as `config.redis`, that several
+//! configurations link to. The temporary Kong has no partials, so it could not resolve the links.
+//!
+//! `prepared` has Kong's effective settings, as `kong prepare` wrote them.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +21,8 @@ use crate::node::KongNode;
 /// The field of a plugin entity that lists its links to partials.
 const LINKS: &str = "partials";
 
-/// The configurations that the next reload takes from an edited declarative file, by their id, with
-/// the partials that Kong has for them now.
+/// Finds the configurations that the user has edited in the declarative file since Kong loaded it.
+/// Returns the new `config` of each by its id, with the values of its partials merged in.
 pub(crate) async fn merge_edited_configs(
     node: &KongNode,
     prepared: &KongEnv,
@@ -32,6 +35,7 @@ pub(crate) async fn merge_edited_configs(
     let Some(api) = node.admin_api(prepared) else {
         return Ok(edited);
     };
+    // The links come from the running Kong's entities, so put each new `config` into its entity.
     let names: Vec<_> = wanted.listed.keys().collect();
     let loaded = api.entities_of(&names).await?;
     let mut rewritten = Vec::new();
@@ -81,8 +85,9 @@ pub(super) async fn merge_partials(
     Ok(())
 }
 
-/// Removes the links that [`merge_partials`] has left. Marks their blocks as `hidden`, so that the
-/// test does not report the values as missing. Returns whether there were any such links.
+/// Removes the links that [`merge_partials`] could not resolve. Adds their blocks to `hidden`, the
+/// fields that have a value which kctl cannot see, so that the test does not report them as
+/// missing. Returns whether there were any such links.
 pub(super) fn skip_unmerged(configs: &mut ExistingConfigs) -> bool {
     let mut has_skipped = false;
     for entity in configs

@@ -4,7 +4,8 @@ use kctl_kong::admin_api::listen::{Protocol, list_usable};
 use kctl_kong::conf::kong_env::KongEnv;
 use kctl_rehearsal::plan::ProxyPorts;
 
-/// From the innermost of nginx's blocks outwards. The last is the old name of the one before.
+/// The settings for the size of the body buffer. The first that is set wins, because an inner block
+/// of nginx overrides an outer one. The last is Kong's old name for the `nginx_http_` setting.
 const BODY_BUFFER_KEYS: [&str; 4] = [
     "nginx_location_client_body_buffer_size",
     "nginx_proxy_client_body_buffer_size",
@@ -12,7 +13,8 @@ const BODY_BUFFER_KEYS: [&str; 4] = [
     "client_body_buffer_size",
 ];
 
-/// The first ports in `proxy_listen` that curl can use.
+/// The first HTTP and HTTPS listeners that a client on this machine can use. The report's curl
+/// commands repeat requests on them.
 pub fn find_ports(proxy_listen: &str) -> ProxyPorts {
     let find = |wanted: Protocol| {
         list_usable(proxy_listen)

@@ -37,8 +37,8 @@ struct SideCode<'a> {
     lua_path: String,
 }
 
-/// The plugins that Kong was last verified to run. `None` if the output of `kong prepare` leads to
-/// other releases, as in the middle of a change.
+/// The plugins that Kong was last verified to run. `None` if the Lua path from `kong prepare` names
+/// another directory of links to releases (`link_dir`), as in the middle of a change.
 pub(crate) fn read_proven_plugins(node: &KongNode) -> Option<ProvenPlugins> {
     let prepared = node.read_prepared_cached().ok()?;
     let plugins = node.last_proven_plugins();
@@ -114,8 +114,9 @@ fn set_up_side(
         .coverage
         .keys()
         .filter(|plugin| !absent.contains(plugin.as_str()));
-    // The editor would reject the temporary directory of previewed releases. So it writes none, and
-    // `replace_code_settings` sets the whole Lua path below.
+    // `link_dir` is kctl's entry in the Lua path. For previewed releases it is temporary, and the
+    // editor of kong.conf would reject it. So leave it out here: `replace_code_settings` sets the
+    // whole Lua path below.
     let edit = ConfChange {
         link_dir: None,
         ..change_for(node, code.managed)

@@ -1,10 +1,11 @@
 //! Collects what Kong's APIs say between two traffic samples, which is what the logs lack.
 //!
-//! `/status` gives the requests in flight and the number of all requests. nginx's figures there
-//! include requests that are not from clients, which `client_requests` subtracts. The time that
-//! Kong takes to answer is reported too, because it shows workers that hang.
+//! A reading of `/status` gives the requests in flight and the number of all requests. Some
+//! requests are in flight even without clients; `client_requests` subtracts this idle level. The
+//! time that Kong takes to answer is reported too, because it shows workers that hang.
 //!
-//! `/metrics` gives the counters of the `prometheus` plugin, if the access log lacks something.
+//! A scrape of `/metrics` gives the counters of the `prometheus` plugin, if the access log lacks
+//! something.
 
 mod client_requests;
 mod polling;

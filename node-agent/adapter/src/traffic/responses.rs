@@ -1,6 +1,7 @@
 //! Counts the proxy's responses by route and status, from the lines of its access log.
 //!
-//! A batch sums the responses with the same route and time.
+//! Each sample reads the lines that are new since the last one. It sums the responses with the same
+//! route and time in a [`ResponseBatch`].
 //!
 //! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests
 //! are left out as far as they can be recognised; see [`Sharing`].
@@ -39,8 +40,8 @@ pub(super) struct AccessLog {
     sharing: Sharing,
     /// The first lines of a request, in a format that has several.
     unfinished: Vec<u8>,
-    /// These two keep their memory from one sample to the next while there is traffic. The
-    /// allocator would give it back to the kernel in between.
+    /// The read buffer. It and `batch_indices` are fields only to reuse their memory in the next
+    /// sample. The allocator would give it back to the kernel in between.
     chunk: Vec<u8>,
     batch_indices: FxHashMap<BatchKey, usize>,
 }
@@ -214,8 +215,8 @@ impl Counter<'_, '_> {
         }
 
         let mut counts = RouteCounts::of(1, response.outcome(), response.request_time_ms);
-        // `counts` has only this response. Its 5xx is the upstream's fault if that sent one too.
-        // So is any error that Kong only passed on: a gRPC server sends its own with HTTP 200.
+        // Blame a server error on the upstream if the upstream sent a 5xx, or if Kong passed its
+        // status on unchanged. The latter covers gRPC, whose errors come with HTTP 200.
         let is_passed_on = response.upstream_status == Some(response.status);
         if is_passed_on || matches!(response.upstream_status, Some(500..600)) {
             counts.upstream_errors = counts.server_errors;
@@ -226,7 +227,8 @@ impl Counter<'_, '_> {
         };
         let batch = self.find_or_add_batch(key, period);
         batch.counts += counts;
-        // Either an upstream has failed or a plugin has sent this. Only the error log can tell.
+        // Without the upstream's status, a gateway error may come from a failed upstream or from a
+        // plugin. Count it separately, because only the error log can tell which.
         if response.upstream_status.is_none() && GATEWAY_ERRORS.contains(&response.status) {
             batch.gateway_errors += 1;
         }

@@ -2,7 +2,8 @@
 //! that the user has written, and that the agent sends through the proxy.
 //!
 //! A probe has no mark, because Kong and the upstream must get it as its author wrote it. So the
-//! first line with its target, and with its status once that is known, stands for it.
+//! agent takes the first log line with the probe's path and query (`target`) for the probe. Once
+//! the probe has an answer, the line's status must match too.
 #![deny(clippy::disallowed_methods)]
 
 use kctl_log_format::Response;
@@ -24,10 +25,12 @@ struct SentProbe {
 }
 
 impl SentProbe {
-    fn fits(&self, response: &Response<'_>, period: Option<Period>) -> bool {
+    /// `logged_at` is the time in the line, a range because logs round it. A value that the log's
+    /// format lacks matches every probe.
+    fn fits(&self, response: &Response<'_>, logged_at: Option<Period>) -> bool {
         response.target.is_none_or(|target| self.has_target(target))
             && self.status.is_none_or(|status| status == response.status)
-            && period.is_none_or(|period| period.latest >= self.sent_at)
+            && logged_at.is_none_or(|period| period.latest >= self.sent_at)
     }
 
     /// The log's format may lack the query.
@@ -62,12 +65,12 @@ impl SentProbes {
             .retain(|probe| now.0.abs_diff(probe.sent_at.0) < KEPT_MS);
     }
 
-    /// Whether a probe explains the response. Each probe explains one.
-    pub fn claim(&mut self, response: &Response<'_>, period: Option<Period>) -> bool {
+    /// Whether the logged response belongs to a probe. If so, forgets that probe.
+    pub fn claim(&mut self, response: &Response<'_>, logged_at: Option<Period>) -> bool {
         let index = self
             .unlogged
             .iter()
-            .position(|probe| probe.fits(response, period));
+            .position(|probe| probe.fits(response, logged_at));
         index.map(|index| self.unlogged.remove(index)).is_some()
     }
 }

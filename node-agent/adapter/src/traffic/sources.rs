@@ -9,6 +9,8 @@
 //! | Lacks paths | log | log | metrics |
 //! | Lacks requests, or is very late | counter | metrics if they cover most, or log | both |
 //! | Cannot be read | counter | metrics | metrics |
+//!
+//! In the last two rows, the log lacks the statuses of some or all requests: [`Missing::Statuses`].
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod blind_spots;
@@ -114,11 +116,11 @@ impl Sources {
         self.choose_polling(missing, now)
     }
 
+    /// Whether any source gives the number of requests: nginx's counter, or the log's lines.
     fn can_count_requests(&self, inputs: &Inputs) -> bool {
         let has_nginx_counter = inputs.counted.is_some();
-        // This includes lines that cannot be parsed, and so give no status.
-        let are_all_proxy_lines_counted = inputs.lines.is_complete;
-        let can_count_lines = are_all_proxy_lines_counted || self.log.gives_statuses();
+        // A complete count of the lines is enough, even if they cannot be parsed for a status.
+        let can_count_lines = inputs.lines.is_complete || self.log.gives_statuses();
         has_nginx_counter || (can_count_lines && !inputs.is_disk_full)
     }
 

@@ -6,9 +6,10 @@ use std::path::Path;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
-/// Text without a byte order mark is UTF-16 if more than one in this many bytes is a zero…
+/// To count as UTF-16 without a byte order mark, more than one in this many bytes must be zero.
 const BYTES_PER_ZERO: usize = 8;
-/// …and the zeros at odd offsets outnumber those at even ones by this factor, or the reverse.
+/// Such text must also have this many times more zeros at odd offsets than at even ones, or the
+/// reverse.
 const ZERO_IMBALANCE: usize = 8;
 
 /// What a file is instead of a kong.conf.

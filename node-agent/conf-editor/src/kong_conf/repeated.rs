@@ -8,8 +8,8 @@ use kctl_protocol::nginx::{NginxSetting, find_contradiction, split_settings};
 use super::style::{CUSTOM, PLUGINS};
 use super::{KongConf, intended_names, nginx};
 
-/// More nginx directives are not merged: the line would be too long to advise, and the search for
-/// contradictions takes quadratic time.
+/// The most nginx directives to merge into one line. A longer line is useless as advice, and the
+/// search for contradictions takes quadratic time.
 const MAX_MERGED_DIRECTIVES: usize = 200;
 
 /// A line that sets a key.
@@ -29,8 +29,8 @@ pub struct DuplicateKey {
 }
 
 impl KongConf {
-    /// Keys with several lines at the top level. Leaves out kctl's own lines for nginx, because
-    /// they repeat the user's line above them.
+    /// Finds the keys that are set more than once outside any `[section]`. Skips the `nginx_*`
+    /// lines that kctl has added: they repeat the user's key on purpose, to extend its value.
     pub fn duplicate_keys(&self) -> Vec<DuplicateKey> {
         let mut keys: Vec<DuplicateKey> = Vec::new();
         let mut index_by_key: BTreeMap<&str, usize> = BTreeMap::new();

@@ -113,8 +113,8 @@ impl KongConf {
             .find(|server| !is_own(server) && self.runs_plugin(server, plugin))
     }
 
-    /// Whether the server's socket is `PLUGIN.socket`. go-pdk names the socket after the plugin,
-    /// and Kong's default after the server.
+    /// Whether the server runs `plugin`, judged by its socket: go-pdk names it `PLUGIN.socket`.
+    /// If kong.conf sets no socket, Kong expects `SERVER.socket`.
     fn runs_plugin(&self, server: &str, plugin: &str) -> bool {
         let socket = self
             .get(&key(server, "socket"))

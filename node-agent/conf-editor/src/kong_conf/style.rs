@@ -58,8 +58,8 @@ pub(super) const CUSTOM: &str = "custom_plugins";
 pub enum Comments {
     /// At the first `#` without a backslash right before it (since Kong 3.2).
     Unescaped,
-    /// One character before the first `#` that follows a character other than a backslash. So `a#b`
-    /// is an empty value, and a value that begins with `#` is not a comment (0.10.4 to 3.1).
+    /// As [`Self::Unescaped`], but Kong also drops the character before the `#`: `ab#c` gives `a`.
+    /// A `#` at the start of the value begins no comment (0.10.4 to 3.1).
     WithCharacterBefore,
     /// At the first `#` (0.9.1 to 0.10.3).
     First,

@@ -114,7 +114,8 @@ fn judge_preflight(test: &StartupTest) -> DoctorVerdict {
     }
 }
 
-/// Checks what the access log tells about each request. Every readable log has its status.
+/// Checks which fields of a request the access log records. The check of statuses needs no field,
+/// because [`find_readable_log`] rejects a log without `$status`.
 fn list_traffic_checks(facts: &DoctorFacts) -> Vec<Check> {
     let log = find_readable_log(facts);
     let mut checks = vec![Check::new("statuses of traffic", log.map(|_| ()))];

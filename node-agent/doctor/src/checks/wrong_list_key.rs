@@ -2,7 +2,7 @@
 //!
 //! In a finding, `fix` is the advice for the user, and `repair` is what `kctl doctor --fix` does.
 
-use kctl_conf_editor::kong_conf::names_without_custom_plugins;
+use kctl_conf_editor::kong_conf::intended_names;
 
 use crate::facts::ConfFacts;
 use crate::lines::SettingLine;
@@ -10,8 +10,8 @@ use crate::{DoctorFacts, DoctorFinding, LineEdit, Repair};
 
 /// Completes a finding about `line`, whose key was meant to be the one that lists plugins.
 ///
-/// Plugins that Kong loads now stay enabled: `custom_plugins` only ever added to the bundled
-/// plugins, and with a misspelt `plugins` Kong loads the bundled ones.
+/// The correction appends the line's names to the list in effect, so that it disables no plugin
+/// that Kong loads now.
 pub fn with_correction(
     facts: &DoctorFacts,
     conf: &ConfFacts,
@@ -31,10 +31,9 @@ pub fn with_correction(
         ));
     }
 
-    // Append the ignored names to the list that is in effect, as for an obsolete `custom_plugins`.
-    let mut names = names_without_custom_plugins(Some(&conf.plugin_names.join(",")), &line.value);
+    let mut names = intended_names(&format!("{},{}", conf.plugin_names.join(","), line.value));
     if key != "plugins" {
-        // An old Kong with another key always loads its bundled plugins, and has no such keyword.
+        // The keys of older Kong versions, such as `custom_plugins`, have no keyword `bundled`.
         names.retain(|name| name != "bundled");
     }
     let text = format!("{key} = {}", names.join(","));

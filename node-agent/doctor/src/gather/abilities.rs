@@ -44,6 +44,7 @@ pub async fn try_abilities(
     let Ok(settings) = location.settings(facts.dialect.grammar, facts.is_running(), &cli) else {
         return abilities;
     };
+    // The settings of the last `kong prepare`.
     let env = prepared_env(Ok(&settings.file), facts).ok();
     let trials = Trials {
         location,
@@ -55,6 +56,7 @@ pub async fn try_abilities(
 
     if let Some(env) = &env {
         progress("routes and configurations");
+        // Where Kong keeps its entities, such as a database.
         abilities.home = Some(env.home());
         abilities.entities = read_entities(&trials, facts, env).await;
     }
@@ -115,6 +117,7 @@ async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
     plugins.push(SAMPLE_PLUGIN.into());
     environment.insert("KONG_PLUGINS".into(), plugins.join(","));
 
+    // The temporary Kong's directory gets its name from `tag`.
     let tag = scratch_tag(&facts.prefix);
     let rehearser = Rehearser {
         launcher: build_launcher(trials.location, trials.cli, facts, &environment, &tag),
@@ -125,7 +128,8 @@ async fn rehearse(trials: &Trials<'_>, facts: &DoctorFacts) -> DoctorVerdict {
     let setup = Setup {
         conf: trials.file.text.clone(),
         document: plan.document.clone(),
-        // With this set, Kong loads no unneeded bundled plugins, and so starts sooner.
+        // `None` would load all bundled plugins, which slows the start. The sample needs no entry
+        // here, because `KONG_PLUGINS` names it.
         plugins_in_use: Some(BTreeSet::new()),
         go_plugins: Vec::new(),
         tested: BTreeMap::new(),

@@ -23,7 +23,7 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
         };
         chosen = access_log::choose_readable(prefix, |key| env.get(key), is_readable);
     }
-    // A log whose format does not show statuses needs the same advice as a missing log.
+    // Turn a log format without statuses into an error: it needs the same advice as a missing log.
     let chosen = chosen.and_then(|log| log.format_problem.clone().map_or(Ok(log), Err));
 
     let settings = log_settings::KEYS
@@ -38,8 +38,8 @@ pub fn gather(location: &KongLocation, prefix: &Path, env: &KongEnv) -> AccessLo
     }
 }
 
-/// Records whether Kong has gRPC routes, whose statuses the log then needs. No answer counts as
-/// none.
+/// Records whether Kong has gRPC routes, because the log must then show gRPC statuses too. Assumes
+/// that it has no such routes if the search fails or times out.
 pub async fn look_for_grpc_routes(facts: &mut DoctorFacts, location: &KongLocation, env: &KongEnv) {
     let admin = location.working_admin_api(facts, env);
     let Some(log) = &mut facts.access_log else {

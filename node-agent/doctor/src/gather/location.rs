@@ -162,10 +162,11 @@ impl KongLocation {
         if self.surroundings.is_supervised() {
             return true;
         }
-        // Otherwise assume a container if there is no kong.conf, no master process and no systemd
-        // unit. Without the last two, Kong's user had to be guessed.
+        // Otherwise assume a container if there is no kong.conf, and only the owner of Kong's files
+        // hints at its user, because there is neither a master process nor a systemd unit.
         let is_file_missing = file.is_new;
-        is_file_missing && identity.source == IdentitySource::Guess
+        let is_user_guessed = identity.source == IdentitySource::Guess;
+        is_file_missing && is_user_guessed
     }
 
     /// Reads kong.conf. If Kong may be configured by variables alone, a missing file counts as one

@@ -20,7 +20,8 @@ pub fn read(
     env: &KongEnv,
     tree: &ProcessTree,
 ) -> BTreeMap<String, RecentLuaErrors> {
-    // Lua logs only the end of a long path. The parser needs these paths to find the plugin then.
+    // Lua cuts off the start of a long path in an error. The parser finds the plugin by matching
+    // the rest against each handler's full path.
     let handler = |plugin: String| Module {
         path: format!("kong/plugins/{plugin}/handler.lua"),
         plugin,
@@ -34,11 +35,12 @@ pub fn read(
 
     let mut errors_by_plugin = BTreeMap::<String, RecentLuaErrors>::new();
     for path in logs {
-        let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
-        let errors = error_log::recent_entries(&text, log_idle_time)
+        let (text, time_since_write) = error_log::tail(path, log::TAIL_BYTES);
+        let errors = error_log::recent_entries(&text, time_since_write)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
             .map(|raw_error| {
                 // The message may quote secrets, or parts of the request.
+                // `None` says that Kong's secrets were not read, so more words are masked.
                 let masked_message = raw_error.mask(None);
                 raw_error.with_message(masked_message)
             })
@@ -59,8 +61,9 @@ pub fn read(
 pub fn read_crashes(logs: &[PathBuf], master: i32) -> Vec<Crash> {
     let mut crashes = Vec::new();
     for path in logs {
-        let (text, log_idle_time) = error_log::tail(path, log::TAIL_BYTES);
-        let recent: Vec<_> = error_log::recent_entries(&text, log_idle_time).collect();
+        let (text, time_since_write) = error_log::tail(path, log::TAIL_BYTES);
+        let recent: Vec<_> = error_log::recent_entries(&text, time_since_write).collect();
+        // Keep the entries after the master last started workers.
         let since_reload = recent
             .rsplit(|entry| entry.pid == master && error_log::starts_workers(entry))
             .next()

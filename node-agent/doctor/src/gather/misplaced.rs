@@ -65,11 +65,11 @@ pub fn find_folder_without_handler(
     Some((folder, names))
 }
 
-/// Where to start a search, nearest first: the folder of each entry of the Lua path, `conf` (the
-/// folder of kong.conf), and their parents.
-pub fn choose_start_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<PathBuf> {
+/// Where to start a search, nearest first: the folder of each entry of the Lua path, the folder of
+/// kong.conf, and their parents.
+pub fn choose_start_dirs(lua_path: &str, working_dir: &Path, conf_dir: &Path) -> Vec<PathBuf> {
     let mut starts: Vec<(PathBuf, usize)> = Vec::new();
-    for (root, root_rank) in rank_likely_dirs(lua_path, working_dir, conf) {
+    for (root, root_rank) in rank_likely_dirs(lua_path, working_dir, conf_dir) {
         for (level, folder) in root.ancestors().take(START_LEVELS).enumerate() {
             // Each step up to a parent makes the folder less likely.
             let rank = root_rank + level;
@@ -99,7 +99,7 @@ fn is_searchable(folder: &Path) -> bool {
 }
 
 /// The folders that probably have plugins, each with a rank. A lower rank is searched earlier.
-fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<(PathBuf, usize)> {
+fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf_dir: &Path) -> Vec<(PathBuf, usize)> {
     const CUSTOM_PATH_RANK: usize = 0;
     const FALLBACK_RANK: usize = 1;
 
@@ -114,7 +114,7 @@ fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<(Pat
         .iter()
         .map(|root| (working_dir.join(root), CUSTOM_PATH_RANK))
         .collect();
-    ranked_roots.push((conf.to_owned(), FALLBACK_RANK));
+    ranked_roots.push((conf_dir.to_owned(), FALLBACK_RANK));
     if !default_roots.is_empty() {
         ranked_roots.push((working_dir.to_owned(), FALLBACK_RANK));
     }
@@ -125,7 +125,7 @@ fn rank_likely_dirs(lua_path: &str, working_dir: &Path, conf: &Path) -> Vec<(Pat
 fn is_searchable_top_dir(folder: &Path) -> bool {
     SEARCHABLE_TOP_DIRS
         .iter()
-        .any(|shared| folder == Path::new(shared))
+        .any(|top_dir| folder == Path::new(top_dir))
 }
 
 /// Searches breadth-first for the folder with the files of plugin `name`. It finishes each of the

@@ -74,7 +74,8 @@ pub fn has_permission(user: u32, needed: u32, path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| resolve::permits(&metadata, needed, &identity))
 }
 
-/// Fills in the facts about the plugins' files. It needs those about the startup test and servers.
+/// Fills in the facts about the plugins' files. The caller must have set `facts.startup_test` and
+/// `facts.servers.are_used`.
 pub fn gather(facts: &mut DoctorFacts, worker_user: &WorkerUser) {
     // Lua searches the user's own path, then entries that have leaked from the `LUA_PATH` of a
     // shell, and then the default places.
@@ -385,8 +386,9 @@ pub fn real_path(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Describes a release of kctl's whose files have changed. Their digest is part of their path:
-/// `store/NAME/DIGEST/kong/plugins/NAME`.
+/// Compares the files that kctl has installed in `store/NAME/DIGEST/kong/plugins/NAME` with the
+/// digest in that path. Returns a message if they differ or cannot be read. `None` if they match,
+/// or if `directory` is not such a place.
 fn check_digest(directory: &Path, name: &str) -> Option<String> {
     let real = fs::canonicalize(directory).ok()?;
     // Going up past `kong/plugins/NAME` leads to `store/NAME/DIGEST`.

@@ -307,24 +307,24 @@ pub async fn boot_scratch_kong(
     environment: &Environment,
     text: &[u8],
 ) -> Result<PreflightDepth, Failure> {
-    let prefix = scratch_tag(&facts.prefix);
-    let launcher = build_launcher(location, cli, facts, environment, &prefix);
+    let tag = scratch_tag(&facts.prefix);
+    let launcher = build_launcher(location, cli, facts, environment, &tag);
     let trial = PreflightRunner::new(launcher, Rigor::StrictBoot);
     trial.test_conf(text).await
 }
 
-/// Describes how to start a scratch Kong for this node. `prefix` comes from [`scratch_tag`].
+/// Describes how to start a scratch Kong for this node. `tag` comes from [`scratch_tag`].
 pub(super) fn build_launcher<'a>(
     location: &KongLocation,
     cli: &'a KongCli,
     facts: &'a DoctorFacts,
     environment: &'a Environment,
-    prefix: &'a Path,
+    tag: &'a Path,
 ) -> Launcher<'a> {
     Launcher {
         cli,
         dialect: facts.dialect.clone(),
-        prefix,
+        prefix: tag,
         working_dir: &facts.working_dir,
         environment,
         timeout: location.limit,
@@ -332,8 +332,8 @@ pub(super) fn build_launcher<'a>(
     }
 }
 
-/// The path from which the names of the doctor's scratch directories are derived. They differ from
-/// the agent's, because an agent that starts meanwhile deletes its own old scratch directories.
+/// The path that the doctor's scratch directories are named after. The agent names its own after
+/// `prefix`, and deletes them when it starts. With another name, the doctor's survive that.
 pub(super) fn scratch_tag(prefix: &Path) -> std::path::PathBuf {
     prefix.join("doctor")
 }

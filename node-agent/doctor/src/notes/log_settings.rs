@@ -21,17 +21,19 @@ use crate::facts::AccessLog;
 pub const FORMAT_KEY: &str = "nginx_http_log_format";
 const MAIN_LOG_KEY: &str = "proxy_access_log";
 const SECOND_LOG_KEY: &str = "nginx_proxy_access_log";
-/// If it is set, it replaces both other logs.
+/// A log in the `location` block makes nginx ignore the two above, which are in the `server` block.
 const LOCATION_LOG_KEY: &str = "nginx_location_access_log";
 /// The settings that the advice may change.
 pub const KEYS: [&str; 4] = [FORMAT_KEY, MAIN_LOG_KEY, SECOND_LOG_KEY, LOCATION_LOG_KEY];
 
+/// The format of a second log, which only kctl reads.
 const FORMAT: &str = r#"$msec $status $request_time "$upstream_status" $host "$request""#;
-/// nginx's own format, and what Kong's `kong_log_format` adds to it.
+/// nginx's default format, `combined`.
 const COMBINED: &str = concat!(
     r#"$remote_addr - $remote_user [$time_local] "$request" $status $body_bytes_sent "#,
     r#""$http_referer" "$http_user_agent""#
 );
+/// Kong's default format, `kong_log_format`, appends this to [`COMBINED`].
 const REQUEST_ID: &str = r#" kong_request_id: "$kong_request_id""#;
 /// The fields that kctl needs, and that both default formats lack.
 const MISSING_FIELDS: &str = r#" $host $request_time "$upstream_status""#;
@@ -61,8 +63,8 @@ impl<'a> LogSettings<'a> {
         }
     }
 
-    /// Changes the settings of the current log. If it needs a second log after all, an earlier
-    /// `flush=1s` stays in the advice, because it helps on its own.
+    /// Tries to make the current log complete, by flushing it sooner and by adding fields. If only
+    /// the second step fails, `flush=1s` stays in the settings, because it helps on its own.
     pub fn improve(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
         // With `if=`, the user leaves requests out on purpose.
         if log.condition.is_some() {
@@ -83,9 +85,7 @@ impl<'a> LogSettings<'a> {
 
     /// Makes nginx write the log's buffer every second.
     fn flush_sooner(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
-        let Some((key, mut words)) = self.find_setting(log) else {
-            return Err(NeedsSecondLog);
-        };
+        let (key, mut words) = self.find_setting(log).ok_or(NeedsSecondLog)?;
         words.retain(|word| !word.starts_with("flush="));
         let value = format!("{} flush=1s", words.join(" "));
         self.settings.insert(key, value);
@@ -94,8 +94,8 @@ impl<'a> LogSettings<'a> {
         Ok(())
     }
 
-    /// Appends the missing fields to a default format on a container's output, where a second log
-    /// would double the lines. Any other log keeps its format.
+    /// Appends the missing fields to the log's format, if that is a default one and Kong runs in a
+    /// container. There, a second log would print each request twice on standard output.
     fn extend_default_format(&mut self, log: &ChosenLog) -> Result<(), NeedsSecondLog> {
         if !self.is_in_container() {
             return Err(NeedsSecondLog);
@@ -105,10 +105,8 @@ impl<'a> LogSettings<'a> {
             "kong_log_format" => REQUEST_ID,
             _ => return Err(NeedsSecondLog),
         };
-        let Some((key, words)) = self.find_setting(log) else {
-            return Err(NeedsSecondLog);
-        };
-        // The path and the format come first.
+        let (key, words) = self.find_setting(log).ok_or(NeedsSecondLog)?;
+        // The words are `PATH FORMAT OPTIONS…`.
         let options = words.get(2..).unwrap_or_default().join(" ");
         let format = self.define_format(&[COMBINED, request_id, MISSING_FIELDS].concat());
         let value = format!("{} {format} {options}", log.name);
@@ -168,7 +166,8 @@ impl<'a> LogSettings<'a> {
         self.current.is_supervised
     }
 
-    /// Adds the fields for gRPC if Kong needs them. Returns the name of the new format.
+    /// Defines a `log_format` with `fields`, and with the gRPC status if Kong has gRPC routes.
+    /// Returns the format's name.
     fn define_format(&mut self, fields: &str) -> String {
         // nginx does not start with two formats of one name.
         let mut name = "kctl".to_owned();
@@ -187,6 +186,7 @@ impl<'a> LogSettings<'a> {
         name
     }
 
+    /// Sets `key` to `arguments`. If the key has a value already, appends a second `directive`.
     fn add_directive(&mut self, key: &'static str, directive: &str, arguments: String) {
         let value = match self.value(key) {
             "" | "off" => arguments,
@@ -209,7 +209,7 @@ impl<'a> LogSettings<'a> {
         None
     }
 
-    /// Includes the changes so far. Empty if the key is not set.
+    /// The new value of `key`, or else its current one. Empty if it has neither.
     fn value(&self, key: &str) -> &str {
         let value = self.settings.get(key).or(self.current.settings.get(key));
         value.map_or("", String::as_str)

@@ -3,6 +3,7 @@
 //! Files are changed through a [`GuardedPath`], so that a link of another user cannot redirect the
 //! change.
 
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use kctl_host::guarded::{self, GuardedPath};
@@ -16,25 +17,20 @@ use crate::Repair;
 
 /// Carries out the part of a repair that needs neither kong.conf nor Kong.
 pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
-    // Gives the function that turns an I/O error about `path` into a failure.
-    let failed = |path: &Path| {
-        let path = path.display().to_string();
-        move |error: std::io::Error| Failure::new(Code::REPAIR_FAILED, format!("{path}: {error}"))
-    };
     match repair {
         Repair::MakeReadable(paths) => paths.iter().try_for_each(|path| {
             GuardedPath::to_change(path)
                 .and_then(|place| place.make_readable())
-                .map_err(failed(path))
+                .map_err(|error| io_failure(path, &error))
         }),
         Repair::ChangeOwner { path, user } => {
-            // The group comes from the user's account, if there is one.
+            // A user without an account gets the group with the same id.
             let fallback_group = *user;
             change_prefix_owner(path, &Rights::of_owner((*user, fallback_group)))
-                .map_err(failed(path))
+                .map_err(|error| io_failure(path, &error))
         }
         Repair::RemoveFile(path) => match guarded::remove_file(path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(path)(error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(io_failure(path, &error)),
             _ => Ok(()),
         },
         Repair::Resume(pid) => signal(*pid, Signal::CONT),
@@ -46,9 +42,13 @@ pub(super) fn apply_direct_repair(repair: &Repair) -> Result<(), Failure> {
     }
 }
 
+fn io_failure(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Code::REPAIR_FAILED, format!("{}: {error}", path.display()))
+}
+
 /// Makes Kong's user the owner of the prefix and of the files that Kong has rendered there. Other
 /// files keep their owner, because they may be root's private keys.
-fn change_prefix_owner(prefix: &Path, owner: &Rights) -> std::io::Result<()> {
+fn change_prefix_owner(prefix: &Path, owner: &Rights) -> io::Result<()> {
     let directory = GuardedPath::inside(prefix)?;
     directory.check_writable()?;
     directory.give_to(owner)?;

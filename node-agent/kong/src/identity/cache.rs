@@ -1,4 +1,5 @@
-//! Remembers the identity of Kong's master, because finding it reads `/proc` or asks systemd.
+//! Caches the identity of Kong's master process: its user and its environment variables. Finding
+//! them reads `/proc` or asks systemd.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use crate::process::{ProcessId, ProcessTree, supervised};
 /// How long an answer about a stopped Kong is reused. Each new one asks systemd.
 const VALID_WHILE_DOWN: Duration = Duration::from_secs(1);
 
-/// Caches the identity while the same master runs. It also records each new master for the time
-/// when Kong is down.
+/// Caches the identity while the same master runs. It also saves the identity of each new master
+/// to disk, so that the agent knows it while Kong is down.
 #[derive(Debug, Default)]
 pub struct IdentityCache(Mutex<Option<CachedIdentity>>);
 
@@ -35,7 +36,7 @@ impl IdentityCache {
             return cached.identity.clone();
         }
 
-        let identity = Arc::new(Self::find_and_record(config, tree));
+        let identity = Arc::new(Self::find_and_save(config, tree));
         *cache = Some(CachedIdentity {
             identity: identity.clone(),
             master,
@@ -44,8 +45,9 @@ impl IdentityCache {
         identity
     }
 
-    fn find_and_record(config: &KongConfig, tree: Option<&ProcessTree>) -> KongIdentity {
-        // A process that starts Kong has its user and variables, so it needs no record.
+    fn find_and_save(config: &KongConfig, tree: Option<&ProcessTree>) -> KongIdentity {
+        // If kctl itself starts Kong, Kong inherits kctl's own identity. So while Kong is down,
+        // that one applies, and nothing needs to be saved.
         if config.starts_kong || supervised::is_supervised() {
             return tree.map_or_else(KongIdentity::own, KongIdentity::of_master);
         }

@@ -110,8 +110,8 @@ impl LogFile {
     }
 
     /// Whether `master` still writes to a former file of this log, which was deleted or replaced.
-    /// Call it only if [`Self::is_written_by`] is false. Its other causes are wrong settings, or
-    /// that the agent may not read the file.
+    /// Call it only if [`Self::is_written_by`] is false, to tell this cause from wrong settings and
+    /// from a file that the agent may not read.
     pub fn is_lost_to(&self, master: i32) -> bool {
         let directory = self.path.parent().and_then(|dir| dir.canonicalize().ok());
         let Some((directory, name)) = directory.zip(self.path.file_name()) else {
@@ -124,7 +124,8 @@ impl LogFile {
         list_descriptors(master)
             .filter_map(|descriptor| fs::read_link(descriptor).ok())
             .filter(|target| target.as_os_str().as_bytes().starts_with(path_bytes))
-            // With the very same path, the master has another file only if the agent has one too.
+            // An equal path means another file only if the agent could open the log and compare it.
+            // Otherwise it may be the right file, which the agent may not read.
             .any(|target| target != path || has_opened_log)
     }
 

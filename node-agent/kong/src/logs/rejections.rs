@@ -27,7 +27,7 @@ pub struct RejectedReload {
     /// Kong's words, on one line.
     pub reason: KongText,
     pub missing_plugins: BTreeSet<String>,
-    /// Kong had logged it by this time.
+    /// The latest time at which Kong can have logged the rejection.
     pub logged_by: SystemTime,
     /// A later entry says that a worker purged its cache, as it does for a new configuration.
     precedes_purge: bool,
@@ -130,8 +130,9 @@ fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
 /// Kong's reason, with values masked, if the entry is a data plane's rejection.
 fn parse_reason(entry: &ErrorLogEntry<'_>) -> Option<String> {
     let message = entry.parse_ngx_log()?;
-    // A client could forge the text of a request's entry. `is_about_request` alone would also skip
-    // a long list of errors that nginx has cut off before its context.
+    // Skip entries about requests, because a client could forge their text. `is_about_request` is
+    // also true for any entry that nginx has cut off, as it does with a long rejection. Such an
+    // entry has lost its context, the trailing `client: …` or `context: …`, and is kept.
     let has_client = entry.is_about_request() && !entry.context.is_empty();
     if has_client || message.file != "data_plane.lua" {
         return None;

@@ -1,5 +1,5 @@
-//! Says where the Kong is from which scratch Kongs are started. A preflight or a rehearsal adds
-//! what to test in them.
+//! The executable, paths and limits with which the agent starts a scratch Kong: a temporary Kong
+//! that tests plugins beside the node's real one. A preflight or a rehearsal adds what to test.
 
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +28,8 @@ pub struct Launcher<'a> {
 }
 
 impl Launcher<'_> {
-    /// Kong's command line without the node's variables. A scratch Kong gets only inherited ones.
+    /// Kong's command line for a scratch Kong. It has no variables, because the caller passes only
+    /// those that are safe to inherit. Under a CPU quota, it runs at a lower priority.
     pub(super) fn cli_without_variables(&self) -> KongCli {
         KongCli {
             variables: Environment::new(),

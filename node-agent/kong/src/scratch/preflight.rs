@@ -8,8 +8,8 @@
 //!   in about a second. It can be wrong in both directions: it accepts what Kong's real init
 //!   rejects (timers, sockets), and rejects what init accepts (`kong.db`, `ngx.sleep`). For a
 //!   missing plugin, its message is useless. But only this check reads the declarative file.
-//! - The *boot check* (`boot.rs`) starts a Kong for a moment. It is reliable, but needs memory and,
-//!   with Kong Enterprise, a licence.
+//! - The *boot check* (`boot.rs`) starts a temporary Kong, the *scratch Kong*. It is reliable, but
+//!   needs memory and, with Kong Enterprise, a licence.
 //!
 //! This file has the inputs and the entry points. `decision.rs` decides which checks run, and
 //! combines their results.
@@ -82,7 +82,7 @@ pub fn is_about_configs(code: &Code) -> bool {
 /// What a list of plugins has to pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rigor {
-    /// The parse check. If that fails or is not enough, as [`Self::LenientBoot`].
+    /// The parse check. If it fails, or cannot decide for this node, the boot check follows.
     Parse,
     /// The boot check. A plugin's `init_worker` may fail, because it may need the real node.
     LenientBoot,
@@ -108,7 +108,7 @@ pub enum QuickTestOutcome {
     NeedsFullTest,
 }
 
-/// What a preflight tests besides a kong.conf, and in which Kong.
+/// Runs preflights. The fields say how to start Kong, and what to test besides the kong.conf.
 #[derive(Debug)]
 pub struct PreflightRunner<'a> {
     pub launcher: Launcher<'a>,

@@ -27,8 +27,8 @@ pub enum Clients {
     Except(BTreeSet<ProcessId>),
     /// Only these old workers. Kong forks no more workers with this server.
     Only(BTreeSet<ProcessId>),
-    /// Every worker. New workers normally get a fresh server, but during a rollback under `master`
-    /// that one failed with `why`. So they share this one with the old workers.
+    /// Old and new workers, because a rollback could not start the fresh server that a reload
+    /// normally gets. `why` is the error. The agent warns as long as the nginx `master` runs.
     Shared { master: ProcessId, why: String },
 }
 

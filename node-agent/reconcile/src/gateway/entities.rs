@@ -106,7 +106,8 @@ pub trait Configurations: Entities {
         body: &serde_json::Value,
     ) -> Result<BTreeMap<String, KongText>, Failure>;
 
-    /// What the declarative file has got from kctl, as [`Self::record_file_progress`] has stored it.
+    /// Which revision of configurations kctl has written to the declarative file, and which plugins
+    /// it has taken out of it. [`Self::record_file_progress`] stores this.
     fn file_progress(&self) -> FileProgress;
 
     fn record_file_progress(&self, progress: &FileProgress) -> Result<(), Failure>;

@@ -9,8 +9,8 @@
 //!
 //! - [`TrafficRecorder::record`] takes a sample: what Kong has logged since the last one.
 //! - [`TrafficRecorder::announce_reload`] learns which releases Kong's next workers will run.
-//! - [`TrafficRecorder::on_turn`] learns the spec and the running releases, in each turn of the agent's
-//!   main loop.
+//! - [`TrafficRecorder::on_turn`] learns the spec and the running releases, in each turn of the
+//!   agent's main loop.
 //!
 //! [`report`] decides when the leader gets a new report.
 
@@ -163,6 +163,7 @@ impl TrafficRecorder {
         let mut plugins = spec.into_iter().flat_map(|spec| spec.plugins.values());
         self.has_operation = plugins.any(|plugin| !plugin.operation.is_empty());
         self.drains_for_changes = observed.policy.drains;
+        // With `--local`, the agent ends with the command, and cannot watch a change after its end.
         self.next_report.watches_later = !observed.policy.ends_with_command;
 
         let new_watches = self.update_watches(spec, observed, now);

@@ -1,4 +1,5 @@
-//! Decisions with which a gateway counts each response once, and for the right release.
+//! Rules for counting Kong's responses from its access log and its metrics. Each response must
+//! count once, and for the release that served it.
 
 pub mod handover;
 pub mod reloads;
@@ -8,7 +9,7 @@ pub mod upstream_failures;
 
 /// Each worker adds its counts to Kong's metrics once a second.
 pub const METRICS_SYNC_MS: u64 = 1_000;
-/// Figures by route start over at this many keys, because those of deleted routes would pile up.
+/// A map or set of routes is cleared when it exceeds this size, or deleted routes would pile up.
 pub const MAX_KEYS: usize = 50_000;
 /// Requests per second. Below this rate, all requests may be health checks of Kong's APIs.
 const MIN_RATE: u64 = 5;

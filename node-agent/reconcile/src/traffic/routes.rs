@@ -1,7 +1,8 @@
 //! Counts responses by route, and reports on the routes of each change in progress.
 //!
-//! For each change, the leader asks for a watch, under a key of its choice. The gateway looks up
-//! which routes the change affects, and passes them to [`RouteRecorder::set_routes`].
+//! For each change, the leader asks for a watch, under a key of its choice. The adapter for Kong
+//! ([`crate::gateway`]) looks up which routes the change affects, and passes them to
+//! [`RouteRecorder::set_routes`].
 //!
 //! When a change has ended, the leader keeps asking for a while, to find harm that shows only
 //! later. The watch then moves to [`LaterWatches`].
@@ -95,8 +96,8 @@ impl RouteRecorder {
     pub fn watch(&mut self, mut selectors: RouteWatches, now: Timestamp) {
         self.advance(now);
         self.later.take_from(&mut selectors, now);
-        // Pass the routes of changes that have just ended to `later` at once, before the ledger
-        // forgets the past of a long change.
+        // `later` has taken over the watches of ended changes. Give it their routes at once:
+        // without the watch, the ledger soon drops the counts from before a long change.
         let found: RouteSets = self
             .watches
             .iter()
@@ -223,8 +224,9 @@ impl RouteRecorder {
         self.last_request_at = self.last_request_at.max(Some(at));
     }
 
-    /// Adds the responses of a sample. Dated ones have the period in which they were sent. The
-    /// gateway has already dropped those whose period includes a reload.
+    /// Adds the responses of a sample, one reading of Kong's traffic. A batch is dated if it has
+    /// the period in which its responses were sent. The gateway has already dropped the batches
+    /// whose period includes a reload.
     pub fn record(&mut self, batches: &[ResponseBatch], previous_sample_at: Timestamp) {
         for batch in batches {
             match batch.period {

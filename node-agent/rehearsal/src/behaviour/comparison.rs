@@ -18,7 +18,7 @@ use super::saved_run::{ChangedValues, RunReader};
 pub struct BehaviourComparison {
     /// How many requests were compared.
     pub requests: usize,
-    /// How many more have a saved result, but were not sent because the run ended early.
+    /// How many more requests have a saved result, but were not sent because the run ended early.
     pub unsent: usize,
     /// The most severe first.
     pub differences: Vec<Difference>,
@@ -26,7 +26,7 @@ pub struct BehaviourComparison {
     pub omitted: u32,
     /// Examples of the values behind `differences`.
     pub values: ChangedValues,
-    /// What Kong and its own plugins do differently. It fails nothing.
+    /// Differences that Kong and its own plugins cause. They never fail the comparison.
     pub kong_differences: ChangedValues,
     /// The plugins that have other configurations than when the file was saved.
     pub reconfigured: BTreeSet<String>,
@@ -63,7 +63,8 @@ impl BehaviourComparison {
     }
 }
 
-/// `recording` has the runs of the plan in `restored`.
+/// Compares the results in the file with new ones. `restored` has the file's requests and saved
+/// results, and `recording` has what Kong did with those requests now.
 pub fn compare(
     restored: &Restored<'_>,
     recording: &Recording<'_>,
@@ -83,6 +84,7 @@ pub fn compare(
         ..BehaviourComparison::default()
     };
 
+    // Compare the two runs like an upgrade, with the saved run as the former release.
     let plugins = behaviour.plugins.keys().cloned();
     let tasks = BTreeMap::from_iter(plugins.map(|plugin| (plugin, RehearsalTask::default())));
     let verdict = crate::compare::compare(recording.plan, &tasks, &[former], &[new]);
@@ -105,6 +107,7 @@ fn list_reconfigured(behaviour: &Behaviour, recording: &Recording<'_>) -> BTreeS
         .collect()
 }
 
+/// A difference is only a warning if `--accept` names its kind, or all findings.
 fn rate(kind: DifferenceKind, intended: IntendedEffects) -> Severity {
     let is_intended = match kind {
         DifferenceKind::Opened => intended.open,

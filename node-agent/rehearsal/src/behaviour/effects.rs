@@ -1,6 +1,7 @@
-//! Describes what a request led to, for the file of `plugin try --save`. The control is the same
-//! request without the tried plugins. A detail (a header, a field, a path) that it shows too is
-//! Kong's work; all others are the plugins'.
+//! Describes what a request led to, for the file of `plugin try --save`.
+//!
+//! Each request is also sent without the tried plugins, as a control. A detail (a header, a field,
+//! a path) that both results have comes from Kong. Any other detail comes from the plugins.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -75,8 +76,8 @@ pub(super) fn describe(
             .partition(|(name, value)| {
                 in_control.get(name) == Some(value) || names::is_added_by_kong(name, value)
             });
-    // The plugins have removed what only the control has. Answers of different senders differ
-    // anyway.
+    // A detail that only the control has was removed by the plugins. That does not follow if the
+    // answers have different senders, such as a plugin and the upstream.
     if has_same_sender(exchange, control) {
         for (name, value) in in_control {
             if !from_kong.contains_key(&name) && value != names::REQUEST_ID {
@@ -114,7 +115,8 @@ pub(super) fn list_control_details(
 ) -> SavedDetails {
     let mut in_control = names::list(control, stabilizer);
     if exchange.upstream.is_none() && !has_same_sender(exchange, control) {
-        // Plugins such as `cors` add their headers to any answer.
+        // The answers have different senders, so only their headers can be compared. Plugins such
+        // as `cors` add those to any answer.
         in_control.retain(|name, _| name.starts_with(CLIENT_HEADER));
     }
     in_control

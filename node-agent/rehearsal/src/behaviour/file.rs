@@ -17,12 +17,13 @@ const HEADING: &str =
 /// Placeholders such as `${3000 times 0}` let a small file expand. This limits the growth of all
 /// its requests together, which a comparison holds in memory.
 const MAX_ADDED_BYTES: usize = 512 << 20;
-/// The most growth for each byte of the file. A request takes over 100 bytes there, so each may
-/// have a `--probe-body` with 1.5 MB of padding. Invented bodies are far smaller.
+/// Also limits the growth in proportion to the file's size. A saved request takes over 100 bytes,
+/// so each may still grow by 1.5 MB, for a large `--probe-body`. Bodies that kctl generates are far
+/// smaller.
 const MAX_ADDED_BYTES_PER_BYTE: usize = 16 << 10;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// It is read apart from the rest, which may be damaged or have a later format.
+/// Finds the file's version without parsing the YAML, which may be damaged or of a later format.
 static VERSION_LINE: LazyLock<Regex> =
     LazyLock::new(|| compile(r"(?m)^\x{feff}?kctl_behaviour: *([0-9]+)"));
 
@@ -58,7 +59,8 @@ impl Behaviour {
         if let Some(reason) = behaviour.find_damage(text.len()) {
             return Err(FileError::Damaged(reason.to_owned()));
         }
-        // Version 1 marked a varying value for fewer requests than later versions do.
+        // A marker stands for a value that differs from run to run. Version 1 kept separate markers
+        // for each status of the upstream, so apply them to the other statuses too.
         if behaviour.version == 1 {
             spread_markers(&mut behaviour);
         }
@@ -94,7 +96,8 @@ impl Behaviour {
 
     /// How much the requests grow when they are restored.
     fn count_added_bytes(&self) -> usize {
-        // In the file's own text, aliases, escapes and folded lines can hide padding.
+        // Count the placeholders in the parsed data. In the YAML text, aliases, escapes and folded
+        // lines could hide them.
         let plain_text = serde_json::to_string(&self.groups).unwrap_or_default();
         let copied_bytes = self.groups.iter().map(count_copied_bytes).sum();
         count_padding_bytes(&plain_text).saturating_add(copied_bytes)

@@ -16,6 +16,8 @@ use crate::run::PluginPhase;
 /// Version 1 has no outputs and no series.
 pub const VERSION: u32 = 2;
 
+// Placeholders, which the file has in place of a detail's value.
+
 /// The detail is present, with any value.
 pub(super) const VARIES: &str = "${varies}";
 /// The detail has any value, or is absent.
@@ -57,7 +59,7 @@ pub struct SavedKong {
     pub stand_in: bool,
 }
 
-/// The parts of the command line that make the gateway. Secrets in them are masked.
+/// The arguments of `plugin try` that set up the temporary Kong. Secrets in them are masked.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Arguments {
@@ -77,12 +79,12 @@ pub struct Arguments {
     pub network: bool,
 }
 
-/// A generated request or a probe, followed by its variants.
+/// A generated request or a probe, followed by its variants: copies with some inputs edited.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedRequestGroup {
     pub plugin: PluginName,
-    /// Its name, or else its id.
+    /// The route's name, or else its id.
     #[serde(default, skip_serializing_if = "is_default")]
     pub route: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -115,12 +117,13 @@ pub struct SavedRequest {
     /// `None` stands for 200 with `{"message":"Hello from the upstream"}`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub upstream_answers: Option<SavedReply>,
-    /// `None` if services refuse connections.
+    /// The reply of the stub that plays the services which plugins call, such as an identity
+    /// provider. `None` if it refuses connections.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_answers: Option<ServiceReply>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub series: Option<SavedSeries>,
-    /// In the order of sending; the last stands for all later times.
+    /// The result of each sending of the request, in order. The last stands for all later ones.
     pub results: Vec<SavedEffect>,
 }
 
@@ -151,6 +154,7 @@ pub struct ServiceReply {
     pub reply: SavedReply,
 }
 
+/// What the reply of a called service means for the plugin that has asked.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Meaning {
@@ -164,13 +168,13 @@ pub enum Meaning {
 #[serde(deny_unknown_fields)]
 pub struct SavedEffect {
     pub status: Status,
-    /// How many of the next times led to the same.
+    /// How many of the following sendings had the same result.
     #[serde(default, skip_serializing_if = "is_default")]
     pub repeats: u16,
     /// The control's status, if the request ended in another way there.
     #[serde(default, skip_serializing_if = "is_default")]
     pub status_without_plugins: Option<Status>,
-    /// The statuses among which chance or the clock decides.
+    /// The possible statuses, if the status depends on chance or on the clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub random_statuses: BTreeSet<Status>,
     pub reaches_upstream: bool,
@@ -211,7 +215,8 @@ pub enum Status {
 pub struct SavedError {
     pub plugin: String,
     pub phase: PluginPhase,
-    /// For the reader. It is compared only as a line of the log, because each Kong has its own wording.
+    /// For the reader. It is compared only as a line of the log, because each Kong has its own
+    /// wording.
     pub message: String,
 }
 

@@ -1,9 +1,9 @@
-//! Finds the details of a result (headers, fields, lines of a log) that differ between two runs of
-//! the same plugins. A saved file gets the marker [`VARIES`] or [`OPTIONAL`] in place of their
-//! values.
+//! Keeps random values out of the file that `kctl plugin try --save` writes. It finds the details
+//! of a result (headers, fields, lines of a log) that differ between two runs of the same plugins.
+//! The file gets [`VARIES`] in place of such a value, or [`OPTIONAL`] if the detail may be absent.
 //!
-//! What varies for one request is marked for all that end alike, because the few answers to another
-//! request may be equal by chance.
+//! A detail that varies for one request is marked for all requests with the same [`Ending`]. Each
+//! request has only a few results, which may be equal by chance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -38,9 +38,9 @@ static MEASURED_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes|free|memory|pid")
 });
 
-/// Requests that end alike share their markers. A rare status of the upstream has too few answers
-/// of its own to show a header that a plugin sets by chance, so all its statuses count as one.
-fn generalize(effect: &SavedEffect) -> Ending {
+/// The key under which results share their markers: the ending, with 200 for any status if the
+/// request reached the upstream. A rare status alone has too few results to reveal a random header.
+fn sharing_key(effect: &SavedEffect) -> Ending {
     let mut ending = effect.ending();
     if matches!(ending.status, Status::Code(_)) && ending.reaches_upstream && !ending.has_thrown {
         ending.status = Status::Code(200);
@@ -53,10 +53,11 @@ pub(super) struct Markers {
     reads_clock: bool,
     /// This machine's name, unless it could also be a constant.
     hostname: Option<String>,
+    /// The details that vary, by [`sharing_key`].
     details: BTreeMap<Ending, Variations<String>>,
-    /// The statuses among which chance decides, by the id of the route.
+    /// The statuses that the same request gets at random, by the id of the route.
     statuses: BTreeMap<Option<String>, BTreeSet<Status>>,
-    /// The channels that the plugins use only for a random share of the requests.
+    /// The kinds of output, such as UDP, that only a random share of the requests has.
     sampled: BTreeSet<Channel>,
 }
 
@@ -72,7 +73,7 @@ impl Markers {
         }
     }
 
-    /// Takes the results of one request in both runs.
+    /// Records which statuses and details differ among the results of one request in two runs.
     pub fn learn(&mut self, route_id: Option<&str>, first: &[SavedEffect], second: &[SavedEffect]) {
         for (one, other) in first.iter().zip(second) {
             if one.ending() != other.ending() {
@@ -88,16 +89,17 @@ impl Markers {
         }
     }
 
-    /// Takes the results of one request that was sent many times in a row.
+    /// Records what varies among the results of one request that was sent many times in a row.
     pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[SavedEffect]) {
         if switches_often(repeats.iter().map(SavedEffect::ending)) {
             // Compares each result with the next.
             self.learn(route_id, repeats, &repeats[1..]);
         }
         for channel in Channel::ALL {
-            let count = name_count(channel);
+            // A result has this detail only if the plugins wrote to the channel.
+            let count_detail = name_count(channel);
             let all_details = repeats.iter().map(|effect| &effect.from_plugins);
-            if switches_often(all_details.map(|details| details.contains_key(&count))) {
+            if switches_often(all_details.map(|details| details.contains_key(&count_detail))) {
                 self.sampled.insert(channel);
             }
         }
@@ -110,15 +112,16 @@ impl Markers {
         if one.ending() != other.ending() {
             return;
         }
-        let variations = self.details.entry(generalize(one)).or_default();
+        let variations = self.details.entry(sharing_key(one)).or_default();
         variations.learn(&one.from_plugins, &other.from_plugins);
+        // A bypass repeats the request without the plugins that answered before the tested one.
         if let (Some(one), Some(other)) = (&one.bypass, &other.bypass) {
             self.learn_details(&one.result, &other.result);
         }
     }
 
     fn learn_from_markers(&mut self, effect: &SavedEffect) {
-        let variations = self.details.entry(generalize(effect)).or_default();
+        let variations = self.details.entry(sharing_key(effect)).or_default();
         for (name, value) in &effect.from_plugins {
             if value == OPTIONAL {
                 variations.optional.insert(name.clone());
@@ -131,6 +134,7 @@ impl Markers {
         }
     }
 
+    /// Replaces the values of `effect` that are known to vary with markers.
     pub fn mark(&self, route_id: Option<&str>, effect: &mut SavedEffect) {
         if let Some(statuses) = self.statuses.get(&route_id.map(str::to_owned))
             && statuses.contains(&effect.status)
@@ -138,7 +142,7 @@ impl Markers {
             effect.random_statuses.clone_from(statuses);
         }
         let none = Variations::default();
-        let variations = self.details.get(&generalize(effect)).unwrap_or(&none);
+        let variations = self.details.get(&sharing_key(effect)).unwrap_or(&none);
         self.mark_details(variations, &mut effect.from_plugins);
         effect
             .from_kong
@@ -174,8 +178,8 @@ impl Markers {
         }
     }
 
-    /// Whether the value may differ on another day or machine, although two quick runs agree on it,
-    /// as on an hour or a duration of 0 ms.
+    /// Whether the value may differ on another day or machine, although two quick runs agree on it.
+    /// Examples are the current hour, a duration of 0 ms, and the host name.
     fn may_vary_later(&self, name: &str, value: &str) -> bool {
         let name = name.to_lowercase();
         let is_time = self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit");

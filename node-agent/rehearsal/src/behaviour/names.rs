@@ -1,5 +1,8 @@
-//! Converts an exchange to the named values of a saved file, such as `client header etag` or `udp
-//! count`, and builds messages from such values again.
+//! Converts the result of a request to the form that `plugin try --save` stores, and back.
+//!
+//! The file has one named value, a detail, for each part of the result. A name says who received
+//! the part, and then which part it is: `client header etag`, `upstream path`. A plugin's outputs,
+//! such as log lines and calls to services, have their channel as the receiver: `udp count`.
 
 use std::sync::LazyLock;
 
@@ -18,7 +21,8 @@ pub(super) const CLIENT_BODY: &str = "client body";
 pub(super) const REQUEST_ID: &str = "${request id}";
 const REQUEST_ID_HEADER: &str = "x-kong-request-id";
 
-/// What Kong 3.5 has added to its four templates for errors; see kong/tools/http.lua.
+/// The request id in the body of Kong's own errors, since Kong 3.5. The four templates for these
+/// bodies are in kong/tools/http.lua.
 static ID_IN_ERROR: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r#"(?mx) ,\n\x20\x20"request_id":"[0-9a-f]*"
@@ -55,7 +59,7 @@ pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> Sa
     details
 }
 
-/// `None` if the detail belongs to no output.
+/// The channel that a detail's name begins with; `None` for the client and the upstream.
 pub(super) fn find_channel(name: &str) -> Option<Channel> {
     let (receiver, _) = name.split_once(' ')?;
     let mut channels = Channel::ALL.into_iter();
@@ -66,7 +70,7 @@ pub(super) fn name_count(channel: Channel) -> String {
     name(&MessageDetail::count_of(channel), str::to_owned)
 }
 
-/// Whether the detail tells only if, and how often, the plugins send something.
+/// Whether the detail is the count of a channel other than the log, such as `udp count`.
 pub(super) fn is_count_of_sending(name: &str) -> bool {
     parse_output(name).is_some_and(|detail| {
         detail.part == MessagePart::Count && detail.receiver != Receiver::Output(Channel::Log)
@@ -140,6 +144,7 @@ fn has_request_id(message: &Message) -> bool {
     headers.any(|(name, _)| name == REQUEST_ID_HEADER)
 }
 
+/// The detail's name. `convert` rewrites its variable part, such as the name of a header.
 fn name(detail: &MessageDetail, convert: impl Fn(&str) -> String) -> String {
     let receiver = match detail.receiver {
         Receiver::Client => "client",
@@ -166,7 +171,7 @@ pub(super) fn build_response(details: &SavedDetails) -> Message {
 
 pub(super) fn build_upstream_request(details: &SavedDetails) -> UpstreamRequest {
     let find = |name: &str| details.get(name).cloned().unwrap_or_default();
-    let arguments = select(details, "upstream argument ").into_iter();
+    let arguments = list_with_prefix(details, "upstream argument ").into_iter();
     let query = Vec::from_iter(arguments.map(|(name, value)| format!("{name}={value}"))).join("&");
     UpstreamRequest {
         address: find("upstream address"),
@@ -179,7 +184,7 @@ pub(super) fn build_upstream_request(details: &SavedDetails) -> UpstreamRequest 
 /// The body becomes a flat JSON object, which the comparison splits into the same details.
 fn build_message(details: &SavedDetails, receiver: &str) -> Message {
     let mut fields = Map::new();
-    for (path, text) in select(details, &format!("{receiver} body")) {
+    for (path, text) in list_with_prefix(details, &format!("{receiver} body")) {
         let value = serde_json::from_str::<Value>(&text);
         fields.insert(path, value.unwrap_or(Value::String(text)));
     }
@@ -189,12 +194,13 @@ fn build_message(details: &SavedDetails, receiver: &str) -> Message {
         Value::Object(fields).to_string()
     };
     Message {
-        headers: select(details, &format!("{receiver} header ")),
+        headers: list_with_prefix(details, &format!("{receiver} header ")),
         body: body.into_bytes(),
     }
 }
 
-fn select(details: &SavedDetails, prefix: &str) -> Vec<(String, String)> {
+/// The details whose names begin with `prefix`, with that prefix removed.
+fn list_with_prefix(details: &SavedDetails, prefix: &str) -> Vec<(String, String)> {
     details
         .iter()
         .filter_map(|(name, value)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone())))

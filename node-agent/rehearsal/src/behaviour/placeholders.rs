@@ -1,4 +1,5 @@
-//! Replaces secrets and padding in a text with placeholders, and back.
+//! Replaces secrets and padding in a text with placeholders, and back. Padding is a long run of one
+//! character, with which a generated request tests a limit on length.
 //!
 //! | Placeholder | Stands for |
 //! |---|---|
@@ -39,7 +40,7 @@ static ENCODINGS: [(&str, GeneralPurpose); 2] = [
 ];
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| compile(r"\$\{([^{}]*)\}"));
 static ENCODED: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9+/_-]{6,}={0,2}"));
-/// The explorer pads with these characters.
+/// [`crate::explore`] pads requests with these characters.
 static PADDING: LazyLock<Regex> = LazyLock::new(|| compile("0{40,}|x{40,}"));
 
 /// One way to write a secret.
@@ -100,11 +101,11 @@ impl BehaviourSecrets {
     }
 
     pub(super) fn find_plain_and_encoded(&self, text: &str) -> Vec<Replacement> {
-        // These come first, so that they win against a secret that fills the whole word.
-        let words = ENCODED.find_iter(text);
-        let words =
-            words.filter_map(|word| Some((word.range(), self.hide_encoded(word.as_str())?)));
-        words.chain(self.find_in(text)).collect()
+        let base64_words = ENCODED
+            .find_iter(text)
+            .filter_map(|word| Some((word.range(), self.hide_encoded(word.as_str())?)));
+        // Of two replacements with the same range, `replace` applies the first.
+        base64_words.chain(self.find_in(text)).collect()
     }
 
     /// Undoes [`Self::hide`], with the present values.
@@ -155,12 +156,13 @@ impl BehaviourSecrets {
         (character.len() == 1 && count <= room).then(|| character.repeat(count))
     }
 
+    /// Finds each secret in `text`, with the placeholder for its spelling.
     fn find_in(&self, text: &str) -> Vec<Replacement> {
         let ranges = self.finder.find_words(text, is_word).into_iter();
         let to_replacement = |range: Range<usize>| {
-            // The padding of Base64 belongs to the secret, because it changes with its length.
-            let padding = text[range.end..].bytes().take_while(|byte| *byte == b'=');
-            let padded = range.start..range.end + padding.count();
+            // The `=` at the end of Base64 belong to the secret, because they depend on its length.
+            let equals_signs = text[range.end..].bytes().take_while(|byte| *byte == b'=');
+            let padded = range.start..range.end + equals_signs.count();
             let find_name = |range: &Range<usize>| {
                 let mut spellings = self.spellings.iter();
                 let spelling = spellings.find(|spelling| spelling.text == text[range.clone()])?;
@@ -186,8 +188,8 @@ impl BehaviourSecrets {
     }
 }
 
-/// Whether a match between these bytes is a whole word. An adjacent `x` does not count, because
-/// variants add one to a secret as a near miss. Nor does a final dot.
+/// Whether a match between these bytes is a whole word. It skips an adjacent `x`, because
+/// generated requests add one to a secret to test a near miss. It also skips dots after the match.
 fn is_word(before: &[u8], after: &[u8]) -> bool {
     let before = before.iter().rfind(|byte| **byte != b'x');
     let mut after = after.iter().skip_while(|byte| **byte == b'x');
@@ -223,8 +225,7 @@ fn escape(text: &str) -> String {
     text.replace("${", "${dollar}{")
 }
 
-/// Whether one of the sorted `ranges` starts with `rest`. A secret such as `000000` overlaps itself
-/// at each byte of a padding.
+/// Whether one of the sorted `ranges` starts where `rest` does, and reaches at least as far.
 fn is_covered(ranges: &[Range<usize>], rest: Range<usize>) -> bool {
     let next = ranges.partition_point(|range| range.start < rest.start);
     ranges
@@ -244,6 +245,8 @@ fn replace(
     let mut done = 0;
     let ranges = Vec::from_iter(replacements.iter().map(|(range, _)| range.clone()));
     for (range, replacement) in replacements {
+        // A secret such as `000000` matches at each byte of a run of zeros. Skip a match that
+        // overlaps the replaced text if a later match covers its rest.
         if range.end <= done || (range.start < done && is_covered(&ranges, done..range.end)) {
             continue;
         }

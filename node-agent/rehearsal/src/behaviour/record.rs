@@ -13,6 +13,8 @@ use super::stable::{Stabilizer, digest};
 use super::{Recording, effects, names, requests};
 use crate::run::{Call, Run};
 
+/// Describes the result of each request, with markers in place of the values that vary by chance.
+///
 /// The plan must come from [`super::select_requests`]. `rerun` is a second run with the plugins, at
 /// least a second after the first. It may have the requests of [`super::add_repeats`].
 pub fn record(
@@ -22,7 +24,8 @@ pub fn record(
     hostname: &str,
 ) -> Behaviour {
     let stabilizer = Stabilizer::new(recording);
-    // A value with this machine's name would differ elsewhere, unless the name is a constant.
+    // A value with this machine's name would differ elsewhere, so it gets a marker too. That does
+    // not apply if the name also occurs in the configuration, the requests or the plugins' code.
     let is_distinctive = hostname != "localhost" && !stabilizer.is_given(hostname);
     let mut markers = Markers::new(recording.run, is_distinctive.then(|| hostname.to_owned()));
     let mut results = Vec::new();
@@ -52,6 +55,7 @@ pub fn record(
     }
 }
 
+/// Describes each result of the request at `position`, compared with its result without plugins.
 fn list_effects(
     run: &Run,
     control: &Run,
@@ -81,8 +85,8 @@ fn list_repeats(
         .collect()
 }
 
-/// One group for each request of the planner, with its variants. The plan has the planner's
-/// requests first, so their positions are also those of their groups.
+/// Groups each original request with its variants, which are edited copies of it. The plan lists
+/// all originals first, so an original's position in the plan is also the index of its group.
 fn build_groups(
     recording: &Recording<'_>,
     all_results: Vec<Vec<SavedEffect>>,
@@ -96,7 +100,7 @@ fn build_groups(
             markers.mark(route_id, effect);
         }
         merge_equal_results(&mut results);
-        let base = if let Some(variant) = &request.variant {
+        let group = if let Some(variant) = &request.variant {
             results.iter_mut().for_each(drop_kongs_details);
             variant.base
         } else {
@@ -105,7 +109,7 @@ fn build_groups(
             groups.push(requests::save_group(request, label));
             position
         };
-        groups[base]
+        groups[group]
             .requests
             .push(requests::save_request(request, results, recording.secrets));
     }
@@ -127,6 +131,7 @@ fn merge_equal_results(results: &mut Vec<SavedEffect>) {
     }
 }
 
+/// Drops the details that do not come from the plugins, which keeps the file small.
 fn drop_kongs_details(effect: &mut SavedEffect) {
     effect.from_kong.clear();
     if let Some(bypass) = &mut effect.bypass {

@@ -1,6 +1,10 @@
-//! Converts the requests of a plan to those of a file of `plugin try --save`, and back. The file
-//! has placeholders for secrets, and one group for each request of the planner, followed by its
-//! variants.
+//! Converts the requests of a plan to a [`Behaviour`], the file of `plugin try --save`, and back.
+//!
+//! The file has groups of requests. A group begins with a base request from the planner. The rest
+//! are its variants: the same request with edited inputs.
+//!
+//! `secrets.hide` replaces secrets with placeholders, and `secrets.fill` puts the present values
+//! back. Names are only displayed, so `secrets.mask` writes `****` in them.
 
 use kctl_protocol::probe::Probe;
 
@@ -20,7 +24,7 @@ use crate::stubs::{ServiceAnswer, StubAnswers, StubReply};
 #[derive(Debug, PartialEq, Eq)]
 pub enum Missing {
     Route(String),
-    /// With the name of its placeholder.
+    /// The value of the placeholder with this name.
     Value(String),
 }
 
@@ -131,11 +135,13 @@ pub fn restore_plan<'a>(
             pairs.push((request, expectation));
         }
     }
-    // This puts each group's first request at the group's index, which its variants have as `base`.
+    // Base requests sort before all variants, and keep their order. So a group's index, `base`,
+    // becomes the position of its base request in the plan.
     pairs.sort_by_key(|(request, _)| rank_for_sending(request));
     let (requests, expectations) = pairs.into_iter().unzip();
     let plan = RehearsalPlan {
         requests,
+        // Version 1 recorded no side effects of plugins (outputs), such as log lines.
         omits_outputs: behaviour.version < 2,
         ..present.clone()
     };
@@ -150,7 +156,7 @@ fn restore_series(saved: SavedSeries) -> RequestSeries {
     RequestSeries {
         id: saved.id.into(),
         times: saved.times.into(),
-        // The saved name has it.
+        // The remark is a suffix of the request's name, and the saved name includes it already.
         remark: String::new(),
     }
 }
@@ -183,6 +189,7 @@ fn restore_origin(
         return RequestOrigin::Probe;
     }
     let route_id = route_id.unwrap_or_default();
+    // The file lacks two fields of the sample, so copy them from its match in the present plan.
     let planned = present
         .requests
         .iter()
@@ -205,7 +212,7 @@ fn restore_request(
 ) -> Result<PlannedRequest, Missing> {
     let credentials = group.credentials.iter().map(|plugin| InventedCredential {
         plugin: plugin.clone(),
-        // Only the explorer needs them.
+        // The headers or arguments that carry it. Only the search for new variants needs them.
         inputs: Vec::new(),
         holder: ClientKind::Usual,
     });

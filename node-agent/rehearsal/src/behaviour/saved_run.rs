@@ -1,8 +1,12 @@
 //! Turns a file of `plugin try --save` and a new run into two runs for [`crate::compare`].
 //!
-//! Both start from the same details (headers, fields, outputs): those of today's control, a run
-//! without the plugins, overlaid with what the plugins did in the file. The new run then gets only
-//! the changes that are due to the plugins. Changes that are due to Kong are listed apart.
+//! The file may come from another version of Kong, whose differences must not count against the
+//! plugins. So the details (headers, fields, outputs) of each request are rebuilt:
+//!
+//! 1. The former run gets the details of the control, which is the new run repeated without the
+//!    tried plugins. On top of them come the details that the plugins set in the file.
+//! 2. The new run gets a copy of these, plus the changes that the plugins have caused since.
+//! 3. Changes that Kong has caused go into neither run, but into `by_kong`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +32,7 @@ pub struct ChangedValue {
     pub now: Option<String>,
 }
 
-/// The first change of each detail, by its name.
+/// By the detail's name. If several requests change a detail, only the first is kept.
 pub type ChangedValues = BTreeMap<String, ChangedValue>;
 
 pub(super) struct RunReader<'a> {
@@ -88,7 +92,7 @@ impl<'a> RunReader<'a> {
         control: &Exchange,
     ) -> (Exchange, Exchange) {
         let now = effects::describe(exchange, control, &self.stabilizer);
-        // An excused result stands in for the saved one, so that no difference shows.
+        // If the plugins have not caused the other ending, compare the new result with itself.
         let saved = if self.excuse_other_ending(request, saved, &now) {
             &now
         } else {
@@ -100,7 +104,8 @@ impl<'a> RunReader<'a> {
         let mut new_details = former_details.clone();
         if saved.ending() == now.ending() {
             self.apply_changes(saved, &now, &mut new_details);
-            // The file lacks Kong's details for a variant.
+            // For a variant, a request that kctl derived from a planned one, the file keeps only
+            // the details that the plugins set.
             if request.variant.is_none() {
                 self.note_kongs_details(saved, &now);
             }
@@ -118,6 +123,7 @@ impl<'a> RunReader<'a> {
         };
         new.calls
             .retain(|call| !(call.is_timer && self.is_known_in_background(call)));
+        // A bypass repeats the request without the plugins that answered it early, like `key-auth`.
         if let (Some(saved), Some(bypass)) = (&saved.bypass, &exchange.bypass) {
             let (former_inner, new_inner) =
                 self.read_exchange(request, &saved.result, &bypass.exchange, control.bypassed());
@@ -157,7 +163,8 @@ impl<'a> RunReader<'a> {
         self.behaviour.kong != *self.recording.kong
     }
 
-    /// Returns whether chance or Kong has given the request another ending, and notes the latter.
+    /// Whether the request's ending (its status, and whether it reached the upstream or threw) has
+    /// changed by chance or because of Kong's version. The latter is recorded in `by_kong`.
     fn excuse_other_ending(
         &mut self,
         request: &PlannedRequest,
@@ -170,20 +177,20 @@ impl<'a> RunReader<'a> {
         if saved.random_statuses.contains(&now.status) && now.errors.is_empty() {
             return true;
         }
-        let follows_control =
+        let ends_like_control =
             saved.status_without_plugins.is_none() && now.status_without_plugins.is_none();
         // A later PDK accepts more of the odd values that kctl invents, such as a list as a header.
-        let is_mended = request.variant.is_some()
+        let stopped_throwing = request.variant.is_some()
             && !saved.errors.is_empty()
             && now.errors.is_empty()
             && matches!(now.status, Status::Code(_));
-        let is_kongs = self.is_other_kong() && (follows_control || is_mended);
-        if is_kongs {
+        let is_caused_by_kong = self.is_other_kong() && (ends_like_control || stopped_throwing);
+        if is_caused_by_kong {
             let name = format!("status of {}", explore::describe(request));
             let [saved, now] = [saved, now].map(|effect| effect.ending().to_string());
             note(&mut self.by_kong, &name, Some(&saved), Some(&now));
         }
-        is_kongs
+        is_caused_by_kong
     }
 
     /// Gives the former `details` the values that the plugins have changed since.
@@ -194,18 +201,18 @@ impl<'a> RunReader<'a> {
         details: &mut SavedDetails,
     ) {
         for name in BTreeSet::from_iter(saved.from_plugins.keys().chain(now.from_plugins.keys())) {
-            let is_kongs = is_worded_by_kong(name, saved, now);
-            self.apply_change(name, now.find_detail(name), is_kongs, details);
+            let is_kong_message = is_worded_by_kong(name, saved, now);
+            self.apply_change(name, now.find_detail(name), is_kong_message, details);
         }
     }
 
     /// Writes the `new` value into `details`, unless it matches, or chance or another version of
-    /// Kong explains it. `is_kongs` says that Kong has worded the value.
+    /// Kong explains it.
     fn apply_change(
         &mut self,
         name: &str,
         new: Option<&str>,
-        is_kongs: bool,
+        is_kong_message: bool,
         details: &mut SavedDetails,
     ) {
         let former = details.get(name).map(String::as_str);
@@ -214,10 +221,10 @@ impl<'a> RunReader<'a> {
         {
             return;
         }
-        // Plugins send and log what Kong tells them, and no control shows that.
+        // A plugin's output, such as a log line, may quote Kong. The control cannot show that.
         let may_quote_kong = channel.is_some() && !names::is_count_of_sending(name);
         if self.is_other_kong()
-            && (is_kongs || may_quote_kong || self.differs_by_version(former, new))
+            && (is_kong_message || may_quote_kong || self.differs_by_version(former, new))
         {
             return note(&mut self.by_kong, name, former, new);
         }
@@ -245,7 +252,7 @@ impl<'a> RunReader<'a> {
         match (former, new) {
             (Some(OPTIONAL), _) | (Some(VARIES), Some(_)) | (None, None) => true,
             (Some(former), Some(new)) if former == new => true,
-            // A text may equal a secret on one side only.
+            // One side may have a secret's placeholder where the other has its value.
             (Some(former), Some(new)) => secrets.fill(former).is_ok_and(|former| {
                 secrets.hide(&former) == new || secrets.fill(new) == Ok(former)
             }),
@@ -261,8 +268,8 @@ impl<'a> RunReader<'a> {
     }
 }
 
-/// Both runs list the same plugins in the same order, because Kong may change the priorities of its
-/// own. A new order counts by its effects.
+/// Creates an empty run, with the plugins sorted by name. Kong may change the priorities of its
+/// bundled plugins, so a new order of execution must not be a difference by itself.
 fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
     let plugins = versions.iter().map(|(name, version)| ObservedPlugin {
         name: name.to_string(),

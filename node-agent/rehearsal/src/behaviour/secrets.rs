@@ -1,5 +1,7 @@
 //! Finds the secrets of a gateway, so that `plugin try --save` can write placeholders for them.
 //! Each gets a name that stays when its value changes, such as `my-auth.key of pay`.
+//!
+//! A variant is a planned request with some inputs edited, possibly to values of the configuration.
 
 mod field;
 mod variables;
@@ -32,18 +34,18 @@ const SCOPES: [(&str, &str, &str); 3] = [
 ];
 const PROBE_BODY: &str = "--probe-body";
 static JSON_STRING: LazyLock<Regex> = LazyLock::new(|| compile(r#""(?:[^"\\]|\\.)*""#));
-/// Such a secret may be one of kctl's own words by chance.
+/// A lower-case word. A secret of this form may by chance equal a word that kctl has invented.
 static PLAIN_WORD: LazyLock<Regex> = LazyLock::new(|| compile("^[a-z]{4,15}$"));
 
 #[derive(Default)]
 pub struct BehaviourSecrets {
-    /// If two have the same text, the first counts.
+    /// Each secret, plain and encoded, with its placeholder. Of two equal texts, the first wins.
     pub(super) spellings: Vec<Spelling>,
     pub(super) finder: Finder,
     values_by_name: BTreeMap<String, Vec<String>>,
-    /// What variants make of the secrets, such as a number plus 1.
+    /// The values that variants may derive from secrets, such as a number plus 1.
     derived: BTreeSet<String>,
-    /// The names of the values that only the environment has.
+    /// The names of the secret environment variables that neither the gateway nor a probe uses.
     unused_variables: BTreeSet<String>,
 }
 
@@ -88,6 +90,7 @@ impl BehaviourSecrets {
             }
         }
         secrets.add_variables(&plan.document, variables);
+
         let invented = list_invented_words(plan);
         let values = secrets.values_by_name.values().flatten();
         let values = values.filter(|value| !invented.contains(*value));
@@ -98,7 +101,8 @@ impl BehaviourSecrets {
         secrets
     }
 
-    /// Whether a variant has a value that gives a secret away, and that a comparison cannot restore.
+    /// Whether the request must stay out of the file: it has a value derived from a secret, for
+    /// which there is no placeholder, or the value of an unused environment variable.
     pub(super) fn are_revealed_by(&self, request: &PlannedRequest) -> bool {
         let mut values = request
             .variant
@@ -121,8 +125,8 @@ impl BehaviourSecrets {
         for table in sort_fields(document).into_keys() {
             for row in list_rows(document, table) {
                 let mut scope = name_scope(document, row, variables);
-                // Equal names are numbered in order. A name of its own keeps this credential from
-                // shifting the numbers that older files use.
+                // Secrets with one name are numbered: `NAME`, `NAME/2`. So name kctl's invented JWT
+                // credentials by their algorithm, or they would shift the numbers in older files.
                 if row["tags"][0] == INVENTED_TAG
                     && let Some(algorithm) = row["algorithm"].as_str()
                     && algorithm != "HS256"
@@ -152,7 +156,8 @@ impl BehaviourSecrets {
             .get(PROBE_BODY)
             .cloned()
             .unwrap_or_default();
-        // An encoder may escape any character, and a placeholder must restore the exact text.
+        // Also add each secret as the body spells it, with its JSON escapes, because a placeholder
+        // must restore the exact text.
         for quoted in JSON_STRING
             .find_iter(&probe.body)
             .map(|found| found.as_str())
@@ -222,8 +227,9 @@ impl BehaviourSecrets {
     }
 }
 
-/// The words that only the explorer has put into requests and answers, such as `authenticated`.
-/// They get no placeholder, or the file would need every consumer that has one as its key.
+/// The words that occur only in variants, because kctl has invented them, such as `authenticated`.
+/// They get no placeholder even if a consumer's key happens to equal one. Otherwise the file would
+/// depend on that consumer.
 fn list_invented_words(plan: &RehearsalPlan) -> BTreeSet<String> {
     let mut invented = BTreeSet::new();
     let mut given = BTreeSet::new();
@@ -244,7 +250,8 @@ fn list_invented_words(plan: &RehearsalPlan) -> BTreeSet<String> {
     &invented - &given
 }
 
-/// Such as ` of pay`. It leaves out a name that comes from a variable of decK.
+/// Names the service, route and consumer of `row`, as in ` of pay`, for the end of a secret's name.
+/// Leaves out a name that comes from a variable of decK.
 fn name_scope(document: &Value, row: &Value, variables: &BTreeMap<String, String>) -> String {
     let mut scope = String::new();
     for (field, table, name_field) in SCOPES {

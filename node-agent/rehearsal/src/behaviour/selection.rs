@@ -1,5 +1,8 @@
-//! Chooses the variants of requests that `plugin try --save` keeps: those that ran a new line or
-//! ended in a new way, and some others. Values of answers play no part, because they may be random.
+//! Chooses the requests that `plugin try --save` writes to its file.
+//!
+//! It keeps all base requests. Of their variants (edited copies), it keeps those that ran a new
+//! line or ended in a new way, and every series that tests a limit. Other variants fill the room
+//! that is left. Values in answers play no part, because they may be random.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +16,12 @@ use crate::stubs::Stage;
 /// Variants that showed nothing new fill the file up to this number. Another Kong may treat an
 /// empty or repeated value differently, although the same lines run.
 const USUAL_VARIANTS: usize = 40;
-/// The second run repeats so many of the planner's requests, to find decisions by chance.
+/// How many base requests the second run repeats, to detect a plugin that decides at random.
 const REPEATED_BASES: usize = 10;
 /// How often it repeats each.
 pub(super) const REPEATS: usize = 20;
 
+/// Something that a request has shown. A variant is kept if it is the first to show a fact.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Fact<'a> {
     Ran {
@@ -39,14 +43,14 @@ pub fn select_requests(
     secrets: &BehaviourSecrets,
 ) -> RehearsalPlan {
     let mut facts = BTreeSet::new();
-    let mut counts_by_path = BTreeMap::<(&Lines, Ending), usize>::new();
+    let mut fillers_per_code_path = BTreeMap::<(&Lines, Ending), usize>::new();
     let mut chosen = BTreeSet::new();
     let mut fillers = BTreeSet::new();
     for (position, request) in explored.requests.iter().enumerate() {
         let Some(exchange) = run.exchanges_of(position).first().map(Exchange::bypassed) else {
             continue;
         };
-        if !is_repeatable(exchange) || secrets.are_revealed_by(request) {
+        if !is_worth_replaying(exchange) || secrets.are_revealed_by(request) {
             continue;
         }
         let known_facts = facts.len();
@@ -54,14 +58,12 @@ pub fn select_requests(
         if request.variant.is_none() {
             continue;
         }
-        if facts.len() > known_facts || request.series().is_some() {
+        let shows_new_fact = facts.len() > known_facts;
+        if shows_new_fact || request.series().is_some() {
             chosen.insert(position);
-        } else if !explored.requests[..position]
-            .iter()
-            .any(|other| is_same(other, request))
-        {
+        } else if !is_duplicate(request, &explored.requests[..position]) {
             // Each path through the code gets one filler before any gets a second.
-            let rank = counts_by_path
+            let rank = fillers_per_code_path
                 .entry((&exchange.lines, Ending::of(exchange)))
                 .or_default();
             fillers.insert((*rank, position));
@@ -93,17 +95,19 @@ pub fn add_repeats(selected: &RehearsalPlan) -> RehearsalPlan {
 fn keep_variants(explored: &RehearsalPlan, positions: &BTreeSet<usize>) -> RehearsalPlan {
     let mut plan = explored.clone();
     plan.requests.retain(|request| request.variant.is_none());
-    plan.requests.extend(
-        positions
-            .iter()
-            .map(|position| explored.requests[*position].clone()),
-    );
+    let variants = positions.iter().map(|&at| explored.requests[at].clone());
+    plan.requests.extend(variants);
     plan.requests.sort_by_key(rank_for_sending);
     plan
 }
 
-/// A sort key. The planner's requests (`None`) come first, then the variants by the stage of the
-/// service's answer. In a stage, series come first, each led by its repeated request.
+/// A sort key; `false` sorts before `true`. The order is:
+///
+/// 1. Base requests (`None`) before variants.
+/// 2. By [`Stage`]: requests that a fake service refuses before those that it approves, because a
+///    plugin may cache an approval.
+/// 3. Series before other variants. In a series, the request that is sent many times comes first.
+/// 4. By base request.
 pub(super) fn rank_for_sending(request: &PlannedRequest) -> Option<impl Ord + use<>> {
     let variant = request.variant.as_ref()?;
     let series = request
@@ -117,16 +121,19 @@ pub(super) fn rank_for_sending(request: &PlannedRequest) -> Option<impl Ord + us
     ))
 }
 
-/// A hang or a crash would end each replay. A request without a route tests nothing.
-fn is_repeatable(exchange: &Exchange) -> bool {
+/// Whether a replay can use the request. A hang or a crash would end the replay, and a request
+/// tests nothing if neither a route nor a plugin has handled it.
+fn is_worth_replaying(exchange: &Exchange) -> bool {
     !matches!(
         exchange.answer,
         ClientResponse::TimedOut | ClientResponse::Crashed
     ) && (exchange.route_id.is_some() || exchange.answered_by().is_some())
 }
 
-fn is_same(one: &PlannedRequest, other: &PlannedRequest) -> bool {
-    one.head == other.head && one.body == other.body && one.stubs == other.stubs
+fn is_duplicate(request: &PlannedRequest, earlier: &[PlannedRequest]) -> bool {
+    earlier.iter().any(|other| {
+        other.head == request.head && other.body == request.body && other.stubs == request.stubs
+    })
 }
 
 fn list_facts<'a>(request: &PlannedRequest, exchange: &'a Exchange) -> Vec<Fact<'a>> {

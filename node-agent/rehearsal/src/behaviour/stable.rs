@@ -1,5 +1,6 @@
-//! Writes a value so that it is the same on any day and in any directory. Two quick runs cannot
-//! show that a date changes, so this goes by the form of the value.
+//! Replaces dates, random ids, memory addresses and paths in recorded values, so that a saved file
+//! matches a run on another day or in another directory. Patterns find them, because repeating a
+//! request does not reveal every varying value: two runs within seconds have the same date.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -46,7 +47,7 @@ pub(super) struct Stabilizer<'a> {
     secrets: &'a BehaviourSecrets,
     /// The text of the gateway, the requests and the code's constants. A date or an id from there
     /// does not vary, so it is kept.
-    given: String,
+    input_texts: String,
 }
 
 impl<'a> Stabilizer<'a> {
@@ -62,12 +63,13 @@ impl<'a> Stabilizer<'a> {
         }
         Self {
             secrets: recording.secrets,
-            given: texts.join("\n"),
+            input_texts: texts.join("\n"),
         }
     }
 
+    /// Whether `text` occurs in the inputs of the run, and so counts as constant.
     pub fn is_given(&self, text: &str) -> bool {
-        self.given.contains(text)
+        self.input_texts.contains(text)
     }
 
     /// Hides the secrets in `value`, and then stabilizes it.
@@ -75,7 +77,8 @@ impl<'a> Stabilizer<'a> {
         self.stabilize_value(&self.hide(value))
     }
 
-    /// For a value that has no secrets any more.
+    /// Like [`Self::stabilize_text`], but also sorts fields, and replaces a long or binary value by
+    /// its digest. The caller must have hidden the secrets.
     pub fn stabilize_value(&self, value: &str) -> String {
         let text = sort_fields(&self.stabilize_text(value));
         if text.len() > MAX_VALUE_BYTES || text.contains(char::REPLACEMENT_CHARACTER) {

@@ -10,7 +10,7 @@ pub(super) type Assumptions = BTreeSet<Assumption>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Assumption {
-    /// With the label of the stub's reply.
+    /// The stub that plays the upstream sent the reply with this label.
     Upstream(String),
     /// An earlier 5xx of the stub may have tripped a circuit breaker.
     UpstreamFailedBefore,
@@ -33,9 +33,11 @@ pub(super) enum Assumption {
     InventedConsumer,
     /// The rehearsal authenticated the request itself, which no client can do.
     ForcedConsumer,
-    /// The former release could not check a probe, whose credentials may well be valid.
+    /// The new release passes a probe that the former one denied, perhaps only because the
+    /// rehearsal lacks its service. That is harm only if the probe's credentials are invalid.
     InvalidProbe,
-    /// The document lacks the plugin's configurations on other routes.
+    /// The rehearsal's declarative file has no configuration of the plugin, but the real gateway
+    /// may have one on another route.
     Unconfigured(String),
 }
 
@@ -65,7 +67,7 @@ impl Assumption {
     /// part.
     pub fn describe_gap(&self) -> Option<String> {
         match self {
-            // The scratch Kong has a value of its own.
+            // The rehearsal's Kong has the setting too, only with another value than the node's.
             Self::Lacks { need, .. } | Self::LacksInBackground { need, .. }
                 if *need == MissingPart::Setting =>
             {
@@ -80,7 +82,7 @@ impl Assumption {
         }
     }
 
-    /// Whether a plugin may keep its effect for later requests.
+    /// Whether it is about a lookup, whose result a plugin may cache for later requests.
     pub fn may_be_cached(&self) -> bool {
         match self {
             Self::Service { .. } | Self::LacksInBackground { .. } => true,

@@ -1,5 +1,7 @@
 //! Finds new uncaught errors and other outputs outside of requests: in `init_worker`, `configure`
-//! or their timers.
+//! or their timers. Outputs are all that a plugin does besides changing a request and its answer.
+//!
+//! A run is the record of one temporary Kong, before the change (`former`) or after it (`new`).
 
 use kctl_router::entities::row::list_rows;
 use serde_json::Value;
@@ -51,8 +53,8 @@ pub(super) fn compare_other_plugins(
             continue;
         }
         let assumptions = evidence::derive_from_background(first_new, name);
-        // Skip a timer that failed for want of the network or the like. It may just not have fired
-        // on the former side yet.
+        // Skip a timer that needed something the rehearsal lacks (`needs`), such as the network.
+        // It might have failed in the former Kong too, had it fired there.
         let mut thrown = list_errors(first_new, name).into_iter();
         if let Some(call) = thrown.find(|call| !call.is_timer || call.needs.is_empty()) {
             let mut change = Change::for_background_error(call, assumptions);
@@ -62,14 +64,17 @@ pub(super) fn compare_other_plugins(
     }
 }
 
-/// An error is new only if the former side had none, because any error may hide a later one. The
-/// exception is a plugin's first configuration: `configure` may have thrown for lack of one, so an
-/// error in another line is new.
+/// Whether the change has caused the error of `call`.
+///
+/// Normally the former runs must have no error at all, because an error there may have hidden this
+/// one. But before a plugin's first configuration, `configure` may have thrown for lack of one. So
+/// if the change adds that configuration, any error in another line counts as new.
 fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
     let plan = upgrade.plan;
     let is_first_config = plan.changes_configs() && !configures(&plan.document, upgrade.plugin);
-    // A timer may have run at its own time on one side, and after a request on the other.
-    if call.is_timer && !is_first_config && upgrade.noise.errors.contains(call) {
+    // A timer's error may be recorded with a request in one run, and outside of any in another.
+    let is_known_timer_error = call.is_timer && upgrade.noise.errors.contains(call);
+    if is_known_timer_error && !is_first_config {
         return false;
     }
     let runs = upgrade.all_former_runs.iter();

@@ -1,5 +1,7 @@
-//! Tells where the bad value of an uncaught error comes from. A plugin may read an invented part,
-//! such as the consumer, and then throw because of its configuration.
+//! Guesses from an uncaught error's message and Lua source which value has caused it.
+//!
+//! A rehearsal invents data such as the consumer, so an error in a plugin that reads this data may
+//! not occur on the real gateway. But the error is real if a configured value has caused it.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,7 @@ const CONSUMER_SOURCES: [&str; 9] = [
     "serialize",
     "shared",
 ];
-/// These stand in many lines, and carry no value from one to another.
+/// Lua keywords and common names. Two lines that share one of them need not share a value.
 const COMMON_WORDS: [&str; 12] = [
     "and", "end", "for", "if", "kong", "local", "ngx", "not", "or", "return", "self", "then",
 ];
@@ -42,41 +44,43 @@ pub(super) fn is_about_configured_value(run: &Run, call: &Call) -> bool {
         || names_configured_field(run, call).unwrap_or(false)
 }
 
-/// As in `attempt to concatenate field 'suffix' (a nil value)`, for a line with `conf.suffix`.
+/// Whether the error names a field that its line reads only from the configuration. For example,
+/// the error is `attempt to concatenate field 'suffix'`, and the line has `conf.suffix`.
 fn names_configured_field(run: &Run, call: &Call) -> Option<bool> {
     let (_, rest) = call.expose_error()?.split_once(" field '")?;
     let (field, _) = rest.split_once('\'')?;
     let line = list_lines_to_error(run, call)?.pop()?;
     let words = Vec::from_iter(split_into_words(line));
+    // In each pair, the first word is the table, and the second its field.
     let uses = Vec::from_iter(words.windows(2).filter(|pair| pair[1] == field));
     Some(!uses.is_empty() && uses.iter().all(|pair| CONFIG_NAMES.contains(&pair[0])))
 }
 
 /// Whether the bad value may be data of the consumer. Follows the names in the error's line back
-/// through their assignments. True in doubt.
+/// through their assignments. Returns true if that trace is impossible.
 pub(super) fn may_come_from_consumer(run: &Run, call: &Call) -> bool {
     let mut lines = list_lines_to_error(run, call).unwrap_or_default();
-    let Some(last) = lines.pop() else {
+    let Some(error_line) = lines.pop() else {
         return true;
     };
-    let mut names = list_names(last);
+    let mut traced_names = list_names(error_line);
     // A call of `error` has its reason in the nearest condition above, so follow that too.
-    let mut seeks_condition = names.contains("error") && !is_condition(last);
+    let mut seeks_condition = traced_names.contains("error") && !is_condition(error_line);
     for line in lines.into_iter().rev() {
-        let own_names = list_names(line);
-        if own_names.contains("function") && !own_names.is_disjoint(&names) {
-            // The value is an argument or the result of a function.
+        let names_in_line = list_names(line);
+        if names_in_line.contains("function") && !names_in_line.is_disjoint(&traced_names) {
+            // The value is an argument or the result of a function, which this cannot trace.
             return true;
         }
         let is_reason = seeks_condition && is_condition(line);
         if is_reason {
             seeks_condition = false;
         }
-        if is_reason || !list_assigned_names(line).is_disjoint(&names) {
-            names.extend(own_names);
+        if is_reason || !list_assigned_names(line).is_disjoint(&traced_names) {
+            traced_names.extend(names_in_line);
         }
     }
-    names.into_iter().any(may_be_consumer_source)
+    traced_names.into_iter().any(may_be_consumer_source)
 }
 
 fn may_be_consumer_source(name: &str) -> bool {

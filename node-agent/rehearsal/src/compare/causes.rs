@@ -18,7 +18,7 @@ const MAX_NAMED_ROUTES: usize = 10;
 /// The findings of one cause.
 pub(super) struct Group {
     example: Finding,
-    /// The other requests of the planner that show the cause, themselves or in a variant.
+    /// How many other requests show the cause. A request and its edited variants count as one.
     repeats: u32,
     /// For a change of configurations, the line names the other routes in place of `repeats`.
     other_routes: BTreeSet<String>,
@@ -45,7 +45,7 @@ pub(super) fn group(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Group> 
         .flat_map(|findings| split_by_audience(plan, findings))
         .filter_map(|findings| Group::of(plan, findings))
     {
-        if !groups.iter_mut().any(|earlier| earlier.absorb(&group)) {
+        if !groups.iter_mut().any(|earlier| earlier.try_merge(&group)) {
             groups.push(group);
         }
     }
@@ -61,14 +61,16 @@ pub(super) fn group(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Group> 
     groups
 }
 
-/// Splits a change of status by the clients that see it, for a change of configurations. The line
-/// names one request for all its routes, so a route that changes only for consumers must not share
-/// it with a route that changes for everybody.
+/// Splits the findings of one cause by the clients that see it. This applies only if configurations
+/// change, and the cause is another outcome, such as `401 → 200`.
+///
+/// A line of the report shows one example request for all its routes. So a route that changes only
+/// for consumers must not share a line with a route that changes for everybody.
 fn split_by_audience(plan: &RehearsalPlan, findings: Vec<Finding>) -> Vec<Vec<Finding>> {
-    let has_statuses = findings
+    let is_outcome_replaced = findings
         .iter()
         .all(|finding| matches!(finding.change.cause, Cause::Replaced(..)));
-    if !plan.changes_configs() || !has_statuses {
+    if !plan.changes_configs() || !is_outcome_replaced {
         return vec![findings];
     }
     let mut by_place = BTreeMap::<String, Vec<Finding>>::new();
@@ -100,6 +102,7 @@ fn find_audience(plan: &RehearsalPlan, finding: &Finding) -> Audience {
 impl Group {
     /// The example is the most severe finding, then the most certain, then the smallest.
     fn of(plan: &RehearsalPlan, findings: Vec<Finding>) -> Option<Self> {
+        // The base of an edited variant is the planner's request that it derives from.
         let requests: BTreeSet<_> = findings
             .iter()
             .map(|finding| {
@@ -141,7 +144,7 @@ impl Group {
             && !self.example.change.is_alarming()
     }
 
-    /// Such as `routes pay, docs and shop`. The command is for the first.
+    /// Such as `routes pay, docs and shop`. The route of the example request comes first.
     fn name_places(&self) -> String {
         let labels = self.example.route.iter().chain(&self.other_routes);
         let mut names = Vec::from_iter(labels.cloned());
@@ -155,9 +158,9 @@ impl Group {
         }
     }
 
-    /// Takes over the names of `other` if one request shows the same change for both, as when the
-    /// plugin no longer sets any of its headers.
-    fn absorb(&mut self, other: &Self) -> bool {
+    /// Merges `other` into this group if the two differ only in the headers, arguments or fields
+    /// that they name. So a request that loses three headers gets one line. Returns true if merged.
+    fn try_merge(&mut self, other: &Self) -> bool {
         if self.example.position == other.example.position
             && self.other_routes == other.other_routes
             && self.example.change.text == other.example.change.text
@@ -192,7 +195,8 @@ impl Group {
     }
 }
 
-/// A command cannot set the answers of the stubs, so such a finding is harder to repeat.
+/// Whether the finding needs special answers from the stubs, which imitate upstreams and services.
+/// The command in the report cannot set those, so such a finding is harder to reproduce.
 fn has_varied_stubs(plan: &RehearsalPlan, finding: &Finding) -> bool {
     finding
         .find_request(plan)
@@ -214,7 +218,7 @@ fn describe(finding: &Finding, mask: Mask) -> String {
         Some(Quote::Names(names)) => {
             let plural = if names.len() > 1 { "s" } else { "" };
             let names = match finding.change.output.as_ref().map(|detail| &detail.part) {
-                // A field may be the key of a map, and so a value.
+                // A body's field may be the key of a map, and so user data. Mask it like a value.
                 Some(MessagePart::Body(_)) => mask.apply(&names.join(", ").into()),
                 _ => mask.apply_to_names(names),
             };

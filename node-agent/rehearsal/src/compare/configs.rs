@@ -1,5 +1,9 @@
-//! Judges a change of configurations. Its differences are what the person has asked for, so only a
-//! certain new uncaught error, crash or hang stops it.
+//! Judges the rehearsal of a change of configurations.
+//!
+//! The user expects such a change to alter responses. So only a new uncaught error, crash or hang
+//! stops it, and only if the new values have caused that.
+//!
+//! A variant is one of the plan's ordinary requests with some inputs edited, such as a header.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +25,9 @@ const CODE_RUNNERS: [&str; 2] = ["pre-function", "post-function"];
 #[derive(Clone, Debug)]
 pub struct ChangeVerdict {
     pub report: RehearsalReport,
-    /// As [`super::RehearsalVerdict::suspects`].
+    /// The requests whose differences another run must check, by their position in the plan.
     pub suspects: BTreeSet<usize>,
-    /// As [`super::RehearsalVerdict::needs_confirmation`].
+    /// A second run with the new configurations must show some of these differences too.
     pub needs_confirmation: bool,
 }
 
@@ -57,7 +61,7 @@ pub fn compare_change(
     }
 }
 
-/// The counts and gaps of a plan without requests.
+/// The report for a plan without requests. It has only counts, and says what was not tested.
 pub fn report_unrun_change(plan: &RehearsalPlan) -> RehearsalReport {
     compare_change(plan, IntendedEffects::default(), &[], &[]).report
 }
@@ -77,7 +81,8 @@ fn drop_consequences(plan: &RehearsalPlan, findings: &mut Vec<Finding>) {
     });
 }
 
-/// Adapts a change of outcome, as an upgrade would report it, to a change of configurations.
+/// Applies the milder rules for configurations to `change`, one request's difference, which the
+/// caller has rated by the rules for an upgrade.
 pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change) {
     let former = case.outcome_of(round.former);
     let new = case.outcome_of(round.new);
@@ -87,17 +92,19 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
         change.quote = None;
     }
     if change.kind == DifferenceKind::Opened && has_migrated_credential(case) {
-        // A valid credential opens nothing. The warning belongs to the clients that are locked out.
+        // The request has the credential that the new configuration asks for, so it should pass.
+        // The requests with the former credential get the warning, if they are now denied.
         change.kind = DifferenceKind::Status;
         change.severity = Severity::Note;
     }
     if !change.is_fault() {
-        // The line names all its routes, so both statuses must hold for each.
+        // Differences with the same cause share a line of the report. That line shows the former
+        // and the new status, so the cause must include both.
         change.cause = Cause::Replaced(former.generalize(), new.generalize());
     }
-    // A failure stays only if the new values are to blame, as when they name an absent consumer.
+    // Only the new values can fail the change. One way is to name a consumer that Kong lacks.
     let lacks_consumer = change.is_fault() && round.new.find_absent_consumer().is_some();
-    if !lacks_consumer && !may_stop(case, change, new) {
+    if !lacks_consumer && !is_fault_of_new_values(case, change, new) {
         change.demote_failure();
     }
 }
@@ -117,29 +124,30 @@ fn is_deliberate(case: &Case<'_>, round: Round<'_>) -> bool {
 }
 
 /// Whether `change` is an error, a crash or a hang that the new values have caused.
-fn may_stop(case: &Case<'_>, change: &Change, new: Outcome) -> bool {
+fn is_fault_of_new_values(case: &Case<'_>, change: &Change, new: Outcome) -> bool {
     if change.is_fault() && matches!(new.end, End::Crashed | End::TimedOut) {
-        // The record of the calls may be lost, so the changed plugin gets the blame.
+        // A crash or hang may leave no record of which plugin ran, so blame the changed one.
         let plugin = case.upgrade.plugin;
-        let is_in_kong = is_bundled(plugin) && !CODE_RUNNERS.contains(&plugin);
-        let is_weakness_of_kong = is_in_kong && case.request.variant.is_some();
-        return !is_weakness_of_kong && !is_unusual_for_added_plugin(case, plugin);
+        let runs_only_kongs_code = is_bundled(plugin) && !CODE_RUNNERS.contains(&plugin);
+        let is_kongs_own_fault = runs_only_kongs_code && case.request.variant.is_some();
+        return !is_kongs_own_fault && !is_unusual_for_added_plugin(case, plugin);
     }
     matches!(&change.quote, Some(Quote::Error(call)) if is_due_to_change(case, call))
 }
 
-/// False if the error shows a weakness of the code, which other values would not cure.
+/// Whether the new values have caused the error in `call`. False if the route had it before, or if
+/// the code would fail with other values too.
 pub(super) fn is_due_to_change(case: &Case<'_>, call: &Call) -> bool {
     // Kong's timers deliver logs and metrics, which cannot work without the network.
-    let is_weakness_of_kong =
+    let is_kongs_own_fault =
         errors::is_in_kong(call) && (case.request.variant.is_some() || call.is_timer);
-    !is_weakness_of_kong
+    !is_kongs_own_fault
         && !is_unusual_for_added_plugin(case, &call.plugin)
         && !case.upgrade.noise.errors.contains_on_route(case, call)
 }
 
-/// Whether an odd request met a plugin that is new on its route. A failure then shows a weakness of
-/// the plugin's code, and not of the values.
+/// Whether the request is malformed, oversized or the like, and the change adds the plugin to its
+/// route. A failure then shows a bug in the plugin's code, and not in the values.
 fn is_unusual_for_added_plugin(case: &Case<'_>, plugin: &str) -> bool {
     let variant = case.request.variant.as_ref();
     variant.is_some_and(Variant::has_unusual_form)

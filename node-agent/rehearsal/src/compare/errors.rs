@@ -24,7 +24,7 @@ pub(super) fn find<'a>(
 ) -> Option<&'a Call> {
     let mut errors = exchange.handler_calls().filter(|call| call.error.is_some());
     // Another plugin may throw because of what the tested one did to the request. In an upgrade,
-    // that counts only if the client can notice it.
+    // skip such errors of the log phase, because the client has its answer by then.
     errors.find(|call| {
         plan.changes_configs() || call.plugin == tested_plugin || call.phase != PluginPhase::Log
     })
@@ -92,14 +92,14 @@ pub(super) fn is_in_kong(call: &Call) -> bool {
     is_bundled(&call.plugin) && ConfiguredCode::find(call).is_none()
 }
 
-/// The errors of the former side.
+/// The errors that the Kong without the change had already.
 #[derive(Debug, Default)]
 pub(super) struct KnownErrors {
-    /// The stable words of the errors in any request or timer.
+    /// The errors in any request or timer, as [`keep_stable_words`] reduces them.
     all: BTreeSet<String>,
-    /// In the planner's own requests.
-    of_bases: BTreeSet<RouteError>,
-    /// In edited copies of those.
+    /// The errors in the ordinary requests of the plan.
+    of_ordinary_requests: BTreeSet<RouteError>,
+    /// The errors in variants, which are edited copies of those requests.
     of_variants: BTreeSet<RouteError>,
 }
 
@@ -134,7 +134,7 @@ impl KnownErrors {
         for (position, request) in plan.requests.iter().enumerate() {
             let errors = match request.variant {
                 Some(_) => &mut known.of_variants,
-                None => &mut known.of_bases,
+                None => &mut known.of_ordinary_requests,
             };
             for exchange in runs.iter().flat_map(|run| run.exchanges_of(position)) {
                 let calls = exchange.calls.iter();
@@ -151,7 +151,7 @@ impl KnownErrors {
         let Some(error) = first.and_then(|round| RouteError::of(round.new, call)) else {
             return false;
         };
-        self.of_bases.contains(&error)
+        self.of_ordinary_requests.contains(&error)
             || (case.request.variant.is_some() && self.of_variants.contains(&error))
     }
 

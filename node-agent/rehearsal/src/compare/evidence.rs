@@ -1,8 +1,9 @@
 //! Finds the assumptions behind one result: the invented or missing parts of the rehearsal on which
 //! it may depend. A result without any would also occur on the real gateway.
 //!
-//! They come from the plan, and from each call's `needs`: the parts of this kind that it used. Only
-//! the calls up to the one that threw, or answered the client, count.
+//! Some assumptions follow from how the request was planned. The others come from the `needs` of
+//! each call of a plugin's handler: the missing or invented parts that it used. A need is a
+//! resource if it lies outside Kong's worker, such as the network or the database.
 
 use kctl_protocol::name::is_bundled;
 
@@ -41,14 +42,15 @@ pub(super) fn derive(
         && evidence.changes_configs()
         && blame::is_about_configured_value(run, call)
     {
-        // Only a missing resource may have led the plugin to a value that it would not use otherwise.
+        // A configured value has caused the error, so the real gateway would throw too. The only
+        // doubt: the plugin may have used that value only because a resource was missing.
         for &need in call.needs.iter().filter(|need| is_resource(**need)) {
             assumptions.extend(evidence.assume_from_need(call, need));
         }
         return assumptions;
     }
     for call in &exchange.calls {
-        if evidence.may_decide(call) {
+        if evidence.may_influence_result(call) {
             assumptions.extend(evidence.assume_from_call(call));
         }
     }
@@ -65,10 +67,10 @@ pub(super) fn derive(
 /// The resources that `plugin` lacked outside of requests.
 pub(super) fn derive_from_background(run: &Run, plugin: &str) -> Assumptions {
     let calls = run.background.iter().filter(|call| call.plugin == plugin);
-    calls.flat_map(list_background_lacks).collect()
+    calls.flat_map(assume_from_background_call).collect()
 }
 
-fn list_background_lacks(call: &Call) -> Vec<Assumption> {
+fn assume_from_background_call(call: &Call) -> Vec<Assumption> {
     let needs = call.needs.iter().copied().filter(|need| is_resource(*need));
     needs
         .map(|need| Assumption::LacksInBackground {
@@ -94,20 +96,23 @@ impl Evidence<'_> {
         let request = self.case.request;
         let is_after_upstream =
             self.exchange.upstream.is_some() && self.last_phase() > PluginPhase::Access;
-        let mut missing = self.case.skipped.clone();
+        let mut absent_plugins = self.case.skipped.clone();
         if let Some(route) = self.case.route {
-            missing.extend(&route.plugins & &self.run.unserved_plugins);
+            absent_plugins.extend(&route.plugins & &self.run.unserved_plugins);
             if is_after_upstream {
                 let left_out = route.left_out.keys();
-                missing.extend(left_out.filter(|name| replaces_upstream(name)).cloned());
+                absent_plugins.extend(left_out.filter(|name| replaces_upstream(name)).cloned());
             }
         }
-        let mut assumptions: Assumptions = missing.into_iter().map(Assumption::Without).collect();
+        let mut assumptions: Assumptions = absent_plugins
+            .into_iter()
+            .map(Assumption::Without)
+            .collect();
         if request.consumer_id().is_some() {
             assumptions.insert(Assumption::ForcedConsumer);
         }
-        // A plugin may read the upstream's reply without that being recorded. A result that does
-        // not depend on it shows with the default reply too.
+        // Not every read of the upstream's reply is recorded, so assume that a special reply
+        // matters. If it does not, the request with the default reply finds the same result.
         if is_after_upstream && request.stubs.upstream != StubReply::default() {
             assumptions.insert(self.assume_upstream());
         }
@@ -140,8 +145,7 @@ impl Evidence<'_> {
         rest.any(|other| std::ptr::eq(other, call))
     }
 
-    /// Whether `call` may have influenced the result.
-    fn may_decide(&self, call: &Call) -> bool {
+    fn may_influence_result(&self, call: &Call) -> bool {
         if self.is_thrower(call) {
             return true;
         }
@@ -151,25 +155,29 @@ impl Evidence<'_> {
         let outcome = self.case.outcome_of(self.exchange);
         let has_failed = matches!(self.aspect, Aspect::Answer) && outcome.is_failure();
         if call.is_timer {
-            // Most timers only report. But a plugin may answer 503 until a timer has its data.
+            // A timer counts only for a failure: a plugin may answer 503 until its timer has
+            // fetched some data.
             has_failed || self.exchange.answer == ClientResponse::Crashed
         } else if call.plugin == self.case.upgrade.plugin {
-            // Needs that only Kong's log shows come after all calls, so the order does not count.
+            // Every call of the tested plugin counts, even after the thrower: needs that were read
+            // from Kong's log are appended as extra calls, whenever they occurred.
             true
         } else if self.follows_thrower(call) {
             false
         } else if call.has_answered {
-            // The real gateway denies invented credentials too.
+            // Another plugin answered. Its 401 or 403 needs no assumption, because the real gateway
+            // denies invented credentials too. But a user's probe may have real ones.
             self.case.request.is_probe() || !outcome.is_denied()
         } else {
-            // It let the request pass, perhaps without data that the tested plugin reads.
+            // Another plugin let the request pass. It may have failed to provide data that the
+            // tested plugin reads, which could explain a failure or an error.
             has_failed || matches!(self.aspect, Aspect::Error(_))
         }
     }
 
     fn assume_from_call(&self, call: &Call) -> Vec<Assumption> {
         if call.is_timer && !self.is_thrower(call) {
-            return list_background_lacks(call);
+            return assume_from_background_call(call);
         }
         let is_tested = call.plugin == self.case.upgrade.plugin;
         // A plugin that only let the request pass counts only for a missing resource or TLS
@@ -192,7 +200,7 @@ impl Evidence<'_> {
         let plugin = call.plugin.clone();
         let has_lost_captures = self.case.route.is_some_and(|route| route.has_lost_captures);
         match need {
-            // Here the real gateway gives the plugin the same facts.
+            // In these four cases nothing was invented or lost, so the real gateway behaves alike.
             MissingPart::UpstreamStatus | MissingPart::UpstreamAnswer
                 if self.exchange.upstream.is_none() =>
             {
@@ -225,10 +233,12 @@ impl Evidence<'_> {
         }
     }
 
-    /// Whether an invented part that `call` has read cannot explain the effect of new values.
+    /// For a change of configurations: whether the result holds regardless of `need`, so that the
+    /// report need not list it as an assumption.
     fn is_irrelevant_to_configs(&self, call: &Call, need: MissingPart) -> bool {
         let Aspect::Error(thrower) = self.aspect else {
-            // Another answer stops nothing, and the request's name mentions its credential.
+            // No plugin threw. A response that merely differs does not block the change, and the
+            // report already names the request's credential.
             return self.exchange.status().is_some()
                 && matches!(
                     need,
@@ -241,7 +251,7 @@ impl Evidence<'_> {
             MissingPart::Consumer if is_bundled(&call.plugin) && !self.is_thrower(call) => true,
             MissingPart::Consumer => !blame::may_come_from_consumer(self.run, thrower),
             MissingPart::UpstreamAnswer => self.throws_for_every_answer(),
-            // An unchanged plugin has worked without the left-out ones on the former side.
+            // An unchanged plugin lacked this value before the change too, and worked.
             MissingPart::SharedValue => !self.case.upgrade.plan.changes_plugin(&call.plugin),
             _ => false,
         }

@@ -1,5 +1,8 @@
 //! Collects what the comparison of two releases finds: differences, and the requests that could not
-//! be rehearsed.
+//! be rehearsed (gaps).
+//!
+//! A run sends the plan's requests through one release. A difference may be chance, so this also
+//! chooses the requests that a second run repeats, and checks which findings that run confirms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +20,8 @@ use crate::run::Call;
 /// How many requests a second run repeats for a changed header or argument. A few are enough,
 /// because a name that varies for one request is ignored for all.
 const SUSPECTS_PER_NAME: usize = 8;
-/// The same for all intended effects of configurations, which differ for most requests.
+/// How many it repeats for each note or changed status, if configurations change. Such differences
+/// are intended, and most requests show them.
 const SUSPECTS_PER_EFFECT: usize = 4;
 
 /// What the new release does differently.
@@ -29,15 +33,17 @@ pub(super) struct Change {
     /// Such as `401 → 200`. The quote follows it.
     pub text: String,
     pub quote: Option<Quote>,
+    /// The invented or missing parts of the rehearsal that may explain the difference.
     pub assumptions: Assumptions,
-    /// The detail that differs, if it belongs to an output.
+    /// Set if the difference is in a plugin's output: a call to a service, a write to a shared
+    /// dictionary, a log line or a wait.
     pub output: Option<MessageDetail>,
 }
 
 /// Changes with the same cause share a line of the report.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
-    /// With the place of an uncaught error.
+    /// An uncaught error at this place in the code.
     Error(String),
     /// Requests no longer end in this way.
     Lost(End),
@@ -45,7 +51,7 @@ pub(super) enum Cause {
     Gained(End),
     /// The former and the new outcome.
     Replaced(Outcome, Outcome),
-    /// With the text of a note, and the name that follows it.
+    /// The text of a note, and the header, query argument or field that it names.
     Note(String, Option<String>),
 }
 
@@ -54,9 +60,9 @@ pub(super) enum Cause {
 pub(super) enum Quote {
     Error(Call),
     Panic(KongText),
-    /// Of headers, query arguments or fields.
+    /// The names of headers, query arguments or fields.
     Names(Vec<String>),
-    /// A line of an output, with the texts of the plugin's configuration.
+    /// A line of an output. `secrets` has the configured values to mask in it.
     Line {
         text: KongText,
         secrets: Vec<String>,
@@ -138,14 +144,14 @@ impl Finding {
         plan.requests.get(self.position?)
     }
 
-    /// Timers, queues and the windows of limits depend on the clock more often than a second run of
-    /// the former release can show. So such a finding counts only if the new release repeats it.
+    /// Whether the finding may depend on the clock, through a timer, a queue or a rate limit's
+    /// window. It then counts only if a second run of the new release repeats it.
     fn may_be_timing(&self, plan: &RehearsalPlan) -> bool {
-        let is_of_series = self
+        let is_repeated_request = self
             .find_request(plan)
             .and_then(PlannedRequest::series)
             .is_some();
-        self.change.output.is_some() || (is_of_series && !self.change.is_alarming())
+        self.change.output.is_some() || (is_repeated_request && !self.change.is_alarming())
     }
 
     /// What must be equal for two runs to have the same finding.
@@ -164,7 +170,7 @@ pub(super) struct Findings {
     pub differences: Vec<Finding>,
     /// By the request's position in the plan.
     pub gaps: BTreeMap<usize, RehearsalGap>,
-    /// Gaps in spite of which a configuration counts as rehearsed.
+    /// Outputs that the rehearsal could not see. Their configuration still counts as rehearsed.
     pub remarks: Vec<RehearsalGap>,
 }
 
@@ -212,8 +218,8 @@ impl Findings {
         self
     }
 
-    /// Turns each failure into a warning, unless `other_run` has a failure with the same cause. That
-    /// may be for another request, because a fault can strike at random. Any two faults of the same
+    /// Turns each failure into a warning, unless `other_run` has a failure with the same cause.
+    /// That may be for another request, because a fault can strike at random. Any two faults of one
     /// request confirm each other too: a lack of memory may end as a hang, an error or a crash.
     fn demote_unconfirmed_failures(&mut self, other_run: &Self) {
         let causes = BTreeSet::from_iter(other_run.failures().map(|other| &other.change.cause));
@@ -239,7 +245,8 @@ impl Findings {
         }
     }
 
-    /// A configuration that fails has been rehearsed, even if its crash kept further requests back.
+    /// Drops the gaps of each route and consumer that has a failure. Its configuration counts as
+    /// rehearsed, even if a crash has prevented further requests.
     pub fn drop_gaps_beside_failures(&mut self, plan: &RehearsalPlan) {
         let failed: BTreeSet<_> = self
             .failures()
@@ -253,7 +260,7 @@ impl Findings {
         });
     }
 
-    /// Other outputs mostly follow from the failure on their route.
+    /// Drops the differences in outputs on each route with a failure, which mostly causes them.
     pub fn drop_outputs_beside_failures(&mut self) {
         let failed = BTreeSet::from_iter(self.failures().map(|finding| finding.place.clone()));
         self.differences

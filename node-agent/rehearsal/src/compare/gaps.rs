@@ -1,5 +1,9 @@
-//! Decides whether a request of the planner has tested the plugin. If not, the report gets a *gap*:
-//! a line that says "not rehearsed, because …".
+//! Decides whether a planned request has tested the plugin. If not, the report gets a *gap*: a line
+//! that says "not rehearsed, because …".
+//!
+//! A [`Case`] is one request. Each of its rounds has what the former and the new release did when
+//! it was sent once. If another plugin answers first, the request is sent again with that plugin
+//! skipped: its bypass.
 
 use kctl_protocol::rehearsal::RehearsalGap;
 
@@ -13,12 +17,13 @@ use crate::run::{MissingPart, PluginPhase};
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
-/// `bypassed` is the same request, repeated without another plugin that answered it first.
+/// The gap of a request, if any. A request with a bypass is judged by that.
 pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<RehearsalGap> {
     let reason = explain(bypassed.unwrap_or(as_sent));
     // Users know their own probes, but know a generated request only by its route.
     if as_sent.request.is_probe() {
-        // A probe tests its whole route, so the skipped plugins count too.
+        // A probe tests its whole route, so a doubt about the plugins that the bypass skipped is a
+        // gap too.
         let reason = reason.or_else(|| explain_doubt(as_sent))?;
         let place = explore::describe(as_sent.request);
         Some(RehearsalGap { place, reason })
@@ -28,8 +33,9 @@ pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<Re
     }
 }
 
-/// Directives of the node, such as `deny`, may keep variants from the plugins. Other statuses come
-/// from variants that are too odd or too large for any nginx.
+/// Notes that a directive of the node, such as `deny`, has rejected a variant (an edited copy of a
+/// planned request) before any plugin ran. Other statuses are no gap: they mean that the variant is
+/// too odd or too large for any nginx.
 pub(super) fn find_refusal_by_nginx(case: &Case<'_>) -> Option<RehearsalGap> {
     let status = case.rounds.first()?.new.status()?;
     matches!(status, 403 | 429 | 503).then(|| RehearsalGap {
@@ -62,7 +68,7 @@ fn explain(case: &Case<'_>) -> Option<String> {
     let Some(&round) = case.rounds.first() else {
         return Some(ENDED_EARLY.into());
     };
-    // Another plugin answered, and the request was not repeated without it.
+    // Another plugin answered, and the rehearsal ended before it sent the bypass.
     if case.skipped.is_empty() && round.lacks_bypass(case.upgrade.plugin) {
         return (!gets_through_with_credentials(case)).then(|| ENDED_EARLY.into());
     }
@@ -81,7 +87,7 @@ fn gets_through_with_credentials(case: &Case<'_>) -> bool {
 
 /// Whether another request for the same route and consumer ran the plugin. A changed configuration
 /// may apply to only some of them.
-fn has_sibling_that_met_change(case: &Case<'_>) -> bool {
+fn has_sibling_that_ran_plugin(case: &Case<'_>) -> bool {
     let upgrade = case.upgrade;
     upgrade.plan.changes_configs()
         && upgrade
@@ -107,8 +113,8 @@ fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) ->
     let plugin = case.upgrade.plugin;
     let both_break_down =
         case.outcome_of(former).is_breakdown() && case.outcome_of(new).is_breakdown();
-    // A failure for want of a service is no gap, because the request's variants get answers from
-    // it.
+    // It is no gap if the plugin failed because its call to a service was refused. A stub answers
+    // that call for the request's variants, so they test the plugin.
     if both_break_down && !has_need(new, plugin, MissingPart::Service) {
         return Some(format!(
             "the request fails with both {}s",
@@ -116,7 +122,7 @@ fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) ->
         ));
     }
     let mut calls = former.calls.iter().chain(&new.calls);
-    if !calls.any(|call| call.plugin == plugin) && !has_sibling_that_met_change(case) {
+    if !calls.any(|call| call.plugin == plugin) && !has_sibling_that_ran_plugin(case) {
         return Some(format!("Kong does not call {plugin} for it"));
     }
     if let Some(sample) = case.request.sample()

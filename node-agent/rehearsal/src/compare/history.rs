@@ -1,6 +1,9 @@
-//! Carries assumptions, the invented or missing parts on which a result may depend, from earlier
-//! requests to later ones. A plugin with a cache or a circuit breaker acts on an invented answer
-//! without asking for it again.
+//! Tracks how earlier requests of a rehearsal may have shaped the results of later ones.
+//!
+//! A rehearsal fakes or lacks a plugin's services, database and files. So a result that needed a
+//! lookup in one of them holds only under an assumption, such as "the service answers 500". A
+//! plugin with a cache or a circuit breaker can repeat that result without another lookup. The
+//! later request then inherits the assumptions of the earlier one.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +18,14 @@ use crate::stubs::ServiceAnswer;
 /// A result that a cache can repeat.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Symptom {
-    /// With the place of the error.
+    /// An uncaught error at this place in the code.
     Error(String),
     Failure(End),
+    /// The former and the new release's outcomes, which differ.
     Change(Outcome, Outcome),
 }
 
-/// It must get the requests in the order of the plan.
+/// What earlier requests may have left in the plugin. Record them in the order of the plan.
 #[derive(Default)]
 pub(super) struct History {
     /// The cacheable assumptions under which each symptom first appeared.
@@ -29,9 +33,10 @@ pub(super) struct History {
     /// By route: the new release's first lookup or 5xx of the upstream, which may have tripped a
     /// circuit breaker.
     breaker_causes: BTreeMap<String, Assumptions>,
-    /// By route: lookups that the new release made only once for the same request.
-    caches: BTreeMap<String, Assumptions>,
-    /// The same, by the lines of code that ran on the cache hit. Routes may share a cache.
+    /// By route: the lookups that the new release skipped when a request was repeated.
+    cached_by_route: BTreeMap<String, Assumptions>,
+    /// The skipped lookups, by the lines of code that ran instead. If these lines run on another
+    /// route, it shares the cache.
     cache_hits: BTreeMap<Lines, Assumptions>,
     has_asked_service: bool,
     /// All assumptions under which the former release has denied a request.
@@ -59,7 +64,7 @@ impl History {
                 keep_first(&mut self.cache_hits, &round.new.lines, &cached);
             }
             let cached = self.cache_hits.get(&round.new.lines).unwrap_or(&cached);
-            keep_first(&mut self.caches, &route, cached);
+            keep_first(&mut self.cached_by_route, &route, cached);
 
             keep_first(&mut self.breaker_causes, &route, &lookups);
             if case.request.stubs.upstream.status >= 500
@@ -72,7 +77,8 @@ impl History {
         }
     }
 
-    /// The assumptions of an effect of the new release, including the inherited ones.
+    /// Returns the assumptions on which `aspect` of the new release's result rests, including the
+    /// inherited ones. Remembers its lookups for later requests with the same symptom.
     pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Assumptions {
         let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, aspect);
         let answer = &case.request.stubs.service;
@@ -90,7 +96,7 @@ impl History {
         let mut lookups = assumptions.clone();
         lookups.retain(Assumption::may_be_cached);
         if lookups.is_empty()
-            && let Some(earlier) = self.recall(&symptom, &case.name_route())
+            && let Some(earlier) = self.find_inherited(&symptom, &case.name_route())
         {
             lookups.clone_from(earlier);
         }
@@ -101,11 +107,13 @@ impl History {
         assumptions
     }
 
-    fn recall(&self, symptom: &Symptom, route: &str) -> Option<&Assumptions> {
+    /// The earlier assumptions that may explain `symptom`: those of the same symptom, or else those
+    /// of the route.
+    fn find_inherited(&self, symptom: &Symptom, route: &str) -> Option<&Assumptions> {
         let by_route = match symptom {
-            // An open circuit breaker has its own status, but it does not throw or crash.
+            // A circuit breaker can explain a failing status. Other symptoms need a cache.
             Symptom::Failure(End::Status(_)) => &self.breaker_causes,
-            _ => &self.caches,
+            _ => &self.cached_by_route,
         };
         self.by_symptom.get(symptom).or(by_route.get(route))
     }
@@ -132,6 +140,7 @@ fn keep_first<K: Clone + Ord>(
     }
 }
 
+/// Whether the plugin asked for `need`, which the rehearsal fakes or lacks, during the request.
 pub(super) fn has_need(exchange: &Exchange, plugin: &str, need: MissingPart) -> bool {
     let mut calls = exchange.calls.iter();
     calls.any(|call| call.plugin == plugin && call.needs.contains(&need))

@@ -106,9 +106,9 @@ fn diff(former: &Outline, new: &Outline) -> Vec<[BTreeSet<u32>; 2]> {
     for operation in capture_diff_slices(Algorithm::Patience, &former_texts, &new_texts) {
         removed = removed.end..removed.end + operation.old_range().len();
         added = added.end..added.end + operation.new_range().len();
-        let has_only_moved_breaks = operation.tag() == DiffTag::Replace
+        let differs_only_in_line_breaks = operation.tag() == DiffTag::Replace
             && former_texts[removed.clone()].join(" ") == new_texts[added.clone()].join(" ");
-        if operation.tag() != DiffTag::Equal && !has_only_moved_breaks {
+        if operation.tag() != DiffTag::Equal && !differs_only_in_line_breaks {
             hunks.push([
                 former.find_code(removed.clone()),
                 new.find_code(added.clone()),
@@ -125,11 +125,11 @@ pub(super) fn measure(former: &Run, new: &Run, plugin: &str) -> Option<ChangedLi
     let mut changed = LinesByFile::new();
     let mut removed = LinesByFile::new();
     for hunk in list_hunks(former, new, plugin) {
-        // An edited line counts only as its new form. The former lines count too if code was
-        // removed, or if only the new lines ran, so that nothing compared the two.
-        let hides_gap = has_run(&new_ran, hunk.new_file, &hunk.new_lines)
-            && !has_run(&former_ran, hunk.former_file, &hunk.former_lines);
-        if hunk.former_lines.len() > hunk.new_lines.len() || hides_gap {
+        // A hunk's new lines always count. Its former lines count too if the hunk removes code, or
+        // if only the new side ran in full: the rehearsal has then not compared the two sides.
+        let only_new_side_ran = have_all_run(&new_ran, hunk.new_file, &hunk.new_lines)
+            && !have_all_run(&former_ran, hunk.former_file, &hunk.former_lines);
+        if hunk.former_lines.len() > hunk.new_lines.len() || only_new_side_ran {
             add_lines(&mut removed, hunk.former_file, hunk.former_lines);
         }
         add_lines(&mut changed, hunk.new_file, hunk.new_lines);
@@ -171,13 +171,14 @@ fn list_all_lines_that_ran(run: &Run, plugin: &str) -> LinesByFile {
         .collect()
 }
 
-fn has_run(ran: &LinesByFile, file: &str, lines: &BTreeSet<u32>) -> bool {
+/// True for a file that the release lacks, because that side of a hunk has no lines.
+fn have_all_run(ran: &LinesByFile, file: &str, lines: &BTreeSet<u32>) -> bool {
     ran.get(file).is_none_or(|ran| lines.is_subset(ran))
 }
 
-/// Whether the plugin uses a service or another resource that a rehearsal invents or lacks. A
-/// user's `--probe` could then reach no further lines. The database is an exception, because a
-/// probe brings its credential along.
+/// Whether the plugin needs a service, the network, a file or a variable, which a rehearsal fakes
+/// or lacks. A user's `--probe` could then reach no further lines. The database does not count,
+/// because the rehearsal copies a probe's credential from it.
 fn asks_for_resource(run: &Run, plugin: &str) -> bool {
     run.list_exchanges()
         .flat_map(|exchange| &exchange.calls)

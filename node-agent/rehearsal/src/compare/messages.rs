@@ -1,5 +1,6 @@
 //! Compares the headers, bodies and upstreams of a request that ends alike with both releases. Any
-//! value may be secret, so a change names the detail and never quotes it.
+//! value may be secret, so a change never quotes one. It only names the [`MessageDetail`], such as
+//! one header that the client gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -42,8 +43,8 @@ impl Edit {
     }
 }
 
-/// Returns the changes that show in every round with the same outcome. A round is one sending of
-/// the request to both releases.
+/// Returns the changes that recur. A round is one sending of the request to both releases. Rounds
+/// are grouped by their outcome, and a change counts if it shows in every round of a group.
 pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
     let mut by_outcome = BTreeMap::<Outcome, Vec<Change>>::new();
     for round in case.list_rounds_with_equal_outcomes() {
@@ -56,19 +57,19 @@ pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
             .or_insert(changes);
     }
     let changes = by_outcome.into_values().flatten();
-    changes.chain(compare_remaining(case)).collect()
+    changes.chain(compare_rate_limit_headers(case)).collect()
 }
 
 /// Compares headers such as `ratelimit-remaining`. They are predictable only in a series, which
-/// repeats a request from empty counters, and only if the former runs agree on them.
-fn compare_remaining(case: &Case<'_>) -> Option<Change> {
+/// repeats a request from empty counters, and only if all runs of the former release agree on them.
+fn compare_rate_limit_headers(case: &Case<'_>) -> Option<Change> {
     case.request.series()?;
     let runs = case.upgrade.all_former_runs.iter();
-    let distinct = BTreeSet::from_iter(runs.map(|run| {
+    let former_countdowns = BTreeSet::from_iter(runs.map(|run| {
         let exchanges = run.exchanges_of(case.position).iter();
         Vec::from_iter(exchanges.map(details::list_remaining))
     }));
-    if distinct.len() > 1 {
+    if former_countdowns.len() > 1 {
         return None;
     }
     case.rounds.iter().find_map(|round| {
@@ -96,7 +97,7 @@ fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
             changes.push(describe(detail, edit, &new));
         }
     }
-    // All fields of a body give the same note.
+    // Every changed field of a body gives the same "gets another body", so keep only one.
     changes.dedup_by(|one, other| one.cause == other.cause);
     changes
 }
@@ -126,7 +127,7 @@ pub(super) fn find_edit(
 }
 
 fn is_equivalent(upgrade: &Upgrade<'_>, part: &MessagePart, former: &str, new: &str) -> bool {
-    if former == new || are_times_of_start(former, new) {
+    if former == new || are_kong_start_times(former, new) {
         return true;
     }
     let updated = update_versions(upgrade, former);
@@ -143,9 +144,10 @@ fn is_equivalent(upgrade: &Upgrade<'_>, part: &MessagePart, former: &str, new: &
     }
 }
 
-/// Kong stamps its entities with the second of its start, and plugins may keep that time too. Both
-/// runs of the former release can fall into one second, and then hide that it varies.
-fn are_times_of_start(former: &str, new: &str) -> bool {
+/// Whether both values look like the Unix time at which their Kong started. Kong stamps its
+/// entities with it, and plugins may keep it too. Comparing the former release's runs does not
+/// always show that it varies, because they may start in the same second.
+fn are_kong_start_times(former: &str, new: &str) -> bool {
     let (Ok(former), Ok(new)) = (former.parse::<u64>(), new.parse::<u64>()) else {
         return false;
     };
@@ -188,7 +190,8 @@ pub(super) fn describe(detail: &MessageDetail, edit: Edit, new: &Details) -> Cha
         Receiver::Output(channel) => name_receiver(channel),
     };
     let gets = edit.verb();
-    // An output has no status, so its fields are what matters.
+    // An output is a plugin's side effect, such as a call to a service. Only for those does the
+    // text name the changed JSON field: `$.user.id` becomes `user.id`.
     let field = match (&detail.part, detail.receiver) {
         (MessagePart::Body(path), Receiver::Output(_)) => {
             path.split_once('.').map(|(_, name)| name)

@@ -4,6 +4,9 @@
 //!
 //! What varies for one request is ignored for all, because the few answers to another request may
 //! be equal by chance.
+//!
+//! A [`Run`] records one temporary Kong, which gets each request several times. A variant is an
+//! edited copy of a planned request. A series repeats a request to exceed a rate limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,13 +31,13 @@ type Exchanges<'a> = Vec<&'a Exchange>;
 pub(super) struct Noise {
     /// Each set has the outcomes that one request gets by chance.
     random_outcomes: BTreeSet<BTreeSet<Outcome>>,
-    /// The same for requests that a service approves. These vary with the age of a cache, which must
-    /// not hide that a request passes without an approval.
+    /// The same for requests that the plugin's service, such as an identity provider, approves.
+    /// They vary with the age of a cache. They are kept apart, so that they cannot excuse a request
+    /// that passes without an approval.
     random_approved_outcomes: BTreeSet<BTreeSet<Outcome>>,
     /// All outcomes of each variant, by its position in the plan.
     variant_outcomes: BTreeSet<(usize, Outcome)>,
-    /// The positions of the series (a request repeated to exceed a limit) on which the runs
-    /// disagree.
+    /// The positions of the series on which the runs disagree.
     random_series: BTreeSet<usize>,
     pub errors: KnownErrors,
     pub details: Variations<MessageDetail>,
@@ -72,8 +75,8 @@ impl Noise {
         noise
     }
 
-    /// Finds the outputs that differ between two Kongs of one side, such as the id of the worker. A
-    /// change of configurations has two only for its new side.
+    /// Adds the outputs that differ between two Kongs with the same setup, such as the id of the
+    /// worker. For a change of configurations, only the changed gateway runs twice.
     pub fn learn_from_processes(&mut self, runs: &[Run]) {
         let [first, second, ..] = runs else {
             return;
@@ -91,24 +94,23 @@ impl Noise {
             .learn(&split_outputs(one), &split_outputs(other));
     }
 
-    /// Whether the former release alone gives one request both of these outcomes.
+    /// Whether chance or the timing of a rate limit explains the change from `former` to `new`.
     pub fn explains(&self, case: &Case<'_>, former: Outcome, new: Outcome) -> bool {
         let pair = BTreeSet::from([former.generalize(), new.generalize()]);
         let has_pair = |outcomes: &BTreeSet<Outcome>| pair.is_subset(outcomes);
         let is_random = self.random_outcomes.iter().any(has_pair);
-        let is_of_limit = pair
+        let has_429 = pair
             .iter()
             .any(|outcome| outcome.end == End::Status(TOO_MANY_REQUESTS));
         if case.request.series().is_some() {
-            // Its counters begin empty and its clock stands still, so no window explains a 429.
-            return self.random_series.contains(&case.position) || (is_random && !is_of_limit);
+            // A series starts with empty counters and a stopped clock, so timing explains no 429.
+            return self.random_series.contains(&case.position) || (is_random && !has_429);
         }
+        let new_outcome_of_variant = (case.position, new.generalize());
         is_random
             || (is_approved(case.request) && self.random_approved_outcomes.iter().any(has_pair))
-            || self
-                .variant_outcomes
-                .contains(&(case.position, new.generalize()))
-            || (is_of_limit && may_be_window_of_limit(case))
+            || self.variant_outcomes.contains(&new_outcome_of_variant)
+            || (has_429 && may_depend_on_rate_limit_timing(case))
     }
 
     fn learn(&mut self, by_run: &[Exchanges], plan: &RehearsalPlan, position: usize) {
@@ -178,7 +180,7 @@ impl Noise {
     }
 }
 
-/// `None` has the details of the client and the upstream.
+/// Groups the details by the kind of output. The key `None` has those of the client and upstream.
 fn split_by_channel(exchange: &Exchange) -> BTreeMap<Option<Channel>, Details> {
     let mut by_channel = BTreeMap::from([(None, details::split(exchange))]);
     for (detail, value) in split_outputs(&exchange.outputs).into_owned() {
@@ -213,17 +215,18 @@ fn map_results<T>(by_run: &[Exchanges], describe: impl Fn(&Exchange) -> T) -> Ve
 }
 
 /// If both releases limit the rate, the clock decides which of the many variants they reject.
-fn may_be_window_of_limit(case: &Case<'_>) -> bool {
+fn may_depend_on_rate_limit_timing(case: &Case<'_>) -> bool {
     case.request.variant.is_some()
         && case.upgrade.all_former_runs.iter().any(limits_rate)
         && limits_rate(case.upgrade.new)
         && may_count_requests(case.upgrade.new, case.upgrade.plugin)
 }
 
-/// Without state, a plugin takes its 429 from elsewhere, such as the answer of its service.
+/// Whether a counter may cause the 429s: the plugin keeps state, is not measured, or another plugin
+/// sends them. Otherwise it only passes on a 429, such as that of its service.
 fn may_count_requests(run: &Run, plugin: &str) -> bool {
-    let is_observed = run.sources.contains_key(plugin);
-    !is_observed
+    let is_measured = run.sources.contains_key(plugin);
+    !is_measured
         || run.list_exchanges().any(|exchange| {
             let is_limited_by_other = exchange.status() == Some(TOO_MANY_REQUESTS)
                 && exchange.answered_by().is_some_and(|other| other != plugin);

@@ -1,5 +1,6 @@
 //! Compares the outputs of both releases: what they send to services, write to shared dictionaries
-//! and log, and how long they wait. No such difference stops a change.
+//! and log, how long they wait, and whether they reorder the query. No such difference stops a
+//! change.
 //!
 //! Outputs are compared as details: single values, such as one header of a call or one line of the
 //! log. Each kind of output (channel) that a release uses also has a detail with its count.
@@ -82,7 +83,8 @@ impl Comparison<'_> {
                 changes.extend(edit.and_then(|edit| self.describe_content(channel, detail, edit)));
             }
         }
-        // Other content explains another count, so the count is reported only by itself.
+        // A change of the content explains a change of the count, so report the count only if the
+        // content is equal.
         if changes.is_empty() && count_edit.is_some() {
             changes.push(self.describe_count(channel));
         }
@@ -119,7 +121,8 @@ impl Comparison<'_> {
             _ => return None,
         };
         Some(Change {
-            // All longer waits share one line of the report, and all shorter ones another.
+            // Changes with equal causes share a line of the report. So all longer waits get one
+            // line, and all shorter ones another.
             cause: Cause::Note(format!("wait {}", new > former), None),
             output: Some(seconds),
             ..Change::note(DifferenceKind::Wait, text, None)
@@ -194,6 +197,7 @@ impl Comparison<'_> {
             plural::count(new, noun)
         );
         Change {
+            // All higher counts share one line of the report, and all lower ones another.
             cause: Cause::Note(format!("{noun} {}", new > former), None),
             output: Some(count),
             ..Change::note(DifferenceKind::Output, text, None)

@@ -1,5 +1,5 @@
 //! Condenses the findings of a rehearsal into a report of a few lines. Findings of one cause share
-//! a line, and so do gaps with the same reason.
+//! a line. So do gaps, the places that could not be tested, if they have the same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,8 +63,8 @@ fn write_lines(plan: &RehearsalPlan, groups: &[Group]) -> Vec<Difference> {
     shown.iter().map(|group| group.write_line(plan)).collect()
 }
 
-/// Counts the rehearsed configurations. Of several equal ones, the plan tests only one. All of them
-/// count as rehearsed if none of its requests is a gap.
+/// Counts the rehearsed configurations. Of several equal ones, the plan tests only one, the sample.
+/// They all count as rehearsed, unless one of the sample's requests could not test the plugin.
 fn count_rehearsed(findings: &Findings, plan: &RehearsalPlan, plugin: &PluginName) -> u32 {
     let mut samples = BTreeSet::new();
     let mut with_gaps = BTreeSet::new();

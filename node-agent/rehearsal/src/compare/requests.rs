@@ -3,7 +3,7 @@
 //! 1. Compare the request as it was sent.
 //! 2. Compare its *bypass*, if it has one. When no invented credential gets past another plugin,
 //!    the run repeats the request with that plugin turned off.
-//! 3. Decide whether this has tested the plugin. If not, the report gets a gap.
+//! 3. Decide whether this has tested the plugin. If not, the report says why (a gap).
 
 use super::findings::{Change, Findings};
 use super::history::History;
@@ -14,8 +14,10 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
     let mut history = History::default();
     for (position, request) in upgrade.requests() {
         let as_sent = Case::new(upgrade, position, request);
+        // A variant is an edited copy of another request.
         let is_variant = request.variant.is_some();
-        // The real gateway has more routes, and one of them may take this request.
+        // Skip a variant that matches no route here: the real gateway has more routes, and one of
+        // them may take it. Only remark on it if nginx itself has refused it.
         if is_variant && as_sent.matches_no_route() {
             findings
                 .remarks
@@ -28,7 +30,8 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
         }
         if let Some(case) = &bypassed {
             let mut changes = rounds::compare(case, &mut history);
-            // The request as it was sent already shows what the configurations do to clients.
+            // If the request as sent already shows how new configurations affect clients, take only
+            // errors and hangs from the bypass.
             if upgrade.plan.changes_configs() && as_sent.has_other_outcome() {
                 changes.retain(Change::is_fault);
             }

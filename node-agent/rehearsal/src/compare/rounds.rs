@@ -1,8 +1,13 @@
-//! Finds the changes for one request. Each round is one sending of it to both releases. A change
-//! comes with its assumptions: the invented parts of the rehearsal on which it may depend.
+//! Finds how the former and the new release differ for one request, a [`Case`]. The request may be
+//! sent several times, and each time is a [`Round`].
 //!
 //! 1. If the request has another outcome, such as another status or a crash, that is the change.
 //! 2. Otherwise its headers, bodies and upstream are compared, and what the plugin sends and logs.
+//! 3. In both cases, a new error in a timer is a change too.
+//!
+//! A change lists its assumptions: the invented or missing parts of the rehearsal on which it may
+//! depend, such as a stub's answer. A plugin may cache such an answer, so [`History`] carries
+//! assumptions over from earlier requests.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
@@ -27,7 +32,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     history.record(case);
     let mut changes = Vec::new();
     for &round in &case.rounds {
-        // The history must also learn from the rounds without a change.
+        // `assume` also updates the history, so call it even if the round is skipped below.
         let assumptions = history.assume(case, round, case.find_aspect(round.new));
         if explain_inconclusive(case, round).is_some() {
             continue;
@@ -35,16 +40,19 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
         for kind in list_kinds(case, round, &assumptions) {
             let assumptions = match kind {
                 DifferenceKind::Opened => assume_for_opening(case, round, history),
-                DifferenceKind::Status => &assumptions | &assume_for_former(case, round),
+                DifferenceKind::Status => &assumptions | &derive_former_assumptions(case, round),
                 _ => assumptions.clone(),
             };
             let mut change = build_change(case, round, kind, assumptions, history);
+            // These rules are for a new release. New configurations need some corrections.
             if case.upgrade.plan.changes_configs() {
                 configs::reconsider(case, round, &mut change);
             }
             changes.push(change);
         }
     }
+
+    // If no outcome has changed, compare the details.
     if changes.is_empty()
         && let Some(&round) = case.rounds.first()
     {
@@ -55,6 +63,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
             change.assumptions.extend(assumptions);
         }
     }
+
     for &round in &case.rounds {
         changes.extend(find_timer_error(case, round, history));
     }
@@ -71,14 +80,14 @@ fn compare_outputs(case: &Case<'_>) -> Vec<Change> {
             calls: &exchange.calls,
         });
         let plugin = case.upgrade.plugin;
-        let service =
+        let service_assumption =
             has_need(round.new, plugin, MissingPart::Service).then(|| Assumption::Service {
                 plugin: plugin.to_owned(),
                 answer: case.request.stubs.service.clone(),
             });
         for mut change in outputs::compare(case.upgrade, &former, &new) {
             if changes.iter().all(|other| other.output != change.output) {
-                change.assumptions.extend(service.clone());
+                change.assumptions.extend(service_assumption.clone());
                 changes.push(change);
             }
         }
@@ -111,8 +120,8 @@ fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> V
     if case.is_denied(round.former) && new.has_passed {
         kinds.push(DifferenceKind::Opened);
     }
-    if new.is_worse_than(former) || (assumptions.is_empty() && replaces_doubtful_error(case, round))
-    {
+    let is_certain = assumptions.is_empty();
+    if new.is_worse_than(former) || (is_certain && replaces_doubtful_error(case, round)) {
         kinds.push(match new.end {
             End::TimedOut if !new.has_thrown => DifferenceKind::Hang,
             _ => DifferenceKind::Error,
@@ -127,18 +136,19 @@ fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> V
     kinds
 }
 
-/// Whether the new release has an error of its own, where the former may throw only in a rehearsal.
+/// Whether the new release throws an error that the former never threw, while the former's result
+/// depends on assumptions. On a real gateway the former may work, so the new error counts.
 fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
-    // Mending one value may bring the next error to light.
+    // Not so for new configurations: a corrected value may only uncover the next error.
     if case.upgrade.plan.changes_configs() {
         return false;
     }
     let error = case.find_error(round.new);
     error.is_some_and(|call| !case.upgrade.noise.errors.contains(call))
-        && !assume_for_former(case, round).is_empty()
+        && !derive_former_assumptions(case, round).is_empty()
 }
 
-fn assume_for_former(case: &Case<'_>, round: Round<'_>) -> Assumptions {
+fn derive_former_assumptions(case: &Case<'_>, round: Round<'_>) -> Assumptions {
     let aspect = case.find_aspect(round.former);
     evidence::derive(case, case.upgrade.former, round.former, aspect)
 }
@@ -148,7 +158,8 @@ fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) 
     let mut assumptions = history.assume(case, round, Aspect::Passage);
     let should_pass =
         case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
-    // A release that now verifies a real token by itself is right to let it pass.
+    // The former release may have denied a user's valid request only because the rehearsal lacks
+    // its service, such as an identity provider. A new release that needs none is right to pass it.
     if should_pass
         && !has_need(round.new, case.upgrade.plugin, MissingPart::Service)
         && history.former_denials.iter().any(Assumption::may_be_cached)
@@ -206,7 +217,7 @@ pub(super) fn build_change(
 fn quote_error(case: &Case<'_>, exchange: &Exchange) -> Option<Quote> {
     if exchange.answer == ClientResponse::Crashed {
         let log = &exchange.log;
-        // nginx aborts a worker that lacks memory, so the observer records no error.
+        // nginx aborts a worker that lacks memory, so no Lua error is recorded.
         if OUT_OF_MEMORY.iter().any(|words| log.contains(words)) {
             return Some(Quote::Panic("out of memory".into()));
         }

@@ -13,10 +13,10 @@ use crate::run::Call;
 /// A shorter word of a request would match a part of some configured value by chance.
 const MIN_PART_BYTES: usize = 4;
 
-/// Masks the words of a plugin about one request.
+/// Masks the secrets in the errors and outputs that one request has caused.
 pub(super) struct Mask {
     masker: Masker,
-    /// The configured values that a variant has sent, and what it has derived from them.
+    /// The secrets in the request itself; see [`find_sent_values`].
     sent: Finder,
 }
 
@@ -33,8 +33,10 @@ impl Mask {
     }
 
     pub fn apply(&self, text: &KongText) -> String {
+        // Lua's position `[string "local a..."]:3: ` quotes code. Keep only its line number.
         let text = CHUNK_POSITION.replace_all(text.expose(), "line ${2}: ");
-        self.masker.mask(&text.into(), |_| true)
+        let is_about_any_plugin = |_plugin: &str| true;
+        self.masker.mask(&text.into(), is_about_any_plugin)
     }
 
     /// Reports show the names of headers and arguments, unless they repeat a secret of the request.
@@ -42,16 +44,16 @@ impl Mask {
         self.sent.mask(&names.join(", "))
     }
 
-    /// Words the uncaught error of `call`.
+    /// Describes the uncaught error of `call` in one line.
     pub fn describe_error(self, call: &Call) -> String {
         let (position, message) = split_error(call);
         let headline = self.quote_line(&message.into(), &call.secrets);
         format!("uncaught error in {position}: {headline}")
     }
 
-    /// The first line of `text`, without these further secrets.
+    /// Returns the first line of `text`, masked. Also masks `secrets`.
     pub fn quote_line(mut self, text: &KongText, secrets: &[String]) -> String {
-        // An output is quoted by its lines, and so may have a single line of a secret.
+        // `text` may be one line of a longer output, so each line of a secret is a secret too.
         for secret in secrets
             .iter()
             .flat_map(|secret| secret.lines().chain([secret.as_str()]))
@@ -85,8 +87,8 @@ fn split_error(call: &Call) -> (String, &str) {
     }
 }
 
-/// The secrets that an edited request (a variant) has sent: configured values, values derived from
-/// them, and words that are a part of one.
+/// Finds the secrets in a variant, a request that the rehearsal has edited to reach more code. It
+/// may contain configured values, values derived from them, and words that are a part of one.
 fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
     let Some(variant) = &request.variant else {
         return Finder::default();

@@ -1,7 +1,8 @@
 //! The rule that says which differences stop an upgrade.
 //!
 //! A difference is certain if it has no assumptions: it depends on no part that the rehearsal
-//! invents or lacks, such as the answer of a service.
+//! invents or lacks, such as the answer of a service. A variant is an edited copy of another
+//! request, its base.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
@@ -13,8 +14,8 @@ use crate::plan::ClientKind;
 use crate::run::MissingPart;
 use crate::stubs::ServiceAnswer;
 
-/// Certain harm stops an upgrade. So does a denied request that now passes without any approval.
-/// Everything else only warns.
+/// A new error, hang or denial stops an upgrade if it is certain. So does a formerly denied request
+/// that now passes (`Opened`), unless an assumption explains that. Everything else only warns.
 ///
 /// `former_denials` has the assumptions under which the former release denied requests.
 pub(super) fn rate(
@@ -28,7 +29,7 @@ pub(super) fn rate(
         }
         DifferenceKind::Opened => !assumptions
             .iter()
-            .any(|assumption| may_approve(assumption, former_denials)),
+            .any(|assumption| may_explain_passing(assumption, former_denials)),
         _ => false,
     };
     if stops {
@@ -38,8 +39,9 @@ pub(super) fn rate(
     }
 }
 
-/// Whether a good release may let a request pass because of `assumption`.
-fn may_approve(assumption: &Assumption, former_denials: &Assumptions) -> bool {
+/// Whether a correct release may let a request pass because of `assumption`, for example because
+/// the fake of a service that it calls has approved the request.
+fn may_explain_passing(assumption: &Assumption, former_denials: &Assumptions) -> bool {
     match assumption {
         Assumption::Service { answer, .. } => matches!(answer, ServiceAnswer::Agrees(_)),
         Assumption::Lacks {
@@ -50,8 +52,8 @@ fn may_approve(assumption: &Assumption, former_denials: &Assumptions) -> bool {
         | Assumption::Unconfigured(_)
         | Assumption::Upstream(_)
         | Assumption::UpstreamFailedBefore => false,
-        // The check may have moved to data that a rehearsal lacks. But if the former release
-        // lacked it too, an empty result is a denial, as for an unknown key.
+        // The new release may decide by data that a rehearsal lacks. That is no explanation if the
+        // former release lacked the same data and still denied, as it would for an unknown key.
         Assumption::Lacks { .. } | Assumption::LacksInBackground { .. } => {
             !former_denials.contains(assumption)
         }
@@ -77,24 +79,25 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
 /// has a valid credential in an unusual form, or a value from a list of allowed values.
 fn is_meant_to_pass(case: &Case<'_>) -> bool {
     let variant = case.request.variant.as_ref();
-    let mut holders = case.request.credentials.iter().map(|login| login.holder);
-    // A lost check needs no report here, because the request with the usual credential shows it
-    // too.
-    if holders.any(|holder| matches!(holder, ClientKind::Elsewhere | ClientKind::Signing(_))) {
-        return !has_passed_before(case, case.upgrade.plan.find_base(case.position));
+    let mut clients = case.request.credentials.iter().map(|login| login.holder);
+    // The credential is in a less usual place, or signed with another algorithm. If the new release
+    // has lost a check, the request with the usual credential reports that.
+    if clients.any(|client| matches!(client, ClientKind::Elsewhere | ClientKind::Signing(_))) {
+        return !passed_former_release(case, case.upgrade.plan.find_base(case.position));
     }
     let Some(value) = variant.and_then(Variant::find_allowed_value) else {
         return false;
     };
-    // If the former release accepted the value in another input, the new one reads it from a wrong
-    // place.
+    // If the former release passed any request with this value, it did honour the list. The new one
+    // then accepts the value in a wrong place, such as another header.
     !case.upgrade.requests().any(|(position, request)| {
         let mut sent = request.variant.iter().flat_map(Variant::list_secrets);
-        sent.any(|other| other == value) && has_passed_before(case, position)
+        sent.any(|other| other == value) && passed_former_release(case, position)
     })
 }
 
-fn has_passed_before(case: &Case<'_>, position: usize) -> bool {
+/// Whether the former release let the request at `position` of the plan reach the upstream.
+fn passed_former_release(case: &Case<'_>, position: usize) -> bool {
     let mut former = case.upgrade.former.exchanges_of(position).iter();
     former.any(|exchange| exchange.bypassed().upstream.is_some())
 }

@@ -33,6 +33,7 @@ pub fn find_errors(plan: &RehearsalPlan, run: &Run) -> Vec<Difference> {
         };
         examine(&upgrade, &mut findings);
     }
+    // Drop every cause that an unedited (base) request shows too.
     let mut faults = findings.differences;
     let causes_of_bases: BTreeSet<_> = faults
         .iter()
@@ -44,12 +45,14 @@ pub fn find_errors(plan: &RehearsalPlan, run: &Run) -> Vec<Difference> {
     groups.iter().map(|group| group.write_line(plan)).collect()
 }
 
+/// Adds the faults of each request. If another plugin answered a request first, the run may have
+/// sent it again without that plugin; this retry is examined too.
 fn examine(upgrade: &Upgrade<'_>, findings: &mut Findings) {
     let mut history = History::default();
     for (position, request) in upgrade.requests() {
         let as_sent = Case::new(upgrade, position, request);
-        let bypassed = as_sent.bypass();
-        for case in std::iter::once(&as_sent).chain(&bypassed) {
+        let retry = as_sent.bypass();
+        for case in std::iter::once(&as_sent).chain(&retry) {
             for fault in list_faults(case, &mut history) {
                 findings.add_for_request(case, fault);
             }
@@ -57,6 +60,8 @@ fn examine(upgrade: &Upgrade<'_>, findings: &mut Findings) {
     }
 }
 
+/// The errors, crashes and hangs of one request (`case`), which has a round for each time that it
+/// was sent. `history` tracks which invented answers the plugin may have cached before.
 fn list_faults(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     history.record(case);
     let mut faults = Vec::new();

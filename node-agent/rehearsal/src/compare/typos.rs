@@ -21,7 +21,8 @@ const LIBRARIES: [&str; 12] = [
     "table.",
 ];
 
-/// False in doubt, and for an error outside the files of a tested plugin.
+/// Whether the call failed on a global or library field that does not exist. False if that is
+/// uncertain, and for an error outside the files of a tested plugin.
 pub(super) fn is_typo(run: &Run, call: &Call) -> bool {
     let Some((text, line)) = find_source(run, call) else {
         return false;
@@ -47,7 +48,8 @@ fn parse_nil_error(call: &Call) -> Option<(&str, &str)> {
     Some((action.rsplit(' ').next()?, name))
 }
 
-/// A plugin may set a global once it has fetched its data.
+/// Whether `source` may set the global `name`, directly or through `_G`. The name is then no typo:
+/// the plugin may set it only after fetching data that the rehearsal lacks.
 fn may_define(source: &str, name: &str) -> bool {
     source.contains("_G[")
         || source.contains("(_G,")

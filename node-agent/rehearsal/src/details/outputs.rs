@@ -18,7 +18,7 @@ use crate::run::{Message, UpstreamRequest};
 const MAX_LINES: usize = 200;
 /// Bounds the memory, because the name of each number's detail contains the whole line.
 const MAX_LINE_CHARS: usize = 1000;
-/// Kong fills these in with the time at which it read its document.
+/// Kong sets these fields of an entity to the time at which it read its declarative file.
 const LOAD_TIMES: [&str; 2] = [".created_at", ".updated_at"];
 
 static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*"));
@@ -26,8 +26,8 @@ static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9_-]+(?:\.[A-
 static NUMBER: LazyLock<Regex> =
     LazyLock::new(|| compile(r"[A-Za-z_-]*[0-9][A-Za-z0-9_-]*(?:\.[0-9][A-Za-z0-9_-]*)*"));
 
-/// If several outputs have a detail, it lists their distinct values. So a retry changes only the
-/// count.
+/// Splits all outputs into details, and adds the number of outputs of each channel. A detail that
+/// several outputs share gets their distinct values. So a retry changes only that number.
 pub(crate) fn split_outputs(outputs: &Outputs) -> Cow<'_, Details> {
     let outputs = match outputs {
         Outputs::Recorded(outputs) => outputs,
@@ -132,7 +132,8 @@ impl Splitter<'_> {
         }
     }
 
-    /// Adds the line, and each of its numbers under a name such as `after took in request took N`.
+    /// Adds the line, and each of its numbers under a name that says where it stands. In the line
+    /// `request took 5`, the 5 follows `took`, so its name is `after took in request took N`.
     fn add_words(&mut self, line: &str) {
         let line = String::from_iter(line.chars().take(MAX_LINE_CHARS)).replace(", ", ",");
         // Drop positions in Lua files, because any edit of the code moves them.
@@ -167,8 +168,8 @@ impl Splitter<'_> {
     }
 }
 
-/// The words of lists and pairs come last and sorted, because Lua walks a table in another order in
-/// each process.
+/// Joins the words of a line, with `N` for its numbers. The words of lists and pairs, such as
+/// `a=1&b=2`, come last and sorted, because Lua walks a table in another order in each process.
 fn mask_line(chunks: &[&str]) -> String {
     let mut words = Vec::new();
     let mut listed = BTreeSet::new();

@@ -1,8 +1,9 @@
-//! Finds the details that vary although the same plugins got the same request.
+//! Finds the details of a result, such as one header, that vary although the same plugins got the
+//! same request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `K` identifies a detail: a [`super::MessageDetail`], or its name in a behaviour file.
+/// `K` identifies a detail: a [`super::MessageDetail`], or its name in `plugin try --save`'s file.
 #[derive(Debug)]
 pub(crate) struct Variations<K> {
     /// These details have had different values.
@@ -42,8 +43,8 @@ pub(crate) fn list_all<'a, K: Ord>(
     former.keys().chain(added)
 }
 
-/// 200, 500, 200 is chance. A single switch, as in 200, 429, 429, is not: a limit was used up, or a
-/// cache was filled.
+/// Whether the result changes more than once, as in 200, 500, 200, and so counts as random. A
+/// single change, as in 200, 429, 429, has a cause, such as a used-up limit or a filled cache.
 pub(crate) fn switches_often<T: PartialEq>(results: impl IntoIterator<Item = T>) -> bool {
     let results = Vec::from_iter(results);
     results.windows(2).filter(|pair| pair[0] != pair[1]).count() > 1

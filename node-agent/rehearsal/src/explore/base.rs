@@ -1,5 +1,7 @@
-//! Decides which variants of a base, a request of the planner, may be sent. They must be valid
-//! HTTP, and keep the base's route and its invented credentials.
+//! Decides which variants of a request may be sent. A [`Base`] is a request from the rehearsal's
+//! plan, and a variant is a copy of it with some inputs edited, such as a header.
+//!
+//! A variant must be valid HTTP, and keep the base's route and the credentials invented for it.
 
 use kctl_router::entities::row::list_rows;
 use kctl_router::matching::condition::Condition;
@@ -46,12 +48,14 @@ const MAX_NAME_BYTES: usize = 64;
 
 pub struct Base {
     pub request: PlannedRequest,
+    /// Values from the plugin's configurations, to try as inputs.
     pub configured: Configured,
-    /// The position in the plan of the base for edits of the body: a request for the same route
-    /// that has a body, or else this one.
+    /// Variants that edit the body start from the request at this position in the plan. That is a
+    /// request for the same route that has a body, such as a POST, or else this request.
     pub with_body: usize,
     route_id: Option<String>,
-    /// What the route demands of a request. `None` if even the base fails kctl's model of it.
+    /// What the route demands of a request. `None` without a route, or if by kctl's own matching
+    /// even the base misses the route.
     condition: Option<Condition>,
 }
 
@@ -87,12 +91,12 @@ impl Base {
         }
         // A generated request needs its values to match the route or to log in. The exceptions are
         // the content type and the default headers.
-        let is_planned = !self.request.is_probe() && self.has_value_for(input);
+        let is_needed = !self.request.is_probe() && self.has_value_for(input);
         match input {
             PluginInput::Header(name) if name == "content-type" => true,
             PluginInput::Header(name) if has_default_header(&self.request, name) => true,
-            _ if is_planned => false,
-            PluginInput::Header(name) | PluginInput::UpstreamHeader(name) => is_free_header(name),
+            _ if is_needed => false,
+            PluginInput::Header(name) | PluginInput::UpstreamHeader(name) => may_edit_header(name),
             PluginInput::Cookie(name) => is_token(name),
             PluginInput::Argument(name)
             | PluginInput::BodyField(name)
@@ -102,7 +106,7 @@ impl Base {
         }
     }
 
-    /// Whether it has this header, argument or cookie.
+    /// Whether the base has this header, argument or cookie.
     pub fn has_value_for(&self, input: &PluginInput) -> bool {
         let head = &self.request.head;
         let (_, query) = split_target(&head.path);
@@ -183,7 +187,7 @@ fn find_sibling_with_body(plan: &RehearsalPlan, request: &PlannedRequest) -> Opt
     })
 }
 
-fn is_free_header(name: &str) -> bool {
+fn may_edit_header(name: &str) -> bool {
     let is_of_protocol = PROTOCOL_HEADERS
         .iter()
         .any(|other| is_same_header(other, name));

@@ -1,5 +1,7 @@
 //! Lists the edits to try for one input of a plugin, such as a header or the upstream's status.
 //! Those most likely to reveal a difference come first.
+//!
+//! `text.after("x")` is the text with the prefix `x`, and `text.before("x")` has it as a suffix.
 
 use super::constants::{RankedConstants, extend_distinct};
 use super::edit::{FORM, Framing, JSON, OBJECT, Payload, RequestEdit};
@@ -33,7 +35,8 @@ const JSON_VALUES: [&str; 6] = ["null", "{}", "true", "false", "[]", "[{}]"];
 /// Each prefix multiplies the values, so only the best few of both are combined.
 const MAX_COMBINED: usize = 3;
 const BEARER: &str = "Bearer ";
-/// Other words before a space are more often a part of a message.
+/// The prefixes in a plugin's code that count as authorization schemes. Others are more often the
+/// start of a message.
 const SCHEMES: [&str; 5] = ["bearer ", "token ", "apikey ", "key ", "jwt "];
 const MULTIPART: &str =
     "--x\r\nContent-Disposition: form-data; name=\"name\"\r\n\r\nexample\r\n--x--\r\n";
@@ -79,11 +82,16 @@ impl Choices {
                     .into_iter()
                     .map(RequestEdit::Set)
                     .collect(),
-                self.list_prefixed_and_near(input),
+                [
+                    self.list_derived_values(input),
+                    self.list_near_misses(input),
+                ]
+                .concat(),
             ]),
         }
     }
 
+    /// The configured values and the code's constants, in turns.
     pub fn list_words(&self) -> Vec<Text> {
         interleave([self.configured.clone(), self.constants.values.clone()])
     }
@@ -114,16 +122,14 @@ impl Choices {
         RequestEdit::Set(text.after(scheme.map_or(BEARER, String::as_str)))
     }
 
-    /// Values behind a prefix such as `Bearer `, tokens, values around a configured length, and
-    /// near misses of configured values.
-    fn list_prefixed_and_near(&self, input: &PluginInput) -> Vec<RequestEdit> {
+    /// Values behind a prefix such as `Bearer `, tokens, and values around a configured length.
+    fn list_derived_values(&self, input: &PluginInput) -> Vec<RequestEdit> {
         let scheme = if is_authorization(input) { BEARER } else { "" };
         let mut prefixes = vec![scheme];
         let in_code = self.constants.prefixes.iter().take(MAX_COMBINED);
         prefixes.extend(in_code.map(String::as_str));
-        let configured = Vec::from_iter(self.configured.iter().take(MAX_COMBINED).cloned());
         let mut contents = vec![Text::from(TextContent::Word)];
-        contents.extend(configured.clone());
+        contents.extend(self.configured.iter().take(MAX_COMBINED).cloned());
         let prefixed = contents
             .iter()
             .flat_map(|content| prefixes.iter().map(move |prefix| content.after(prefix)));
@@ -138,11 +144,17 @@ impl Choices {
         // Only configured sizes: `constants` already has the values for sizes in the code.
         let sizes = self.sizes.iter().filter(|size| size.source.is_some());
         texts = interleave([texts, sizes.flat_map(Size::list_values).collect()]);
-        let mut edits = Vec::from_iter(texts.into_iter().map(RequestEdit::Set));
-        for text in configured.into_iter().filter(|text| !text.is_number()) {
+        texts.into_iter().map(RequestEdit::Set).collect()
+    }
+
+    /// Configured values with one more character at either end, or sent more than once.
+    fn list_near_misses(&self, input: &PluginInput) -> Vec<RequestEdit> {
+        let configured = self.configured.iter().take(MAX_COMBINED);
+        let mut edits = Vec::new();
+        for text in configured.filter(|text| !text.is_number()) {
             edits.push(self.with_scheme(input, &text.before("x")));
             edits.push(self.with_scheme(input, &text.after("x")));
-            edits.push(RequestEdit::Repeated(text));
+            edits.push(RequestEdit::Repeated(text.clone()));
         }
         edits
     }
@@ -217,7 +229,7 @@ impl Choices {
             ("a chunked body", Some(JSON), Text::fixed(OBJECT)),
             ("a large chunked body", Some(JSON), wrap_in_json(&padding)),
         ];
-        let frame = |framing: Framing| {
+        let with_framing = |framing: Framing| {
             move |(label, content_type, text): (&str, _, _)| {
                 RequestEdit::Body(Payload {
                     text,
@@ -228,17 +240,17 @@ impl Choices {
             }
         };
         interleave([
-            bodies.map(frame(Framing::ContentLength)).into(),
-            chunked.map(frame(Framing::Chunked)).into(),
+            bodies.map(with_framing(Framing::ContentLength)).into(),
+            chunked.map(with_framing(Framing::Chunked)).into(),
         ])
     }
 
     /// A size that makes nginx write the body to a file: it must exceed the buffer by a quarter.
     fn choose_large_body_bytes(&self) -> usize {
-        let moderate = self
+        let buffer = self
             .body_buffer_bytes
-            .filter(|bytes| *bytes <= MAX_BODY_BUFFER_BYTES);
-        let buffer = moderate.unwrap_or(DEFAULT_BODY_BUFFER_BYTES);
+            .filter(|bytes| *bytes <= MAX_BODY_BUFFER_BYTES)
+            .unwrap_or(DEFAULT_BODY_BUFFER_BYTES);
         buffer + buffer / 4 + PREREAD_BYTES
     }
 }

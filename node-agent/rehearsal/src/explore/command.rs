@@ -26,7 +26,7 @@ const MAX_COMMAND_BYTES: usize = 500;
 /// Linux takes no argument above 128 KiB, so a larger body goes through a pipe.
 const MAX_ARGUMENT_BYTES: usize = 100 << 10;
 
-/// Returns an empty text if the command would be too long, because a part of it would not run.
+/// Returns an empty text if the command is too long for a report. A truncated one would not run.
 pub fn write_command(plan: &RehearsalPlan, request: &PlannedRequest) -> String {
     let mut shell = Shell::default();
     let mut masked = mask(plan, request, &mut shell);
@@ -61,7 +61,8 @@ pub fn write_command(plan: &RehearsalPlan, request: &PlannedRequest) -> String {
     }
 }
 
-/// Returns `request` with placeholders of `shell` for its secrets and large values.
+/// Returns `request` with placeholders of `shell` for its secrets and large values. A variant is a
+/// planned request (its base) plus edits, so this masks both and applies the edits again.
 fn mask(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> PlannedRequest {
     let variant = request.variant.as_ref();
     let Some(variant) = variant.filter(|variant| !variant.edits.is_empty()) else {
@@ -75,6 +76,7 @@ fn mask(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> Pl
     assemble::apply(&base, &edits, variant.serial)
 }
 
+/// Masks the value of one edit. `serial` is the number that makes a variant's values unique.
 fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let has_secret = !text.list_secrets(serial).is_empty();
     let placeholder = match &mut text.content {
@@ -97,8 +99,8 @@ fn is_read(plan: &RehearsalPlan, header: &str) -> bool {
         .contains(&PluginInput::Header(header.into()))
 }
 
-/// Masks a request of the planner. Any value may be secret, because it comes from the user's probe,
-/// a credential or a route's rule.
+/// Masks a request without edits. Any value may be secret, because it comes from the user's probe,
+/// a credential or a route's rule. Also drops the headers that the command does not need.
 fn mask_base(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) -> PlannedRequest {
     let mut masked = request.clone();
     let (path, query) = split_target(&request.head.path);
@@ -186,12 +188,13 @@ fn choose_listener(plan: &RehearsalPlan, request: &PlannedRequest) -> SocketAddr
     }
 }
 
-/// The name does not lead to other loopback addresses, such as 127.0.0.2.
+/// Whether the name `localhost` reaches `listener`. It does not reach 127.0.0.2, for example.
 fn is_localhost(listener: SocketAddr) -> bool {
     listener.ip() == Ipv4Addr::LOCALHOST || listener.ip() == Ipv6Addr::LOCALHOST
 }
 
-/// For curl, `NAME;` sends an empty header, and `NAME:` turns off one of its own.
+/// The values for curl's `-H`. There, `NAME;` sends an empty header, and `NAME:` turns off a header
+/// that curl would add.
 fn list_headers(plan: &RehearsalPlan, request: &PlannedRequest) -> Vec<String> {
     let headers = &request.head.headers;
     let mut lines = Vec::new();
@@ -203,9 +206,9 @@ fn list_headers(plan: &RehearsalPlan, request: &PlannedRequest) -> Vec<String> {
         }
     }
     // curl adds these by itself. Turn off those that matter and that the request lacks.
-    let mut own_of_curl = vec![("content-type", !request.body.is_empty())];
-    own_of_curl.extend(DEFAULT_HEADERS.map(|(name, _)| (name, is_read(plan, name))));
-    for (name, matters) in own_of_curl {
+    let mut added_by_curl = vec![("content-type", !request.body.is_empty())];
+    added_by_curl.extend(DEFAULT_HEADERS.map(|(name, _)| (name, is_read(plan, name))));
+    for (name, matters) in added_by_curl {
         if matters && find_header(headers, name).is_none() {
             lines.push(format!("{name}:"));
         }

@@ -45,7 +45,7 @@ const UNCOUNTED_WORDS: [&str; 12] = [
     "keepalive",
 ];
 
-/// What one configuration offers.
+/// The material for test requests that was found in configurations.
 #[derive(Debug, Default)]
 pub struct Configured {
     /// The most promising come first.
@@ -61,26 +61,27 @@ pub struct Configured {
 
 impl Configured {
     /// Reads the configurations that apply to `request` on `route`, before and after the change.
-    /// The defaults of their schemas come from `runs`.
+    /// The defaults of their schemas come from the runs of the former and the new gateway.
     pub fn find(
         plan: &RehearsalPlan,
         request: &PlannedRequest,
         route: &Value,
-        runs: [&Run; 2],
+        [former_run, new_run]: [&Run; 2],
     ) -> Self {
         let mut plugins = vec![&request.plugin];
         if plan.changes_configs() {
+            // Read every plugin whose configurations change instead.
             plugins = Vec::from_iter(plan.coverage.keys());
         }
         let mut configured = Self::default();
-        // Changed values go first, so all others wait here.
+        // These are appended at the end, so that the changed values of all plugins come first.
         let mut others = Vec::new();
         for plugin in plugins.into_iter().map(PluginName::as_str) {
             let former = find_entity(&plan.document, plugin, request, route);
             let new = find_entity(plan.new_document(), plugin, request, route);
-            let former_defaults = select_defaults(former, plugin, runs[0]);
-            let new_defaults = select_defaults(new, plugin, runs[1]);
-            // If a plugin comes or goes, all its values change, and their usual order is the best.
+            let former_defaults = select_defaults(former, plugin, former_run);
+            let new_defaults = select_defaults(new, plugin, new_run);
+            // An added or removed configuration has only changed values, so none is preferred.
             if !former.is_null() && !new.is_null() {
                 configured.add_changed_values(new, former, "config");
                 configured.add_changed_values(former, new, "the former config");
@@ -88,7 +89,7 @@ impl Configured {
             }
             others.extend([new, former].map(Self::read));
             let defaults = [&new_defaults, &former_defaults].map(Self::read);
-            others.extend(defaults.map(Self::mark_public));
+            others.extend(defaults.map(Self::allow_quoting));
         }
         for other in others {
             configured.add(other);
@@ -111,11 +112,11 @@ impl Configured {
         let mut changed = Self::default();
         changed.add_changed_values(one, other, "");
         changed.add_changed_values(other, one, "");
-        changed.mark_public()
+        changed.allow_quoting()
     }
 
-    /// A default stands in the code, so a report may quote it.
-    fn mark_public(mut self) -> Self {
+    /// Lets reports quote the values. Use it for defaults: they are in the code, and so no secret.
+    fn allow_quoting(mut self) -> Self {
         for text in &mut self.values {
             text.content = TextContent::Constant(text.spell(None));
         }
@@ -161,8 +162,8 @@ impl Configured {
         });
     }
 
-    /// Ranks the values so that the fields take turns. Numbers wait one turn longer, and within a
-    /// turn credentials go first.
+    /// Reads one configuration. Orders its values round-robin: the first of each field, then the
+    /// second, and so on. Credentials lead each round, and numbers move to the next round.
     fn read(entity: &Value) -> Self {
         let mut configured = Self::default();
         let mut ranked = Vec::new();
@@ -173,8 +174,8 @@ impl Configured {
                 .iter()
                 .flat_map(|leaf| derive_texts(&name_source("config", field, value, leaf), leaf));
             for (position, text) in texts.enumerate() {
-                let turn = position + usize::from(text.is_number());
-                ranked.push(((turn, !is_credential), text));
+                let round = position + usize::from(text.is_number());
+                ranked.push(((round, !is_credential), text));
             }
             configured.inputs.extend(guess_inputs(field, value));
             configured.add_numbers(field, value);
@@ -276,7 +277,8 @@ fn list_leaves(value: &Value, max_items: usize) -> Vec<String> {
     }
 }
 
-/// To repeat a request, the reader must know which item of a list it has.
+/// Tells a report's reader where `leaf` is from, such as `item 2 of config.keys`. The report hides
+/// the value, so the reader needs this to repeat the request.
 fn name_source(owner: &str, field: &str, value: &Value, leaf: &str) -> String {
     if let Some(items) = value.as_array()
         && items.len() > 1
@@ -287,7 +289,7 @@ fn name_source(owner: &str, field: &str, value: &Value, leaf: &str) -> String {
     format!("{owner}.{field}")
 }
 
-/// What variants may send for a configured value, besides the value itself.
+/// The values that test requests derive from a configured one, without that value itself.
 pub fn list_derived_values(value: &str) -> Vec<String> {
     let texts = derive_texts("", value).into_iter();
     texts
@@ -298,7 +300,7 @@ pub fn list_derived_values(value: &str) -> Vec<String> {
 
 /// The value itself, and its neighbours or a match if it is a number, a network or a pattern.
 fn derive_texts(source: &str, value: &str) -> Vec<Text> {
-    if is_lua_code(value) {
+    if is_code_reading_request(value) {
         return list_literals(source, value);
     }
     if value.is_empty() || value.len() > MAX_VALUE_BYTES || value.starts_with("{vault://") {
@@ -321,8 +323,8 @@ fn derive_texts(source: &str, value: &str) -> Vec<Text> {
         .collect()
 }
 
-/// Only code that reads the request matters.
-fn is_lua_code(value: &str) -> bool {
+/// Whether `value` is Lua code that reads the request. Other code counts as a plain text.
+fn is_code_reading_request(value: &str) -> bool {
     ["kong.request.", "ngx.req.", "ngx.var."]
         .iter()
         .any(|library| value.contains(library))

@@ -1,5 +1,6 @@
-//! Collects values for requests from the constants in the code of both releases, and ranks them by
-//! their chance to reach a changed line.
+//! Collects the strings and numbers in the Lua code of both releases, to try them as inputs: code
+//! such as `if role == "admin"` suggests a request with the value `admin`. The constants that are
+//! most likely to make a request reach a changed line come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +15,13 @@ use crate::run::{Constant, Run};
 
 /// Longer constants are messages or templates.
 const MAX_BYTES: usize = 80;
-/// A condition is seldom further from the line that it guards.
+/// A constant within this many lines of a change may be in the condition that guards the change.
 const NEARBY_LINES: u32 = 3;
-/// Each brings four bodies, which may be large.
+/// The most numbers that are tried as a limit on the body's length. Each costs four large bodies.
 const MAX_SIZES: usize = 2;
 /// Smaller constants are seldom limits on the length of a body.
 const MIN_BODY_LIMIT: usize = 64;
-/// More than the variants of one request can try.
+/// The most values for one request. Its variants (edited copies) cannot try more anyway.
 const MAX_RANKED: usize = 60;
 /// Texts that match a pattern of the code go before most other edits, so they must be few.
 const MAX_MATCHES: usize = 4;
@@ -29,10 +30,10 @@ const MAX_MATCHES: usize = 4;
 #[derive(Debug)]
 struct Entry {
     line: CodeLine,
-    /// The part of the rank that holds for all requests; lower is better.
-    remoteness: u8,
+    /// Higher for a less promising constant: one far from a changed line, or an HTTP status.
+    penalty: u8,
     values: Vec<Text>,
-    /// The constant is a pattern, and the first of `values` matches it.
+    /// The constant is a Lua pattern, and the first of `values` matches it.
     is_pattern: bool,
     prefix: Option<String>,
     size: Option<Size>,
@@ -66,7 +67,7 @@ impl Constants {
             let files = run.sources.get(plugin).into_iter().flatten();
             for (file, (name, source)) in files.enumerate() {
                 constants.code.push_str(&source.text);
-                // Its constants describe fields, and the configuration has their values.
+                // A schema's constants describe fields, and the configuration has their values.
                 if name.ends_with("schema.lua") {
                     continue;
                 }
@@ -86,7 +87,7 @@ impl Constants {
                 }
             }
         }
-        // LuaJIT lists the constants of a table in any order.
+        // Sort for a repeatable result: LuaJIT lists the constants of a table in any order.
         constants
             .entries
             .sort_by(|one, other| (one.line, &one.values).cmp(&(other.line, &other.values)));
@@ -96,7 +97,7 @@ impl Constants {
     /// Prefers constants near a change, and in the lines that the request `ran`.
     pub fn rank(&self, ran: &BTreeSet<CodeLine>) -> RankedConstants {
         let mut entries = Vec::from_iter(&self.entries);
-        entries.sort_by_cached_key(|entry| entry.rank(ran));
+        entries.sort_by_cached_key(|entry| entry.penalty_for(ran));
         let mut ranked = RankedConstants::default();
         for entry in entries {
             if entry.is_pattern && ranked.matches.len() < MAX_MATCHES {
@@ -123,7 +124,7 @@ impl Entry {
         let is_status = matches!(text.parse::<u16>(), Ok(200..=204 | 400..=504));
         Self {
             line,
-            remoteness: u8::from(!is_changed) + u8::from(!is_near_change) + 2 * u8::from(is_status),
+            penalty: u8::from(!is_changed) + u8::from(!is_near_change) + 2 * u8::from(is_status),
             values: derive_values(text, is_changed || !is_status),
             is_pattern: invent_match(text).is_some_and(|example| is_printable(&example)),
             prefix: derive_prefix(text),
@@ -131,7 +132,8 @@ impl Entry {
         }
     }
 
-    /// A constant may equal a configured text, as a default does. A report must not quote it then.
+    /// Marks the values that equal a text of the configuration, so that no report quotes them. That
+    /// happens with a default value, for example.
     fn mark_secrets(mut self, secrets: &BTreeMap<String, String>) -> Self {
         for text in self.values.iter_mut().filter(|text| !text.is_number()) {
             let value = text.spell(None);
@@ -142,8 +144,9 @@ impl Entry {
         self
     }
 
-    fn rank(&self, ran: &BTreeSet<CodeLine>) -> u8 {
-        self.remoteness + 2 * u8::from(!ran.contains(&self.line))
+    /// The penalty for one request. It is higher if the request has not run the constant's line.
+    fn penalty_for(&self, ran: &BTreeSet<CodeLine>) -> u8 {
+        self.penalty + 2 * u8::from(!ran.contains(&self.line))
     }
 }
 
@@ -177,6 +180,7 @@ fn parse_size(text: &str) -> Option<Size> {
 /// neighbours, and texts of about that length.
 fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
     let mut values = Vec::from_iter(invent_match(text).filter(|example| is_printable(example)));
+    // An anchored pattern is useful only through its match.
     if !text.starts_with('^') {
         values.push(text.to_owned());
     }
@@ -197,7 +201,7 @@ fn derive_prefix(text: &str) -> Option<String> {
     let prefix = invent_prefix(text)
         .or_else(|| invent_match(text))
         .unwrap_or_else(|| text.to_owned());
-    // Many patterns allow spaces before the scheme.
+    // Many patterns allow spaces before a word such as `Bearer`.
     let prefix = prefix.trim_start().to_owned();
     let word = prefix.strip_suffix([' ', '=', ':', '-', '_', '/'])?;
     let is_word = word.ends_with(|last: char| last.is_ascii_alphanumeric()) && !word.contains(' ');

@@ -16,19 +16,19 @@ pub const OBJECT: &str = r#"{"name":"example"}"#;
 
 pub type RequestEdits = BTreeMap<PluginInput, RequestEdit>;
 
-/// The simplest come first.
+/// What to do with one input. The derived order sorts the simplest edits first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestEdit {
     Absent,
-    /// For the path, this is a suffix.
+    /// Sets the input to the text. If the input is the path, appends the text to it instead.
     Set(Text),
     WholePath(Text),
     Repeated(Text),
     /// An argument without `=`, which Lua gets as `true`.
     Valueless,
-    /// A field with this JSON.
+    /// Sets a field to this JSON value.
     Json(&'static str),
-    /// Of the client or the upstream.
+    /// Replaces the body of the client's request, or of the upstream's reply.
     Body(Payload),
     /// The upstream's whole reply. Its input is [`PluginInput::UpstreamStatus`].
     Upstream(StubReply),
@@ -107,6 +107,7 @@ impl Variant {
 
     /// A copy with `edit`, and without the earlier edits that it supersedes.
     pub(super) fn with(&self, input: &PluginInput, mut edit: RequestEdit) -> Self {
+        // A constant from the plugin's code may be an API key, which reports must not show.
         if let Some(text) = edit.text_mut() {
             keys_in_code::hide(input, text);
         }
@@ -145,6 +146,8 @@ impl Variant {
         }
     }
 
+    /// When to send this variant. Requests that the service approves go last, because plugins cache
+    /// approvals.
     pub(super) fn stage(&self) -> Stage {
         self.answer_kind().map_or(Stage::Refusal, AnswerKind::stage)
     }

@@ -1,4 +1,6 @@
 //! Edits one named value among headers, arguments, cookies or the fields of JSON.
+//!
+//! `serial` is a number that is added to invented values, so that no cache has them yet.
 
 use kctl_router::matching::draft::is_same_header;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -38,6 +40,7 @@ pub fn set_header(
     );
 }
 
+/// The values that the name has after the edit: none, one, or the same one twice.
 pub fn list_values(edit: &RequestEdit, serial: Option<usize>) -> Vec<String> {
     match edit {
         RequestEdit::Set(text) => vec![text.spell(serial)],
@@ -91,7 +94,7 @@ pub fn read_name(pair: &str) -> String {
     percent_decode_str(name).decode_utf8_lossy().into_owned()
 }
 
-/// `None` if `body` is no JSON object.
+/// Edits the field at `path`, such as `user.name`. Returns `None` if `body` is no JSON object.
 pub fn edit_json(
     body: &str,
     path: &str,
@@ -114,16 +117,18 @@ pub fn edit_json(
 pub fn set_field(document: &mut Value, path: &str, value: Option<Value>) {
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     if !rest.is_empty() {
-        set_field(enter(document, name), rest, value);
+        set_field(get_or_create_child(document, name), rest, value);
     } else if let Some(value) = value {
-        *enter(document, name) = value;
+        *get_or_create_child(document, name) = value;
     } else if let Some(fields) = document.as_object_mut() {
         fields.shift_remove(name);
     }
 }
 
-fn enter<'a>(document: &'a mut Value, name: &str) -> &'a mut Value {
-    // Lua counts the items of a list from 1.
+/// Returns the child `name` of `document`, and creates it if it is missing. A `document` that
+/// cannot have this child is replaced with a list or an object.
+fn get_or_create_child<'a>(document: &'a mut Value, name: &str) -> &'a mut Value {
+    // In a path, `1` means the first item of a list, as in Lua.
     if name == "1" {
         if document.get(0).is_none() {
             *document = json!([null]);

@@ -1,5 +1,5 @@
-//! Lists values in the formats that the code parses: matches of its patterns, and credentials of
-//! two parts. No other value gets past such a parser.
+//! Lists request values that get past the parsers in a plugin's code: texts that match its
+//! patterns, and credentials of the form `user:password`.
 
 use super::choices::{Choices, is_authorization};
 use super::edit::RequestEdit;
@@ -15,8 +15,10 @@ const LOGIN_WORDS: [&str; 6] = ["user", "login", "client", "pass", "secret", "ke
 /// Sets `input` to texts that match the code's patterns. `prefix` is what precedes the input's
 /// present value, such as `Bearer `, or is empty.
 pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<RequestEdit> {
+    // One matching text for each pattern in the plugin's code.
     let matches = &choices.constants.matches;
     if *input == PluginInput::Path {
+        // Try each match as the whole path, and appended to the path (`Set`).
         return matches
             .iter()
             .filter(|text| text.spell(None).starts_with('/'))
@@ -28,17 +30,18 @@ pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<R
             })
             .collect();
     }
+    // Of the other inputs, only those with a name get matches, such as one header or one field.
     if find_name(input).is_none() {
         return Vec::new();
     }
     let mut texts = matches.clone();
-    // A pattern with a colon probably parses `user:password`.
+    // A pattern with a colon probably parses `user:password`. Try `PART:x` and `x:PART`.
     if is_named_by_client(input) && matches.iter().any(|text| text.spell(None).contains(':')) {
         for part in list_login_parts(choices) {
             texts.extend([part.before(":x"), part.after("x:")]);
         }
     }
-    // These tell whether a pattern is still anchored.
+    // `!MATCH` and `MATCH!` show whether a pattern is still anchored at each end.
     texts.extend(
         matches
             .iter()
@@ -76,6 +79,7 @@ pub fn list_logins(choices: &Choices, input: &PluginInput) -> Vec<RequestEdit> {
     logins
 }
 
+/// The configured values that are most likely a user or a password, judged by their fields' names.
 fn list_login_parts(choices: &Choices) -> Vec<Text> {
     let mut login_parts = choices.configured.clone();
     login_parts.sort_by_key(|text| !is_named_like_login_part(text));

@@ -1,5 +1,6 @@
-//! Avoids edits on which even the former release hangs or crashes. They say nothing about the
-//! upgrade, and each costs a new start of the Kongs.
+//! Remembers the edits of test requests on which even the former release hangs or crashes, so that
+//! a rehearsal avoids them. They say nothing about the upgrade, and each costs a restart of the
+//! temporary Kongs. An edit changes one input of the plugin, such as a header.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +25,7 @@ struct Record {
 }
 
 impl Hazards {
-    /// Notes that a request with these edits got an answer. That clears no edit that is already
-    /// under suspicion.
+    /// Marks the edits of an answered request as harmless, except those that are suspect already.
     pub fn note_answer(&mut self, edits: &RequestEdits) {
         for (input, edit) in edits {
             let record = self.by_input.entry(input.clone()).or_default();
@@ -35,6 +35,7 @@ impl Hazards {
         }
     }
 
+    /// Notes a slow request. Each number in it that is not known as harmless may be the cause.
     pub fn note_delay(&mut self, edits: &RequestEdits) {
         for (input, edit) in edits {
             let record = self.by_input.entry(input.clone()).or_default();

@@ -1,11 +1,15 @@
-//! Turns what a plugin has read into the inputs that a variant can set.
+//! Chooses which inputs of a request to vary, such as a header or the upstream's status.
+//!
+//! A rehearsal edits a planned request, the [`Base`], to reach more of a plugin's code. The edited
+//! request is a variant. It sets the inputs that the plugin was seen to read.
 
 use super::base::{Base, is_token};
 use super::constants::extend_distinct;
 use super::text::{INVENTED, Text, TextContent};
 use crate::run::PluginInput;
 
-/// How many constants are tried as names, if a plugin walks through all headers or arguments.
+/// How many constants from a plugin's code are tried as names, if it iterates over all headers or
+/// arguments.
 const MAX_GUESSED_NAMES: usize = 3;
 
 /// Whether the input is a part of the client's request, and not of an upstream's or service's
@@ -41,7 +45,7 @@ pub fn find_name(input: &PluginInput) -> Option<&str> {
     }
 }
 
-/// The inputs to vary if the runs do not record what the plugin reads, as in Go.
+/// The inputs to vary if kctl cannot see what the plugin reads, as with a plugin in Go.
 pub fn list_usual(base: &Base) -> Vec<PluginInput> {
     let mut inputs = base.configured.inputs.clone();
     inputs.extend(
@@ -57,8 +61,8 @@ pub fn list_usual(base: &Base) -> Vec<PluginInput> {
     inputs
 }
 
-/// The inputs in `read` that a variant may set. A field or a header also brings the body or the
-/// reply that holds it. `UpstreamStatus` stands for the upstream's whole reply.
+/// Lists the inputs in `read` that a variant may set. If the plugin has read a part of a body or of
+/// a reply, the whole is listed too. `UpstreamStatus` stands for the upstream's whole reply.
 pub fn list_settable(read: &[PluginInput], base: &Base) -> Vec<PluginInput> {
     let mut inputs = Vec::new();
     for input in read {
@@ -91,7 +95,8 @@ pub fn list_settable(read: &[PluginInput], base: &Base) -> Vec<PluginInput> {
     inputs
 }
 
-/// Guesses names for a plugin that has taken all headers, the whole query or the raw body.
+/// Guesses the names that a plugin looks for if it reads all headers, the whole query or the raw
+/// body at once. `constants` are those in its code.
 pub fn guess(read: &[PluginInput], base: &Base, constants: &[Text]) -> Vec<PluginInput> {
     let names = Vec::from_iter(constants.iter().filter_map(read_as_name));
     let mut inputs = Vec::new();

@@ -1,5 +1,5 @@
-//! Keeps a key that stands in a plugin's code out of reports. More people read a plan or the log of
-//! a pipeline than the code.
+//! Keeps hard-coded API keys out of reports. A rehearsal sends constants from the plugin's code as
+//! request values, and its report has more readers than the code, for example in a CI log.
 
 use kctl_kong_config::secret::signs::names_secret;
 
@@ -9,10 +9,11 @@ use crate::run::PluginInput;
 
 /// Shorter values are switches such as `true`, or matches of a pattern.
 const MIN_KEY_BYTES: usize = 6;
-/// So many letters and digits in a row look generated, in any input.
+/// An alphanumeric word of this length that has a digit counts as a key, wherever it is sent.
 const MIN_GENERATED_BYTES: usize = 12;
 
-/// Turns a constant into a secret if it may be a key.
+/// Marks `text` as a secret if it is a constant from the code that may be a key. `input` is the
+/// place where it is sent, such as a header.
 pub fn hide(input: &PluginInput, text: &mut Text) {
     if let TextContent::Constant(value) = &text.content
         && (is_sent_as_credential(input, value) || looks_generated(value))

@@ -10,26 +10,29 @@ use crate::stubs::StubAnswers;
 
 /// Only the report's curl command shows further edits.
 const MAX_NAMED_EDITS: usize = 3;
-/// A shorter padding tests a limit of the code, so its exact length matters.
+/// A filler value of this size is just called "large". A shorter one tests a limit in the plugin's
+/// code, so the name gives its exact length.
 const LARGE_BYTES: usize = 2048;
 
-/// Such as `GET with an invented header x-key`. It says nothing about the stubs.
+/// Names the request, such as `GET with an invented header x-key`. The name leaves out what the
+/// fake upstream and the fake services answer.
 pub fn describe(request: &PlannedRequest) -> String {
     if let Some(variant) = &request.variant
         && let Some(name) = &variant.saved_name
     {
         return name.clone();
     }
+    // A series repeats a request to exceed a limit.
     match request.series() {
-        Some(series) => format!("{}, {}", describe_once(request), series.remark),
-        None => describe_once(request),
+        Some(series) => format!("{}, {}", describe_single_request(request), series.remark),
+        None => describe_single_request(request),
     }
 }
 
-fn describe_once(request: &PlannedRequest) -> String {
+fn describe_single_request(request: &PlannedRequest) -> String {
     let credentials = request.credentials.iter();
     let mut features = Vec::from_iter(credentials.map(describe_credential));
-    // The name of a generated request begins with its method.
+    // Only a probe lists an edited method, because all other names begin with the method.
     let edits = Vec::from_iter(list_edits(request).filter(|(input, _)| {
         is_of_client(input) && (request.is_probe() || **input != PluginInput::Method)
     }));
@@ -69,7 +72,7 @@ fn describe_once(request: &PlannedRequest) -> String {
 
 /// A sort key that puts the simplest request first, as the best example for a report.
 pub fn measure(request: &PlannedRequest) -> impl Ord + use<> {
-    let oddity: usize = list_edits(request).map(|(_, edit)| rate_oddity(edit)).sum();
+    let effort: usize = list_edits(request).map(|(_, edit)| rate_effort(edit)).sum();
     (
         request.series().is_some(),
         list_edits(request).count(),
@@ -77,7 +80,7 @@ pub fn measure(request: &PlannedRequest) -> impl Ord + use<> {
         request.variant.is_some(),
         request.is_probe(),
         request.credentials.len(),
-        oddity,
+        effort,
         !request.body.is_empty(),
     )
 }
@@ -86,8 +89,9 @@ fn list_edits(request: &PlannedRequest) -> impl Iterator<Item = (&PluginInput, &
     request.variant.iter().flat_map(|variant| &variant.edits)
 }
 
-/// A secret is the worst, because the reader must look it up to repeat the request.
-fn rate_oddity(edit: &RequestEdit) -> usize {
+/// How hard the edit makes it for the reader to repeat the request. A secret rates high, because
+/// the reader must look it up.
+fn rate_effort(edit: &RequestEdit) -> usize {
     let Some(text) = edit.text() else {
         return 0;
     };

@@ -1,8 +1,11 @@
-//! Decides whether a request has shown something new, and how far back its variants go in the
-//! queue.
+//! Decides whether a request has made a plugin do something new, as a coverage-guided fuzzer does.
 //!
-//! Each variant derives from a base, a request of the planner. Bases with the same [`Doubts`] that
-//! run the same lines share their discoveries, so fifty similar configurations are explored once.
+//! A variant is a planned request, its base, with some inputs edited, such as a header. Only a
+//! variant that shows something new is varied further. The queue sends variants with a low [`Cost`]
+//! first, and the cost rises for inputs that were varied often.
+//!
+//! Bases are of one kind if they have the same [`Doubts`] and run the same lines of Lua. They share
+//! their discoveries, so fifty similar configurations are explored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +17,15 @@ use crate::run::PluginInput;
 use crate::stubs::Stage;
 
 /// The edits of an input cost this much more for each earlier request in which it was varied.
-const REPETITION: Cost = 8;
+const COST_PER_REPETITION: Cost = 8;
 /// The limit of that extra cost, for the variants of a request that has run new code.
-const MAX_REPETITION_IN_NEW_CODE: Cost = 2 * REPETITION;
+const MAX_COST_IN_NEW_CODE: Cost = 2 * COST_PER_REPETITION;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discovery {
     /// Lines that no request has run, or fields of a service that none has read.
     Code,
-    /// Lines, inputs or an outcome that are new only for this base and those like it.
+    /// Lines, inputs or an outcome that are new only for this kind of base.
     Behaviour,
 }
 
@@ -59,10 +62,11 @@ impl Doubts {
 enum Fact {
     Ran(CodeLine),
     Read(PluginInput),
+    /// How the request ended with each of the two releases.
     Ended(Stage, [RequestEnding; 2]),
 }
 
-/// What a base shares with those like it.
+/// The doubts about a base, and the lines that it has run.
 type BaseKind = (Doubts, BTreeSet<CodeLine>);
 
 #[derive(Debug, Default)]
@@ -71,10 +75,12 @@ pub struct Novelty {
     covered: BTreeSet<CodeLine>,
     /// By the position of the base.
     kinds: BTreeMap<usize, BaseKind>,
+    /// What the variants of each kind of base have shown so far.
     facts: BTreeMap<BaseKind, BTreeSet<Fact>>,
     /// For each way in which the releases differ, the size of the smallest variant that shows it.
     fewest_edits: BTreeMap<Mismatch, usize>,
-    /// How often an input was varied: by stage, and by whether the request reached the upstream.
+    /// How often an input was varied: by how the plugin's stubbed services answered, and by whether
+    /// the request reached the upstream.
     variations: BTreeMap<(PluginInput, Stage, bool), usize>,
 }
 
@@ -100,7 +106,8 @@ impl Novelty {
         Some(Discovery::Code)
     }
 
-    /// Returns whether no request with as few edits has differed in this way.
+    /// Notes that the releases differ on `variant`. Returns whether it has fewer edits than all
+    /// earlier variants with this mismatch.
     pub fn record_mismatch(&mut self, variant: &Variant, mismatch: &Mismatch) -> bool {
         let fewest = self
             .fewest_edits
@@ -121,13 +128,14 @@ impl Novelty {
     ) -> Cost {
         let key = (input.clone(), variant.stage(), observation.has_passed());
         let count = self.variations.entry(key).or_default();
-        let extra_cost = *count * REPETITION;
-        // Replacing the request's own edit mostly gives variants that are queued already.
+        let extra_cost = *count * COST_PER_REPETITION;
+        // Do not count an input that `variant` has edited itself. Editing it again mostly gives
+        // variants that are queued already.
         if !variant.edits.contains_key(input) {
             *count += 1;
         }
         match discovery {
-            Discovery::Code => extra_cost.min(MAX_REPETITION_IN_NEW_CODE),
+            Discovery::Code => extra_cost.min(MAX_COST_IN_NEW_CODE),
             Discovery::Behaviour => extra_cost,
         }
     }

@@ -1,5 +1,7 @@
-//! Reduces what both releases did with one request to the facts that guide the search. Values of
-//! headers and bodies are not among them, because they may have random ids.
+//! Summarizes what the former and the new release did with one request. A rehearsal uses this in
+//! its search for further requests that are worth sending.
+//!
+//! The summary leaves out the values of headers and bodies, because they may have random ids.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +9,12 @@ use super::constants::extend_distinct;
 use crate::plan::PlannedRequest;
 use crate::run::{Call, ClientResponse, Exchange, MissingPart, PluginInput, Run};
 
-/// A line of code. The release and the file are positions in the runs and in their sources.
+/// A line of the tested plugin that has run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CodeLine {
+    /// 0 for the former release, 1 for the new one.
     pub release: usize,
+    /// The index of the file among the plugin's files in [`Run::sources`].
     pub file: usize,
     pub number: u32,
 }
@@ -21,12 +25,13 @@ pub enum RequestEnding {
     Passed,
     /// The request reached the upstream, and the client got another status.
     Replaced(u16),
+    /// The client got this status, and the request never reached the upstream.
     Answered(u16),
     /// An uncaught error, or no complete answer.
     Broken,
 }
 
-/// Requests that differ in the same way probably share a cause.
+/// How the releases differ on one request. Requests with equal mismatches probably share a cause.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mismatch {
     endings: [RequestEnding; 2],
@@ -38,6 +43,7 @@ pub struct Mismatch {
 
 #[derive(Debug)]
 pub struct Observation {
+    /// The inputs that the plugins have read, such as a header. The search varies these.
     pub inputs: Vec<PluginInput>,
     pub lines: BTreeSet<CodeLine>,
     /// With the former and the new release.
@@ -52,18 +58,19 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// `None` if neither run has the request. If only one has it, that stands for both.
+    /// `position` is the request's index in the plan, and `runs` are those of the former and the
+    /// new release. `None` if neither run has the request. If only one has it, it stands for both.
     pub fn of(request: &PlannedRequest, position: usize, runs: [&Run; 2]) -> Option<Self> {
         let plugin = request.plugin.as_str();
         let [former, new] = runs.map(|run| run.exchanges_of(position).first());
         let as_sent = [former.or(new)?, new.or(former)?];
-        // If another plugin answered, the repeat without that plugin shows what the tested one
-        // does.
+        // If another plugin answered, the request was sent again without that plugin. Prefer this
+        // "bypassed" exchange, because it shows what the tested plugin does.
         let exchanges = as_sent.map(Exchange::bypassed);
         let endings = exchanges.map(|exchange| find_ending(request, exchange));
-        // Without a former run, an error counts as a difference, so that the search simplifies its
-        // request too.
-        let compared = match (former, endings) {
+        // Without a former run, pretend that the request passed there. An error is then a mismatch,
+        // so the search looks for a simpler request that causes it.
+        let compared_endings = match (former, endings) {
             (None, [_, RequestEnding::Broken]) => [RequestEnding::Passed, RequestEnding::Broken],
             _ => endings,
         };
@@ -71,7 +78,7 @@ impl Observation {
             inputs: Vec::new(),
             lines: BTreeSet::new(),
             endings,
-            mismatch: find_mismatch(exchanges, compared),
+            mismatch: find_mismatch(exchanges, compared_endings),
             route_id: exchanges
                 .iter()
                 .find_map(|exchange| exchange.route_id.clone()),
@@ -90,10 +97,11 @@ impl Observation {
                     .extend(list_lines(exchange, plugin, run, release));
             }
         }
-        // Only other answers can show whether such an error depends on the upstream.
+        // If the new release throws after it has read the upstream's reply, vary that reply to find
+        // out whether it is the cause.
         if exchanges[1]
             .handler_calls()
-            .any(throws_after_reading_answer)
+            .any(throws_after_reading_upstream)
         {
             extend_distinct(&mut observation.inputs, [PluginInput::UpstreamStatus]);
         }
@@ -109,7 +117,7 @@ impl Observation {
     }
 }
 
-fn throws_after_reading_answer(call: &Call) -> bool {
+fn throws_after_reading_upstream(call: &Call) -> bool {
     let has_read = call.needs.contains(&MissingPart::UpstreamStatus)
         || call.needs.contains(&MissingPart::UpstreamAnswer);
     has_read && call.error.is_some()

@@ -16,7 +16,7 @@ use crate::plan::RehearsalPlan;
 use crate::run::PluginInput;
 use crate::stubs::Stage;
 
-/// More inputs at once would make a command too long.
+/// Most inputs that one variant fills. More would make the report's curl command too long.
 const MAX_AT_ONCE: usize = 8;
 /// The costs of the three best configured values. They rise fast, because up to 50 configurations
 /// share the budget.
@@ -25,13 +25,15 @@ const CONFIGURED_VALUE_COSTS: [Cost; 3] = [4, 16, 32];
 const UNOBSERVED_COST_STEP: Cost = 7;
 /// Random combinations come after the best single edits.
 const COMBINATION_COSTS: std::ops::Range<Cost> = 10..30;
-/// After so many combinations, one more value joins the draw.
-const DRAWS_PER_VALUE: usize = 8;
+/// Combinations first draw from the two best values. The next best joins after this many draws.
+const COMBINATIONS_PER_ADDED_VALUE: usize = 8;
 const SEED: u64 = 0x6b63_746c;
 
 pub struct Parent<'a> {
     variant: &'a Variant,
+    /// The planned request that `variant` is an edited copy of.
     base: &'a Base,
+    /// The values to try, from the plugin's code and configuration.
     choices: Choices,
     /// The inputs that the plugin has read.
     pub inputs: Vec<PluginInput>,
@@ -50,7 +52,8 @@ impl<'a> Parent<'a> {
         // Each further value costs at least 1 more, so later ones would never be sent.
         let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
-        // An edited field could turn the service's denial into an approval.
+        // A stub answers the plugin's calls to services. While it must deny, leave the fields of
+        // its answer alone: an edit could make that an approval, which the plugin may cache.
         if variant.stage() != Stage::Approval {
             settable.retain(|input| !matches!(input, PluginInput::ServiceField(_)));
         }
@@ -75,8 +78,8 @@ impl<'a> Parent<'a> {
 
     /// Queues values in the formats that the code parses.
     pub fn fit_formats(&self, input: &PluginInput, extra_cost: Cost, queue: &mut Queue) {
-        let own = self.variant.edits.get(input).and_then(RequestEdit::text);
-        let prefix = own.map_or("", |text| text.prefix.as_str());
+        let parent_value = self.variant.edits.get(input).and_then(RequestEdit::text);
+        let prefix = parent_value.map_or("", |text| text.prefix.as_str());
         for edits in [
             formats::list_edits(&self.choices, input, prefix),
             formats::list_logins(&self.choices, input),
@@ -124,8 +127,8 @@ impl<'a> Parent<'a> {
         // Unlike `StdRng`, it draws the same numbers in every build.
         let mut random = Xoshiro256PlusPlus::seed_from_u64(SEED);
         for (turn, cost) in COMBINATION_COSTS.enumerate() {
-            let count = words.len().min(2 + turn / DRAWS_PER_VALUE);
-            let draw = || words[random.random_range::<usize, _>(0..count)].clone();
+            let best_count = words.len().min(2 + turn / COMBINATIONS_PER_ADDED_VALUE);
+            let draw = || words[random.random_range::<usize, _>(0..best_count)].clone();
             queue.push(cost, self.fill(draw));
         }
     }
@@ -153,7 +156,8 @@ impl<'a> Parent<'a> {
 
     fn add_edit(&self, variant: &Variant, input: &PluginInput, edit: RequestEdit) -> Variant {
         let mut child = variant.with(input, edit);
-        // A body goes into the planner's request that already has one, such as a POST.
+        // An edit of the body needs a request that has one. So switch to a planned request for the
+        // same route with a body, such as a POST, if there is one.
         if matches!(input, PluginInput::Body | PluginInput::BodyField(_)) {
             child.base = self.base.with_body;
         }

@@ -1,5 +1,5 @@
-//! Holds the variants of requests that wait to be sent, in one queue for each stage of the
-//! rehearsal. The cheapest goes first.
+//! Holds the variants that wait to be sent. A variant is a planned request with edits, such as
+//! another header. Each [`Stage`] of the rehearsal has its own queue, ordered by [`Cost`].
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,15 @@ use crate::stubs::Stage;
 /// every input gets its best edits before any gets its worst.
 pub type Cost = usize;
 
-/// The cost of a request on which the releases differed, with one edit removed.
+/// The cost of a simplified variant. When the releases differ on a variant, it is sent again with
+/// one edit fewer, to find the smallest example.
 pub const SIMPLIFIED: Cost = 0;
 /// The lowest cost of all other variants.
 pub const BEST: Cost = 1;
-/// Dearer variants are dropped, so a plugin that reads little spends little.
+/// Variants that cost more are dropped, so a plugin that reads few inputs gets few variants.
 pub const MAX_COST: Cost = 50;
-/// Bounds the memory if a plugin reads hundreds of inputs. It exceeds the budget, because many
-/// variants turn out to be invalid or duplicates.
+/// Bounds the memory if a plugin reads hundreds of inputs. A queue holds more variants than a
+/// rehearsal sends, because many turn out to be invalid or duplicates.
 const MAX_VARIANTS_PER_STAGE: usize = 10 * super::MAX_VARIANTS;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,9 @@
 //! Searches for variants of the requests that test one plugin. It starts from the planner's
 //! requests, the bases. Whenever a request shows something new, it queues edited copies of it, each
 //! with a cost. The cheapest is sent next.
+//!
+//! `runs` has the results of the former and the new release. A service is an external server that
+//! the plugin calls, and whose answers kctl invents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -22,8 +25,8 @@ use crate::plan::{PlannedRequest, RehearsalPlan, Sample};
 use crate::run::{PluginInput, Run};
 use crate::stubs::{Stage, StubAnswers};
 
-/// The cost of a service's denial and approval for each sample (a configuration on a route). They
-/// rank behind the first sample's answers, which reveal the fields that the plugin reads.
+/// The cost of the denial and the approval that each sample (a configuration on a route) gets from
+/// a service. They follow the first sample's answers, which reveal the fields the plugin reads.
 const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
 /// For a route whose configuration is already tested on another route.
 const EXTRA_COST_OF_FURTHER_ROUTE: Cost = 35;
@@ -38,13 +41,14 @@ pub struct Search {
     pub spent: usize,
     pub hazards: Hazards,
     /// Whether the runs record what the plugin reads. False for a plugin in Go.
-    is_observed: bool,
-    /// By their positions in the plan.
+    records_reads: bool,
+    /// The planner's requests, by their positions in the plan.
     bases: BTreeMap<usize, Base>,
     constants: Constants,
     service_fields: ServiceFields,
     novelty: Novelty,
     queue: Queue,
+    /// Plans series: repetitions of one request that exceed a configured limit.
     series: SeriesPlanner,
     /// The filler bytes in the large values of all variants so far.
     padding_bytes: usize,
@@ -60,7 +64,7 @@ impl Search {
             plugin: plugin.clone(),
             spent: 0,
             hazards: Hazards::default(),
-            is_observed: is_bundled(plugin.as_str())
+            records_reads: is_bundled(plugin.as_str())
                 || runs
                     .iter()
                     .any(|run| run.sources.contains_key(plugin.as_str())),
@@ -78,12 +82,13 @@ impl Search {
         for ((doubts, position), mut observation) in observe_bases(plan, plugin, runs) {
             let request = &plan.requests[position];
             let base = Base::new(plan, position, &observation, runs);
-            if !search.is_observed {
+            if !search.records_reads {
                 observation.inputs = inputs::list_usual(&base);
             }
             search.series.learn(&base, position, &observation);
             search.bases.insert(position, base);
-            // Timers run only after a variant, so the same request then shows more.
+            // A variant must not repeat a base, unless the plugin uses timers. Those run only after
+            // a variant, so the same request then shows more.
             if !observation.inputs.contains(&PluginInput::Timers) {
                 search.sent.insert(take_fingerprint(position, request));
             }
@@ -134,8 +139,8 @@ impl Search {
             return false;
         }
         self.queue_simplified(variant, observation);
-        // Nothing guides a deeper search in such a plugin, so only its bases are varied.
-        if !self.is_observed && !variant.edits.is_empty() {
+        // Without the plugin's reads, nothing guides a deeper search, so vary only the bases.
+        if !self.records_reads && !variant.edits.is_empty() {
             return false;
         }
         self.queue_service_answers(variant, observation);
@@ -176,6 +181,7 @@ impl Search {
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
         let extra_cost = match base.request.sample() {
+            // Of the samples with equal configurations, only the first has a count above 0.
             Some(sample) if sample.configurations == 0 => EXTRA_COST_OF_FURTHER_ROUTE,
             _ => 0,
         };
@@ -205,7 +211,7 @@ impl Search {
         let base = &self.bases[&variant.base];
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
-        if !self.is_observed {
+        if !self.records_reads {
             parent.vary_unobserved(&mut self.queue);
             return;
         }
@@ -225,7 +231,7 @@ impl Search {
         parent.combine(&mut self.queue);
     }
 
-    /// The requests of the next series, which has at most `budget`.
+    /// The requests of the next series, at most `budget` of them.
     pub fn take_series(&mut self, plan: &RehearsalPlan, budget: usize) -> Vec<PlannedRequest> {
         self.series.take(plan, &self.bases, budget)
     }
@@ -294,8 +300,9 @@ impl Search {
     }
 }
 
-/// The plugin's bases, sorted so that those with the most certain findings come first. Skips a
-/// request that another plugin answers, if the plan also has it with credentials.
+/// The results of the plugin's bases. Those closest to real traffic come first: [`Doubts`] has the
+/// ways in which a base differs from it. Skips a request that another plugin answers, if the plan
+/// also has it with credentials.
 fn observe_bases(
     plan: &RehearsalPlan,
     plugin: &PluginName,

@@ -1,5 +1,10 @@
-//! Tests a plugin that keeps state. A *series* sends one request more often than the limits in its
-//! configuration allow, and then asks the plugin's other routes whether they still answer as before.
+//! Tests a plugin that keeps state, such as a rate limiter, with a series of requests.
+//!
+//! For a configured limit of 5, the series sends the same request 7 times. Then it sends one
+//! request to each of a few other routes, to see whether they still answer as before.
+//!
+//! A `position` is an index into the plan's requests. A [`Base`] is a request as the planner made
+//! it, before any input was edited, with the limits from its plugin's configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +18,14 @@ use crate::run::PluginInput;
 const BEYOND_LIMIT: usize = 2;
 const MAX_OTHER_ROUTES: usize = 5;
 
-/// What a request of a series has besides its edits.
+/// Marks a request as part of a series.
 #[derive(Clone, Debug)]
 pub struct RequestSeries {
-    /// The same for all its requests. Counters are empty at its start, and its clock stands still.
+    /// Identifies the series. Each starts with empty counters, and the clock stands still in it.
     pub id: usize,
     /// How often this request is sent in a row.
     pub times: usize,
-    /// Continues the request's name.
+    /// Follows the request's name in reports, such as `sent 7 times in a row`.
     pub(crate) remark: String,
 }
 
@@ -35,8 +40,8 @@ pub struct SeriesPlanner {
 }
 
 impl SeriesPlanner {
-    /// Queues a series for the request at `position`, if the plugin has kept state for it and has a
-    /// limit.
+    /// Queues a series for the request at `position`, if the plugin has used state for it and has a
+    /// limit. Skips a request that another plugin has answered.
     pub fn learn(&mut self, base: &Base, position: usize, observation: &Observation) {
         if observation.inputs.contains(&PluginInput::State)
             && !observation.is_answered_by_other
@@ -49,8 +54,8 @@ impl SeriesPlanner {
         }
     }
 
-    /// The next series, which exceeds the highest limit that `budget` allows. Empty if none is
-    /// left.
+    /// The requests of the next series; empty if none is left. The series exceeds the highest
+    /// configured limit that is possible with at most `budget` requests.
     pub fn take(
         &mut self,
         plan: &RehearsalPlan,
@@ -70,12 +75,13 @@ impl SeriesPlanner {
     }
 }
 
-/// The position of one request of the planner for each other sample.
+/// The position of one base for each sample other than that of `request`.
 fn list_other_routes(request: &PlannedRequest, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
-    let mut samples = BTreeSet::from([request.sample(), None]);
+    // Starting with these two skips the request's own sample, and the requests without a sample.
+    let mut seen = BTreeSet::from([request.sample(), None]);
     let others = bases
         .iter()
-        .filter(|(_, base)| samples.insert(base.request.sample()));
+        .filter(|(_, base)| seen.insert(base.request.sample()));
     others
         .map(|(position, _)| *position)
         .take(MAX_OTHER_ROUTES)
@@ -90,7 +96,7 @@ fn build(
 ) -> Vec<PlannedRequest> {
     let id = plan.requests.len();
     let repeated = &plan.requests[position];
-    let to_member = |position: usize, times: usize, remark: String| {
+    let copy_for_series = |position: usize, times: usize, remark: String| {
         let request = &plan.requests[position];
         let variant = request.variant.clone().unwrap_or(Variant::of(position));
         PlannedRequest {
@@ -98,8 +104,8 @@ fn build(
                 series: Some(RequestSeries { id, times, remark }),
                 ..variant
             }),
-            // A saved file sorts its requests by the service's answer, so equal answers keep the
-            // series together.
+            // `stubs` has the answers of the fake services. `plugin try --save` sorts requests by
+            // them, so equal answers keep the series together in its file.
             stubs: repeated.stubs.clone(),
             ..request.clone()
         }
@@ -107,13 +113,13 @@ fn build(
     let route = repeated
         .sample()
         .and_then(|sample| plan.routes.get(&sample.route_id));
-    let earlier = match route {
+    let remark = match route {
         Some(route) => format!("after {times} requests on route {}", route.label),
         None => format!("after {times} times a probe"),
     };
-    let first = to_member(position, times, format!("sent {times} times in a row"));
+    let first = copy_for_series(position, times, format!("sent {times} times in a row"));
     let others = other_routes
         .iter()
-        .map(|other| to_member(*other, 1, earlier.clone()));
+        .map(|other| copy_for_series(*other, 1, remark.clone()));
     std::iter::once(first).chain(others).collect()
 }

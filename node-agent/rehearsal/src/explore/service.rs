@@ -1,5 +1,6 @@
-//! Invents the answers of a service that a plugin calls. kctl cannot know a real service's fields,
-//! so it gives the fields that either release has read.
+//! Invents the answers of an external service that a plugin calls, such as an authorization server.
+//! kctl cannot know the real service's JSON, so an answer has the fields that the former or the new
+//! release has tried to read so far.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
 use crate::run::PluginInput;
 use crate::stubs::{ServiceAnswer, Stage, StubReply};
 
-/// The usual names of a field that is true if the service approves. Every invented 200 has them,
-/// because the first must deny before kctl has seen which fields the plugin reads.
+/// The usual names of a field that is true if the service approves. Every invented JSON body of a
+/// 200 has them all. So it can deny even before kctl has seen which fields the plugin reads.
 const VERDICTS: [&str; 10] = [
     "active",
     "allow",
@@ -31,7 +32,7 @@ const VERDICTS: [&str; 10] = [
 const VETOES: [&str; 6] = ["banned", "blocked", "denied", "deny", "expired", "revoked"];
 /// A service leaves these fields out if it agrees.
 const ERROR_FIELDS: [&str; 3] = ["err", "error", "errors"];
-/// Ends the search if a plugin makes names up.
+/// Limits the learned fields, because a plugin may compute ever new names.
 const MAX_FIELDS: usize = 32;
 /// Outlasts a rehearsal, so that no cache expires at a random request.
 const LIFETIME_SECONDS: u32 = 3600;
@@ -52,7 +53,7 @@ pub enum AnswerKind {
 }
 
 impl AnswerKind {
-    /// The most telling come first.
+    /// The kinds that reveal most about a plugin come first.
     pub const ALL: [Self; 7] = [
         Self::AllFalse,
         Self::Plausible,
@@ -106,7 +107,8 @@ pub struct ServiceFields {
 }
 
 impl ServiceFields {
-    /// Returns whether `inputs` has a new field. `code` is the text of both releases.
+    /// Adds the fields that the plugin has read, and returns whether any is new. `code` is the
+    /// source of both releases.
     pub fn learn(&mut self, inputs: &[PluginInput], code: &str) -> bool {
         let known = self.paths.len();
         for input in inputs {
@@ -147,25 +149,25 @@ impl ServiceFields {
             AnswerKind::Forbidden => StubReply::without_body(403),
             AnswerKind::Failure => StubReply::new(500, "text/html", HTML, "with HTML"),
             AnswerKind::FalseVerdict if reads_verdict => {
-                self.fill(answer_kind, "with a negative decision")
+                self.reply_with_fields(answer_kind, "with a negative decision")
             }
-            AnswerKind::FalseVerdict if reads_veto => self.fill_with_vetoes(),
-            // Plausible values deny nothing if the plugin reads no decision beside them.
+            AnswerKind::FalseVerdict if reads_veto => self.reply_with_vetoes(),
+            // If the plugin reads neither a verdict nor a veto, only false values can deny.
             AnswerKind::AllFalse | AnswerKind::FalseVerdict => {
-                self.fill(AnswerKind::AllFalse, "with false fields")
+                self.reply_with_fields(AnswerKind::AllFalse, "with false fields")
             }
-            AnswerKind::Plausible => self.fill(answer_kind, "with invented fields"),
+            AnswerKind::Plausible => self.reply_with_fields(answer_kind, "with invented fields"),
             AnswerKind::NoJson => StubReply::new(200, "text/html", HTML, "with HTML"),
             AnswerKind::Status(status) => reply_with_status(status),
         }
     }
 
-    fn fill(&self, answer_kind: AnswerKind, content: &str) -> StubReply {
+    fn reply_with_fields(&self, answer_kind: AnswerKind, description: &str) -> StubReply {
         let body = self.invent_body(answer_kind);
-        StubReply::new(200, JSON, &body.to_string(), content)
+        StubReply::new(200, JSON, &body.to_string(), description)
     }
 
-    fn fill_with_vetoes(&self) -> StubReply {
+    fn reply_with_vetoes(&self) -> StubReply {
         let mut body = self.invent_body(AnswerKind::FalseVerdict);
         for path in self.paths.iter().filter(|path| is_veto(path)) {
             set_field(&mut body, path, Some(json!(true)));
@@ -202,8 +204,8 @@ fn ends_with_flag(path: &str, flags: &[&str]) -> bool {
     flags.contains(&name.trim_start_matches("is").trim_start_matches('_'))
 }
 
-/// For the field `result`, finds verdicts such as `result.allow` in the code. Trying an object to
-/// see what the plugin reads from it is no option: Lua takes it for true, so it might approve.
+/// For the field `result`, finds verdicts such as `result.allow` in the source code. kctl cannot
+/// send an object there and watch the reads: a table is true in Lua, so it might be an approval.
 fn guess_inner_verdicts(path: &str, code: &str) -> Vec<String> {
     let name = path.rsplit('.').next().unwrap_or(path);
     let used = VERDICTS

@@ -1,5 +1,5 @@
-//! Lists bodies and values on both sides of a number in the code or the configuration that may
-//! limit their length.
+//! Builds inputs that test a plugin's size limits. Any number in its code or configuration may be
+//! such a limit, so this makes bodies and values of exactly that length, and one byte longer.
 
 use std::ops::RangeInclusive;
 
@@ -8,13 +8,14 @@ use super::text::{Text, TextContent};
 
 /// A smaller body has no room for JSON, and a larger one takes too much time and memory.
 const BODY_BYTES: RangeInclusive<usize> = 16..=10 << 20;
-/// nginx takes no longer header.
+/// nginx rejects longer headers.
 const VALUE_BYTES: RangeInclusive<usize> = 2..=4096;
-/// A field's name seldom tells its unit.
+/// A field's name seldom tells its unit, so a configured number is tried in each of these.
 const UNITS: [(usize, &str); 3] = [(1, "bytes"), (1 << 10, "KiB"), (1 << 20, "MiB")];
 const BEFORE_PADDING: &str = r#"{"padding":""#;
 const AFTER_PADDING: &str = r#""}"#;
 
+/// A number that may be a size limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size {
     pub number: usize,
@@ -22,8 +23,8 @@ pub struct Size {
     pub source: Option<String>,
 }
 
-/// A run of `number * unit - fewer` zeros. `number` is configured, so reports show only its
-/// `source`.
+/// A run of `number * unit - fewer` zeros. `number` is a value from the configuration, so reports
+/// show only the name of its field, `source`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfiguredPadding {
     pub source: String,
@@ -55,7 +56,7 @@ impl Size {
                 continue;
             }
             for (extra, relation) in [(1, "just over"), (0, "exactly")] {
-                let padding = self.pad(*unit, BEFORE_PADDING.len() + AFTER_PADDING.len() - extra);
+                let padding = self.zeros(*unit, BEFORE_PADDING.len() + AFTER_PADDING.len() - extra);
                 bodies.extend(framings.iter().map(|framing| {
                     RequestEdit::Body(Payload {
                         text: wrap_in_json(&padding),
@@ -72,15 +73,16 @@ impl Size {
         bodies
     }
 
-    /// A value of this length and one of a character more. Both begin with a letter.
+    /// Two values such as `x000`: one of exactly this length, and one a character longer.
     pub fn list_values(&self) -> Vec<Text> {
         if !VALUE_BYTES.contains(&self.number) {
             return Vec::new();
         }
-        Vec::from([1, 0].map(|fewer| self.pad(1, fewer).after("x")))
+        Vec::from([1, 0].map(|fewer| self.zeros(1, fewer).after("x")))
     }
 
-    fn pad(&self, unit: usize, fewer: usize) -> Text {
+    /// A run of zeros that is `fewer` bytes shorter than this size in `unit`.
+    fn zeros(&self, unit: usize, fewer: usize) -> Text {
         let number = self.number;
         Text::from(match self.source.clone() {
             Some(source) => TextContent::ConfiguredPadding(ConfiguredPadding {
@@ -94,6 +96,7 @@ impl Size {
     }
 }
 
+/// Returns `{"padding":"000…"}`.
 pub fn wrap_in_json(padding: &Text) -> Text {
     padding.after(BEFORE_PADDING).before(AFTER_PADDING)
 }

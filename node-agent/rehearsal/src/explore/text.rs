@@ -1,5 +1,5 @@
-//! A value that a variant gives to an input. It knows its source, so that a report can name a
-//! configured value without quoting it.
+//! A value that kctl puts into a header, argument or other part of a request, to make a variant of
+//! that request. It records its source, so that a report can name a secret without quoting it.
 
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 
@@ -7,7 +7,8 @@ use super::sizes::ConfiguredPadding;
 
 /// The word in invented values and names.
 pub const INVENTED: &str = "invented";
-/// The year 2023. Code that confuses units of time would still reject a token of 1970.
+/// The `exp` of an expired token, in 2023. A token of 1970 would hide a bug: even code that
+/// confuses units of time would reject it.
 const RECENT_PAST: u64 = 1_700_000_000;
 /// The year 2100, in seconds since 1970.
 pub const FAR_FUTURE: u64 = 4_102_444_800;
@@ -40,7 +41,7 @@ pub enum TextContent {
         source: String,
         value: String,
     },
-    /// So many zeros, which a shell can generate.
+    /// This number of `0` characters. A command that repeats the request can generate them.
     Padding(usize),
     ConfiguredPadding(ConfiguredPadding),
 }
@@ -76,7 +77,7 @@ impl Text {
         Self::from(login).after("Basic ")
     }
 
-    /// It begins with a letter, so that it is no number.
+    /// A text of `bytes` bytes: an `x`, so that it does not parse as a number, and then zeros.
     pub fn of_length(bytes: usize) -> Self {
         Self::from(TextContent::Padding(bytes - 1)).after("x")
     }

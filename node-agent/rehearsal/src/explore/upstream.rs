@@ -12,7 +12,8 @@ const LARGE_BODY_BYTES: usize = 48 << 10;
 pub const HTML: &str = "<html><body>Invented</body></html>";
 pub const ERROR: &str = r#"{"error":"invented"}"#;
 
-/// The most telling come first. The code or the configuration names `further_statuses`.
+/// Lists the replies to try, those most likely to reveal a bug first. `further_statuses` are the
+/// numbers in the plugin's code or configuration that may be statuses.
 pub fn list_replies(further_statuses: impl Iterator<Item = u16>) -> Vec<StubReply> {
     let large = format!(r#"{{"message":"{}"}}"#, "x".repeat(LARGE_BODY_BYTES));
     let redirect = StubReply {

@@ -1,8 +1,8 @@
-//! Chooses the routes for a change of configurations.
+//! Chooses the routes on which a change of configurations is rehearsed, at most [`MAX_ROUTES`].
 //!
-//! It starts from the samples of each changed plugin: distinct configurations, each with a route.
-//! People also want to see which routes a change affects, so spare routes fill the remaining room,
-//! although they test nothing new.
+//! 1. Take the samples of each changed plugin. A sample is a configuration with a route to test it.
+//! 2. Fill the remaining room with spare samples: further routes of the same configurations. They
+//!    test nothing new, but show the user which routes the change affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +16,16 @@ use super::lookup::{CONCURRENT_LOOKUPS, Lookup, MAX_SCANNED_ROUTES, concurrently
 use super::samples::{self, ChosenSample};
 use super::{bundled, route_search};
 
-/// A person waits for this rehearsal. A route counts again for each consumer's configuration.
+/// The most routes of a rehearsal; few, because the user waits for it. A route counts once more for
+/// each consumer that it is tested with.
 pub const MAX_ROUTES: usize = 30;
-/// An upgrade with fewer samples of a plugin gets spare routes.
+/// An upgrade gets spare samples until its plugin has this many samples in all.
 const MAX_WITH_SPARES: usize = 10;
-/// The changed plugins share so many samples, which limits the lookups of a large change.
+/// How many samples are searched for all plugins together. It limits the lookups of a large change.
 const MAX_CANDIDATES: usize = 4 * MAX_ROUTES;
 
-/// Chooses the samples of the plugins that `gaps` has an entry for.
+/// Chooses the samples of the changed plugins, which are the keys of `gaps`. Records there what
+/// will not be rehearsed.
 pub async fn choose(
     lookup: &Lookup<'_>,
     gaps: &mut BTreeMap<PluginName, Gaps>,
@@ -39,7 +41,8 @@ pub async fn choose(
         configs_by_plugin.push((plugin.clone(), configs));
     }
 
-    // The plugins take turns, and each distinct configuration gets a route before any gets two.
+    // Each distinct configuration gets a route before any gets a second, whose `configurations` is
+    // 0. The plugins take turns: `turn` is a sample's position among those of its plugin.
     candidates.sort_by_key(|(turn, choice)| (choice.configurations == 0, *turn));
     let mut selection = Selection::default();
     for (_, choice) in candidates {
@@ -57,8 +60,9 @@ pub async fn choose(
     Ok(selection.choices)
 }
 
-/// Finds spare routes for an upgrade that has few `samples`. They have no other configuration, but
-/// a configured path may lead to them, and the state of one route must not reach another.
+/// Finds spare samples for an upgrade that has few `samples`. Their routes are useful in two cases:
+/// a path in the plugin's configuration may lead to one of them, and they show whether the plugin
+/// leaks state from one route to another.
 pub async fn find_spares(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
@@ -71,7 +75,7 @@ pub async fn find_spares(
     }
     let configs = &configs[..configs.len().min(MAX_WITH_SPARES)];
     let mut routes = BTreeSet::from_iter(samples.iter().map(|sample| sample.route.real_id.clone()));
-    let mut choices = list_further_choices(lookup, plugin, configs).await?;
+    let mut choices = list_spare_samples(lookup, plugin, configs).await?;
     choices.retain(|choice| {
         choice.consumer_id.is_none() && routes.insert(choice.route.real_id.clone())
     });
@@ -157,7 +161,7 @@ impl Selection {
             if self.incomplete_plugins.contains(plugin) {
                 return Ok(());
             }
-            let choices = list_further_choices(lookup, plugin, batch).await?;
+            let choices = list_spare_samples(lookup, plugin, batch).await?;
             self.add_usable(lookup, &choices).await?;
         }
         if !unvisited.is_empty() || may_affect_unread_routes(lookup, configs).await? {
@@ -166,7 +170,8 @@ impl Selection {
         Ok(())
     }
 
-    /// `choices` belong to one plugin. Each may cost a lookup of its service.
+    /// Adds the `choices` whose route an HTTP request can pass. They all belong to one plugin. Each
+    /// may cost a lookup of its service, so this stops after a batch that did not fit.
     async fn add_usable(
         &mut self,
         lookup: &Lookup<'_>,
@@ -191,16 +196,18 @@ impl Selection {
     }
 }
 
+/// Combines two samples that have the same route and consumer.
 fn merge(kept: &mut ChosenSample, other: ChosenSample) {
     kept.configurations += other.configurations;
-    // A request is only taken as far as its sample's plugin. So prefer the plugin that runs after
-    // the authentication.
+    // The planner only makes sure that a request reaches the sample's `plugin`. So prefer a plugin
+    // that runs after the authentication: its requests pass both.
     if bundled::demands_credentials(kept.plugin.as_str()) {
         kept.plugin = other.plugin;
     }
 }
 
-async fn list_further_choices(
+/// One spare sample for each route that one of `configs` affects.
+async fn list_spare_samples(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
     configs: &[&RehearsedConfig],
@@ -223,7 +230,7 @@ async fn list_further_choices(
     Ok(choices)
 }
 
-/// For a configuration without a route and a service, the search reads only the first routes.
+/// Whether one of `configs` applies to all routes, and Kong may have more than the search has read.
 async fn may_affect_unread_routes(
     lookup: &Lookup<'_>,
     configs: &[&RehearsedConfig],

@@ -1,4 +1,4 @@
-//! Names the effects of a change that a rehearsal cannot show, although Kong's plugin runs in it.
+//! Lists the effects of a change that a rehearsal cannot show, although the plugin runs in it.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,8 @@ pub fn list(catalog: &ConfigCatalog, plugin: &str, samples: &[ChosenSample]) -> 
             .map(|config| config.map(RehearsedConfig::parse_fields));
         changes_on_sampled_route |= former != new;
         if let Some(new) = new {
+            // A rehearsal relaxes some fields of an auth plugin, so that its invented credential is
+            // valid. A change of those fields therefore has no effect in it.
             let former = former.unwrap_or_default();
             hidden_fields.extend(login::list_hidden_changes(plugin, &former, &new));
         }
@@ -36,7 +38,8 @@ pub fn list(catalog: &ConfigCatalog, plugin: &str, samples: &[ChosenSample]) -> 
     gaps
 }
 
-/// Names the other plugins on the sampled routes that run without the values of a partial.
+/// Lists the other plugins on the sampled routes whose partials kctl could not resolve. A partial
+/// is Kong's entity for values that several configurations share, such as those for Redis.
 pub fn list_missing_partials(
     catalog: &ConfigCatalog,
     plugin: &str,

@@ -2,7 +2,8 @@
 //! one scan.
 //!
 //! A configuration's [`Scope`] says where it applies; the empty one is global. A request's scope
-//! has the route, service and consumer that it has matched.
+//! has the route, service and consumer that it has matched. A [`GatewaySide`] is the gateway before
+//! or after the change.
 
 mod change;
 mod config;
@@ -35,7 +36,9 @@ pub struct ConfigCatalog {
     by_scope: BTreeMap<Scope, Vec<RehearsedConfig>>,
     /// The plugins that get another release.
     upgraded_plugins: BTreeSet<String>,
+    /// The JSON of the configurations' settings. Equal ones share one text.
     distinct_settings: HashSet<Arc<str>>,
+    /// Kong's partials: settings that several plugins share, such as a Redis connection.
     partials: Partials,
     /// Its estimated memory.
     bytes: usize,
@@ -65,6 +68,8 @@ impl ConfigCatalog {
         }
     }
 
+    /// Adds all enabled configurations. Those that fail `is_kept` get no settings, which leaves
+    /// them out of the rehearsal.
     async fn read_configs(
         &mut self,
         source: &dyn EntitySource,
@@ -168,6 +173,8 @@ impl ConfigCatalog {
             .any(|text| text.contains(&field))
     }
 
+    /// The plugin's configurations that the change affects. The report counts each, as rehearsed or
+    /// as a gap.
     pub fn list_tested(&self, plugin: &PluginName) -> Vec<&RehearsedConfig> {
         self.all()
             .filter(|config| config.role.is_tested() && config.plugin == plugin.as_str())
@@ -186,7 +193,7 @@ impl ConfigCatalog {
     }
 
     /// The configurations of both sides that match an HTTP request with this route, service and
-    /// consumer.
+    /// consumer. It omits the withheld ones, which would fail without their vault.
     pub fn matching(&self, request: &Scope) -> Vec<&RehearsedConfig> {
         list_covering_scopes(request)
             .iter()

@@ -171,8 +171,10 @@ impl Contents {
                 continue;
             }
             let mut row = write_plugin(config, route);
+            // Drop the demands of an authentication plugin that invented credentials cannot meet.
             self.inventions.relax(&config.id, &mut row);
-            // A fork may have the name of one of Kong's plugins, and another schema.
+            // Lift the rate limits of bundled plugins, and set fixed secrets. Skip an upgraded
+            // plugin: it may be a fork with a bundled plugin's name, but another schema.
             if !catalog.is_upgraded(&config.plugin) {
                 substitutes::substitute(&config.plugin, &mut row);
             }
@@ -195,6 +197,7 @@ impl Contents {
         route: &MatchableRoute,
     ) -> plan::PlannedRoute {
         let configs = self.list_configs(catalog, route);
+        // The plugins that the rehearsal omits, but whose results other plugins might read.
         let left_out = configs
             .iter()
             .filter(|config| config.is_left_out())
@@ -255,7 +258,8 @@ fn list_named_consumers(fields: &Value) -> Vec<String> {
 /// Writes the row of a configuration that applies to `route`.
 fn write_plugin(config: &RehearsedConfig, route: &MatchableRoute) -> Value {
     let mut row = config.parse_settings();
-    // Kong would reject a link that the catalog could not merge. The report names it.
+    // `partials` links to shared settings that the catalog could not merge into this row. Kong
+    // would reject such a link, so drop it. The report names it.
     row::remove_fields(&mut row, &["partials"]);
     row["id"] = json!(config.id);
     row["name"] = json!(config.plugin);

@@ -49,7 +49,8 @@ impl Attempt {
         }
     }
 
-    /// Marks only the last credential, so that the request's name has the remark once.
+    /// Records which kind of client sends the request. The request's name mentions the kind of each
+    /// marked credential, so only the last one is marked.
     fn held_by(mut self, holder: ClientKind) -> Self {
         if let Some(credential) = self.credentials.last_mut() {
             credential.holder = holder;
@@ -69,7 +70,7 @@ pub struct Inventions {
 }
 
 impl Inventions {
-    /// Adds a credential, unless another consumer has its key.
+    /// Adds a credential and returns `true`, unless another consumer has its key.
     fn claim_key(&mut self, credential: InventedRow) -> bool {
         let is_free = self.rows.iter().all(|other| {
             other.row["key"] != credential.row["key"] || other.consumer_id == credential.consumer_id
@@ -88,6 +89,7 @@ impl Inventions {
     }
 }
 
+/// Plans logins: requests with an invented credential, each made from a [`Draft`] of a request.
 pub struct Logins<'a> {
     lookup: &'a Lookup<'a>,
     finder: AuthFinder<'a>,
@@ -180,7 +182,8 @@ impl<'a> Logins<'a> {
     }
 
     /// Returns the logins of less usual clients: with the credential in another place, or with
-    /// another algorithm. A plugin gets them on one route, unless it checks the credential itself.
+    /// another algorithm. A tested plugin gets them on only one route for each mechanism, unless it
+    /// is the auth plugin itself.
     async fn vary_logins(
         &mut self,
         sample: &ChosenSample,
@@ -194,6 +197,8 @@ impl<'a> Logins<'a> {
             if !is_first && auth.plugin != sample.plugin.as_str() {
                 continue;
             }
+            // The request must also pass the route's other auth plugins, except those that fall
+            // back to an anonymous consumer.
             let mut others = Vec::from_iter(auth_plugins);
             others.remove(position);
             others.retain(|other| other.anonymous().is_none());
@@ -230,7 +235,7 @@ impl<'a> Logins<'a> {
             return false;
         };
         for auth in self.finder.find(&sample.route, GatewaySide::New).await {
-            // The document reads this consumer too, and reports a failure.
+            // Ignore a failed read: the code that builds the document repeats it, and reports it.
             if let Some(key) = auth.anonymous()
                 && let Ok(Some(consumer)) = self.lookup.get(EntityKind::Consumers, key).await
                 && row::id(&consumer) == id.as_str()
@@ -258,7 +263,8 @@ impl<'a> Logins<'a> {
         for auth in auth_plugins {
             let rows = account.write_credential(auth, self.lookup.source);
             self.inventions.rows.extend(rows);
-            // The schema of a fork might reject the relaxed values, unless it has their field.
+            // Note the configuration for `Inventions::relax`. A custom copy of an auth plugin might
+            // reject the relaxed values, so it qualifies only if it has the field `clock_skew`.
             if auth.is_bundled || auth.fields["clock_skew"].is_number() {
                 let id = auth.config_id.clone();
                 self.inventions.auth_plugins.insert(id, auth.mechanism);

@@ -33,7 +33,8 @@ pub struct ChosenSample {
     /// How many configurations the sample stands for. A group's first sample stands for all of the
     /// group's, and further samples for 0, so that each configuration counts once.
     pub configurations: u32,
-    /// It tests nothing new. One request is enough to show that its route is affected too.
+    /// Another sample has the same configuration and plugins, so this one gets a single request, to
+    /// show that its route is affected too. Only the module `affected` adds such samples.
     pub is_spare: bool,
 }
 
@@ -123,7 +124,8 @@ async fn find_first_routes<'a>(
     Ok(searches)
 }
 
-/// Shares the remaining room evenly among the searches that have places left.
+/// Divides the samples left under `limit` evenly among the searches that still have routes or
+/// services to look at.
 async fn find_further_routes<'a>(
     lookup: &Lookup<'a>,
     searches: &mut [Search<'a>],

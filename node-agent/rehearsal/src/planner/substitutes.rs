@@ -1,4 +1,5 @@
-//! Replaces the values of Kong's own plugins with which a rehearsal cannot run.
+//! Adapts the configurations of Kong's bundled plugins to a rehearsal. Rate limiters count in
+//! memory and never reach their limit, and secrets that Kong would generate get a fixed value.
 
 use serde_json::{Value, json};
 
@@ -8,7 +9,7 @@ use super::catalog::RehearsedConfig;
 const PERIODS: [&str; 6] = ["second", "minute", "hour", "day", "month", "year"];
 /// Far more requests than a rehearsal sends.
 const LIFTED_LIMIT: u64 = 1_000_000_000;
-/// Without it, each Kong would generate its own.
+/// Fills a missing secret. Otherwise each temporary Kong would generate a different one.
 const INVENTED_SECRET: &str = "kctl-invented-secret";
 
 pub fn substitute(plugin: &str, plugin_row: &mut Value) {
@@ -19,7 +20,8 @@ pub fn substitute(plugin: &str, plugin_row: &mut Value) {
     }
 }
 
-/// Copies the secret that Kong generated for `former`, unless the written row has its own.
+/// For a change that overwrites `former` with `written_row`: copies the secret that Kong generated
+/// for `former`, unless the row sets one.
 pub fn keep_generated_secret(former: &RehearsedConfig, written_row: &mut Value) {
     if let Some(field) = find_generated_field(&former.plugin)
         && let Some(secret) = former.parse_fields().get(field)
@@ -28,7 +30,7 @@ pub fn keep_generated_secret(former: &RehearsedConfig, written_row: &mut Value) 
     }
 }
 
-/// The row's `config`, which a declarative file may leave out.
+/// Returns the row's `config` for editing. Creates it if a declarative file has left it out.
 pub fn open_fields(plugin_row: &mut Value) -> &mut Value {
     let fields = &mut plugin_row["config"];
     if !fields.is_object() {
@@ -52,7 +54,8 @@ fn fill_field(plugin_row: &mut Value, field: &str, value: Value) {
     }
 }
 
-/// A Kong without a database rejects the policy `cluster`, and `sync_rate` without Redis.
+/// Makes a rate limiter count in memory, and lifts its limits. A temporary Kong has no database, so
+/// it would reject the policy `cluster`. It would also reject `sync_rate` without Redis.
 fn count_locally(fields: &mut Value) {
     if let Some(fields) = fields.as_object_mut() {
         fields.retain(|name, _| !name.starts_with("redis") && name != "sync_rate");
@@ -64,7 +67,7 @@ fn count_locally(fields: &mut Value) {
     }
 }
 
-/// Keeps the periods, because the names of headers depend on them.
+/// Raises each limit instead of removing it, because its period is in the name of a header.
 fn lift_limits(limits: &mut Value) {
     for period in PERIODS {
         if limits[period].is_number() {

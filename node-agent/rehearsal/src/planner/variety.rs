@@ -1,9 +1,10 @@
 //! Groups equal configurations of a plugin, and orders the groups so that the first ones differ the
 //! most. A rehearsal has room only for the first ones.
 //!
-//! A value sets a configuration apart if it probably selects a code path: if its field has few
-//! distinct values, as `policy` does, or if it is an edge case such as 0. Of other fields, such as
-//! a key or a URL, only the presence counts.
+//! Groups are compared by their features: their kind of scope, and one feature for each field. It
+//! includes the value if that probably selects a code path: if the field has few distinct values,
+//! as `policy` does, or if the value is an edge case such as 0. Of other fields, such as a key or a
+//! URL, only the presence counts.
 //!
 //! Fields and values are kept as hashes, because there can be 100,000 configurations.
 
@@ -20,7 +21,8 @@ use super::catalog::{ConfigCatalog, RehearsedConfig};
 /// A field with more distinct values than this selects no code path.
 const MAX_ENUM_VALUES: usize = 12;
 
-/// Configurations with the same kind of scope, and the same settings on each side; never empty.
+/// Configurations that agree in their kind of scope, and in their settings both before and after
+/// the change. Never empty.
 pub type AlikeConfigs<'a> = Vec<&'a RehearsedConfig>;
 
 /// What a group adds to the groups before it. The most valuable sorts first.

@@ -21,7 +21,8 @@ use crate::matching::condition::{Match, Test};
 pub struct RuleGroup {
     methods: Methods,
     rank: Rank,
-    /// Whether the group expects the host or method that a plugin sets, instead of the client's.
+    /// nginx logs the host and method that a plugin has set for the upstream. For routes with such
+    /// a plugin, a second group expects the new values. This says which values it expects.
     rewritten: Rewritten,
     all_routes: Lookalikes,
     /// Its only test of the URL is a prefix of the path. The index of paths has checked that
@@ -72,7 +73,8 @@ impl RuleGroup {
         &self.url_tests.path
     }
 
-    /// Whether one of its tests may match `path`, and has `segment` in its own text.
+    /// Whether the group may match `path` by a test that spells out `segment`. For the path
+    /// `/tags/1` and the segment `tags`, the prefix `/tags` does, and the prefix `/` does not.
     pub fn names_segment(&self, path: &str, segment: &str) -> bool {
         self.path_tests()
             .iter()
@@ -94,7 +96,8 @@ impl RuleGroup {
 
     /// Adds the routes that may match `request`. The index must have found the group for its path.
     pub fn add_candidates(&self, request: &RouterRequest, candidates: &mut Vec<RouteCandidate>) {
-        // If the log does not show a plugin's value, the group of the original rules matches.
+        // Skip a group for a rewritten host or method if the log line cannot show that value. The
+        // same routes are also in a group for the client's values.
         let lacks_rewritten_host = self.rewritten.host && request.host.is_none();
         let lacks_rewritten_method = self.rewritten.method && !request.may_have_new_method;
         if lacks_rewritten_host || lacks_rewritten_method {
@@ -176,7 +179,7 @@ impl Hosts {
     }
 
     /// Visits the routes that may match `host`, which is in lower case. If the logged host had
-    /// capitals, no match is sure, because Kong tells them from small letters.
+    /// capitals, no match is sure, because Kong compares hosts case-sensitively.
     fn visit_matching(
         &self,
         host: &str,

@@ -134,7 +134,8 @@ impl Pools {
                 members: vec![first],
             });
             pool.members.push(key);
-            // Only routes with all the same plugins can speak for each other.
+            // `is_pooled` lets requests on one route count as a test of the others. That holds only
+            // for routes with all the same plugins.
             if pool_key == membership.by_plugins {
                 for member in [first, key] {
                     let label = set.members.entry(member);
@@ -144,10 +145,12 @@ impl Pools {
         }
     }
 
-    /// Adds the shared `key` to the candidate pool of each of its `routes`, and of their
-    /// configurations. That pool has the requests of its route or configuration, plus those that
-    /// may have been theirs. If only failed requests get the shared key, the leader can thus still
-    /// compare them with the route's past.
+    /// Sums the shared `key` with each candidate for its requests: each of its `routes`, and the
+    /// pool of each of their configurations. Every such sum is a further pool.
+    ///
+    /// For example, the log tells `orders` from `shop` only for successful requests. Failures count
+    /// under "orders or shop", which has no earlier traffic. Summed with `orders`, they can be
+    /// compared with that route's past.
     pub fn add_to_candidate_pools(&self, set: &mut RouteSet, key: RouteKey, routes: &[RouteKey]) {
         let find_config = |member: &RouteKey| Some(self.memberships.get(member)?.by_config);
         // `add_member` has already put `key` into the pool of its own configuration.
@@ -157,6 +160,7 @@ impl Pools {
             .filter(|config| Some(*config) != find_config(&key))
             .collect();
         for candidate in routes.iter().chain(&other_configs) {
+            // The key of the sum is the bitwise complement of the candidate's key.
             let pool_key = Pool::flip_candidate_key(*candidate);
             if let Some(pool) = set.pools.get_mut(&pool_key) {
                 pool.members.push(key);

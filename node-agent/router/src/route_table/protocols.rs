@@ -1,7 +1,8 @@
 //! Recognizes gRPC routes and stream routes, and attributes connections to stream routes.
 //!
-//! A log tells at most the port of a connection. So the stream routes that may match a port are
-//! counted under one key. Without a port, that holds for all stream routes.
+//! Traffic is counted by [`RouteKey`], which is normally the key of one route. But a log shows at
+//! most the port of a connection, so all stream routes that may match a port share one key. If the
+//! log shows no port, all stream routes share one key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,12 +19,12 @@ use crate::entities::row;
 pub(super) struct StreamKeys {
     /// For each port that a route names.
     by_port: BTreeMap<u16, RouteKey>,
-    /// `None` without stream routes.
+    /// For a connection whose port is unknown, or not in `by_port`. `None` without stream routes.
     of_all_routes: Option<RouteKey>,
 }
 
 impl StreamKeys {
-    /// Adds the keys that stand for several routes to `lookalikes`.
+    /// Records each shared key in `lookalikes`, with the positions of its routes in `routes`.
     pub fn build(routes: &[ParsedRoute], lookalikes: &mut LookalikePositions) -> Self {
         let mut assign_key = |name: &str, positions: Vec<usize>| match positions[..] {
             [] => None,
@@ -75,8 +76,8 @@ impl RouteTable {
     /// The protocol of the routes at `positions`, which are counted together.
     pub(super) fn find_protocol(&self, positions: impl Iterator<Item = usize>) -> RouteProtocol {
         let mut protocols = positions.map(|at| self.routes[at].protocol);
-        // Only gRPC and HTTP routes can share a key, and then gRPC, the greater, counts. Without
-        // gRPC, the first route tells, which spares reading thousands.
+        // The only mix under one key is gRPC with HTTP. It counts as gRPC, which sorts last.
+        // Without gRPC routes there is no mix, so read only the first of perhaps thousands.
         let protocol = if self.has_grpc_routes {
             protocols.max()
         } else {

@@ -59,13 +59,15 @@ pub struct RouterRequest<'a> {
     pub may_have_new_method: bool,
     /// In lower case.
     pub host: Option<&'a str>,
-    /// The logged host has capitals. Kong tells them from small letters, and the table does not.
+    /// The logged host has upper-case letters. Kong's router is case-sensitive and the route table
+    /// is not, so a match of such a host is uncertain.
     pub has_capitals: bool,
     pub path: &'a str,
 }
 
 impl RouterRequest<'_> {
-    /// Drops the values that an unknown plugin may have set.
+    /// Drops the host, and the method if it is from `$request_method`. nginx logs these as plugins
+    /// have rewritten them, so they may differ from what Kong's router got.
     pub fn keep_only_original_values(mut self) -> Self {
         self.host = None;
         if self.may_have_new_method {

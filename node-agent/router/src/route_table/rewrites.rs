@@ -1,9 +1,11 @@
 //! Finds the routes whose requests may be logged with another host or method than the client sent.
 //!
 //! nginx evaluates `$host`, `$http_host` and `$request_method` when it logs, so they show what a
-//! plugin has set for the upstream. A route has one rule for each way to match it. With such a
-//! plugin, it gets a copy of each rule, which matches the new value. The original stays, because a
-//! request may end before that plugin runs.
+//! plugin has set for the upstream.
+//!
+//! kctl finds the route of a log line by rules, one for each way to match a route. If a plugin
+//! rewrites the route's requests, this module adds a copy of each rule that expects the new value.
+//! The original rule stays, because a request may end before that plugin runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,8 +109,8 @@ impl Rewrite {
             }
             _ => return None,
         };
-        // Kong has tested the client's value, which the log no longer shows. So the replaced test
-        // joins the hash of the tests that no log can answer.
+        // Kong has tested the client's value, which the log no longer shows. So add the replaced
+        // test to `hidden_tests`, the hash of the conditions that the log cannot check.
         copy.hidden_tests = Some(hash(
             &json!([replaced_test, original.hidden_tests]).to_string(),
         ));

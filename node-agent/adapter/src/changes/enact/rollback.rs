@@ -49,9 +49,9 @@ impl Changer {
         let (_, restored_conf) = read_and_edit_conf(node, &change)?;
         let names = parse_plugin_names(node, &restored_conf)?;
 
-        // kong.conf must keep a plugin that a configuration from `POST /config` is known to use,
-        // because that one outlasts a restart. A broken Admin API is no obstacle: the reload may
-        // repair it.
+        // A configuration from `POST /config`, or in a data plane's cache, survives a reload. So
+        // leave kong.conf alone if the rollback would drop a plugin that such a configuration uses.
+        // A broken Admin API is no obstacle: the reload may repair it.
         let check_posted = || check_posted_config_allows(node, &prepared, &names, IfBroken::Reload);
         if is_running
             && let Err(failure) = check_posted().await

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::check_worker_set;
 
-/// An old worker that still ignores the reload after this time beside new workers is killed.
+/// An old worker is killed if it still takes connections this long after new workers have begun to.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
-/// The same for workers that crashed or hung before the reload.
+/// The shorter limit if Kong's workers already crashed or hung before the reload.
 const HUNG_AFTER_IF_BROKEN: Duration = Duration::from_millis(1500);
 
 /// The state of Kong just before its master gets SIGHUP, the signal to reload.

@@ -57,8 +57,8 @@ fn find_plugin_on_leaked_path<'a>(
     facts: &'a DoctorFacts,
     leaked_path: &str,
 ) -> Option<(&'a str, String)> {
-    // The startup test has started a temporary Kong without the leaked entries. The search for
-    // `handlers` has covered them, so it finds files that this test has missed.
+    // The startup test ran a temporary Kong without the leaked entries, so it shows which plugins
+    // the next start will lack. `files.handlers` comes from a search that included those entries.
     let missing_plugins = facts
         .startup_test
         .failures()

@@ -31,7 +31,7 @@ fn is_loaded_implicitly(facts: &DoctorFacts, name: &str, lists_bundled: bool) ->
     let Some(root) = facts.admin_root() else {
         return false;
     };
-    // Trust only a Kong that reports the `plugins` setting with which it was started.
+    // If Kong does not report its `plugins` setting, `loads_implicitly` could only guess.
     root.configured_plugins.is_some() && root.loads_implicitly(name, lists_bundled)
 }
 

@@ -61,9 +61,10 @@ fn has_field_map(compact_code: &str) -> bool {
     let Some((before, fields)) = compact_code.split_once("fields={") else {
         return false;
     };
-    let is_first = !before.contains("fields");
+    // After `fields=SOME_VARIABLE`, for example, the match is not the schema's first `fields`.
+    let is_first_mention = !before.contains("fields");
     let is_list = fields.starts_with('{');
-    is_first && !is_list && fields.contains("={type=")
+    is_first_mention && !is_list && fields.contains("={type=")
 }
 
 #[cfg(test)]

@@ -112,7 +112,8 @@ fn table_to_json(mut items: Vec<Value>, mut pairs: Vec<(Value, Value)>) -> Value
         return Value::Array(items);
     }
 
-    // As text, each table within such a key would double the escapes.
+    // Drop the keys that are tables. A key becomes JSON text, so keys within keys would be escaped
+    // again at each level, and grow exponentially.
     pairs.retain(|(key, _)| !key.is_object() && !key.is_array());
     let mut object = Map::new();
     for (key, value) in pairs {

@@ -36,11 +36,14 @@ pub fn choose_stream_log<'a>(
     }
 
     let formats = list_stream_formats(&conf);
+    // An unknown format makes a log unusable. One without a status does not, but carries a problem.
     let look_up_format = |name: &str| match formats.get(name) {
         Some(format) if format.has_status => Ok((format.clone(), None)),
         Some(format) => Ok((format.clone(), Some(NoLog::NoStatus(name.to_owned())))),
         None => Err(NoLog::UnknownFormat(name.to_owned())),
     };
+    // `examine` also serves HTTP, and takes the logs of each location. Treat the stream proxy as
+    // a single location.
     let servers = Servers {
         proxy: vec![logs],
         ..Servers::default()

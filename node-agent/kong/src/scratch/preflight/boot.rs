@@ -49,7 +49,8 @@ impl PreflightRunner<'_> {
             return Ok(PreflightDepth::by(PreflightCheck::Booted));
         };
         let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
-        // Only a strict test needs the second start. In others, the parse check then decides.
+        // Only `StrictBoot` needs a second start to learn why `init_worker` failed. In the other
+        // modes, the caller tolerates that failure unless `kong config parse` rejects the plugins.
         if !may_need_database || self.rigor != Rigor::StrictBoot {
             return Err(failure);
         }

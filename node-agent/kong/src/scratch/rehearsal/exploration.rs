@@ -25,7 +25,8 @@ use crate::scratch::share::run_both;
 pub const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Restarts are few, because each may follow a hang of several seconds.
 const MAX_RESTARTS: usize = 3;
-/// A slower request suggests that the plugin sleeps for a number in it, even if that is 1 second.
+/// If a request takes longer, the plugin may have used a number in it as a time to sleep. The limit
+/// is low enough to notice a sleep of 1 second.
 pub const SLOW_REQUEST: Duration = Duration::from_millis(900);
 
 pub struct Exploration<'a> {
@@ -77,6 +78,7 @@ impl<'a> Exploration<'a> {
             let early_end = exploration.explore().await.err();
             exploration.former.run.early_end = early_end;
             exploration.new.run.early_end = early_end;
+            // Record what the plugins' timers have done meanwhile.
             tokio::join!(
                 exploration.former.update_background(),
                 exploration.new.update_background()
@@ -86,6 +88,7 @@ impl<'a> Exploration<'a> {
         if has_variants && !has_memory_for_both {
             exploration.replay_on_new().await.map_err(blame_new)?;
         }
+        // Record in the plan which parts of the requests the plugins have read.
         exploration
             .plan
             .note_inputs([&exploration.former.run, &exploration.new.run]);
@@ -122,6 +125,8 @@ impl<'a> Exploration<'a> {
         Ok(())
     }
 
+    /// Sends the plan's request at `index` to each running Kong. If a plugin other than the tested
+    /// one answers it, the request is sent again without that plugin, which is the bypass.
     async fn send_to_both(&mut self, index: usize, deadline: Deadline) -> Result<(), EarlyEnd> {
         let to_former = self.former.send_with_bypass(&self.plan, index, deadline);
         if !self.new.is_running() {

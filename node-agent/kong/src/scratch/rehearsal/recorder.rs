@@ -73,7 +73,8 @@ impl RunRecorder {
         }
     }
 
-    /// Gives up the Kong, and returns it with empty caches if it can be reloaded.
+    /// Takes the Kong out of this recorder and reloads it, so that another run can use it with
+    /// empty caches. Returns `None` if the caller has to start a new Kong instead.
     pub async fn renew_kong(&mut self) -> Option<RehearsalKong> {
         self.kong.take()?.renew().await
     }
@@ -113,8 +114,9 @@ impl RunRecorder {
     ) -> Result<(), EarlyEnd> {
         let kong = self.kong.as_deref_mut().ok_or(EarlyEnd::HangOrCrash)?;
         let request = &plan.requests[index];
-        // A series tests a plugin that counts requests, and a retry would change that count. A
-        // request that is also sent with credentials gets past Kong's authentication that way.
+        // Two kinds of request get no bypass. A series repeats a request to exceed a plugin's
+        // limit, and a retry would change the count. And if the plan also sends the request with
+        // credentials, that copy already gets past the authentication plugin.
         if request.series().is_some() || plan.is_also_sent_with_credentials(index) {
             return Ok(());
         }

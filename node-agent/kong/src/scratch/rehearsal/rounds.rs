@@ -6,8 +6,9 @@
 //!    the requests whose results differ before and after the change. That shows whether they also
 //!    vary without it.
 //!
-//! Step 3 runs once for each [`Stage`]: the stub for the plugins' services first refuses, and
-//! approves last. Plugins cache answers, and a cached approval must not meet a denied request.
+//! A stub answers for the services that plugins call, such as an authorization server. Step 3 runs
+//! once for each [`Stage`] of its answers: refusals first, approvals last. Plugins cache answers,
+//! so an earlier approval could let a request pass that the stub is meant to deny.
 //!
 //! A hang, a crash or the time limit ends the run early.
 
@@ -94,8 +95,10 @@ impl<'a> SendSchedule<'a> {
             self.send_stage(recorder, &self.variants, stage, deadline)
                 .await?;
             // The run keeps the repeats that fit into the time, and is complete without the others.
-            let soon = Deadline::after(REPEATS_LIMIT);
-            let _ended_early = self.send_stage(recorder, &self.repeats, stage, soon).await;
+            let repeats_deadline = Deadline::after(REPEATS_LIMIT);
+            let _ended_early = self
+                .send_stage(recorder, &self.repeats, stage, repeats_deadline)
+                .await;
         }
         Ok(())
     }

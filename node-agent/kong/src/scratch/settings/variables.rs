@@ -1,4 +1,5 @@
-//! The environment variables of the node's Kong, from which a scratch Kong inherits.
+//! Collects and filters the environment variables of the node's Kong for a scratch Kong, the
+//! temporary Kong that tests a change.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +9,8 @@ use crate::installation::resolve;
 use crate::process::supervised;
 use crate::scratch::launcher::Launcher;
 
-/// The variables of the node's Kong, with the settings to test. Lua's paths in them are absolute,
-/// because a scratch Kong runs in another directory.
+/// Collects the variables of the node's Kong. Relative Lua paths, also those of the kong.conf text
+/// `conf`, become absolute, because a scratch Kong runs in another directory.
 pub fn collect(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
     let mut variables = launcher.cli.variables.clone();
     // In Kong's container, `cli.variables` is Kong's whole environment. Elsewhere it lacks the
@@ -38,7 +39,8 @@ pub fn list_withheld(on_node: Environment, inherited: &Environment) -> BTreeSet<
         .collect()
 }
 
-/// Also true for a variable that only looks like a setting, as `KONG_ADMIN_TOKEN` does.
+/// Whether this is a `KONG_*` variable that is not passed on to plugins. That is guessed from the
+/// name, so it includes some that only look like a setting, such as `KONG_ADMIN_TOKEN`.
 fn is_setting(name: &str) -> bool {
     key_of(name).is_some() && !is_for_plugins(name)
 }

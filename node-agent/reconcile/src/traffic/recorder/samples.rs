@@ -38,7 +38,8 @@ impl TrafficRecorder {
         }
         // The exit of a plugin server counts like an uncaught Lua error.
         counts.lua_errors += self.record_errors_and_exits(&sample, now);
-        // This comes after the errors, which ask whether an earlier sample had requests.
+        // Keep this after recording the errors. To detect a pause in a series of errors, the tally
+        // needs the time of the previous sample with requests, which this call overwrites.
         if counts.requests > 0 {
             self.errors.note_requests(now);
         }

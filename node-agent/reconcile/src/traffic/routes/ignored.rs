@@ -1,41 +1,42 @@
-//! The times whose responses count for no route. Around a reload, either release may have sent
-//! them. During an outage of the database, they say nothing about a release.
+//! The periods in which the agent leaves responses out of its counts by route. Around a reload,
+//! either release may have sent a response. During an outage of the database, a response says
+//! nothing about a release.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use kctl_protocol::time::Timestamp;
 
-/// A response is seldom reported later than this many reloads and outages.
-const MAX_TIMES: usize = 16;
+/// How many periods are kept. A response that is reported late seldom falls into an older one.
+const MAX_PERIODS: usize = 16;
 
-/// Oldest first. Unlike a usual range, a time excludes its `start` and includes its `end`.
+/// Oldest first. Unlike a usual range, a period excludes its `start` and includes its `end`.
 #[derive(Debug, Default)]
 pub(super) struct IgnoredTimes {
-    times: VecDeque<Range<Timestamp>>,
+    periods: VecDeque<Range<Timestamp>>,
 }
 
 impl IgnoredTimes {
-    /// Adds a time, or widens the last one if the two overlap.
+    /// Adds a period, or widens the last one if the two overlap.
     pub fn add(&mut self, start: Timestamp, end: Timestamp) {
-        match self.times.back_mut() {
+        match self.periods.back_mut() {
             Some(last) if start <= last.end => *last = last.start.min(start)..last.end.max(end),
-            _ => self.times.push_back(start..end),
+            _ => self.periods.push_back(start..end),
         }
-        if self.times.len() > MAX_TIMES {
-            self.times.pop_front();
+        if self.periods.len() > MAX_PERIODS {
+            self.periods.pop_front();
         }
     }
 
-    /// Lets the last time go on until `end`.
+    /// Extends the last period to `end`.
     pub fn extend_last(&mut self, end: Timestamp) {
-        let start = self.times.back().map_or(end, |last| last.start);
+        let start = self.periods.back().map_or(end, |last| last.start);
         self.add(start, end);
     }
 
-    /// Whether one of the times begins before `latest`, and ends no sooner than `earliest`.
+    /// Whether one of the periods begins before `latest`, and ends no sooner than `earliest`.
     pub fn overlap(&self, earliest: Timestamp, latest: Timestamp) -> bool {
-        let mut times = self.times.iter();
-        times.any(|time| time.start < latest && earliest <= time.end)
+        let mut periods = self.periods.iter();
+        periods.any(|period| period.start < latest && earliest <= period.end)
     }
 }

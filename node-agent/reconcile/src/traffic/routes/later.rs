@@ -1,8 +1,9 @@
 //! Keeps watching the routes of changes that have ended, to find harm that shows only later.
 //!
-//! The leader asks for such a watch under a key, with a selector of routes that has `later_ms`, the
-//! time to watch. It does not wait for these reports, so the agent samples and reports no faster
-//! than usual. The watches end by the agent's clock.
+//! The leader sends a selector for each change, which says which routes to watch. Once the change
+//! has ended, the selector has `later_ms`, the time to keep watching. The leader does not wait for
+//! these reports, so the agent samples and reports no faster than usual. The watches end by the
+//! agent's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use kctl_protocol::time::Timestamp;
 use super::MANY_ROUTES;
 use crate::gateway::RouteSets;
 
-/// A report on many routes is reused for this long, while another change speeds the reports up.
+/// A report on many routes is reused for this long. Otherwise it would be rebuilt for each of the
+/// frequent reports that the agent sends while another change runs.
 const THROTTLE_MS: u64 = 2_500;
 
 #[derive(Debug, Default)]
@@ -34,8 +36,8 @@ pub(super) struct LaterWatches {
 }
 
 impl LaterWatches {
-    /// Replaces the watches with the selectors that have `later_ms`, and clears that field. The
-    /// selector then equals that during the change, so Kong's routes are not read again.
+    /// Replaces the watches with the selectors that have `later_ms`, and clears that field. A
+    /// selector thus looks unchanged when its change ends, so Kong's routes are not read again.
     pub fn take_from(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
         self.ends.clear();
         for (key, selector) in selectors {
@@ -73,7 +75,8 @@ impl LaterWatches {
         self.has_changed |= self.ends.is_empty() && self.report.is_some();
     }
 
-    /// The clock was set back by `ms`, and the ledger has started over.
+    /// Adjusts the watches after the clock was set back by `ms`. The ledger of counts by route has
+    /// then started over, so forget the routes: [`Self::set_routes`] will pass them to it again.
     pub fn rewind(&mut self, ms: u64) {
         for end in self.ends.values_mut() {
             *end = end.minus_ms(ms);

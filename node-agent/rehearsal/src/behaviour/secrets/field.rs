@@ -9,8 +9,9 @@ use super::{SchemaFields, signs};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Secrecy {
     Public,
-    /// By its own name, or that of an outer field.
+    /// Its own name, or that of an outer field, suggests a secret.
     Likely,
+    /// Known to be secret, for example because the schema marks it or an outer field.
     Certain,
 }
 
@@ -34,6 +35,7 @@ impl SecretPosition<'_> {
         }
     }
 
+    /// Whether the value is a map. The schema then describes its keys, as `PATH{}`.
     pub fn is_map(&self) -> bool {
         self.schema.contains_key(&format!("{}{{}}", self.path))
     }
@@ -44,6 +46,8 @@ impl SecretPosition<'_> {
         let secrecy = match self.secrecy {
             Secrecy::Certain => Secrecy::Certain,
             _ if signs::names_secret(key) => Secrecy::Likely,
+            // A field such as `token_url` only says how to use a secret. The keys of a map are the
+            // user's own words, so they prove no such thing.
             _ if signs::names_setting(key) && !self.is_map() => Secrecy::Public,
             outer => outer,
         };
@@ -63,6 +67,7 @@ impl SecretPosition<'_> {
     }
 }
 
+/// Whether the schema marks a field as secret: Kong encrypts it, or may read it from a vault.
 pub fn is_marked(attributes: &BTreeMap<String, Value>) -> bool {
     ["encrypted", "referenceable"]
         .iter()

@@ -1,8 +1,9 @@
 //! Finds the secrets among the environment variables.
 //!
-//! A saved file has a placeholder for each. A variable is unused if neither the gateway nor a
-//! probe has its value. A file must not put such a variable into a request, or it could make the
-//! report print any secret of the environment.
+//! The file of `plugin try --save` has a placeholder in place of each secret, and a replay fills in
+//! the values. A crafted file could thus put any secret of the environment into a request, and the
+//! report would print it. Therefore a replay rejects the placeholders of unused variables: those
+//! whose values occur neither in Kong's configuration nor in a generated request or probe.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::behaviour::placeholders::{list_names, remove_encoding};
 use crate::behaviour::requests::Missing;
 use crate::plan::{PlannedRequest, RehearsalPlan};
 
-/// A shell has many short values under names like `XDG_SESSION_ID`.
+/// Shorter values rarely are secrets, even under a name like `XDG_SESSION_ID`.
 const MIN_VARIABLE_BYTES: usize = 8;
 
 impl BehaviourSecrets {
@@ -24,13 +25,15 @@ impl BehaviourSecrets {
         let vault_keys = signs::list_vault_keys(&document.to_string());
         for (name, value) in variables {
             let value = value.trim();
-            if vault_keys.iter().any(|key| name.ends_with(key.as_str())) {
+            let is_used_by_vault = vault_keys.iter().any(|key| name.ends_with(key.as_str()));
+            if is_used_by_vault {
                 self.add_variable(name, value);
             } else if is_secret(name, value, document) {
-                // It counts as unused until `allow_used_variables` finds its value.
-                let first = self.spellings.len();
+                // It counts as unused until `allow_used_variables` finds its value. One
+                // variable can add several placeholders, so mark all that are new.
+                let first_new = self.spellings.len();
                 self.add_variable(name, value);
-                for spelling in &self.spellings[first..] {
+                for spelling in &self.spellings[first_new..] {
                     self.unused_variables
                         .insert(remove_encoding(&spelling.name).to_owned());
                 }
@@ -40,10 +43,11 @@ impl BehaviourSecrets {
 
     fn add_variable(&mut self, name: &str, value: &str) {
         self.add_text(name, Secrecy::Certain, value);
-        // decK reads the value as YAML, and a vault as JSON.
+        // The value may be YAML (for decK) or JSON (for a vault). Its parts are secrets too.
         self.add_all(name, &declarative::read(value).unwrap_or_default());
     }
 
+    /// Marks the variables as used whose values are in a base request or in Kong's configuration.
     pub(super) fn allow_used_variables(&mut self, plan: &RehearsalPlan) {
         let requests = plan
             .requests
@@ -53,8 +57,8 @@ impl BehaviourSecrets {
             .flat_map(PlannedRequest::list_texts)
             .chain([plan.document.to_string()])
         {
-            for (_, hidden) in self.find_plain_and_encoded(&text) {
-                for name in list_names(&hidden) {
+            for (_, placeholders) in self.find_plain_and_encoded(&text) {
+                for name in list_names(&placeholders) {
                     self.unused_variables.remove(&name);
                 }
             }
@@ -68,7 +72,7 @@ impl BehaviourSecrets {
             .any(|text| self.find_unused_variable(&self.hide(text)).is_some())
     }
 
-    /// Like [`Self::fill`], without the unused variables.
+    /// Replaces the placeholders in `text` with their values. Fails for an unused variable.
     pub(in crate::behaviour) fn fill_request(&self, text: &str) -> Result<String, Missing> {
         match self.find_unused_variable(text) {
             Some(name) => Err(Missing::Value(name)),
@@ -76,8 +80,8 @@ impl BehaviourSecrets {
         }
     }
 
-    fn find_unused_variable(&self, hidden: &str) -> Option<String> {
-        list_names(hidden).find(|name| self.unused_variables.contains(name))
+    fn find_unused_variable(&self, with_placeholders: &str) -> Option<String> {
+        list_names(with_placeholders).find(|name| self.unused_variables.contains(name))
     }
 }
 

@@ -1,7 +1,7 @@
-//! Knows the statement and the block of each line of a Lua file.
+//! Maps each line of a Lua file to its statement and its block, to tell whether changed lines ran.
 //!
-//! LuaJIT has no code for many lines, such as the constant fields of a table. A change in such a
-//! line counts for a line that can run.
+//! LuaJIT has no code for many lines, such as the constant fields of a table, so they never run.
+//! A line with code in the same statement or block then stands for them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,7 +22,7 @@ const BLOCK_OPENERS: [&str; 5] = ["function", "do", "then", "else", "repeat"];
 const BLOCK_CLOSERS: [&str; 4] = ["end", "else", "elseif", "until"];
 
 // These patterns match tokens with spaces between them.
-/// Every release changes it.
+/// The assignment of the plugin's version. Its value is ignored, because every release changes it.
 static VERSION: LazyLock<Regex> = LazyLock::new(|| compile(r#"VERSION = (?:"[^"]*"|'[^']*')"#));
 /// The head of a phase that no request of a rehearsal runs.
 static OTHER_PHASE: LazyLock<Regex> = LazyLock::new(|| {
@@ -47,7 +47,9 @@ struct Line {
     /// The number under which LuaJIT reports this line; `None` if it has no code.
     code: Option<u32>,
     begins_with_closer: bool,
+    /// The scope before the line's first token.
     start: Scope,
+    /// The scope after its last token.
     end: Scope,
 }
 
@@ -125,12 +127,12 @@ impl Outline {
             .collect()
     }
 
-    /// Whether the code at `number` is in another phase, or behind a condition that only another
-    /// configuration can meet. `ran` has the lines that ran.
+    /// Whether no test request can reach line `number`: it is in a phase that requests do not run,
+    /// or behind a condition that only another configuration meets. `ran` has the lines that ran.
     pub fn is_beyond_requests(&self, number: u32, ran: &BTreeSet<u32>) -> bool {
         let find_line = |number: u32| self.lines.iter().rfind(|line| line.number <= number);
         let mut line = find_line(number);
-        // A block begins in an earlier line, or is the whole file.
+        // Walk outwards through the blocks around the line. `head` is the line that opens one.
         while let Some(inner) = line.filter(|line| line.start.block > 0) {
             let Some(head) = find_line(inner.start.block) else {
                 break;
@@ -156,7 +158,7 @@ impl Outline {
         if code.is_some() || only_closes_block {
             return code;
         }
-        // Such as `else`, or the head of a function.
+        // For a line such as `else` or the head of a function, use the block that it opens.
         self.find_in_block(line.end.block, index)
     }
 
@@ -168,7 +170,8 @@ impl Outline {
         lines.find_map(|line| line.code)
     }
 
-    /// Finds the block's next line of code from `index`, or else its last. Inner blocks may never run.
+    /// Finds the block's next line of code from `index`, or else its last. Skips inner blocks,
+    /// because they may never run.
     fn find_in_block(&self, block: u32, index: usize) -> Option<u32> {
         let (before, after) = self.lines.split_at(index.min(self.lines.len()));
         after

@@ -1,4 +1,8 @@
-//! Quotes words for a POSIX shell, and turns the placeholders in them into expansions.
+//! Quotes the words of a report's curl command for a POSIX shell.
+//!
+//! The command shows no secrets or long paddings, but expansions such as `${KEY}`. Encoding and
+//! quoting would break those. So the caller builds the request with placeholders such as
+//! `v731058294610000`, and [`Shell::quote`] replaces them with the expansions at the end.
 
 use crate::explore::sizes::ConfiguredPadding;
 
@@ -21,17 +25,17 @@ impl Shell {
     /// Returns the placeholder of a variable that is named after `source`.
     pub fn hide(&mut self, source: &str, value: &str) -> String {
         let expansion = self.add_variable(source, value);
-        // JSON must quote the placeholder only if it would quote the value.
+        // A number gets a placeholder without the letter, so that it stays a number in JSON.
         let is_number = value.parse::<serde_json::Number>().is_ok();
-        self.add(if is_number { "" } else { "v" }, expansion)
+        self.add_placeholder(if is_number { "" } else { "v" }, expansion)
     }
 
     /// Returns the variable's expansion, such as `${KEY}`. A repeated name and value give the same
     /// one.
     fn add_variable(&mut self, source: &str, value: &str) -> String {
         let name = name_variable(source);
-        let namesakes = self.variables.iter().filter(|(other, _)| *other == name);
-        let expansion = match namesakes.take_while(|(_, other)| other != value).count() {
+        let same_name = self.variables.iter().filter(|(other, _)| *other == name);
+        let expansion = match same_name.take_while(|(_, other)| other != value).count() {
             0 => format!("${{{name}}}"),
             earlier => format!("${{{name}_{}}}", earlier + 1),
         };
@@ -41,22 +45,22 @@ impl Shell {
 
     /// Returns the placeholder for so many zeros.
     pub fn generate_zeros(&mut self, count: usize) -> String {
-        self.add("v", format!("$(printf %0{count}d 0)"))
+        self.add_placeholder("v", format!("$(printf %0{count}d 0)"))
     }
 
     pub fn generate_configured_zeros(&mut self, padding: &ConfiguredPadding) -> String {
         let number = self.add_variable(&padding.source, &padding.number.to_string());
         let count = format!("$(({number}*{}-{}))", padding.unit, padding.fewer);
-        self.add("v", format!("$(printf %0{count}d 0)"))
+        self.add_placeholder("v", format!("$(printf %0{count}d 0)"))
     }
 
     /// Returns the placeholder for `word` in Base64. `word` may have placeholders itself.
     pub fn encode_base64(&mut self, word: &str) -> String {
         let quoted = self.quote(word);
-        self.add("v", format!(r"$(printf %s {quoted} | base64 | tr -d '\n')"))
+        self.add_placeholder("v", format!(r"$(printf %s {quoted} | base64 | tr -d '\n')"))
     }
 
-    fn add(&mut self, prefix: &str, expansion: String) -> String {
+    fn add_placeholder(&mut self, prefix: &str, expansion: String) -> String {
         let number = FIRST_PLACEHOLDER + self.expansions.len() as u64;
         let placeholder = format!("{prefix}{number}");
         self.expansions.push((placeholder.clone(), expansion));

@@ -1,4 +1,6 @@
-//! Enters a change of the gateway into the catalog, by giving each configuration its [`ConfigRole`].
+//! Builds the [`ConfigCatalog`] of a change: one list with the plugin configurations from before
+//! and after it. Each gets a [`ConfigRole`], which says what the change does to it, and so whether
+//! the rehearsal's former gateway has it, or its new one, or both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +13,7 @@ use serde_json::Value;
 use super::{ConfigCatalog, ConfigRole, GatewaySide, RehearsedConfig};
 use crate::planner::{bundled, substitutes};
 
-/// Edited configurations, removed plugins and coming releases, in any mix.
+/// Edited configurations, removed plugins and new releases, in any mix.
 #[derive(Clone, Debug, Default)]
 pub struct GatewayChange {
     /// Plugin rows as the Admin API takes them, with `id`, `name` and foreign keys such as
@@ -24,8 +26,8 @@ pub struct GatewayChange {
     pub removed: BTreeSet<PluginName>,
     /// These plugins get another release, so all their configurations count as changed.
     pub replaced: BTreeSet<PluginName>,
-    /// The scopes of the written rows by name, with their ids as the key. Kong cannot name a route
-    /// that it does not have yet.
+    /// Maps the scope of each written row, given by ids, to the same scope given by names. Kong
+    /// cannot look up the name of a route that it does not have yet.
     pub scope_names: BTreeMap<Scope, Scope>,
 }
 
@@ -42,7 +44,8 @@ impl ConfigCatalog {
     ) -> Result<Self, Failure> {
         let mut catalog = Self::new(change.replaced.iter());
         catalog.scope_names.clone_from(&change.scope_names);
-        // Only the scan tells to which plugins the deleted ids belong, so all settings are kept.
+        // Keep the settings of every plugin: which plugins the deleted ids belong to is known only
+        // after all configurations are read.
         catalog.read_configs(source, |_| true).await?;
         catalog.mark_deleted(change);
         let written = catalog.parse_written(change);
@@ -54,7 +57,7 @@ impl ConfigCatalog {
         Ok(catalog)
     }
 
-    /// The plugins that have a tested configuration.
+    /// The plugins with a configuration that the change writes, deletes or upgrades.
     pub fn list_changed_plugins(&self) -> BTreeSet<String> {
         let tested = self.all().filter(|config| config.role.is_tested());
         tested.map(|config| config.plugin.clone()).collect()
@@ -93,21 +96,22 @@ impl ConfigCatalog {
         written
     }
 
-    /// Adds a written configuration, and gives the one that it replaces its role. `config` arrives
-    /// as `Unchanged` or `Upgraded`.
+    /// Adds a written configuration, and sets the role of the former one with its plugin and scope.
+    /// If both have the same settings, only the former stays. It then gets the role with which
+    /// `config` was parsed: `Unchanged`, or `Upgraded` if the plugin gets another release.
     fn write(&mut self, mut config: RehearsedConfig) {
         let former = self.find_former(&config);
-        // A deleted row with another id is not kept: that id may have moved to another scope, and
-        // must stay unique.
-        let kept =
+        // The former row can stand in for the written one, unless it is deleted and has another id.
+        // That id may have moved to another scope, and must stay unique.
+        let reusable =
             former.filter(|former| former.id == config.id || former.role != ConfigRole::Deleted);
-        if kept.is_some_and(|former| former.settings == config.settings) {
+        if reusable.is_some_and(|former| former.settings == config.settings) {
             self.set_former_role(&config, config.role);
             return;
         }
-        // A rehearsal cannot read that vault, so both sides keep the former configuration.
+        // A rehearsal cannot read a remote vault, so both gateways keep the former configuration.
         if self.needs_remote_vault(&config) {
-            if kept.is_some() {
+            if reusable.is_some() {
                 self.set_former_role(&config, ConfigRole::Unchanged);
             }
             config.role = ConfigRole::Withheld;
@@ -126,7 +130,8 @@ impl ConfigCatalog {
         }
     }
 
-    /// A plugin runs with all its configurations or with none, so that Kong's precedence holds.
+    /// Excludes the plugins that a rehearsal does not run, by clearing their `settings`. A plugin
+    /// runs with all its configurations or with none, so that Kong's precedence among them holds.
     fn leave_out_plugins(&mut self) {
         let changed_plugins = self.list_changed_plugins();
         for config in self.by_scope.values_mut().flatten() {

@@ -82,9 +82,10 @@ impl RehearsedConfig {
         self.parse_settings()["config"].take()
     }
 
-    /// Whether it links to a partial whose values could not be merged.
+    /// Whether it links to a partial, Kong's entity for shared values, that kctl could not resolve.
+    /// Only such links remain in the field `partials`.
     pub fn lacks_partial(&self) -> bool {
-        // The search spares parsing thousands of settings.
+        // Search the text first, to avoid parsing the JSON of thousands of configurations.
         let text = self.settings.as_deref().unwrap_or_default();
         text.contains("partials") && self.parse_settings().get("partials").is_some()
     }

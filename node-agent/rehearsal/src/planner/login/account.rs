@@ -1,5 +1,8 @@
-//! A consumer with invented credentials. All values follow from the consumer's id, so equal
-//! gateways give equal plans. The rows have only fields that every Kong since 3.0 knows.
+//! Invents credentials for a consumer, so that a rehearsal's requests pass authentication plugins.
+//! They become rows (entities) in the document, the temporary Kong's declarative configuration.
+//!
+//! All values follow from the consumer's id, so equal gateways give equal plans. The rows have only
+//! fields that every Kong since 3.0 knows.
 
 use kctl_kong_config::compare::named_id;
 use kctl_router::entities::{EntityKind, EntitySource, row};
@@ -69,7 +72,7 @@ impl ConsumerAccount {
     }
 
     pub fn write_acl(&self, group: &str) -> InventedRow {
-        self.complete(EntityKind::Acls.table(), json!({"group": group}))
+        self.complete_row(EntityKind::Acls.table(), json!({"group": group}))
     }
 
     /// Writes the rows that `auth` looks up.
@@ -94,10 +97,11 @@ impl ConsumerAccount {
                 json!({"username": self.name, "secret": self.secret}),
             ),
         };
-        vec![self.complete(kind.table(), row)]
+        vec![self.complete_row(kind.table(), row)]
     }
 
-    /// A token with a less usual algorithm; `None` if kctl has none that `auth` accepts.
+    /// Builds a JWT with `algorithm`. kctl signs an `HS*` token itself, and ships a signed token
+    /// for the other algorithms. `None` if it ships none that `auth` accepts.
     pub fn sign_with(&self, algorithm: &str, auth: &AuthPlugin) -> Option<JwtCredential> {
         let signer = Self {
             name: format!("{}-{algorithm}", self.name),
@@ -112,11 +116,12 @@ impl ConsumerAccount {
             row["rsa_public_key"] = json!(token.write_pem());
             token.text.to_owned()
         };
-        let row = signer.complete(EntityKind::Jwts.table(), row);
+        let row = signer.complete_row(EntityKind::Jwts.table(), row);
         Some(JwtCredential { text, row })
     }
 
-    /// Kong hashes all passwords of a document or none, so this one follows those of `source`.
+    /// Kong hashes all passwords of a document or none. So this one is plain if the real passwords
+    /// in `source` are, and otherwise hashed.
     fn write_password(&self, source: &dyn EntitySource) -> String {
         if source.has_plain_passwords() {
             return self.secret.clone();
@@ -134,7 +139,7 @@ impl ConsumerAccount {
             "client_secret": self.secret,
             "hash_secret": false,
         });
-        let client = self.complete(OAUTH2_CLIENTS, fields);
+        let client = self.complete_row(OAUTH2_CLIENTS, fields);
         let access_token = self.derive_token(auth);
         let scope = row::texts(&auth.fields["scopes"]).join(" ");
         let token = InventedRow {
@@ -155,7 +160,7 @@ impl ConsumerAccount {
     }
 
     /// Adds the fields that every row of this consumer has.
-    fn complete(&self, table: &'static str, mut row: Value) -> InventedRow {
+    fn complete_row(&self, table: &'static str, mut row: Value) -> InventedRow {
         row["id"] = json!(named_id(table, &self.name));
         row["created_at"] = json!(CREATED_AT);
         row["consumer"] = json!(self.consumer_id);

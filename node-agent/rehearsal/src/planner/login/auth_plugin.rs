@@ -15,7 +15,7 @@ use crate::planner::lookup::Lookup;
 /// One page of the Admin API shows which algorithms are in use.
 const MAX_SCANNED_TOKENS: usize = 1000;
 
-/// An earlier mechanism has the first claim to the header `authorization`.
+/// If several mechanisms need the header `authorization`, the first in this order gets it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mechanism {
     Oauth2,
@@ -27,7 +27,8 @@ pub enum Mechanism {
 
 impl Mechanism {
     fn guess(plugin: &str, fields: &Value) -> Option<Self> {
-        // Other plugins with such a name ask an identity provider.
+        // Only the exact name counts. Other plugins with "oauth2" in their name ask an identity
+        // provider instead of Kong's tables.
         if plugin == Self::Oauth2.bundled_plugin() {
             return Some(Self::Oauth2);
         }
@@ -64,7 +65,7 @@ pub struct AuthPlugin {
     pub config_id: String,
     /// Its `config`. A declarative file leaves out the fields that have their defaults.
     pub fields: Value,
-    /// Its `config` on this route after the change; the same as `fields` if the plugin goes.
+    /// Its `config` on this route after the change; the same as `fields` if it is removed.
     pub new_fields: Value,
     pub mechanism: Mechanism,
     pub is_bundled: bool,
@@ -124,7 +125,7 @@ impl<'a> AuthFinder<'a> {
         let mechanism = Mechanism::guess(&config.plugin, &fields)?;
         let catalog = self.lookup.catalog;
         let [_, new] = catalog.find_effective(&config.plugin, &route.scope());
-        // A fork may even keep the name.
+        // If kctl upgrades a plugin with a bundled name, it is a fork that has kept the name.
         let is_upgraded = catalog.is_upgraded(&config.plugin);
         Some(AuthPlugin {
             plugin: config.plugin.clone(),
@@ -145,7 +146,7 @@ impl<'a> AuthFinder<'a> {
         }
     }
 
-    /// The algorithms of real consumers for `jwt`, except the usual HS256.
+    /// The algorithms of the gateway's stored `jwt` credentials, except the usual HS256.
     pub async fn list_algorithms(&mut self) -> Vec<&'static str> {
         let in_use = self.scan_algorithms(EntityKind::Jwts).await;
         let with_key_pairs = signed_tokens::list().map(|token| token.algorithm);
@@ -155,9 +156,10 @@ impl<'a> AuthFinder<'a> {
             .collect()
     }
 
-    /// The algorithms of the first stored credentials; `""` for a credential without one. So the
-    /// set is empty only if none was read. Only `jwt` has algorithms, so one row is enough for
-    /// other kinds.
+    /// Reads the first stored credentials of `kind`, once, and returns their algorithms. The set is
+    /// empty only if no credential was read.
+    ///
+    /// Only `jwt` has algorithms. For other kinds, this reads one row and returns `""` for it.
     async fn scan_algorithms(&mut self, kind: EntityKind) -> &BTreeSet<String> {
         if !self.scanned_tables.contains_key(&kind) {
             let mut algorithms = BTreeSet::new();

@@ -1,5 +1,8 @@
-//! An invented credential must stay valid at any time, and with any method, path and body. So the
-//! rehearsal's copy of a configuration drops the demands that depend on these.
+//! Relaxes the configuration of an authentication plugin, so that it accepts the credentials that
+//! kctl invents for a rehearsal. Only the rehearsal's copy of the configuration changes.
+//!
+//! Such a credential must work at any time, and with any method, path and body. Fields such as
+//! `clock_skew` or `validate_request_body` would make Kong reject it.
 
 use kctl_router::entities::row;
 use serde_json::{Value, json};
@@ -10,10 +13,10 @@ use crate::planner::substitutes::open_fields;
 
 pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
     let fields = open_fields(plugin_row);
-    for (field, _) in list_demands(mechanism.bundled_plugin()) {
+    for (field, _) in list_restricting_fields(mechanism.bundled_plugin()) {
         row::remove_fields(fields, &[field]);
     }
-    // Kong's defaults for the other fields demand nothing.
+    // The removed fields fall back to Kong's defaults. Only these two defaults are too strict.
     match mechanism {
         Mechanism::Oauth2 => fields["global_credentials"] = json!(true),
         Mechanism::Hmac => fields["clock_skew"] = json!(LIFETIME),
@@ -21,10 +24,11 @@ pub fn relax(mechanism: Mechanism, plugin_row: &mut Value) {
     }
 }
 
-/// The fields that differ between two `config`s, but no longer after [`relax`].
+/// The fields that differ between two `config`s, but that a rehearsal cannot test because [`relax`]
+/// resets them.
 pub fn list_hidden_changes(plugin: &str, former: &Value, new: &Value) -> Vec<&'static str> {
     let mut hidden = Vec::new();
-    for (field, default) in list_demands(plugin) {
+    for (field, default) in list_restricting_fields(plugin) {
         let [before, after] = [former, new].map(|fields| match &fields[field] {
             // Kong may write an empty list as `{}`.
             Value::Null | Value::Object(_) => &default,
@@ -37,8 +41,8 @@ pub fn list_hidden_changes(plugin: &str, former: &Value, new: &Value) -> Vec<&'s
     hidden
 }
 
-/// Each field with Kong's default.
-fn list_demands(plugin: &str) -> Vec<(&'static str, Value)> {
+/// The plugin's fields that can make it reject an invented credential, each with Kong's default.
+fn list_restricting_fields(plugin: &str) -> Vec<(&'static str, Value)> {
     match plugin {
         "oauth2" => vec![("global_credentials", json!(false))],
         "jwt" => vec![("maximum_expiration", json!(0))],

@@ -1,4 +1,4 @@
-//! Chooses the ACL groups of the invented consumers on one route.
+//! Chooses the ACL groups for the test consumers that a rehearsal creates for one route.
 
 use kctl_router::entities::row;
 use kctl_router::matching::route::MatchableRoute;
@@ -16,8 +16,9 @@ const ADMISSIONS: [(ClientKind, [bool; 2]); 3] = [
     (ClientKind::NewlyAdmitted, [false, true]),
 ];
 
-/// Returns a group for each kind of client that exists. On a route without `acl`, the only client
-/// has no group, because Kong may lack the table.
+/// Returns each kind of client in [`ADMISSIONS`] that some group fits, with the first such group.
+/// On a route without `acl`, the only client has no group, because Kong may not load that plugin
+/// and then knows no `acls`.
 pub fn choose(
     catalog: &ConfigCatalog,
     route: &MatchableRoute,
@@ -26,28 +27,28 @@ pub fn choose(
     if configs.iter().all(Option::is_none) {
         return vec![(ClientKind::Usual, None)];
     }
-    let sides = configs.map(|config| {
+    let both_acls = configs.map(|config| {
         config
             .map(RehearsedConfig::parse_fields)
             .unwrap_or_default()
     });
     let mut groups = vec![NEUTRAL_GROUP];
-    for fields in &sides {
+    for fields in &both_acls {
         groups.extend(row::texts(&fields["allow"]));
         groups.extend(row::texts(&fields["deny"]));
     }
 
-    let admit = |group: &str| sides.each_ref().map(|fields| is_admitted(fields, group));
+    let admitted_by = |group: &str| both_acls.each_ref().map(|acl| is_admitted(acl, group));
     let mut chosen = Vec::new();
-    for (holder, admission) in ADMISSIONS {
-        if let Some(&group) = groups.iter().find(|group| admit(group) == admission) {
+    for (kind, admission) in ADMISSIONS {
+        if let Some(&group) = groups.iter().find(|group| admitted_by(group) == admission) {
             // The first client counts as the usual one, even if the change denies or admits it.
-            let holder = if chosen.is_empty() {
+            let kind = if chosen.is_empty() {
                 ClientKind::Usual
             } else {
-                holder
+                kind
             };
-            chosen.push((holder, Some(group.to_owned())));
+            chosen.push((kind, Some(group.to_owned())));
         }
     }
     chosen

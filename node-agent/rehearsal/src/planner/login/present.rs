@@ -1,4 +1,8 @@
-//! Puts invented credentials into a request, where each auth plugin looks.
+//! Adds invented credentials to a rehearsal's requests, in the header, query argument, cookie or
+//! body field that each auth plugin reads.
+//!
+//! A [`Draft`] is a request under construction, and an [`Attempt`] is one with its credentials. An
+//! auth plugin's `fields` are its `config` before the change, and `new_fields` after it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -23,8 +27,8 @@ const DATE: &str = "Mon, 01 Jan 2024 00:00:00 GMT";
 /// About sixty years, in seconds.
 pub const LIFETIME: u64 = 2_000_000_000;
 
-/// A configuration may list many names for each place.
-const MAX_FURTHER_PLACES: usize = 4;
+/// Limits the requests of [`present_elsewhere`], because a configuration may list many names.
+const MAX_ALTERNATIVE_CARRIERS: usize = 4;
 
 /// One way to send a credential.
 #[derive(Clone)]
@@ -47,7 +51,8 @@ impl Carrier {
         }
     }
 
-    /// `None` if the route or another credential needs the field, or if nginx would reject it.
+    /// Adds the credential to the request, and returns its place. `None` if the route or another
+    /// credential needs that field, or if nginx would reject the request.
     fn add_to(self, attempt: &mut Attempt) -> Option<PluginInput> {
         let (field, value) = match &self.input {
             PluginInput::Header(name) => (RequestField::Header(name.clone()), self.value),
@@ -101,8 +106,8 @@ fn present_in_order<'a>(
     attempt
 }
 
-/// Returns a request for each further place in which `auth` accepts its credential. The `others`
-/// get theirs as usual.
+/// Returns a request for each way to send the credential of `auth`, except the first, which
+/// [`present_all`] tries. Each request also has the credentials for the `others`.
 pub fn present_elsewhere(
     auth: &AuthPlugin,
     others: &[&AuthPlugin],
@@ -114,11 +119,11 @@ pub fn present_elsewhere(
         .skip(1)
         .filter_map(|carrier| present_last(auth, &[carrier], others, account, drafts))
         .map(|attempt| attempt.held_by(ClientKind::Elsewhere))
-        .take(MAX_FURTHER_PLACES)
+        .take(MAX_ALTERNATIVE_CARRIERS)
         .collect()
 }
 
-/// As [`present_elsewhere`], with another token for `jwt` in its usual place.
+/// Returns a request with `token` for the `jwt` plugin `auth`, and credentials for the `others`.
 pub fn present_token(
     auth: &AuthPlugin,
     others: &[&AuthPlugin],
@@ -168,9 +173,13 @@ fn present(auth: &AuthPlugin, carriers: Vec<Carrier>, attempt: &mut Attempt) -> 
 /// Lists the ways to send the credential. Those that the new configuration no longer accepts come
 /// first, because they show which clients the change locks out.
 fn rank_carriers(auth: &AuthPlugin, account: &ConsumerAccount) -> Vec<Carrier> {
-    let remaining = list_carriers(auth, &auth.new_fields, account);
+    let still_accepted = list_carriers(auth, &auth.new_fields, account);
     let mut carriers = list_carriers(auth, &auth.fields, account);
-    carriers.sort_by_key(|carrier| remaining.iter().any(|other| other.input == carrier.input));
+    carriers.sort_by_key(|carrier| {
+        still_accepted
+            .iter()
+            .any(|other| other.input == carrier.input)
+    });
     carriers
 }
 
@@ -252,11 +261,11 @@ pub fn write_jwt(auth: &AuthPlugin, account: &ConsumerAccount, algorithm: &str) 
     });
     claims[read_key_claim(fields)] = json!(account.name);
 
-    // Today's tokens may lack a claim that only the new configuration demands.
-    let mut lacking = list_demanded_claims(&auth.new_fields);
-    lacking.retain(|claim| !list_demanded_claims(fields).contains(claim));
-    row::remove_fields(&mut header, &lacking);
-    row::remove_fields(&mut claims, &lacking);
+    // Omit the claims that only the new configuration demands: real clients' tokens may lack them.
+    let mut newly_demanded = list_demanded_claims(&auth.new_fields);
+    newly_demanded.retain(|claim| !list_demanded_claims(fields).contains(claim));
+    row::remove_fields(&mut header, &newly_demanded);
+    row::remove_fields(&mut claims, &newly_demanded);
 
     let key = if fields["secret_is_base64"] == true {
         STANDARD.decode(&account.secret).unwrap_or_default()

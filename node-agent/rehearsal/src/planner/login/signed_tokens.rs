@@ -1,8 +1,9 @@
-//! Has a token for each algorithm of `jwt` that needs a private key. They were signed beforehand, so
-//! kctl has no such key, and equal gateways give equal plans.
+//! Pre-signed JWTs with which a rehearsal passes Kong's `jwt` plugin, one for each asymmetric
+//! algorithm. So kctl needs no private key, and its planned requests are deterministic.
 //!
-//! Each token has its key, such as `kctl-rs256`, in the header `kid` and in the claims of
-//! [`KEY_CLAIMS`]. Its times are those of the tokens that kctl signs itself.
+//! Kong looks up a token's credential by a name, the credential's `key`, such as `kctl-rs256`. Each
+//! token has that name in its header `kid` and in all [`KEY_CLAIMS`]. Its timestamps are the same
+//! as in the HMAC tokens that kctl signs at run time.
 
 const TOKENS: &str = include_str!("signed_tokens.txt");
 const KEY_CLAIMS: [&str; 7] = ["kid", "iss", "sub", "aud", "azp", "client_id", "key"];
@@ -27,12 +28,14 @@ pub fn list() -> impl Iterator<Item = SignedToken> {
     })
 }
 
-/// `None` if no token has its key in `key_claim`.
+/// The token for `algorithm`. `key_claim` is the claim from which the plugin reads the credential's
+/// name; `None` if the tokens lack that claim.
 pub fn find(algorithm: &str, key_claim: &str) -> Option<SignedToken> {
     list().find(|token| token.algorithm == algorithm && KEY_CLAIMS.contains(&key_claim))
 }
 
 impl SignedToken {
+    /// The `key` of the credential that this token names.
     pub fn name_key(&self) -> String {
         format!("kctl-{}", self.algorithm.to_lowercase())
     }

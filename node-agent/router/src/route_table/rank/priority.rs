@@ -16,6 +16,7 @@ const REGEX_PRIORITY_OFFSET: u32 = 19;
 const LENGTH_MASK: u64 = (1 << REGEX_PRIORITY_OFFSET) - 1;
 const MAX_HEADERS: u16 = 255;
 
+/// Whether Kong is certain to prefer the route of `rank` if both routes match a request.
 pub fn surely_exceeds(rank: &Rank, rival: &Rank, calculation: Calculation) -> bool {
     let has_higher_priority = calculate(rank)
         .zip(calculate(rival))
@@ -53,8 +54,9 @@ fn calculate(rank: &Rank) -> Option<u64> {
     Some(kinds | headers | hosts | path)
 }
 
-/// Kong means to shift in 64 bits, but LuaJIT does it in 32. So a plain host and a regular
-/// expression outweigh more kinds of matchers.
+/// Reproduces a bug in Kong: it means to shift in 64 bits, but LuaJIT does it in 32. The offset
+/// wraps, so the number of kinds lands at bit 29 instead of 61. The constants `PLAIN_HOSTS_BIT` and
+/// `REGEX_BIT` keep their places, and so outweigh it.
 ///
 /// `None` for a negative result, as with four kinds or a negative `regex_priority`. Its conversion
 /// to an unsigned number is undefined in LuaJIT.

@@ -24,7 +24,8 @@ struct Weight {
     path: PathRank,
 }
 
-/// With `has_same_host`, both routes match by the same item of `hosts`, or have none.
+/// Whether Kong surely prefers `route` to `rival` for a request that matches both. With
+/// `has_same_host`, both routes match by the same item of `hosts`, or have none.
 pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: bool) -> bool {
     let category = rank_category(route);
     let rival_category = rank_category(rival);
@@ -32,7 +33,8 @@ pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: 
         // Without TLS, a route with SNIs matches, but Kong may skip its category.
         return category > rival_category && !route.has(SNIS_BIT);
     }
-    // Whether the route is on the shortlist whenever a host, or a path, puts the rival on it.
+    // The route must be on each shortlist that the rival's host or path can form. The rival may be
+    // alone on one if its host names a port, or its path is promoted (see `mark_promoted_paths`).
     let is_listed_by_host = has_same_host || (route.has_plain_hosts && !rival.has_port);
     let are_both_regexes = weigh(rival).has_regex && weigh(route).has_regex;
     let is_listed_by_path =

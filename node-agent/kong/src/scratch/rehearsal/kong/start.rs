@@ -5,7 +5,8 @@
 //! 3. Start the stubs for upstreams and services, and the servers of plugins in Go.
 //! 4. Start Kong, and wait until the observer answers.
 //!
-//! Kong runs without the plugins that have neither files in Lua nor a server that kctl starts.
+//! This Kong cannot load a plugin that has neither Lua files nor a server that kctl starts. Such
+//! plugins (`unserved_plugins`) are left out, with their configurations.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -126,7 +127,7 @@ impl Launch<'_> {
             service,
             service_answer: ServiceAnswer::default(),
             service_generation: 0,
-            server_needs: servers.iter().filter_map(find_need_at_start).collect(),
+            server_needs: servers.iter().filter_map(find_network_attempt).collect(),
             servers,
             error_log: error_log.map_err(scratch_failure)?,
             worker,
@@ -158,8 +159,8 @@ impl Launch<'_> {
             .collect()
     }
 
-    /// The tested plugins whose executed lines are recorded. That is slow, so it leaves out Kong's
-    /// own: the plugins with a bundled name and no modules of a release.
+    /// The tested plugins whose executed lines are recorded. Recording is slow, so this leaves out
+    /// Kong's bundled plugins, unless a release replaces their modules.
     fn list_measured_plugins(&self) -> BTreeSet<String> {
         let dialect = &self.rehearser.launcher.dialect;
         self.setup
@@ -271,9 +272,9 @@ fn was_denied_network(seal: Option<&Seal>) -> bool {
     seal.is_some_and(|seal| seal.count_refusals() > 0)
 }
 
-/// If the server has asked for the network while it started, returns that in the observer's form:
-/// as a call of its plugin in the phase `Load`.
-fn find_need_at_start(server: &GoServer) -> Option<Call> {
+/// Reports that a Go server has asked for the network while it started; `None` if it has not. The
+/// report is a [`Call`] in the phase `Load`, like those that the observer traces.
+fn find_network_attempt(server: &GoServer) -> Option<Call> {
     server.has_asked_for_network().then(|| Call {
         plugin: server.plugin.to_string(),
         phase: PluginPhase::Load,

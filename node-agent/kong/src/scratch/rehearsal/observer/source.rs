@@ -1,4 +1,5 @@
-//! Joins the observer's Lua files and its settings into one module.
+//! Builds the source of the observer, the Lua module that records each call of a plugin inside a
+//! rehearsal's Kong. The source is one text with all its Lua files and its settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -40,8 +41,8 @@ const PARTS: [(&str, &str); 26] = [
 
 /// The table `SETUP`, which all Lua files of the observer see.
 pub struct ObserverSetup<'a> {
-    /// The Landlock rules with which Kong gives up its access to the node's files. `None` without a
-    /// seal.
+    /// The Landlock rules with which Kong gives up its access to the node's files. `None` if Kong
+    /// runs without a sandbox.
     pub ruleset: Option<RawFd>,
     /// The scratch directory.
     pub directory: &'a Path,

@@ -74,7 +74,7 @@ fn version_of(program: &OsString) -> Option<version::StandInVersion> {
 
 /// Runs a `kong` command line, the program's name included.
 ///
-/// It takes a `Vec`, because each executable would compile a generic function anew.
+/// It takes a `Vec` instead of a generic iterator, so that it is compiled once for all executables.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     let mut args = args.into_iter().peekable();
     if args.peek().is_some_and(is_nginx) {
@@ -83,7 +83,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     if let Some(version) = args.next().as_ref().and_then(version_of) {
         version::set_simulated(version);
     }
-    // `kong start` runs this executable again as `kong VERB PREFIX`, to be the nginx master.
+    // To start the nginx master, `kong start` runs this executable as `kong standin-nginx PREFIX`.
     if args.peek().is_some_and(|verb| verb == nginx::VERB) {
         let prefix = args.nth(1);
         return nginx::main(prefix);

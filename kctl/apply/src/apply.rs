@@ -129,8 +129,9 @@ impl Wanted {
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
 fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> MergedDeckFiles {
-    // A plan does not record whether its files had `_kctl.plugins`. Such a plan is always checked
-    // by its changes, but so are some others. For those, a wrong `true` only skips an empty write.
+    // A plan does not record whether its files had `_kctl.plugins`, so infer that from its format.
+    // Plans that wait for objects from decK have the same format. For those, the wrong `true` is
+    // harmless: it only skips a write that would change nothing.
     let may_list_plugins = saved.is_checked_by_changes();
     MergedDeckFiles {
         request: saved.request.clone(),

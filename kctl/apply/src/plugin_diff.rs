@@ -22,11 +22,13 @@ pub struct Install {
     /// The former and the new priority, if they differ.
     pub priority: Option<[f64; 2]>,
     pub dropped: Vec<DroppedValue>,
-    /// The files' values are written before the install, because the release rejects Kong's.
+    /// The configurations in the user's files are written before the install, because the new
+    /// release rejects the values that Kong has now.
     pub values_first: bool,
 }
 
-/// A plan ends up in logs and comments, so it has no content of files.
+/// A file that differs between the releases. Its content is left out, because a plan ends up in
+/// logs and comments.
 #[derive(Debug, Serialize)]
 pub struct ChangedFile {
     pub path: String,

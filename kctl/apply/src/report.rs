@@ -71,7 +71,7 @@ pub struct DiffOutput {
     pub failure_note: &'static str,
     /// Writing the configurations is one step of a command that also changes plugins.
     #[serde(skip)]
-    pub is_one_step: bool,
+    pub has_other_steps: bool,
     /// The nodes have no database, so decK cannot write to them.
     #[serde(skip)]
     pub is_declarative: bool,
@@ -114,7 +114,7 @@ impl DiffOutput {
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
             unlisted: files.map(|f| f.unlisted.clone()).unwrap_or_default(),
-            is_one_step: files.is_some_and(|files| files.is_one_step),
+            has_other_steps: files.is_some_and(|files| files.has_other_steps),
             failure_note: files.map_or(UNCHANGED, |files| files.failure_note),
             masked_values,
             ..Self::default()

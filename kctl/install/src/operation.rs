@@ -119,8 +119,9 @@ fn is_fully_restored(view: &OperationView) -> bool {
     view.phase == Phase::Aborted || is_undone_removal || is_rolled_back_install
 }
 
-/// Prints the warnings that agents report for the nodes of these operations. It always names a
-/// declarative file that a rollback has edited, or would edit.
+/// Prints some of the warnings that agents report for the nodes of these operations: those of
+/// `AFTER_SUCCESS` if the operation succeeded, and `DECLARATIVE_CONFIG_REVERTED` in any case. The
+/// latter says that a rollback has edited the node's declarative file, or that an undo would.
 pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
     /// These matter only on a node that now runs the release: checks that could not run, growing
     /// memory, and problems that may keep Kong's next start from loading the plugins.

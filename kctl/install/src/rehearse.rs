@@ -35,7 +35,7 @@ struct Selection {
     warnings: Vec<String>,
 }
 
-/// A plugin that is not rehearsed. The field names are answer of the output.
+/// A plugin that is not rehearsed. `-o json` prints these fields under their names.
 #[derive(Serialize)]
 struct Skipped {
     plugin: String,

@@ -62,11 +62,11 @@ pub fn add_operations(
 fn list_remarks(view: &OperationView, note: &str) -> Vec<ReportLine> {
     let is_removal = view.kind == OperationKind::Remove;
     let mut lines = Vec::new();
-    // `configurations` counts those that a removal has deleted, or its undo has restored; Kong has
-    // rejected the `refused` ones. The confirmation of a removal has listed them already.
+    // Report the configurations that a removal has deleted, or that its undo has restored. Skip
+    // that if the user has just seen them in the removal's confirmation prompt.
     if view.configurations > 0 && !(is_removal && confirmation::has_asked()) {
-        let count = (view.configurations as usize).saturating_sub(view.refused.len());
-        let configs = plural::count(count, "configuration");
+        let accepted_by_kong = (view.configurations as usize).saturating_sub(view.refused.len());
+        let configs = plural::count(accepted_by_kong, "configuration");
         let mark = if is_removal { Mark::Remove } else { Mark::Add };
         lines.push(ReportLine::new(
             mark,
@@ -77,12 +77,13 @@ fn list_remarks(view: &OperationView, note: &str) -> Vec<ReportLine> {
     if is_removal || !view.partial {
         lines.extend(note.lines().map(|text| ReportLine::new(Mark::Remark, text)));
     }
-    let relies_on_user = view
+    let assumes_configs_gone = view
         .policy
         .as_ref()
         .is_some_and(|policy| policy.configs_gone);
-    // With Konnect, kctl sets `configs_gone` itself, after it has checked.
-    if relies_on_user && !kctl_konnect::settings::applies_to(&view.group) {
+    // With `--configs-gone`, the user states that Kong's control plane no longer uses the plugin.
+    // With Konnect, kctl checks that and sets the option itself, so no check is missing.
+    if assumes_configs_gone && !kctl_konnect::settings::applies_to(&view.group) {
         let gap = "kctl did not check the control plane for configurations of the plugin: \
                    it relied on --configs-gone";
         lines.push(ReportLine::new(Mark::Gap, gap));

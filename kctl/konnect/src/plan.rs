@@ -19,8 +19,8 @@ use crate::session::KonnectSession;
 #[derive(Debug)]
 pub enum KonnectGoal {
     Release(Box<Package>),
-    /// Konnect gets the schema of whichever release the group runs after the command. So the upload
-    /// is decided only then, and just a dry run plans it.
+    /// Konnect gets the schema of the release that the group runs once the command has ended. The
+    /// plan has no steps for this, except for a preview in a dry run.
     Installed,
     Absent,
 }
@@ -67,8 +67,8 @@ impl<'a> KonnectPlan<'a> {
         goals: KonnectGoals,
         checks: ReleaseChecks<'_>,
     ) -> CommandOutcome<Self> {
-        // Planning a removal may wait for the data planes, and that wait warns of the new plugins.
-        // So list them first.
+        // List the first installs before planning. `plan_removal` may wait for the data planes,
+        // and warns that they cannot catch up if Konnect already configures one of these plugins.
         for (plugin, goal) in &goals {
             if matches!(goal, KonnectGoal::Release(_))
                 && session.find_plugin(plugin).await?.is_none()
@@ -104,7 +104,7 @@ impl<'a> KonnectPlan<'a> {
         })
     }
 
-    /// For `KonnectGoal::Installed`, only a dry run plans the upload ahead.
+    /// Whether a planned step uploads a schema. `KonnectGoal::Installed` counts only in a dry run.
     pub fn uploads_schema(&self) -> bool {
         self.plugins.iter().any(PluginSteps::uploads_schema)
     }

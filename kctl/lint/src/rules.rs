@@ -104,13 +104,13 @@ pub const RULES: &[LintRule] = &[
     rule(Code::KONNECT_TYPEDEFS, Note),
 ];
 
-/// The rule of a code; `None` for the errors of packing.
+/// The rule with this code; `None` if the code is not one of the linter's.
 pub fn find(code: &Code) -> Option<&'static LintRule> {
     RULES.iter().find(|r| r.code == *code)
 }
 
-/// `error`, `warning` or `note`, unless `--policy` says otherwise; `None` for codes that are no
-/// rule.
+/// A rule's severity without any `--policy`: `error`, `warning` or `note`. `None` if the code is
+/// not one of the linter's.
 pub fn default_level(code: &Code) -> Option<&'static str> {
     find(code).map(|rule| rule.severity.as_str())
 }

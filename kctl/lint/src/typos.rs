@@ -302,7 +302,8 @@ fn find_nested_field(facts: &LoadFacts, path: &str, name: &str) -> Option<String
 
 /// Whether schema.lua defines the field in code that did not run, such as that for another Kong.
 fn is_conditional_field(program: &Program<'_>, facts: &LoadFacts, field: &str) -> bool {
-    // schema.lua has these keys anyway, so finding one there would prove nothing.
+    // The search below looks for the name anywhere in schema.lua. It would mistake a keyword, or a
+    // field of another record, for a definition that did not run.
     let is_in_other_record = facts.fields.values().any(|names| names.contains(field));
     if is_in_other_record || SCHEMA_KEYWORDS.contains(&field) {
         return false;

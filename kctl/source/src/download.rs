@@ -116,8 +116,8 @@ impl Downloader {
     ) -> Result<Response, DownloadFailure> {
         let mut url = first_url.clone();
         for redirects in 0..=MAX_REDIRECTS {
-            // Callers may skip a server that is `Down`. One that has sent a redirect is not down,
-            // whatever happens next. `Refused` is also the kind of every plain `Fault` here.
+            // Callers may skip a server that is `Down`. After a redirect, the first server has
+            // answered, so a failure counts as `Refused`. So does a `Fault` converted by `?`.
             let failure_kind = if redirects == 0 {
                 FailureKind::Down
             } else {

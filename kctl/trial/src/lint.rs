@@ -12,7 +12,8 @@ use kctl_protocol::codes::Code;
 use crate::args::TryArgs;
 
 /// Lints `releases` while `work` runs, because both wait for a process that loads the plugins.
-/// Returns the result of `work` and the linter's warnings. The linter's error comes first.
+/// Returns the result of `work` and the linter's warnings. If both fail, returns the linter's
+/// error.
 pub fn run_beside<T>(
     releases: &[TreeRelease],
     args: &TryArgs,
@@ -43,7 +44,7 @@ fn list_warnings(
     for release in releases {
         let plugin = &release.loaded.package.plugin;
         let reports = lint_silently(&release.loaded, policy, &[kong.into()])
-            .map_err(use_code_of_failed_load)?;
+            .map_err(translate_to_kong_code)?;
         for finding in reports.iter().flat_map(|report| &report.findings) {
             if finding.severity == Severity::Warning {
                 let place = format_location(&finding.file, finding.line as usize);
@@ -56,8 +57,9 @@ fn list_warnings(
     Ok(warnings)
 }
 
-/// A script gets the same code for a cause, whether the linter finds it or Kong.
-fn use_code_of_failed_load(error: CliError) -> CliError {
+/// Replaces the linter's error code by the one that kctl reports when Kong fails to load the plugin
+/// for the same cause. Scripts then see one code, whichever of the two finds the problem.
+fn translate_to_kong_code(error: CliError) -> CliError {
     let CliError::Fault(mut fault) = error else {
         return error;
     };

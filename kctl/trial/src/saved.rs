@@ -72,23 +72,25 @@ impl TrialSession<'_> {
     }
 }
 
-/// Saves a selection of the trial's requests, even if some have problems.
+/// Saves a selection of the trial's requests, even if some have problems. `trial_plan` has all
+/// requests that the trial has sent, and `trial_run` has their results.
 ///
 /// Fresh Kongs get just these requests, so that caches and counters are as in a later comparison.
 /// They run twice, to find the values that vary by chance or with the clock.
 pub async fn save(
     path: &Path,
     session: &TrialSession<'_>,
-    explored: &RehearsalPlan,
-    exploration: &Run,
+    trial_plan: &RehearsalPlan,
+    trial_run: &Run,
 ) -> CommandOutcome {
-    let secrets = session.staged.collect_secrets(explored);
-    let plan = behaviour::select_requests(explored, exploration, &secrets);
+    let secrets = session.staged.collect_secrets(trial_plan);
+    let plan = behaviour::select_requests(trial_plan, trial_run, &secrets);
     let run = session.replay(session.setup, &plan).await?;
     let (control, ()) = tokio::join!(session.run_control(&plan), tokio::time::sleep(CLOCK_TICK));
     let control = control?;
     let second_plan = match session.rehearser.confinement {
-        // Without `--network`, the second run sends its first requests again at its end.
+        // Without `--network`, the second run also repeats its first requests many times, to detect
+        // a plugin that decides at random.
         Confinement::Sealed => behaviour::add_repeats(&plan),
         // The repeats would reach real services.
         Confinement::Open => plan.clone(),

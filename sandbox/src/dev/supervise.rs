@@ -309,6 +309,7 @@ async fn keep_running(
     publish_pid: impl Fn(u32),
     shutdown: CancellationToken,
 ) {
+    // `failures` writes the reason for repeated exits to a file, which `kctl dev` reads.
     let mut failures = Failures::default();
     loop {
         let next_start = Instant::now() + RESTART_INTERVAL;
@@ -377,25 +378,26 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
     // The earliest time for a restart; `None` before the first start.
     let mut restart_at: Option<Instant> = None;
     let mut failures = Failures::default();
-    // The result of the last `kong start`, until Kong is found up or down after it.
-    let mut unconfirmed_start = None;
+    // The result of the last `kong start`. The next round of the loop checks whether a master runs,
+    // and counts a failure if none does.
+    let mut start_to_check = None;
     loop {
         let pid = master_pid(&node.prefix).unwrap_or(NOT_RUNNING);
         if pid != published_pid {
             board.update(|pids| pids.kongs[index] = pid);
             published_pid = pid;
             // A changed pid shows that Kong has run, so its start has not failed.
-            unconfirmed_start = None;
+            start_to_check = None;
         }
 
         let is_down = pid == NOT_RUNNING;
         if is_down
-            && let Some(start_result) = unconfirmed_start.take()
+            && let Some(start_result) = start_to_check.take()
             && stays_down(&node).await
         {
             failures.add(&board.plan, || describe_kong_failure(&node, start_result));
-            // If `kctl dev` gives up on this failure, its shutdown arrives during this new pause.
-            // Otherwise it would have to wait for another `kong start`.
+            // `kctl dev` may read this failure and shut the cluster down. Delay the next
+            // `kong start`, because the shutdown could not interrupt it.
             restart_at = Some(Instant::now() + RESTART_INTERVAL);
         }
 
@@ -410,7 +412,7 @@ async fn supervise_kong(board: Arc<PidBoard>, index: usize, shutdown: Cancellati
                 }
             }
             restart_at = Some(Instant::now() + RESTART_INTERVAL);
-            unconfirmed_start = Some(start_kong(&node, &board.plan.dir).await);
+            start_to_check = Some(start_kong(&node, &board.plan.dir).await);
             continue;
         }
         tokio::select! {

@@ -166,13 +166,13 @@ impl EffectiveConf {
     /// The items of the settings that list plugins: names, `bundled` and `off`. If `off` is the
     /// first item of `plugins`, Kong ignores that whole setting.
     fn plugin_items(&self) -> Vec<String> {
-        // `plugins` exists since Kong 0.14. From 0.6 until then, the bundled plugins always load.
-        // Before 0.6, only those load that the file lists, which are in `custom_plugins` here.
         let mut items = if version::is_at_least(0, 14, 0) {
             grammar::items(self.text("plugins"))
         } else if version::is_at_least(0, 6, 0) {
+            // These versions have no setting `plugins`, and always load the bundled plugins.
             vec!["bundled".to_owned()]
         } else {
+            // These load only `plugins_available`, which `yaml::parse` stores as `custom_plugins`.
             Vec::new()
         };
         if items.first().is_some_and(|item| item == "off") {

@@ -44,7 +44,8 @@ fn unset_in_record(
             late.extend(unset_in_value(former, field, value, &path));
             continue;
         }
-        // The cache has no nulls. If the field had a default already, the user has unset it.
+        // The field has no value. If the running release has a default for it, Kong would have
+        // stored that. So the user has set it to null on purpose, and no default is missing.
         let was_unset_by_user = former.is_some_and(|former| former.default.is_some());
         if !was_unset_by_user && let Some(value) = read_in_place_of_default(field) {
             given.insert(name.clone(), value);
@@ -89,7 +90,8 @@ fn unset_in_value(
         .collect()
 }
 
-/// What Kong reads for a field that the cache lacks. `None` if it has no default, or gets it.
+/// What the plugin reads instead of the default, for a field that the cache lacks. Returns `None`
+/// if the field has no default, or if Kong fills the default in when it reads the cache.
 fn read_in_place_of_default(field: &SchemaField) -> Option<Value> {
     field.default.as_ref()?;
     if !field.required {

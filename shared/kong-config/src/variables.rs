@@ -54,9 +54,11 @@ fn occurs_in_scalar(text: &str, value: &Value) -> bool {
     }
 }
 
-/// Adds to `fields` those in which a request has one of the `texts`, the values of the variables.
-/// Only its `entries` have the unchanged values, and only its `changes` have the present name of a
-/// field that the user wrote under a deprecated one.
+/// Adds to `fields` every field that contains one of `texts`, the values of the variables.
+///
+/// It has to search two lists. `entries` are all configurations as the user wrote them, including
+/// unchanged values. `changes` are the differences to Kong, and have a field's current name even if
+/// the user wrote a deprecated one.
 pub fn record_fields(
     fields: &mut SecretFields,
     texts: &[String],

@@ -1,7 +1,8 @@
 //! Decides which plugin configurations an agent writes to Kong now, and what it only reports.
 //!
-//! It writes the pending edits of the revision. Every other difference from kctl's configurations
-//! is drift, which stays unless the agent's [`Duty`] says to repair it.
+//! A [`ConfigSet`] has the configurations that kctl manages, and the edits of their newest version,
+//! the revision. The agent writes those edits. Every other difference between the set and Kong is
+//! drift, which stays unless the agent's [`Duty`] says to repair it.
 
 mod drift;
 
@@ -26,12 +27,12 @@ pub use drift::{Tense, describe};
 pub enum DriftRepairs {
     #[default]
     None,
-    /// A deployed file lacks the configurations that kctl has created, because its owner never had
-    /// them. The agent adds these again.
+    /// Only the missing configurations that kctl has created. They get lost when a user deploys
+    /// their own declarative file, which never had them.
     OwnConfigs,
-    /// The group heals drift.
+    /// All drift, because the group is set to repair it.
     All,
-    /// The node's file has missed revisions. Its differences are no drift.
+    /// All differences, because the node's file has missed revisions. They do not count as drift.
     CatchUp,
 }
 
@@ -83,8 +84,10 @@ enum Reason {
 /// Compares `set` with Kong, and sorts each difference into one field of [`Writes`]. The caller has
 /// removed the suspended plugins from Kong's rows, so that they are not deleted here.
 pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
-    // Read before aligning, which disowns the ids that another tool has taken.
+    // kctl must delete the entities that it owns and that have no entry in the set any more.
     let deleted_ids = &set.owned - &set.ids();
+    // This follows renamed routes, services and consumers. It also removes an id from `owned` if
+    // another tool has created an entity with it, so `deleted_ids` has to come first.
     let mut set = set.align_with_kong(kong);
     let live = LiveConfigs::new(kong);
     let mut writes = Writes::default();
@@ -181,11 +184,11 @@ fn refuse_conflicts(
     duty: &Duty,
 ) -> BTreeMap<String, Failure> {
     let mut conflicts = set.rebase(kong);
-    // The set no longer owns an id that another tool has taken, so nothing would delete it.
-    let taken = set
+    // A deletion conflicts too if another tool's entity has the id now: kctl will not delete that.
+    let blocked_deletions = set
         .list_pending()
         .filter(|edit| deleted_ids.contains(edit.id()) && !set.owned.contains(edit.id()));
-    conflicts.extend(taken.map(|edit| Conflict::new(&edit.entry, &[])));
+    conflicts.extend(blocked_deletions.map(|edit| Conflict::new(&edit.entry, &[])));
     conflicts
         .into_iter()
         .filter(|conflict| !duty.suspended.contains(&conflict.plugin))
@@ -235,7 +238,8 @@ impl Duty {
         is_repaired.then_some(Reason::Repair)
     }
 
-    /// Kong could not store such values under the former release, so their absence is no drift.
+    /// Whether `change` sets only fields that an upgrade has added to the plugin. Kong could not
+    /// store their values under the former release, so their absence is no drift.
     fn only_sets_new_fields(&self, change: &EntityChange) -> bool {
         let Some(former) = self.former_schemas.get(&change.plugin) else {
             return false;

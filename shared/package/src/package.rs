@@ -28,9 +28,8 @@ pub struct Package {
     /// Modules outside the plugin's own directory that are installed with it; sorted likewise.
     /// Their paths are relative to a directory of Lua's search path, such as `resty/jwt.lua`.
     pub extras: Vec<PackagedFile>,
-    /// Files beside the plugin that are not part of the release but may have been meant to be (at
-    /// most 100): Lua outside `kong/plugins/NAME`, and files other than Lua around a handler.lua
-    /// that is in no `kong/plugins`.
+    /// Files of the source that were not packed although the plugin may need them, such as Lua
+    /// outside `kong/plugins/NAME`. At most 100 are listed, for warnings.
     pub left_out: Vec<String>,
     /// The rock and the rocks server that it came from; not part of the digest or the artifact.
     pub origin: Option<RockOrigin>,

@@ -27,7 +27,8 @@ pub fn header(package: &Package, size: u64, signature: &str) -> UploadMessage {
         signature: signature.to_owned(),
         origin: package.origin.clone(),
         libraries: package.libraries.clone(),
-        // A provisional release gives up its version to other content, until it is installed.
+        // A caller that uploads only for a dry run sets this. A later upload may then reuse the
+        // version with other files.
         provisional: false,
     };
     UploadMessage {

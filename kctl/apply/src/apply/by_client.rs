@@ -56,7 +56,7 @@ impl Runner<'_> {
                 results.follow_operations(accepted.operations, &flow).await
             }
             Step::ConfigureFirst(step) => {
-                // An id works only once, and `Step::Configure` gets that of `--request-id`.
+                // Keep `--request-id` for `Step::Configure`: a second use would count as a retry.
                 flow.request_id = None;
                 self.write_step(results, step, flow).await
             }
@@ -81,8 +81,9 @@ impl Runner<'_> {
         mut flow: FlowArgs,
     ) -> CommandOutcome {
         let mut files = step.files.clone();
-        // With an intent, the leader would have run several steps itself. So this is the only one.
-        files.is_one_step = self.intent.is_none();
+        // A leader that knows intents runs plans of several steps itself. So only a plan for an
+        // older leader can have other steps here.
+        files.has_other_steps = self.intent.is_none();
         // A removal must delete its plugin's configurations itself, so that its undo restores them.
         // `--prune` would delete them first, so name the other deletions instead.
         let removals = &self.changes.removals;
@@ -102,8 +103,9 @@ impl Runner<'_> {
             let comparison = compare(results.ctx, &files.request).await?;
             if covers(&review.planned, &review.unplanned, &comparison.changes) {
                 fingerprint = comparison.fingerprint;
-                // The user has confirmed these changes, so `write_configs` need not ask again. The
-                // exception is a plugin whose schema the plan lacked, which an empty path marks.
+                // The user has confirmed these changes, so `write_configs` need not ask again. It
+                // must ask if the plan lacked a plugin's schema. `unplanned`, the fields that the
+                // plan could not compare, then has an empty path for the whole plugin.
                 let has_uncompared_plugins =
                     review.unplanned.iter().any(|field| field.path.is_empty());
                 flow.yes |= !has_uncompared_plugins;

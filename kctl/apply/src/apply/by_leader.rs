@@ -136,7 +136,7 @@ fn report_configs(step: StartedStep, files: &MergedDeckFiles) -> DiffOutput {
     };
     DiffOutput {
         revision: step.revision,
-        is_one_step: true,
+        has_other_steps: true,
         ..DiffOutput::new(comparison, Some(files))
     }
 }

@@ -1,6 +1,7 @@
 //! The intent of a command: a hash of the state that it wants.
 //!
-//! It does not depend on how far an earlier run has come, so a repeated command finds its change.
+//! The leader stores the hash with the change that the command starts. The hash ignores the
+//! cluster's present state, so a repeated command gets the same one, and finds that running change.
 
 use std::collections::BTreeMap;
 

@@ -34,15 +34,15 @@ const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Layout {
     /// Each step prints what its own command would print.
     EachStep,
-    /// The plan, with the results added, is printed at the end.
+    /// For scripts: the plan, with the results added, is printed at the end.
     OneDocument,
     /// For people: one result for all steps, at the end.
     OneReport,
 }
 
 impl Layout {
-    /// Chooses between the two layouts without a document. With `--detach`, there is no end to
-    /// report on.
+    /// Chooses `OneReport` for people, and else `EachStep`. With `--detach`, the command does not
+    /// wait for the end, so it cannot print a final report.
     pub fn choose(ctx: &CommandContext, flow: &FlowArgs) -> Self {
         if ctx.printer.is_table() && !flow.detach {
             Self::OneReport
@@ -84,10 +84,9 @@ impl<'a> Results<'a> {
 
     /// Shows a plan or a comparison. Fails if it has problems.
     pub fn show(&mut self, report: DiffOutput) -> CommandOutcome {
-        let is_step_without_problems = report.is_one_step && report.problems.is_empty();
         match self.layout {
             // The step had nothing to write, so the final report leaves it out.
-            Layout::OneReport if is_step_without_problems => Ok(()),
+            Layout::OneReport if report.has_other_steps && report.problems.is_empty() => Ok(()),
             Layout::OneReport | Layout::EachStep => report.print(self.ctx),
             Layout::OneDocument => {
                 let outcome = report.ensure_no_problem();
@@ -116,7 +115,7 @@ impl<'a> Results<'a> {
         }
         if step.revision.is_some() {
             report.revision = step.revision;
-            // It described an earlier revision.
+            // The old result belongs to the replaced revision.
             report.result = None;
         }
     }
@@ -136,9 +135,10 @@ impl<'a> Results<'a> {
         if report.rehearsal.is_none() {
             report.rehearsal = self.find_rehearsal().cloned();
         }
-        let is_only_step =
-            self.change.is_none() && self.operations.is_empty() && !report.is_one_step;
-        if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && is_only_step) {
+        let has_other_steps =
+            report.has_other_steps || self.change.is_some() || !self.operations.is_empty();
+        if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && !has_other_steps)
+        {
             let printing = wait_and_print(ctx, &self.group, revision, report, flow);
             return until_ctrl_c(ctx, printing).await;
         }
@@ -252,8 +252,8 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    /// The change that the leader has recorded for a plain write. `None` without a revision, and
-    /// below feature level 6, where the id is 0.
+    /// The id of the change that the report's revision belongs to. `None` without a revision, and
+    /// below feature level 6, where the leader records no changes and sends the id 0.
     async fn find_change_of_revision(&self) -> CommandOutcome<Option<u32>> {
         let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
             return Ok(None);

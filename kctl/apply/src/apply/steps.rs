@@ -132,7 +132,7 @@ fn plan_configs(
     let is_reviewed = !args.flow.yes || args.plan.is_some();
     Box::new(ConfigStep {
         files: MergedDeckFiles {
-            is_one_step: true,
+            has_other_steps: true,
             ..files.clone()
         },
         request: ConfigStepRequest {

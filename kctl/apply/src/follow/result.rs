@@ -57,7 +57,8 @@ impl RevisionResult {
         if view.checked.is_empty() && self.newest.number != view.number {
             view.checked = "not checked (a newer revision came during the watch)".to_owned();
         }
-        // Kong may get our revision only within the newest, which then has Kong's rejections.
+        // The agent may have skipped this revision and written a newer one that includes its edits.
+        // So take the configurations that Kong rejected from the newest revision.
         view.refused.clone_from(&self.newest.refused);
         done.revisions.extend(view.harm.is_none().then_some(view));
     }

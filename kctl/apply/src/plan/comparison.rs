@@ -23,7 +23,8 @@ pub(super) fn select_comparable(files: &MergedDeckFiles, schemas: &Schemas) -> M
 }
 
 /// Asks the leader for a forecast: a comparison as if Kong had the new `schemas`. An older cluster
-/// compares only with Kong as it is now. Then all new `schemas` become unknown.
+/// cannot forecast. In that case, this marks the `schemas` as unknown, and compares only the other
+/// plugins with the present Kong.
 pub(super) async fn compare_with_new_schemas(
     ctx: &CommandContext,
     files: &MergedDeckFiles,
@@ -39,7 +40,8 @@ pub(super) async fn compare_with_new_schemas(
                 ..ConfigForecast::default()
             })
         }
-        // Data planes have no configurations to compare, and these files need only releases.
+        // A group of data planes cannot compare configurations. That does not matter if the files
+        // only list plugins to install.
         Err(fault) if fault.code == Code::CONFIG_UNSUPPORTED && files.has_only_plugins() => {
             Ok(ConfigForecast::default())
         }

@@ -26,8 +26,8 @@ impl ApplyPlan {
         !self.uncompared.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
     }
 
-    /// Rehearses nothing if no configuration is written or deleted. The leader's rehearsal of each
-    /// upgrade then shows the whole effect.
+    /// Rehearses the plan if it writes or deletes a configuration. Otherwise the leader's rehearsal
+    /// of each upgrade already shows the whole effect.
     pub async fn rehearse(
         &self,
         ctx: &CommandContext,
@@ -106,7 +106,8 @@ impl ChangedReleases {
     }
 }
 
-/// The result for a plain dry run, which uploads nothing, because its code may be unreviewed.
+/// Reports that a dry run skips the rehearsal of new releases: it uploads no code, which may be
+/// unreviewed. `alternative` is the command or option that does rehearse them.
 pub(crate) fn skip_new_code(options: &InstallOptions, alternative: &str) -> ConfigComparison {
     if options.policy().no_traffic_check {
         return ConfigComparison::default();

@@ -26,7 +26,7 @@ const LONG_WAIT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct StartedStep {
     pub operations: Vec<OperationAccepted>,
-    /// The number of the state of the configurations that the step has written.
+    /// The revision (numbered version) of the group's configurations that the step has written.
     pub revision: Option<u32>,
     /// What that revision changes.
     pub configs: Vec<ConfigChange>,

@@ -10,9 +10,8 @@
 //! Lua passes a file its own module name as `...`. A name that is derived from `...` changes by
 //! itself when [`super::rename`] moves the file, and so needs no edit.
 //!
-//! A [`Chunk`] is a parsed file: a list of *nodes*, in which operands come before their operation,
-//! so one pass evaluates them all. A file's number is its index in `chunks`. A *loader* is
-//! `require`, or a wrapper such as `function import(name) return require(name) end`.
+//! A [`Chunk`] is a parsed file, with its syntax nodes in one list. Operands come before their
+//! operation, so one pass evaluates them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -35,12 +34,12 @@ pub(super) enum Piece<'a> {
     Literal(&'a str, Option<Place>),
     /// Derived from `...`, the name under which Lua loaded the file.
     FromModuleName,
-    /// A table that the file with this number builds. All tables of a file count as one.
+    /// A table built by the file at this index of `chunks`. All tables of a file count as one.
     Table(usize),
-    /// `require`, or a function that passes its argument to it.
+    /// `require`, or a wrapper such as `function import(name) return require(name) end`.
     Loader,
-    /// The first parameter of a named function, by its declaration. If it reaches `require`, that
-    /// function is a loader.
+    /// The first parameter of a named function, with the node that declares it. If the function
+    /// passes it to `require`, the function is a [`Self::Loader`].
     Parameter(NodeId),
     Unknown,
 }
@@ -72,10 +71,10 @@ pub(super) struct Evaluation<'a, 'f> {
     file: usize,
     program: &'a Program<'a>,
     fields: &'f TableFields<'a>,
-    /// The nodes that have the value [`Piece::Parameter`].
+    /// The nodes that declare the first parameter of a named function.
     first_parameters: BTreeSet<NodeId>,
-    /// Those of them that reach a loader. Their functions are loaders too.
-    loaded_parameters: BTreeSet<NodeId>,
+    /// A function with one of these as its first parameter is a loader too.
+    parameters_passed_to_loaders: BTreeSet<NodeId>,
     /// The value of each node.
     pub values: Vec<Value<'a>>,
     /// The arguments of loaders that name a module. A forwarded parameter does not count.
@@ -91,7 +90,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             program,
             fields,
             first_parameters: find_first_parameters(program),
-            loaded_parameters: BTreeSet::new(),
+            parameters_passed_to_loaders: BTreeSet::new(),
             values: Vec::new(),
             modules: Vec::new(),
         };
@@ -158,7 +157,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
     fn loads_first_of(&self, parameters: &[NodeId]) -> bool {
         parameters
             .first()
-            .is_some_and(|first| self.loaded_parameters.contains(first))
+            .is_some_and(|first| self.parameters_passed_to_loaders.contains(first))
     }
 
     /// Whether the node's whole value is this piece.
@@ -166,14 +165,15 @@ impl<'a, 'f> Evaluation<'a, 'f> {
         *self.values[node] == [piece]
     }
 
-    /// Whether the node is a `...` outside any function.
+    /// Whether the node is a `...` outside any function, where it holds the file's module name.
     fn is_module_name(&self, node: NodeId) -> bool {
         self.program.nodes.get(node).is_some_and(|node| {
             matches!(node.kind, SyntaxKind::Varargs) && !node.context.is_in_function
         })
     }
 
-    /// Whether the table is `{ ... }`. Unlike operands, a table's items come after its own node.
+    /// Whether the table's first item is Lua's `...`, as in `local args = {...}`. Unlike operands,
+    /// a table's items come after its own node.
     fn begins_with_module_name(&self, table: NodeId) -> bool {
         let first_item = table + 1;
         self.is_module_name(first_item)
@@ -240,7 +240,7 @@ impl<'a, 'f> Evaluation<'a, 'f> {
             return;
         };
         if let [Piece::Parameter(parameter)] = *self.values[module] {
-            self.loaded_parameters.insert(parameter);
+            self.parameters_passed_to_loaders.insert(parameter);
         } else {
             self.modules.push(module);
         }

@@ -1,20 +1,9 @@
 //! Finds the expressions in a package's Lua that name modules or the plugin. [`super::rename`]
 //! edits them when `--as` installs a plugin under another name.
 //!
-//! A [`Value`] is a list of concatenated [`Piece`]s, such as a string literal or an unknown part. A
-//! *loader* is `require`, or a function that passes its first argument to `require`. A `file` is an
-//! index into the list of [`Chunk`]s.
-//!
-//! For example:
-//!
-//! ```lua
-//! local prefix = "kong.plugins.auth."
-//! local function import(name) return require(name) end
-//! import(prefix .. "util")
-//! ```
-//!
-//! In line 2, `name` has the value [`Piece::Parameter`]. That value reaches `require`, so
-//! `import` becomes a loader. Line 3 then names a module, whose pieces are the two string literals.
+//! [`Evaluation`] computes the [`Value`] of each expression: a list of concatenated [`Piece`]s,
+//! such as a string literal or an unknown part. A `file` is an index into the parsed files, the
+//! [`Chunk`]s.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +20,7 @@ pub(super) struct Argument<'a> {
 
 /// The expressions of one file that may contain the plugin's name.
 pub(super) struct Names<'a> {
-    /// Arguments of `require` and other loaders.
+    /// Arguments of `require`, and of wrappers that pass their first argument to it.
     pub modules: Vec<Argument<'a>>,
     /// Keys of `ngx.shared[…]`.
     pub dicts: Vec<Argument<'a>>,

@@ -7,18 +7,17 @@ use mlua::{Lua, StdLib, Table, Value as LuaValue};
 
 use super::vm;
 
-/// A rockspec assigns some strings; the longest have a few thousand instructions.
+/// The most Lua instructions that a rockspec may run. Even long ones need only a few thousand.
 const MAX_INSTRUCTIONS: u64 = 5_000_000;
-/// Values of a rockspec, nested ones counted too.
+/// The most values that a rockspec may have, including those inside its tables.
 const MAX_VALUES: usize = 20_000;
 const MAX_DEPTH: usize = 16;
-/// Bytes of one string.
 const MAX_STRING_BYTES: usize = 1 << 20;
 
 /// Returns the globals that the rockspec assigns, and the undefined names that it reads.
 ///
 /// # Errors
-/// (code, sentence): `ROCKSPEC_INVALID`, or `ROCKSPEC_ENDLESS` for any limit of time or size.
+/// `ROCKSPEC_ENDLESS` if it exceeds a limit of time or size, and `ROCKSPEC_INVALID` otherwise.
 pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (Code, String)> {
     let invalid = |why: String| (Code::ROCKSPEC_INVALID, why);
     let endless = |why: &str| (Code::ROCKSPEC_ENDLESS, format!("{name}: {why}"));

@@ -1,9 +1,8 @@
 //! Checks a plugin: loads its Lua in a VM that simulates Kong, and scans its source text.
 //!
-//! `lua/judge.lua` checks the plugin's and Kong's modules strictly (`KnownKong` lists Kong's), and
-//! replaces all other modules with stubs. The simulation shares Lua code with the stand-in, kctl's
-//! imitation of Kong for tests. So a change of `kctl_stand_in::kong::prelude` can change lint
-//! results.
+//! `lua/judge.lua` reports a missing module of the plugin or of Kong. Any other missing module is
+//! replaced by a stub. The simulation shares Lua code with the stand-in, kctl's imitation of Kong
+//! for tests. So a change of `kctl_stand_in::kong::prelude` can change lint results.
 //!
 //! The Lua scripts get one table, `host`, through which they read the job and send their results.
 //!
@@ -27,7 +26,7 @@ use crate::job::{ChildMessage, PluginJob, RawFinding};
 use crate::scan::PluginTexts;
 use crate::typos::{self, LoadFacts};
 
-/// Limit for each loaded module. Plugins need some thousands.
+/// Lua instructions that loading one module may take. A typical module needs a few thousand.
 const MAX_INSTRUCTIONS: u64 = 20_000_000;
 
 /// Builds the simulated Kong.
@@ -36,10 +35,12 @@ const BOOT: &str = include_str!("../lua/boot.lua");
 const META: &str = include_str!("../lua/meta.lua");
 /// Loads the plugin, and reports what Kong would reject.
 const JUDGE: &str = include_str!("../lua/judge.lua");
+/// Loads the plugin, and describes its handler and schema.
 pub const INSPECT: &str = include_str!("../lua/inspect.lua");
+/// Loads the schema, and validates the job's configurations.
 pub const VALUES: &str = include_str!("../lua/values.lua");
 
-/// The VM after it has loaded the plugin, with what the scan of the sources wants to know.
+/// The VM after it has loaded the plugin, with the results that later checks need.
 struct LoadedVm {
     /// The other fields are valid only while this lives.
     _lua: Lua,
@@ -47,7 +48,8 @@ struct LoadedVm {
     kong_includes: Function,
     /// Its keys are the files whose main chunk ran to its end.
     executed_files: Table,
-    /// The plugin's valid files, globals and schema fields, if judge.lua ran to its end.
+    /// For the search for typos: the files that compile, the globals, and the schema's fields.
+    /// `None` unless judge.lua ran to its end.
     facts: Option<Table>,
 }
 
@@ -138,8 +140,7 @@ fn parse_lua_missing_module(message: &str) -> Option<String> {
     Some(module.replace('/', "."))
 }
 
-/// Loads the plugin without linting it. The `script` is [`INSPECT`], which describes handler and
-/// schema, or [`VALUES`], which validates the job's configurations.
+/// Loads the plugin without linting it. The `script` is [`INSPECT`] or [`VALUES`].
 pub fn inspect(script: &str, job: &PluginJob, files: &[Vec<u8>], sink: &MessageSink) {
     if let Err(e) = run(script, &PluginTexts::new(job, files), job, files, sink) {
         sink(crash_message(&e));
@@ -208,9 +209,10 @@ fn simulate_kong(lua: &Lua, host: &Table) -> mlua::Result<SimulatedKong> {
     let version_module: Table = load_builtin(lua, "version")?.call("version")?;
 
     let build_schema_checks = compile(lua, META, "meta")?;
-    // Tracks whether the plugin has used something simulated, so that an error may be the linter's.
-    let doubt: Table = environment.get("doubt")?;
-    let schema_checks: Table = build_schema_checks.call((host, doubt, validators))?;
+    // Records that the plugin has used a stub. The stub may cause a later error, so that error is
+    // only a warning.
+    let stub_tracker: Table = environment.get("doubt")?;
+    let schema_checks: Table = build_schema_checks.call((host, stub_tracker, validators))?;
     Ok(SimulatedKong {
         environment,
         schema_checks,

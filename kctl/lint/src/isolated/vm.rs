@@ -1,5 +1,5 @@
-//! A LuaJIT with limits for instructions and memory. It interprets, because compiled code would not
-//! be counted.
+//! A LuaJIT with limits for instructions and memory. The JIT compiler is off, because the hook that
+//! counts instructions does not run in compiled code.
 
 use std::cell::Cell;
 use std::rc::Rc;

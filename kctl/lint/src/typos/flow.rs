@@ -47,8 +47,9 @@ pub enum FlowValue<'a> {
     Config(&'a str),
     /// The argument of the phase `configure`: a list of configurations.
     ConfigList,
-    /// The value that this node creates.
+    /// The table that the constructor `{ … }` at this node creates.
     Table(NodeId),
+    /// The function that this node defines.
     Function(NodeId),
     /// The result of this call of unknown code. The plugin may add members to it.
     Foreign(NodeId),
@@ -279,11 +280,10 @@ impl<'a> Flow<'a> {
                 self.call_all_phases(node);
                 Vec::new()
             }
-            // Others write the values of results and variables. The rest have none that matter
-            // here.
-            SyntaxKind::Result
-            | SyntaxKind::Local { .. }
-            | SyntaxKind::Other
+            // Assignments, calls and `return` write to the slots of these nodes.
+            SyntaxKind::Result | SyntaxKind::Local { .. } => Vec::new(),
+            // The analysis does not track the values of these nodes.
+            SyntaxKind::Other
             | SyntaxKind::Text(_)
             | SyntaxKind::Concat(_)
             | SyntaxKind::Nil

@@ -160,9 +160,9 @@ impl LocalDirectory {
         Ok(directory)
     }
 
-    /// Waits until the previous command's member has unlocked its stores. It ends with its process,
-    /// a moment after that has unlocked this directory. If the wait times out, the new member
-    /// reports the locked store.
+    /// Waits until the previous command's member has unlocked its stores. That command unlocks this
+    /// directory first, and the stores only when its process exits. If the wait times out, the new
+    /// member reports the locked store.
     fn wait_for_former_member(&self) {
         let stores = fs::read_dir(self.member()).into_iter().flatten().flatten();
         for lock in stores.filter_map(|store| File::open(store.path().join("lock")).ok()) {

@@ -33,12 +33,13 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// Keeps what an earlier command has named with `--provided`.
+    /// Copies the rocks of an earlier `--provided`, which the nodes have already, to the new lock.
     pub(super) fn note_provided_rocks(&mut self, lock: &Lock) {
         self.new_lock.provided.extend(lock.provided.iter().cloned());
     }
 
-    /// Remembers the servers of the lock's rocks, for an upgrade that chooses new versions.
+    /// Remembers the server (origin) of each locked rock, for an upgrade that chooses new versions.
+    /// They are `unrecorded` because they do not come from the cluster's records.
     fn keep_origins_of(&mut self, lock: &Lock) {
         let locked_origins = lock.rocks.iter().map(rocks::origin);
         self.origins.unrecorded.extend(locked_origins);
@@ -61,7 +62,7 @@ impl FetchedSources {
         Ok(())
     }
 
-    /// The lock of all that was fetched.
+    /// Builds the new lock from the fetched rocks.
     pub fn lock(&self) -> Lock {
         let mut lock = self.new_lock.clone();
         lock.rocks = self.rocks.iter().map(|rock| rock.entry.clone()).collect();

@@ -20,7 +20,11 @@ pub fn save(args: &TryArgs, secrets: &BehaviourSecrets) -> Arguments {
         .map(|(field, value)| format!("{}={}", secrets.mask(&field), secrets.mask(&value)));
     Arguments {
         fields: fields.collect(),
-        files: args.files.iter().map(|path| name_file(path)).collect(),
+        files: args
+            .files
+            .iter()
+            .map(|path| to_portable_name(path))
+            .collect(),
         probes: mask_all(&args.probes.probe),
         probe_host: args
             .probes
@@ -32,8 +36,8 @@ pub fn save(args: &TryArgs, secrets: &BehaviourSecrets) -> Arguments {
     }
 }
 
-/// An absolute path differs on each machine.
-fn name_file(path: &Path) -> String {
+/// Shortens an absolute path to its file name, because the directory differs on each machine.
+fn to_portable_name(path: &Path) -> String {
     match path.file_name() {
         Some(name) if path.is_absolute() => name.to_string_lossy().into_owned(),
         _ => path.to_string_lossy().into_owned(),
@@ -64,7 +68,7 @@ pub fn restore(saved: &Arguments, file: &Path, args: &mut TryArgs) -> Vec<String
     missing
 }
 
-/// Only the user may point kctl at files elsewhere on the machine.
+/// Whether the path is relative and has no `..`. Only the user may point kctl at other files.
 fn stays_in_directory(name: &str) -> bool {
     Path::new(name)
         .components()
@@ -77,12 +81,14 @@ fn refers_to_vault(value: &str) -> bool {
     unescaped.to_string().contains("{vault://")
 }
 
+/// Restores the `FIELD=VALUE` arguments for fields that the user has not set. Returns those that it
+/// cannot restore, because they have a masked secret or refer to a vault.
 fn restore_fields(saved: &[String], args: &mut TryArgs) -> Vec<String> {
     let given = Vec::from_iter(list_assignments(args).map(|(field, _)| field));
     let mut words = Vec::new();
     let mut missing = Vec::new();
     for word in saved {
-        // Any other word would name a source.
+        // Accept only `FIELD=VALUE`: kctl would load any other word as a path, a URL or a rock.
         let Some((field, value)) = parse_assignment(Path::new(word)) else {
             continue;
         };
@@ -104,8 +110,8 @@ fn restore_fields(saved: &[String], args: &mut TryArgs) -> Vec<String> {
 fn is_same_field(saved: &str, given: &str) -> bool {
     let [saved, given] = [saved, given].map(|field| field.trim_start_matches("config."));
     match saved.split_once(MASK) {
-        // The key of a map is masked.
-        Some((map, _)) => given.starts_with(map),
+        // The saved field's name has a masked map key, so compare only the part before it.
+        Some((before_mask, _)) => given.starts_with(before_mask),
         None => saved == given,
     }
 }

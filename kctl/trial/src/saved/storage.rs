@@ -19,20 +19,21 @@ const MAX_MIB: usize = 32;
 const MAX_BYTES: usize = MAX_MIB << 20;
 /// Enough for the line with the version, after some comments.
 const HEAD_BYTES: u64 = 8 << 10;
-/// No rock has such a name, so kctl must not look for one if the file is missing.
-const FILE_EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "snap", "txt"];
+/// These always mean a saved file, even a missing one, which would otherwise be taken for the name
+/// of a rock.
+const SAVED_FILE_EXTENSIONS: [&str; 5] = ["yaml", "yml", "json", "snap", "txt"];
 /// The text files that can stand for a release.
 const SOURCE_EXTENSIONS: [&str; 4] = ["rockspec", "lua", "go", "mod"];
 const RENEW_HINT: &str = "restore it, or write a new file: kctl plugin try … --save FILE";
 
-/// Whether the argument of `--against` means a saved file, rather than a release. Any text that
-/// cannot be a release counts, so that [`read`] can say what is wrong with it.
+/// Whether the argument of `--against` means a saved file, rather than a release. Any text file
+/// that cannot be a release counts, so that [`read`] can say what is wrong with it.
 pub fn names_saved_file(path: &Path) -> bool {
     let extension = path.extension().and_then(OsStr::to_str).unwrap_or_default();
     if path.is_dir() || path.to_string_lossy().contains("://") {
         return false;
     }
-    if FILE_EXTENSIONS.contains(&extension) {
+    if SAVED_FILE_EXTENSIONS.contains(&extension) {
         return true;
     }
     if path.is_file()

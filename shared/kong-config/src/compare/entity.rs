@@ -16,7 +16,8 @@ pub fn has_tag(entity: &Map<String, Value>) -> bool {
     string_set(entity, "tags").is_some_and(|tags| tags.contains(TAG))
 }
 
-/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so it has the unknown fields too.
+/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so the body also repeats the
+/// fields that kctl does not manage, such as Kong Enterprise's `condition`.
 pub(super) fn build_body(
     wanted: &ResolvedEntry,
     id: &str,

@@ -1,4 +1,4 @@
-//! Makes edits in the version of a configuration that Kong has now, and finds their conflicts.
+//! Applies edits to a configuration as Kong has it now (`live`), and finds their conflicts.
 //!
 //! Every write and every undo passes through [`replay`]. Its rule: a field gets the edit's new
 //! value if it has the edit's former value. A third value is a conflict, and stays.
@@ -16,7 +16,7 @@ pub struct ReplayedEdits {
     pub conflicts: Vec<Conflict>,
 }
 
-/// Makes the edits of one configuration in `live`, in their order. Idempotent.
+/// Applies the edits of one configuration to `live`, in their order. Idempotent.
 pub fn replay(
     edits: &[&ConfigEdit],
     live: Option<&ConfigEntry>,
@@ -26,13 +26,14 @@ pub fn replay(
         result: live.cloned(),
         conflicts: Vec::new(),
     };
-    for edit in &edits[count_made_edits(edits, live, schema)..] {
+    for edit in &edits[count_applied_edits(edits, live, schema)..] {
         let paths = find_conflicts(edit, replay.result.as_ref(), schema);
         if paths.is_empty() {
             replay.result = force(&[edit], replay.result.as_ref(), schema);
             continue;
         }
-        // An optional edit was planned for another node's file, so it need not fit here.
+        // An optional edit was planned for one node's declarative file. Other nodes' files may
+        // differ, so they skip it instead of reporting a conflict.
         if edit.is_optional {
             continue;
         }
@@ -47,7 +48,7 @@ pub fn replay(
     replay
 }
 
-/// Makes the edits in `live`, and overwrites conflicting values.
+/// Applies the edits to `live`, and overwrites conflicting values.
 pub fn force(
     edits: &[&ConfigEdit],
     live: Option<&ConfigEntry>,
@@ -69,7 +70,7 @@ pub fn force(
 
 /// How many of the first edits Kong has already. If one of them were replayed, the values of a
 /// later one would look like conflicts. A single edit has no later one, so it is always replayed.
-fn count_made_edits(
+fn count_applied_edits(
     edits: &[&ConfigEdit],
     live: Option<&ConfigEntry>,
     schema: Option<&Schema>,
@@ -100,7 +101,7 @@ fn find_conflicts(
     match (&edit.kind, live) {
         (EditKind::Create | EditKind::Delete, None) => Vec::new(),
         (EditKind::Update(_), None) => whole,
-        // Another tool has written the entity anew, so it is no longer the one to delete.
+        // The entity has lost kctl's tag, so another tool has rewritten it. Do not delete that.
         (EditKind::Delete, Some(live))
             if edit.entry.tags.contains(TAG) && !live.tags.contains(TAG) =>
         {
@@ -168,7 +169,7 @@ fn update<'a>(
         config: config.into(),
         ..entry.clone()
     });
-    // The tag tells a later deletion whose entity this is.
+    // Keep kctl's tag: without it, a later deletion would take the entity for another tool's.
     result.tags.extend(entry.tags.get(TAG).cloned());
     result
 }

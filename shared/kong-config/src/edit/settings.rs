@@ -13,8 +13,8 @@ use crate::fit::carry_over;
 use crate::schema::Schema;
 use crate::secret::child_path;
 
-/// All that can change in a configuration without making it another one, except kctl's tag. With a
-/// schema, each value has one spelling, and the defaults are filled in.
+/// The editable fields of a configuration: not its id, plugin or scope, and not kctl's own tag.
+/// With a schema, the values are normalized, and the defaults are filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigSettings<'a> {
     values: Value,
@@ -86,8 +86,8 @@ impl<'a> ConfigSettings<'a> {
         Self::of_entity(&entity, self.schema)
     }
 
-    /// Gives `entry` these settings. A field that has its value already keeps its spelling, and a
-    /// value stays if the schema lacks its field.
+    /// Returns a copy of `entry` with these settings. Unchanged fields stay as the user wrote them,
+    /// and so do fields that the schema lacks.
     pub fn write_into(&self, entry: &ConfigEntry) -> ConfigEntry {
         let old = Self::of(entry, self.schema);
         let mut result = entry.clone();
@@ -113,8 +113,8 @@ impl<'a> ConfigSettings<'a> {
         result
     }
 
-    /// Changes the `config` of an entry, `given`, from the settings `old` to these. It rewrites
-    /// only the top-level fields that differ.
+    /// Builds an entry's new `config` from its present one, `given`, whose normal form is `old`.
+    /// Rewrites only the top-level fields in which `self` differs from `old`.
     fn build_config(&self, old: &Self, given: Map<String, Value>) -> Map<String, Value> {
         let wanted = self.values["config"].as_object();
         let wanted = wanted.cloned().unwrap_or_default();

@@ -41,7 +41,8 @@ impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> ConfigAnswer {
         let index = ScopeIndex::new(&kong.objects);
-        // Read before step 1, which disowns the ids that another tool has taken.
+        // The ids that earlier revisions still have to write. Read them first, because step 1
+        // disowns those that another tool has taken.
         let unwritten_ids = &self.stored.changed & &self.stored.owned;
         self.align_with_kong(kong, &index);
         let configs_before_fit = self.fit_to_releases(kong);
@@ -54,8 +55,9 @@ impl Question {
             };
         }
 
+        // Steps 2 and 3: assume that those writes are done, and expand the request.
         let (unwritten, has_conflict) = self.find_unwritten(kong);
-        let has_lost_id = !unwritten_ids.is_subset(&self.stored.owned);
+        let is_unwritten_id_taken = !unwritten_ids.is_subset(&self.stored.owned);
         let kong_after_writes = match &unwritten[..] {
             [] => Cow::Borrowed(kong),
             changes => Cow::Owned(kong.with_changes(changes)),
@@ -65,6 +67,7 @@ impl Question {
         let has_derived_entries = is_revert || !self.request.patches.is_empty();
         let expansion = self.expand_request(&live);
 
+        // Step 4: compare.
         let mut entries: Vec<&ConfigEntry> = self.request.entries.iter().collect();
         entries.extend(self.remaining_stored_entries(&index));
         // A stored entry that Kong cannot accept now must not block a request about other entries.
@@ -81,12 +84,14 @@ impl Question {
         misspelt::add_suggestions(&mut comparison.problems, &self.request.entries, kong);
         comparison.problems.extend(expansion.problems);
 
+        // Step 5: keep the requested changes.
         if self.only_shown {
             ignore_tag_changes(&mut comparison);
         }
         self.retain_requested_changes(&mut comparison, &entries, &index);
 
-        // Kong gets patched entries with the values of other writers; the set gets them without.
+        // Step 6: build the new set. A patched entry was compared with the values that other tools
+        // wrote to Kong, so that Kong keeps them. The set stores the entry without those values.
         for (position, for_set) in &expansion.for_set {
             entries[*position] = for_set;
         }
@@ -97,12 +102,14 @@ impl Question {
         if !unwritten_ids.is_empty() || !set.created.is_empty() {
             set.tolerate_existing_entities(kong);
         }
-        let mut meets_drift = if self.only_shown {
+
+        // Find the plugins in which the request touches what another tool has changed.
+        let mut plugins_with_drift = if self.only_shown {
             BTreeSet::new()
         } else {
             overwrites::mark(&mut comparison.changes, &self.stored, &set, &live)
         };
-        meets_drift.extend(expansion.conflicts.iter().map(|one| one.plugin.clone()));
+        plugins_with_drift.extend(expansion.conflicts.iter().map(|one| one.plugin.clone()));
         if !is_revert {
             self.show_repeated_changes(&mut comparison, unwritten);
         }
@@ -112,8 +119,8 @@ impl Question {
             set,
             unknown_secrets: self.find_unknown_secrets(kong),
             conflicts: expansion.conflicts,
-            meets_drift,
-            follows_conflict: has_conflict || has_lost_id,
+            meets_drift: plugins_with_drift,
+            follows_conflict: has_conflict || is_unwritten_id_taken,
             subjects: if has_derived_entries {
                 self.request.list_subjects()
             } else {
@@ -158,7 +165,8 @@ impl Question {
             let has_conflict = conflicts.iter().any(|conflict| conflict.id == change.id);
             rebased.changed.contains(&change.id) && !has_conflict
         });
-        // An older agent has recorded no edits, but the new ones must follow its writes.
+        // A set from an older agent has no edits. Record its pending writes as edits now, because
+        // the edits of this request build on them.
         if self.stored.edits.is_none() {
             self.stored.record_edits(&changes, &LiveConfigs::new(kong));
         }
@@ -294,7 +302,7 @@ impl Question {
             .collect();
         comparison.changes.retain(|change| {
             let Some(entry_number) = change.entry else {
-                // Only a deletion has no entry. It is requested unless the set still has the entity.
+                // Only a deletion has no entry. It is requested unless the set keeps the entity.
                 return !remaining_ids.contains(change.id.as_str())
                     && !remaining_scopes.contains(&(&change.plugin, change.scope.clone()));
             };

@@ -1,9 +1,10 @@
-//! The JSON form in which sets, questions and answers are sent and stored.
+//! Converts to and from JSON: a group's stored configurations ([`ConfigSet`]), the request that an
+//! agent compare them with Kong ([`Question`]), and its reply ([`ConfigAnswer`]).
 
 use super::{ConfigAnswer, ConfigSet, Question};
 
-/// Generic code is compiled where it is used. These methods are not generic, so they get this
-/// crate's optimisation even if the caller is optimised for size.
+/// Wraps the generic functions of `serde_json`, so that they are compiled here, with this crate's
+/// optimisation level. A direct call would compile them in a crate that may be optimised for size.
 pub trait Json: Sized {
     fn to_json(&self) -> serde_json::Result<Vec<u8>>;
 

@@ -9,11 +9,12 @@ use crate::entry::ConfigEntry;
 use crate::problem::EntryProblem;
 use crate::scope::{Object, ScopeKind};
 
-/// Each suggestion reads all names of a kind, and a file for another gateway can have thousands of
-/// problems.
+/// Only this many problems get a suggestion. Each one searches all names of a kind, and a file that
+/// was meant for another gateway can have thousands of problems.
 const MAX_PROBLEMS: usize = 50;
 
-/// Names that no comparison needs. The agent reads them only if a request has an unknown name.
+/// Further names from Kong that serve only as suggestions. The agent reads them only if a request
+/// has an unknown name.
 #[derive(Clone, Debug, Default)]
 pub struct SuggestableNames {
     pub plugins: Vec<String>,

@@ -41,18 +41,19 @@ impl<'a> LiveConfigs<'a> {
         self.kong.schemas.get(plugin)
     }
 
-    /// The entity with the id of `edit`, or else the one with its plugin and scope. That one does
-    /// not count if it is among the `edited_ids`, because it has an edit of its own.
+    /// Finds the entity that `edit` applies to: by id, or else by plugin and scope. A match by
+    /// scope does not count if it is among the `edited_ids`, because it has an edit of its own.
     pub fn find(&self, edit: &ConfigEdit, edited_ids: &BTreeSet<&str>) -> Option<&'a Row> {
         let ConfigEntry { name, scope, .. } = &edit.entry;
-        let own = self.by_id(edit.id()).filter(|row| row.plugin == *name);
-        own.or_else(|| {
+        let with_same_id = self.by_id(edit.id()).filter(|row| row.plugin == *name);
+        with_same_id.or_else(|| {
             self.by_scope(name, scope)
                 .filter(|row| !edited_ids.contains(row.id.as_str()))
         })
     }
 
-    /// The entity with its secrets, and with kctl's tag if it has that.
+    /// Converts Kong's entity to an entry, the form in which kctl stores a configuration. Keeps its
+    /// secrets, and the tag with which kctl marks the entities that it manages.
     pub fn export(&self, row: &Row) -> Option<ConfigEntry> {
         let mut entry = Listing::UNMASKED.export_row(row, self.kong, &self.index)?;
         entry.scope = self.index.to_portable(&row.scope);
@@ -117,8 +118,9 @@ impl ConfigSet {
         self.earlier_edits.iter().chain(self.edits.iter().flatten())
     }
 
-    /// Gives each entry with pending edits the values that Kong is to get. Returns the conflicts.
-    /// A revision that an older agent planned has no edits, so its entries are written whole.
+    /// Replays the pending edits on Kong's present configurations, and stores the results in
+    /// `entries`. Returns the conflicts. A revision that an older agent planned has no edits, so
+    /// its entries stay unchanged and are written whole.
     pub(crate) fn rebase(&mut self, kong: &KongSnapshot) -> Vec<Conflict> {
         let mut edits: Vec<_> = self.list_pending().cloned().collect();
         if edits.is_empty() {
@@ -130,30 +132,31 @@ impl ConfigSet {
         let edited_ids = edits_by_id.keys().copied().collect();
 
         let mut conflicts = Vec::new();
-        let mut results = BTreeMap::new();
-        for (id, own_edits) in edits_by_id
+        let mut rebased_by_id = BTreeMap::new();
+        for (id, config_edits) in edits_by_id
             .iter()
             .filter(|(id, _)| self.owned.contains(**id))
         {
-            let plugin = &own_edits[0].entry.name;
+            let plugin = &config_edits[0].entry.name;
             // Kong has not loaded the plugin, so nothing can be written for it.
             let Some(schema) = kong.schemas.get(plugin) else {
                 continue;
             };
-            let row = live.find(own_edits[0], &edited_ids);
+            let row = live.find(config_edits[0], &edited_ids);
             let row = row.filter(|row| self.owned.contains(&row.id));
             let in_kong = row.and_then(|row| live.export(row));
-            let outcome = replay(own_edits, in_kong.as_ref(), Some(schema));
+            let outcome = replay(config_edits, in_kong.as_ref(), Some(schema));
             conflicts.extend(outcome.conflicts);
-            // Without an entity, there are no values to keep.
+            // If Kong lacks the entity, no other writer's values need keeping. The entry stays.
             if in_kong.is_some()
                 && let Some(result) = outcome.result
             {
-                results.insert(*id, (result, schema));
+                rebased_by_id.insert(*id, (result, schema));
             }
         }
         for entry in &mut self.entries {
-            if let Some((result, schema)) = entry.id.as_deref().and_then(|id| results.get(id)) {
+            if let Some((result, schema)) = entry.id.as_deref().and_then(|id| rebased_by_id.get(id))
+            {
                 *entry = ConfigSettings::of(result, Some(schema)).write_into(entry);
                 entry.scope.clone_from(&result.scope);
             }

@@ -1,5 +1,6 @@
-//! The part of a question that asks for a rehearsal: the agent sends the same requests through the
-//! gateway before and after the change, in temporary Kongs.
+//! Asks an agent to rehearse a change: to send the same requests through the gateway before and
+//! after it, in temporary Kongs. This is a part of [`super::Question`], the message in which the
+//! control plane asks the agent to compare plugin configurations with its Kong.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,11 +10,11 @@ use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_protocol::spec::{ReleaseRef, SignaturePolicy};
 use serde::{Deserialize, Serialize};
 
-/// What changes besides the question's configurations.
+/// What the change does besides editing configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RehearsalRequest {
     pub intended: IntendedEffects,
-    /// These plugins go, with all their configurations.
+    /// The plugins that the change removes, with all their configurations.
     pub removed: BTreeSet<PluginName>,
     pub releases: Vec<ComingRelease>,
 }

@@ -54,7 +54,7 @@ pub struct ConfigSet {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unknown_fields: BTreeMap<String, PackedJson>,
     /// What this revision does to Kong. `None` if an agent or a leader below feature level 7 has
-    /// made it; those also drop the next fields.
+    /// made it. Those versions do not know the fields below either, and drop them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<Vec<ConfigEdit>>,
     /// An agent makes these before `edits`. They come from earlier revisions that Kong may still
@@ -122,7 +122,8 @@ impl ConfigSet {
         for entry in &mut set.entries {
             self.recall_unknown_fields(entry);
         }
-        // Write out the defaults that a release has changed since the set was stored.
+        // If a release has changed a default since the set was stored, keep the former value by
+        // setting it explicitly, in the entries and in those of the edits.
         let edits = set.earlier_edits.iter_mut();
         let edits = edits.chain(set.edits.iter_mut().flatten());
         let entries = set.entries.iter_mut();
@@ -155,6 +156,7 @@ impl ConfigSet {
         }
         let wanted = entries.iter().enumerate();
         let wanted = wanted.filter(|(_, entry)| !suspended.contains(&entry.name));
+        // Any entry that Kong cannot accept is skipped, whatever its position.
         let first_skippable = 0;
         let adopt = false;
         compare_usable(wanted.collect(), first_skippable, &self.owned, kong, adopt)

@@ -69,8 +69,9 @@ pub fn derive_edits(
     edits
 }
 
-/// A scope can be spelt with names or with ids, so the ids in `parents` count too. An adoption has
-/// no earlier ids, but it never moves an entity.
+/// Whether the configuration has stayed on the same route, service and consumer. A scope may name
+/// them or give their ids, so this also compares `parents`, which always has ids. `before` has no
+/// `parents` for an entity that the revision adopts, but an adoption never moves an entity.
 fn is_same_scope(
     id: &str,
     old: &ConfigEntry,
@@ -82,38 +83,39 @@ fn is_same_scope(
     is_adoption || old.scope == new.scope || before.parents.get(id) == after.parents.get(id)
 }
 
-/// The entity as Kong had it, if this very revision has taken it over. A set also keeps the copies
-/// from earlier revisions.
+/// The entity as Kong had it before this revision adopted it. `None` if an earlier revision adopted
+/// it, although `after.adopted` still lists it then.
 fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Option<&'a ConfigEntry> {
     let original = after.adopted.get(id)?;
     let was_managed = before.owned.contains(id) && before.adopted.get(id) == Some(original);
     (!was_managed && !after.created.contains(id)).then_some(original)
 }
 
-/// Finds the edited fields from two sources. The entries have the secrets, but lack defaults and
-/// the values of other writers. The fields that the history has `shown` have those, but mask the
-/// secrets. So the history tells which fields changed, and supplies the values where it can.
+/// Finds the edited fields. `shown`, the diff that the user saw, says which fields changed.
+///
+/// The values come from `shown` where possible, because only it has Kong's defaults and the values
+/// of other writers. It masks secrets, so those come from the entries `old` and `new`.
 fn derive_fields(
     old: &ConfigEntry,
     new: &ConfigEntry,
     shown: Option<&[ConfigFieldChange]>,
 ) -> Vec<FieldEdit> {
-    let of_entries = ConfigSettings::of(old, None).diff(&ConfigSettings::of(new, None));
+    let entry_edits = ConfigSettings::of(old, None).diff(&ConfigSettings::of(new, None));
     let Some(shown) = shown else {
-        return of_entries;
+        return entry_edits;
     };
     let mut fields = Vec::new();
     for field in shown {
-        let mut edits = of_entries.clone();
+        let mut edits = entry_edits.clone();
         edits.retain(|edit| overlap(&edit.path.join("."), &field.path));
         // Below `config.FIELD`, a shown path is ambiguous: it may have an index or a dotted key.
         let is_ambiguous = field.path.split('.').count() > 2;
         // The shown tags include kctl's own, which no edit may have.
-        if let Some(of_history) = parse_unmasked(field)
+        if let Some(shown_edit) = parse_unmasked(field)
             && field.path != "tags"
             && (!is_ambiguous || edits.is_empty())
         {
-            edits = vec![of_history];
+            edits = vec![shown_edit];
         }
         edits.retain(|edit| !fields.contains(edit));
         fields.append(&mut edits);
@@ -134,7 +136,8 @@ fn parse_unmasked(field: &ConfigFieldChange) -> Option<FieldEdit> {
     })
 }
 
-/// The fields of a derived edit, for display. Without a schema, all of `config` counts as secret.
+/// Lists all fields of a derived edit for display, and marks the secret ones. There is no schema
+/// here, so all of `config` counts as secret.
 pub fn list_secret_fields(edit: &ConfigEdit) -> Vec<FieldChange> {
     let mut values = serde_json::json!(edit.entry);
     if let Some(fields) = values.as_object_mut() {
@@ -153,8 +156,11 @@ pub fn list_secret_fields(edit: &ConfigEdit) -> Vec<FieldChange> {
     }
 }
 
-/// Makes a request of whole entries for an agent that cannot revert. `listed` is that agent's list
-/// of all configurations, with secrets. Without schemas, a default never counts as a conflict.
+/// Applies the edits of `revert` in place of an agent that is too old to do so. Returns a request
+/// that writes or deletes whole entries, and the conflicts with later changes.
+///
+/// `listed` is that agent's list of all configurations, with secrets. There are no schemas here, so
+/// a field that is left at its default never conflicts.
 pub fn expand_without_agent(
     revert: &Revert,
     listed: &[ListedConfig],
@@ -175,7 +181,8 @@ pub fn expand_without_agent(
             entry
         });
         let mut outcome = replay(&edits, in_kong.as_ref(), None);
-        // A later revision has deleted or re-created it, so any change conflicts as a whole.
+        // If a later revision has deleted or re-created the configuration, report one conflict for
+        // all of it. Only `overwrites` then changes it.
         if revert.replaced_ids.contains(id) && outcome.result != in_kong {
             outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
             outcome.result.clone_from(&in_kong);

@@ -73,7 +73,8 @@ impl<'a> Findings<'a> {
     }
 
     pub fn add_change(&mut self, change: &EntityChange) {
-        // An entity that has moved to another scope is reported once, as missing in its own.
+        // An entity that has moved to another scope gives a `Delete` and a `Create`. Report only
+        // the `Create`, which says that it is missing in its original scope.
         if change.action == Action::Delete {
             return;
         }
@@ -86,12 +87,12 @@ impl<'a> Findings<'a> {
         self.drift.push(drift);
     }
 
-    /// Adds an entry that Kong cannot have as it is, for the reason `code`.
+    /// Adds a configuration that the agent cannot write to Kong, for the reason `code`.
     pub fn add_unusable(&mut self, entry: &ConfigEntry, code: &Code, text: String) {
         let index = &self.live.index;
         let names = index.to_portable(&index.resolve_ids(&entry.scope));
         let mut drift = self.build(&entry.name, &names, text);
-        // A restore helps only if another tool's entity is in the way, because it adopts that.
+        // Suggest `--restore` only if another tool's entity is in the way, which it would adopt.
         if *code != Code::CONFIG_NOT_OURS {
             drift.restore.clear();
         }
@@ -99,13 +100,14 @@ impl<'a> Findings<'a> {
         self.drift.push(drift);
     }
 
-    /// [`Drift::restore`] gets the arguments of the command that ends the drift.
+    /// Builds a drift with its arguments for `kctl config set --restore`, such as
+    /// `cors --route cart`. `names` is the configuration's scope, with names instead of ids.
     fn build(&self, plugin: &str, names: &Scope, text: String) -> Drift {
         let ids = self.live.index.resolve_ids(names);
         let mut restore = vec![plugin.to_owned()];
         for ((kind, name), (_, id)) in names.parts().zip(ids.parts()) {
             restore.push(format!("--{}", kind.as_str().replace('_', "-")));
-            // The command must survive a shell, whatever the object is called.
+            // Use the id if the name might need quotes in a shell.
             restore.push(if is_plain_word(name) { name } else { id }.to_owned());
         }
         Drift {

@@ -78,8 +78,8 @@ pub struct ConfigReport {
     /// Data planes that do not run the current configuration yet.
     #[serde(default)]
     pub late: Vec<LatePlane>,
-    /// The rejected configurations that an operation waits for (see [`Finishing`]). It will end
-    /// without them. Maps the configuration's id to its plugin.
+    /// The configurations of [`Finishing`] plugins that Kong has rejected. The plugin's operation
+    /// ends although Kong lacks them. Maps the configuration's id to its plugin.
     #[serde(default)]
     pub lacking: BTreeMap<String, String>,
     /// The first few drifted configurations that the agent does not heal. From feature level 7.
@@ -116,8 +116,9 @@ pub struct Drift {
 /// counts the rest.
 const MAX_DRIFT_CONDITIONS: usize = 5;
 
-/// The plugins whose operation, such as an upgrade, has only their configurations left to wait for.
-/// Maps each plugin's name to the digest of the release that it had before.
+/// The plugins whose operation, such as an upgrade, has taken its last step, and waits for one more
+/// comparison of their configurations with Kong's. Maps each plugin's name to the digest of the
+/// release that it had before.
 pub type Finishing = BTreeMap<String, Digest>;
 
 /// Configured values that no longer take effect on a node, because the plugin's new release

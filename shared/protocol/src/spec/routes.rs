@@ -86,11 +86,12 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Maps the key of a route or pool to the key of its candidate pool, and back.
+    /// Maps the key of a route or pool to the key of its candidate pool, and back. That pool has
+    /// the route's own requests, plus those that may have been its own.
     ///
-    /// A log may fail to tell the routes of only the failed requests apart. These requests get a
-    /// shared key, which has no earlier traffic to compare with. So each route that they may belong
-    /// to gets a candidate pool: its own requests plus those of the shared key.
+    /// For example, the log shows whether a successful request went to `orders` or to `shop`, but
+    /// not a failed one. The failures then count under "orders or shop", which has no earlier
+    /// traffic to compare with. The candidate pool of `orders` adds them to a route that has.
     pub fn flip_candidate_key(key: RouteKey) -> RouteKey {
         !key
     }

@@ -1,9 +1,7 @@
 //! Follows values through calls, for the linter's analysis of which values an expression may have.
 //!
-//! A *node* is an expression of the parsed plugin, and its *slot* holds its possible values. A call
-//! copies the values of each argument to the slot of its parameter, and yields those of the
-//! function's result. [`Flow::follow`] does a step for each value of a slot. [`FlowValue::Library`]
-//! is a global such as `ngx.timer.at`, and [`FlowValue::Foreign`] is the result of unknown code.
+//! `Slot::Node(id)` holds the possible values of one syntax node. A call copies the values of each
+//! argument to the slot of its parameter, and yields those of the function's result.
 
 use kctl_package::lua::{NodeId, SyntaxKind};
 
@@ -25,6 +23,7 @@ impl<'a> Flow<'a> {
         arguments: &[NodeId],
     ) -> Vec<FlowValue<'a>> {
         self.follow(Slot::Node(function), |flow, function| match function {
+            // A global of Lua or Kong, such as `ngx.timer.at`.
             FlowValue::Library(path) => flow.call_library(path, arguments),
             _ => flow.call(function, FROM_FIRST_PARAMETER, arguments),
         })
@@ -45,6 +44,7 @@ impl<'a> Flow<'a> {
         let config = match phase {
             "init_worker" => None,
             "configure" => Some(FlowValue::ConfigList),
+            // The whole configuration: `CONFIG` is the root of paths such as `config.redis`.
             _ => Some(FlowValue::Config(CONFIG)),
         };
         for function in self.read_member(handler, name) {
@@ -67,12 +67,18 @@ impl<'a> Flow<'a> {
         arguments: &[NodeId],
     ) -> Vec<FlowValue<'a>> {
         let Some((parameters, result)) = self.find_signature(function) else {
-            return vec![FlowValue::Foreign(self.current)];
+            return self.result_of_unknown_code();
         };
         for (&parameter, &argument) in parameters.iter().skip(skipped).zip(arguments) {
             self.copy(argument, Slot::Node(parameter));
         }
         self.read(Slot::Node(result))
+    }
+
+    /// The result of a call that the linter cannot follow. It carries the node of that call, so
+    /// that the results of two calls stay distinct.
+    fn result_of_unknown_code(&self) -> Vec<FlowValue<'a>> {
+        vec![FlowValue::Foreign(self.current)]
     }
 
     /// The parameters and the result of one of the plugin's functions.
@@ -85,7 +91,7 @@ impl<'a> Flow<'a> {
         None
     }
 
-    /// Imitates the functions of Lua and Kong whose result is known. Any other result is `Foreign`.
+    /// Imitates the functions of Lua and Kong whose result is known.
     fn call_library(&mut self, path: &str, arguments: &[NodeId]) -> Vec<FlowValue<'a>> {
         match (path, arguments) {
             ("require", &[name]) if self.program.text(name) == Some(QUEUE) => {
@@ -93,7 +99,7 @@ impl<'a> Flow<'a> {
             }
             ("require", &[name]) => match self.find_module(name) {
                 Some(module) => self.read(Slot::Node(module)),
-                None => vec![FlowValue::Foreign(self.current)],
+                None => self.result_of_unknown_code(),
             },
             ("assert", &[value, ..]) => self.read(Slot::Node(value)),
             ("setmetatable", &[table, metatable]) => {
@@ -102,7 +108,7 @@ impl<'a> Flow<'a> {
             }
             _ => {
                 self.imitate_side_effects(path, arguments);
-                vec![FlowValue::Foreign(self.current)]
+                self.result_of_unknown_code()
             }
         }
     }

@@ -24,21 +24,22 @@ pub(super) fn mark(
     let old_entries = stored.index_by_id();
     let drift_of = |id: &str| list_drift(id, old_entries.get(id).copied(), stored, live);
     let mut drifted_plugins = BTreeSet::new();
-    let mut compared_ids = BTreeSet::new();
+    let mut checked_ids = BTreeSet::new();
     for change in changes {
         let drift = drift_of(&change.id);
         if !drift.is_empty() {
             change.overwrites = list_overwritten(change, &drift);
             drifted_plugins.insert(change.plugin.clone());
         }
-        compared_ids.insert(change.id.as_str());
+        checked_ids.insert(change.id.as_str());
     }
 
-    // An entry changes without a write if another writer has set its new values already.
+    // `changes` lacks a configuration if another writer has already given Kong its new values.
+    // Nothing is overwritten then, but it still changes in kctl and has drift.
     let new_entries = new.index_by_id();
     for (id, entry) in old_entries.iter().chain(&new_entries) {
         let has_changed = old_entries.get(id) != new_entries.get(id);
-        if has_changed && compared_ids.insert(id) && !drift_of(id).is_empty() {
+        if has_changed && checked_ids.insert(id) && !drift_of(id).is_empty() {
             drifted_plugins.insert(entry.name.clone());
         }
     }
@@ -57,7 +58,8 @@ fn list_overwritten(change: &EntityChange, drift: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// The paths in which Kong's entity differs from kctl's `entry`.
+/// The paths in which Kong's entity `id` differs from `entry`, the configuration that kctl has
+/// stored under that id.
 fn list_drift(
     id: &str,
     entry: Option<&ConfigEntry>,
@@ -75,7 +77,7 @@ fn list_drift(
         }
         // All values of an entity that kctl does not manage are another writer's.
         (None, Some(_)) => ["config", "enabled", "protocols"].map(str::to_owned).into(),
-        // Another writer has deleted it, unless kctl has yet to create it.
+        // Another writer has deleted it, unless it is among those that kctl plans to create.
         (Some(_), None) if !stored.created.contains(id) => vec![WHOLE_ENTITY],
         (_, None) => Vec::new(),
     }

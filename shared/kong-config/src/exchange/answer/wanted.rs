@@ -53,15 +53,15 @@ impl Question {
             entry.name == patch.plugin && live.index.resolve_ids(&entry.scope) == scope
         });
 
+        if patch.restores && in_set.is_none() {
+            let subject = patch.scope.subject(&patch.plugin);
+            let message = format!("kctl does not manage {subject}");
+            let problem = EntryProblem::new(Code::CONFIG_NOT_FOUND, position, "", message);
+            expansion.problems.push(problem);
+        }
+
         // A patch starts from Kong's values, unless it restores those of the set.
         let mut base = match (row, in_set) {
-            (_, None) if patch.restores => {
-                let subject = patch.scope.subject(&patch.plugin);
-                let message = format!("kctl does not manage {subject}");
-                let problem = EntryProblem::new(Code::CONFIG_NOT_FOUND, position, "", message);
-                expansion.problems.push(problem);
-                in_kong
-            }
             (Some(row), Some(in_set)) if patch.restores => {
                 // Another tool may have created the configuration anew, and kctl must take it over.
                 // Only a whole request can adopt, so this holds for its other entries too.
@@ -86,7 +86,8 @@ impl Question {
         if let Some(schema) = schema {
             let misspelt = patch.check_reset_fields(schema, position);
             expansion.problems.extend(misspelt);
-            // Otherwise the set stores `for_kong`: an adoption accepts all that Kong has.
+            // Patch the set's version on its own, if the result is valid. Without a `for_set`, the
+            // set stores `for_kong`. An adoption does so too: it accepts all of Kong's values.
             if !self.request.adopt
                 && let Some(in_set) = in_set
                 && let Ok(for_set) = patch.apply_to(in_set, Some(schema))
@@ -98,7 +99,8 @@ impl Question {
         self.request.entries.push(for_kong);
     }
 
-    /// Makes the revert's edits, which are already inverted, in each configuration.
+    /// Adds a write or a deletion to the request for each configuration that the revert edits. Its
+    /// edits are already inverted.
     fn expand_revert(
         &mut self,
         mut revert: Revert,
@@ -148,7 +150,7 @@ impl Question {
                     self.request.entries.push(*for_kong);
                 }
             }
-            // kctl may write only what it owns.
+            // kctl writes only configurations that it owns, so an overwrite adopts a foreign one.
             if is_foreign && revert.overwrites {
                 adopted_ids.push(id.to_owned());
             }

@@ -158,14 +158,15 @@ impl RouteLedger {
         }
     }
 
-    /// Keeps `trails` for the routes of these changes, and for no others. The changes have ended,
-    /// but their harm may still show.
+    /// Keeps the longer series (`trails`) for the routes of these changes, and for no others. The
+    /// changes have ended, but their harm may still show.
     pub fn follow_later(&mut self, sets: &WatchedSets<'_>) {
         self.trails.follow(sets, &self.routes);
     }
 
     /// Reports which routes of [`Self::follow_later`] may be harmed. `sets` must also have the
-    /// changes in progress, because any of them may be the cause.
+    /// changes in progress, because any of them may be the cause. `spared` lists the changes that
+    /// are not to blame for the node's 5xx, because nearly all of those are on other routes.
     pub fn report_later(&self, sets: &WatchedSets<'_>) -> LaterReport {
         LaterReport {
             spared: trails::list_spared(sets, &self.routes, self.all(), self.buckets.now),
@@ -218,12 +219,14 @@ impl RouteLedger {
 fn label_pool(set: &RouteSet, key: RouteKey) -> Option<RouteLabel> {
     let pool = set.pools.get(&key)?;
     let mut members = pool.members.iter().filter_map(|key| set.members.get(key));
-    // Some pools are one route plus the requests that the log cannot attribute for sure. Such a
-    // pool has the flipped key of that route, and inherits `is_pooled` from it.
+    // Some pools are one route plus the requests that the log cannot attribute for sure. The key of
+    // such a pool is that of the route with all bits flipped. Other pools have no base route.
     let base_route = set.members.get(&Pool::flip_candidate_key(key));
     Some(RouteLabel {
         name: pool.name.clone(),
+        // Whether the change surely affects the requests of some member.
         is_certain: members.any(|route| route.is_certain),
+        // Whether other routes have the same configuration and plugins as the base route.
         is_pooled: base_route.is_some_and(|route| route.is_pooled),
         ..RouteLabel::default()
     })

@@ -4,7 +4,8 @@
 //! changes affect it. So has each pool, the sum of several routes that share a configuration. A
 //! route or pool is a suspect if its trail suggests that its answers have become worse.
 //!
-//! The leader asks for one watch for each change, and names it by a key.
+//! The leader tells the agent which changes to follow. Each is one *watch*: a key that names the
+//! change, and the set of routes that the change affects.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +22,11 @@ use crate::time::Timestamp;
 pub const MAX_LISTED_TRAILS: usize = 24;
 /// A watch goes on for at most this long after its end, while one of its routes may be harmed.
 pub const MAX_OVERTIME_MS: u64 = 3_600_000;
-/// [`list_spared`] looks at the 5xx of these last milliseconds.
+
+// The limits of `list_spared`, which finds the changes that are not to blame for the node's 5xx.
+/// Only the 5xx of these last milliseconds count.
 const RECENT_MS: u64 = 30_000;
-/// It ignores them unless more than one in this many answers is a 5xx.
+/// They need an explanation only if more than one in this many answers is a 5xx.
 const NOTABLE_ERRORS_ONE_IN: u64 = 200;
 /// A change is spared the blame if its routes have fewer than one in this many of the 5xx.
 const SPARED_ONE_IN: u64 = 10;
@@ -52,10 +55,10 @@ pub struct RouteTrail {
     pub series: SpanSeries,
     /// Such as "route pay" or "service shop". Like `watches`, it is empty unless harm is suspected.
     pub name: String,
-    /// The watches that select it, whether their changes have ended or not.
+    /// The watches that cover the route, whether their changes have ended or not.
     pub watches: BTreeSet<String>,
-    /// While this route denied requests, another route of the same changes served some. So even if
-    /// this one denied everybody, that was probably intended.
+    /// While this route answered 401 or 403, another route of the same changes had successes. So
+    /// the changes do not lock all clients out, and the denials were probably intended.
     pub has_open_neighbour: bool,
 }
 
@@ -77,7 +80,8 @@ pub(super) struct Trails {
 }
 
 impl Trails {
-    /// Keeps trails for `sets` only. A new one begins with the answers in `routes`.
+    /// Gives each route and pool of `sets` a trail, and drops all other trails. A new trail begins
+    /// with the answers in `routes`.
     pub fn follow(&mut self, sets: &WatchedSets<'_>, routes: &Recorders) {
         let mut former = std::mem::take(self).by_key;
         let mut keep = |key: RouteKey, members: &[RouteKey]| {
@@ -212,7 +216,8 @@ fn selects_at_least_half(set: &RouteSet, routes: &[RouteKey]) -> bool {
     2 * selected.count() >= routes.len()
 }
 
-/// See [`LaterReport::spared`]. `all` has every answer of the node.
+/// Lists the watches whose changes are not to blame for the node's recent 5xx, because nearly all
+/// of these are on other routes. `all` has every answer of the node.
 pub(super) fn list_spared(
     sets: &WatchedSets<'_>,
     routes: &Recorders,

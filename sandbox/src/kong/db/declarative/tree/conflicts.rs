@@ -14,7 +14,8 @@ use crate::kong::db::name_field;
 /// What Kong's messages call an entity's id.
 const PRIMARY_KEY: &str = "primary key";
 
-/// Kong files a dangling reference under its entity's name, and throws this if there is no name.
+/// The Lua error that Kong throws if an entity with a dangling reference has no name. Kong needs
+/// the name as the key of the error.
 const UNNAMED_ENTITY_ERROR: &str = "attempt to concatenate local 'k' (a userdata value)";
 
 /// Reports each entity that has the name or the id of an earlier one.

@@ -72,8 +72,13 @@ pub fn is_throwing(
     plugin: &str,
     now: Timestamp,
 ) -> bool {
-    let ongoing = list(state, fleet, node, now);
-    ongoing.iter().any(|series| series.error.plugin == plugin)
+    fleet
+        .status(node)
+        .into_iter()
+        .flat_map(list_errors_of_loaded_code)
+        .filter(|(error, _)| error.plugin == plugin)
+        .filter_map(|(error, _)| ErrorSeries::of(fleet, node, error))
+        .any(|series| !series.has_ended(state, fleet, now))
 }
 
 /// The groups whose configurations the node serves: its own, and that of its Kong control plane.

@@ -71,12 +71,13 @@ pub fn list_replaced(
     let effects = effects::list(state, group, &group.changes);
     let mut replaced = BTreeSet::new();
     for change in &group.changes {
+        if !is_incomplete(state, group, change, &effects) {
+            continue;
+        }
         let has_same_intent = intent.is_some() && change.intent.as_ref() == intent;
         let mut missing = list_missing_steps(state, group, change);
         let covers_missing_steps = missing.all(|step| step.plugins.is_subset(plugins));
-        if is_incomplete(state, group, change, &effects)
-            && (has_same_intent || covers_missing_steps)
-        {
+        if has_same_intent || covers_missing_steps {
             replaced.insert(change.number);
         }
     }

@@ -1,7 +1,6 @@
 //! Lists the edits to try for one input of a plugin, such as a header or the upstream's status.
 //! Those most likely to reveal a difference come first.
 //!
-//! `text.after("x")` is the text with the prefix `x`, and `text.before("x")` has it as a suffix.
 
 use super::constants::{RankedConstants, extend_distinct};
 use super::edit::{FORM, Framing, JSON, OBJECT, Payload, RequestEdit};
@@ -119,7 +118,7 @@ impl Choices {
             .prefixes
             .iter()
             .find(|prefix| SCHEMES.contains(&prefix.to_lowercase().as_str()));
-        RequestEdit::Set(text.after(scheme.map_or(BEARER, String::as_str)))
+        RequestEdit::Set(text.with_prefix(scheme.map_or(BEARER, String::as_str)))
     }
 
     /// Values behind a prefix such as `Bearer `, tokens, and values around a configured length.
@@ -130,9 +129,11 @@ impl Choices {
         prefixes.extend(in_code.map(String::as_str));
         let mut contents = vec![Text::from(TextContent::Word)];
         contents.extend(self.configured.iter().take(MAX_COMBINED).cloned());
-        let prefixed = contents
-            .iter()
-            .flat_map(|content| prefixes.iter().map(move |prefix| content.after(prefix)));
+        let prefixed = contents.iter().flat_map(|content| {
+            prefixes
+                .iter()
+                .map(move |prefix| content.with_prefix(prefix))
+        });
 
         let mut texts = Vec::from_iter(prefixed);
         if matches!(
@@ -152,8 +153,8 @@ impl Choices {
         let configured = self.configured.iter().take(MAX_COMBINED);
         let mut edits = Vec::new();
         for text in configured.filter(|text| !text.is_number()) {
-            edits.push(self.with_scheme(input, &text.before("x")));
-            edits.push(self.with_scheme(input, &text.after("x")));
+            edits.push(self.with_scheme(input, &text.with_suffix("x")));
+            edits.push(self.with_scheme(input, &text.with_prefix("x")));
             edits.push(RequestEdit::Repeated(text.clone()));
         }
         edits
@@ -178,13 +179,13 @@ impl Choices {
         for text in self.list_words() {
             let word = text.spell(None);
             if word.starts_with('/') {
-                let forms = [text.clone(), text.before("/x"), text.before("x")];
+                let forms = [text.clone(), text.with_suffix("/x"), text.with_suffix("x")];
                 paths.extend(forms.map(RequestEdit::WholePath));
-                paths.extend([text.clone(), text.after("/x")].map(RequestEdit::Set));
+                paths.extend([text.clone(), text.with_prefix("/x")].map(RequestEdit::Set));
             } else if word.starts_with('.') {
-                paths.push(RequestEdit::Set(text.after("/x")));
+                paths.push(RequestEdit::Set(text.with_prefix("/x")));
             } else if !text.is_number() {
-                segments.push(RequestEdit::Set(text.after("/")));
+                segments.push(RequestEdit::Set(text.with_prefix("/")));
             }
         }
         let invented = [
@@ -195,7 +196,7 @@ impl Choices {
             Text::fixed("0"),
             Text::of_length(LARGE_VALUE_BYTES),
         ];
-        let invented = invented.map(|text: Text| RequestEdit::Set(text.after("/")));
+        let invented = invented.map(|text: Text| RequestEdit::Set(text.with_prefix("/")));
         interleave([invented.to_vec(), paths, segments])
     }
 
@@ -223,7 +224,7 @@ impl Choices {
                 Some("multipart/form-data; boundary=x"),
                 Text::fixed(MULTIPART),
             ),
-            ("a large form", Some(FORM), padding.after("padding=")),
+            ("a large form", Some(FORM), padding.with_prefix("padding=")),
         ];
         let chunked = [
             ("a chunked body", Some(JSON), Text::fixed(OBJECT)),
@@ -284,18 +285,18 @@ fn list_general(input: &PluginInput) -> Vec<RequestEdit> {
 }
 
 fn list_tokens(scheme: &str) -> Vec<Text> {
-    let mut tokens = vec![Text::from(TextContent::Jwt(Claims::Usual)).after(scheme)];
+    let mut tokens = vec![Text::from(TextContent::Jwt(Claims::Usual)).with_prefix(scheme)];
     if scheme == BEARER {
         tokens.push(Text::of_login(
             TextContent::Word.into(),
             TextContent::Word.into(),
         ));
-        tokens.push(Text::from(TextContent::Word).after("Basic "));
+        tokens.push(Text::from(TextContent::Word).with_prefix("Basic "));
         tokens.push(Text::fixed(BEARER));
     }
     tokens.extend(
         [Claims::OnlyId, Claims::Expired]
-            .map(|claims| Text::from(TextContent::Jwt(claims)).after(scheme)),
+            .map(|claims| Text::from(TextContent::Jwt(claims)).with_prefix(scheme)),
     );
     tokens
 }

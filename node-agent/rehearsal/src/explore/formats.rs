@@ -38,19 +38,19 @@ pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<R
     // A pattern with a colon probably parses `user:password`. Try `PART:x` and `x:PART`.
     if is_named_by_client(input) && matches.iter().any(|text| text.spell(None).contains(':')) {
         for part in list_login_parts(choices) {
-            texts.extend([part.before(":x"), part.after("x:")]);
+            texts.extend([part.with_suffix(":x"), part.with_prefix("x:")]);
         }
     }
     // `!MATCH` and `MATCH!` show whether a pattern is still anchored at each end.
     texts.extend(
         matches
             .iter()
-            .flat_map(|text| [text.after("!"), text.before("!")]),
+            .flat_map(|text| [text.with_prefix("!"), text.with_suffix("!")]),
     );
     let mut edits = Vec::new();
     for text in texts {
         if !prefix.is_empty() {
-            edits.push(RequestEdit::Set(text.after(prefix)));
+            edits.push(RequestEdit::Set(text.with_prefix(prefix)));
         }
         edits.push(RequestEdit::Set(text));
     }

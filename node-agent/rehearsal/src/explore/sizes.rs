@@ -78,7 +78,7 @@ impl Size {
         if !VALUE_BYTES.contains(&self.number) {
             return Vec::new();
         }
-        Vec::from([1, 0].map(|fewer| self.zeros(1, fewer).after("x")))
+        Vec::from([1, 0].map(|fewer| self.zeros(1, fewer).with_prefix("x")))
     }
 
     /// A run of zeros that is `fewer` bytes shorter than this size in `unit`.
@@ -98,5 +98,7 @@ impl Size {
 
 /// Returns `{"padding":"000…"}`.
 pub fn wrap_in_json(padding: &Text) -> Text {
-    padding.after(BEFORE_PADDING).before(AFTER_PADDING)
+    padding
+        .with_prefix(BEFORE_PADDING)
+        .with_suffix(AFTER_PADDING)
 }

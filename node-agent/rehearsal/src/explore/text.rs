@@ -74,16 +74,16 @@ impl Text {
             user: Box::new(user),
             password: Box::new(password),
         };
-        Self::from(login).after("Basic ")
+        Self::from(login).with_prefix("Basic ")
     }
 
     /// A text of `bytes` bytes: an `x`, so that it does not parse as a number, and then zeros.
     pub fn of_length(bytes: usize) -> Self {
-        Self::from(TextContent::Padding(bytes - 1)).after("x")
+        Self::from(TextContent::Padding(bytes - 1)).with_prefix("x")
     }
 
     /// This text with `prefix` in front.
-    pub fn after(&self, prefix: &str) -> Self {
+    pub fn with_prefix(&self, prefix: &str) -> Self {
         Self {
             prefix: format!("{prefix}{}", self.prefix),
             ..self.clone()
@@ -91,7 +91,7 @@ impl Text {
     }
 
     /// This text with `suffix` as its end, in place of any earlier suffix.
-    pub fn before(&self, suffix: &'static str) -> Self {
+    pub fn with_suffix(&self, suffix: &'static str) -> Self {
         Self {
             suffix,
             ..self.clone()

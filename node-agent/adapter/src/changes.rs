@@ -65,6 +65,8 @@ impl PluginListChanges for Kong {
         read_proven_plugins(&self.node)
     }
 
+    /// Rehearses a change outside an operation. `previewed` has the plugins after a change that is
+    /// only rehearsed. Without it, both sides run the `proven` ones, which Kong was seen to run.
     async fn rehearse_change(
         &self,
         change: &ChangeRehearsal,
@@ -75,6 +77,7 @@ impl PluginListChanges for Kong {
         report.unwrap_or_else(|obstacle| change.report_obstacle(obstacle.to_string()))
     }
 
+    /// Tests whether Kong's next start would succeed with `wanted`.
     async fn preflight_start(
         &self,
         wanted: &WantedPlugins,
@@ -111,10 +114,12 @@ impl PluginListChanges for Kong {
             .await
     }
 
+    /// Keeps the processes of plugins in Go running while workers use them, and removes the others.
     async fn maintain_servers(&self) {
         self.servers.keep_or_remove().await;
     }
 
+    /// Makes an `enact` that is waiting for `prove` roll back at once.
     fn give_up_proof(&self) {
         self.proof_given_up.notify_waiters();
     }

@@ -6,7 +6,12 @@
 //! | Anywhere | `stored` and `listings` read them; `removal` says what a plugin's removal waits for |
 //! | In a database | `database_writer`; `data_planes` follows a write to the data planes |
 //! | In a declarative file | `declared` reads it, `file_writer` edits it, `file_drift` and `rewrites` compare it with Kong |
-//! | Only in memory | `memory_only`, `posted_watch` |
+//! | Only in memory | `memory_only` guards reloads; `posted_watch` observes such a Kong |
+//!
+//! Of the other modules, `file_records` remembers the agent's edits of the file, and `ways_back`
+//! reverts the user's edits when a former release returns. `rebuild` waits until the workers use a
+//! new configuration. `lost_planes` reports disconnected data planes. `licence` and
+//! `rehearsal_plan` give scratch Kongs the node's licence and entities.
 
 mod data_planes;
 mod database_writer;
@@ -147,6 +152,8 @@ impl Configurations for Kong {
         self.file_writer.check(&self.node, edit).await
     }
 
+    /// `kong_differs` says that Kong runs other values than `edit` has, so that it must load even
+    /// an unchanged file.
     async fn declare(
         &self,
         edit: &DeclarativeEdit,

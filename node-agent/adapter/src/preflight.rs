@@ -2,7 +2,9 @@
 //! gathers the inputs from the node; `kctl_kong::scratch::preflight` has the checks themselves.
 //!
 //! Throughout, `wanted` is the list of plugins to test, and `checks` names the plugins whose
-//! existing configurations are tested too.
+//! existing configurations are tested too. `mode` is the requested level: `Parse` asks Kong to
+//! parse the files, and the stricter `Boot` also starts it. The returned [`PreflightCheck`] says
+//! how far the test really went.
 
 pub(crate) mod boot_check;
 mod existing_configs;
@@ -38,6 +40,7 @@ use crate::render::ConfRenderer;
 pub(crate) struct ScratchTester {
     pub node: Arc<KongNode>,
     pub renderer: Arc<ConfRenderer>,
+    /// Warnings for the node's status.
     notices: Arc<Mutex<Notices>>,
     /// The releases that have passed `check_defaults`, which is repeated just before their reload.
     with_checked_defaults: Mutex<BTreeMap<PluginName, Digest>>,
@@ -65,20 +68,23 @@ impl ScratchTester {
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
         let check = self.test_with_schemas(wanted, mode, checks).await?;
+        // A Kong that reloads from a cached configuration may lack the new release's defaults.
         Box::pin(self.check_defaults(wanted, checks)).await?;
         Ok(check)
     }
 
+    /// Runs the test, and repeats it if an unknown schema may have decided the result.
+    ///
     /// The test uses copies of the configurations, without the values that the new release has no
     /// field for and is allowed to drop. Finding these values needs the releases' schemas, which
-    /// only a started Kong can provide. So if the first result may be due to a missing schema, this
-    /// starts a scratch Kong to learn the schema, and tests again.
+    /// only a started Kong can provide. So a scratch Kong starts before the second test.
     async fn test_with_schemas(
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
+        // Clear the former warning that a change reverts edits of the declarative file.
         self.notices.lock().reverted_file = None;
         self.node.detect_version().await?;
         self.node.learn_running_schemas().await;
@@ -136,6 +142,7 @@ impl ScratchTester {
             _ => return self.test_in_scratch(wanted, mode, &[]).await,
         };
 
+        // The agent's own setting may demand `Boot` although the request does not.
         let stricter_mode = mode.max(self.node.config.preflight);
         let reading = read_existing_configs(&self.node, &prepared, wanted, checks);
         let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
@@ -170,8 +177,8 @@ impl ScratchTester {
             lacks_partials |= skip_unmerged(configs);
         }
         let check = self.test_in_scratch(wanted, mode, &all_configs).await?;
-        // There is room for one warning. If Kong only parsed the files, it may already say that the
-        // start was skipped, which matters more.
+        // `skipped_checks` holds only one warning. If Kong only parsed the files, it may already
+        // hold the more important one: that Kong's start was skipped.
         if lacks_partials && check != PreflightCheck::Parsed {
             let message = "kctl cannot resolve some partials, so their values were not checked";
             self.notices.lock().skipped_checks = Some(Failure::new(Code::NO_PREFLIGHT, message));
@@ -187,7 +194,8 @@ fn count_unknown_schemas(schemas: &SchemaStore, plugin_lists: &[&WantedPlugins])
         .sum()
 }
 
-/// Whether the preflight may pass although reading the configurations ended with `failure`.
+/// Whether the preflight may pass although reading the configurations ended with `failure`. Only a
+/// rollback, or a test at the lenient level `Parse`, may do without them.
 fn can_skip_configs(failure: &Failure, mode: Preflight, checks: &ConfigChecks) -> bool {
     // An outage is transient, so the agent retries later instead of skipping the check.
     if failure.code == Code::DATABASE_UNREACHABLE {

@@ -86,12 +86,14 @@ impl ScratchTester {
             .compare_releases(&plan, &document, wanted, rehearsal)
             .await;
 
-        // The schema of a new release is unknown until some Kong has loaded it. Without the schema,
-        // `document` may have values that keep the release from starting. It may also get defaults
-        // that a node which reloads from its cache would lack.
+        // The schema of a new release is unknown until some Kong has loaded it, so `document` may
+        // be wrong in two ways. It may have values that keep the release from starting.
         let has_failed_to_start = matches!(result, Err(Obstacle::Start(ScratchSide::New, ..)));
+        // Or the temporary Kong fills in new defaults that this node would lack. That happens if it
+        // reloads its configuration from a cache, as a data plane does.
+        let reloads_from_cache = || read_prepared_if_cached(&self.node).is_some();
         // In either case, learn the schema, and rehearse again if it changes the document.
-        if has_failed_to_start || read_prepared_if_cached(&self.node).is_some() {
+        if has_failed_to_start || reloads_from_cache() {
             // The preflight usually learns the schema. Only otherwise does another Kong boot.
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;

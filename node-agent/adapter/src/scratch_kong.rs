@@ -36,7 +36,8 @@ impl<'a> ScratchKong<'a> {
     }
 
     /// A Kong with the settings of the node's next start. Besides kong.conf, these are the
-    /// `start_variables`, and the settings that only the output of `kong prepare` has.
+    /// `start_variables` of its environment. Settings that the last `kong prepare` recorded, but
+    /// that neither of those explains, are passed on as variables too.
     pub async fn like_next_start(
         node: &'a KongNode,
         cli: KongCli,
@@ -47,6 +48,8 @@ impl<'a> ScratchKong<'a> {
         let start_variables = cli.identity.without_root_variables(start_variables);
         let mut environment = Environment::new();
         if let Ok(prepared) = node.read_prepared() {
+            // Run `kong prepare` in a temporary prefix, with kong.conf as edited for `wanted`, and
+            // see which settings come out different from the running Kong's.
             let edited = apply_change(node, conf, &change_for(node, wanted))?;
             let renderer = Renderer {
                 cli: &cli,
@@ -54,27 +57,28 @@ impl<'a> ScratchKong<'a> {
                 timeout: node.limits.command,
                 managed_keys: &changing_keys(node, &edited, wanted, &prepared)?,
             };
-            let (mut lost_keys, _) = renderer
+            let (mut differing_keys, _nginx_files) = renderer
                 .render(&edited, &start_variables, &prepared)
                 .await?;
 
-            // These keys would lose their prepared values. Preserve those, unless kong.conf sets
-            // the key. A key that an older Kong did not know has no prepared value, and keeps its
-            // default.
-            lost_keys.retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
-            environment = prepared.as_environment(&lost_keys);
+            // Keep the running Kong's value, unless kong.conf sets the key. A key that an older
+            // Kong did not know has no such value, and keeps its default.
+            differing_keys
+                .retain(|key| conf.conf.get(key).is_none() && prepared.get(key).is_some());
+            environment = prepared.as_environment(&differing_keys);
         }
         environment.extend(start_variables);
         Ok(Self::new(node, KongCommand { cli, environment }).await)
     }
 
-    /// A test of the plugins alone, in `mode` or in the node's stricter one. Callers add the
-    /// configurations.
+    /// Builds a preflight that loads the plugins; callers add the configurations to check. It boots
+    /// a Kong if either `mode` or the agent's own configuration asks for that.
     pub fn runner(&self, mode: Preflight) -> PreflightRunner<'_> {
         let stricter_mode = mode.max(self.node.config.preflight);
         PreflightRunner::new(self.launcher(), stricter_mode.into())
     }
 
+    /// Builds the runner of a rehearsal. Its Kongs are sealed: plugins cannot reach the network.
     pub fn rehearser(&self) -> Rehearser<'_> {
         Rehearser {
             launcher: self.launcher(),

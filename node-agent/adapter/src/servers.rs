@@ -2,8 +2,9 @@
 //! Kong's workers call a server through its unix socket.
 //!
 //! Each server has a *home*: a directory with its socket and its records, whose path is part of the
-//! server's settings in kong.conf. A release may have several servers at once, because each reload
-//! gets a new one (`renew.rs`). The *clients* of a server are the workers that may use it.
+//! server's `query` in kong.conf: the command with which Kong asks for the plugin's schema.
+//! A release may have several servers at once, because each reload gets a new one (`renew.rs`).
+//! The *clients* of a server are the workers that may use it.
 //!
 //! `prepared` has the settings of the last `kong prepare`.
 
@@ -48,8 +49,10 @@ use crate::secrets::SecretReader;
 pub(crate) struct PluginServers {
     node: Arc<KongNode>,
     secrets: Arc<SecretReader>,
+    /// The agent's moves of servers into the cgroups of Kong's master.
     groups: Mutex<GroupMoves>,
     outages: tokio::sync::Mutex<ServerOutages>,
+    /// The servers that the user has configured without kctl.
     users_servers: tokio::sync::Mutex<UsersServers>,
 }
 
@@ -166,7 +169,7 @@ pub(crate) async fn restart_servers(
 ) -> Result<(), Failure> {
     for server in choose_servers(node, wanted) {
         server.stop();
-        // The process that restarts the server runs a copy of kctl, which may be out of date.
+        // The keeper, which restarts the server, is a copy of kctl and may be out of date.
         server.renew_keeper();
     }
     start_servers(node, wanted).await
@@ -184,8 +187,8 @@ pub(crate) async fn start_servers(node: &KongNode, wanted: &WantedPlugins) -> Re
 /// Creates or updates the server's home, with its user, variables and clients.
 async fn set_up_server(node: &KongNode, server: &ReleaseServer) -> Result<(), Failure> {
     let tree = ProcessTree::of(node.prefix());
-    // A Kong with the role `control_plane` only queries a server and never runs it, so it needs
-    // no user.
+    // A Kong with the role `control_plane` only asks for the plugin's schema and never runs the
+    // server, so that needs no user.
     let user = match setting(node, "role").map(|role| KongRole::parse(&role)) {
         Some(KongRole::ControlPlane) => None,
         _ => Some(server_user(node, server, tree.as_ref())),

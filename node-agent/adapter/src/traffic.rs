@@ -39,8 +39,9 @@ use crate::Kong;
 use crate::health::database::look_for_outage;
 use crate::node::KongNode;
 
-/// The state of the three tasks that measure traffic, one field for each. The sampler also reads
-/// the other two fields. Code that holds several locks takes them in the order of the fields.
+/// The state of three tasks: one takes samples, one polls `/status`, and one reads Kong's routes.
+/// The sampler also reads the other two fields. Code that holds several locks takes them in the
+/// order of the fields.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficState {
     sampler: Mutex<Sampler>,
@@ -49,7 +50,8 @@ pub(crate) struct TrafficState {
 }
 
 impl TrafficState {
-    /// `None` while Kong does not run.
+    /// Returns the sample, and apart from it the errors whose secrets are not masked yet. `None`
+    /// while Kong does not run.
     fn take_sample(&self, node: &KongNode) -> Option<(TrafficSample, RawErrors)> {
         let prepared = node.read_prepared_cached().ok()?;
         let tree = ProcessTree::of(node.prefix()).filter(|tree| !tree.stopped)?;
@@ -68,8 +70,9 @@ impl Traffic for Kong {
     async fn sample_traffic(&self) -> Option<TrafficSample> {
         let (mut sample, mut raw) = self.traffic.take_sample(&self.node)?;
         let secrets = &self.secrets;
-        // Errors from before the agent's start, and the exits of plugin servers, may quote secrets.
-        // `add_exits_and_past` masks only those that are known already, so read Kong's first.
+        // Errors from before the agent's start (`past`), and the exits of plugin servers, may quote
+        // secrets. `add_exits_and_past` masks only secrets that the agent has already read from
+        // Kong, so read them first.
         if !raw.past.is_empty() || !raw.exited.is_empty() {
             secrets.read().await;
         }

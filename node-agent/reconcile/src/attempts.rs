@@ -1,14 +1,14 @@
 //! The agent's memory of what it has tried for each plugin. It is part of its state file.
 //!
 //! A grant is the position in the Raft log that allowed the node to change a plugin. Under one
-//! grant, a try ends in one of three ways:
+//! grant, a try, such as a preflight or a reload, ends in one of three ways:
 //!
-//! - It succeeds. After a preflight, the release is kept in `passed`.
+//! - It succeeds.
 //! - It has to wait, and is retried with exponential backoff.
 //! - It fails, and is not retried until a new grant arrives.
 //!
 //! Several plugins may share a preflight or a reload. If that fails, they are retried alone, to
-//! find the faulty one.
+//! find the faulty one. [`Grants`] names such plugins, each with its grant.
 
 mod preflights;
 
@@ -41,7 +41,7 @@ const AT_ONCE: Timestamp = Timestamp(0);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attempts {
     plugins: BTreeMap<PluginName, Attempt>,
-    /// Why the last try of a rollback failed.
+    /// Why the agent's last try to roll back a change failed. The node's status shows it.
     #[serde(skip)]
     pub rollback_obstacle: Option<Failure>,
 }
@@ -52,13 +52,14 @@ struct Attempt {
     grant: Grant,
     /// Why the agent has given up under this grant.
     failure: Option<Failure>,
-    /// Releases that passed the preflight, newest last. `None` stands for a removal: Kong
-    /// passed without the plugin.
+    /// The releases that have passed a preflight in which no other plugin changed, newest last.
+    /// `None` stands for a removal: Kong passed without the plugin.
     passed: Vec<Option<ReleaseRef>>,
-    /// Those of `passed` with which a temporary Kong also started.
+    /// Those of `passed` whose preflight had the stricter level `Boot`, which starts a temporary
+    /// Kong. The other level only asks Kong to parse the files.
     #[serde(default)]
     booted: Vec<Option<ReleaseRef>>,
-    /// The last preflight together with other plugins that passed.
+    /// The last passed preflight in which other plugins changed too.
     #[serde(skip)]
     shared: Option<SharedPass>,
     /// A preflight or reload together with other plugins failed. The next one has as few plugins as
@@ -69,10 +70,12 @@ struct Attempt {
     /// Unlike `waiting`, this is written to the disk, so that Kong's next start keeps the plugin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     in_use: bool,
-    /// A preflight has passed under this grant.
+    /// A preflight has passed under this grant. `passed` and `shared` cannot tell that, because
+    /// they outlive a grant.
     #[serde(skip)]
     has_passed_under_grant: bool,
-    /// Which check the preflight of each release ran under this grant. The status shows it.
+    /// How far the preflight of each release really went under this grant, for the status. A node
+    /// that lacks the memory to start Kong, for example, only parses the files.
     #[serde(skip)]
     checks: BTreeMap<ReleaseRef, PreflightCheck>,
     /// The result of the rehearsal under this grant, which compares the responses of the former and
@@ -228,7 +231,7 @@ impl Attempts {
         attempt.not_before = now.plus_ms(pause);
     }
 
-    /// Records a success and ends the pause.
+    /// Records a success, and resets the backoff.
     pub fn succeed(&mut self, plugin: &PluginName, grant: Grant) {
         let attempt = self.attempt_for_grant(plugin, grant);
         attempt.waiting = None;

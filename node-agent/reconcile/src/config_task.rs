@@ -47,9 +47,9 @@ pub struct FileProgress {
     pub withdrawn: BTreeSet<String>,
 }
 
-/// Decides what the node may write now. `file` is `None` with a database. A passive agent runs for
-/// a command with `--local` that only reads: it finishes what earlier commands began, and repairs
-/// nothing.
+/// Decides what the node may write now. `set` has the configurations of the task's revision. `file`
+/// is `None` with a database. A passive agent runs for a command with `--local` that only reads: it
+/// finishes what earlier commands began, and repairs nothing.
 pub fn choose_duty(
     task: &ConfigTask,
     set: &ConfigSet,
@@ -58,6 +58,7 @@ pub fn choose_duty(
 ) -> Duty {
     let repairs = match file {
         _ if is_passive => DriftRepairs::None,
+        // A file that has missed revisions gets all configurations, even without `task.heal`.
         Some(file) if file.is_behind(task, set) => DriftRepairs::CatchUp,
         // Other tools' edits stay. Restore only what kctl has created and the file has lost.
         _ if task.heal && task.keeps_edits => DriftRepairs::OwnConfigs,

@@ -64,8 +64,9 @@ pub fn reconcile(
         return plan_actions(spec, observed, attempts, now);
     }
 
-    // Kong may be unable to start with the restored kong.conf too. So the actions that put a
-    // corrected release there may run before the rollback. All others wait.
+    // A reload has failed, so `RollBack` must restore the proven list. But Kong may be unable to
+    // start with that list too. So the actions that put a corrected release into kong.conf may run
+    // before the rollback. All others wait.
     let mut actions = Vec::new();
     if is_down_with_proven_conf(observed) {
         actions = plan_actions(spec, observed, attempts, now);
@@ -107,10 +108,12 @@ fn plan_actions(
     if has_started_with_arranged_list(observed) {
         return vec![Action::Confirm];
     }
+    // Without a leader, the agent itself rolls back a release that fails every request.
     if let Some(action) = abandon::plan(spec, observed, attempts, now) {
         return vec![action];
     }
 
+    // A passive agent serves a command with `--local` that must change nothing.
     if passive::must_leave_kong_alone(spec, observed) {
         return passive::plan(spec, observed, attempts, now);
     }
@@ -119,8 +122,8 @@ fn plan_actions(
 
 /// Whether Kong now runs the list that `Arrange` put into kong.conf while it was down.
 fn has_started_with_arranged_list(observed: &NodeObservation) -> bool {
-    let is_running = observed.kong.facts.state == KongState::Running;
-    observed.next_start.is_awaited() && is_running && observed.proof_holds
+    let runs_proven_list = observed.kong.facts.state == KongState::Running && observed.proof_holds;
+    observed.next_start.is_awaited() && runs_proven_list
 }
 
 /// Decides for each plugin, and combines the decisions into one ordered list of actions.
@@ -145,6 +148,8 @@ fn plan_plugin_actions(
             None => {}
         }
     }
+    // Drop the plugins that wait for old workers to exit, or for a plugin that must share their
+    // reload.
     retain_unblocked(&mut awaiting_reload, spec, observed);
     // A preflight with a rehearsal is slow, so rollbacks go before it.
     rehearsals::postpone_for_rollbacks(&mut actions, &awaiting_reload, spec);
@@ -222,7 +227,8 @@ fn with_companions(
     has_all_files.then_some(action)
 }
 
-/// The purpose of an action for these plugins: that of the least urgent one.
+/// Why an action runs for these plugins, such as a dry run or a rescue. The least urgent purpose
+/// counts. [`Grants`] has the plugins of an action, each with the leader's permission to change it.
 pub fn purpose(plugins: &Grants, spec: &NodeSpec) -> Purpose {
     let purposes = plugins.keys().map(|plugin| spec.purpose(plugin));
     purposes.min().unwrap_or_default()

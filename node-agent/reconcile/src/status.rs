@@ -28,6 +28,7 @@ pub fn compose(
 ) -> NodeStatus {
     let mut status = NodeStatus {
         kong: observed.kong.facts.clone(),
+        // The Lua libraries that come with Kong, and the plugins that kctl has not installed.
         shipped: observed.kong.shipped.clone(),
         found: observed.found.clone(),
         // Drained unless surely `In` its load balancer: after a failed hook, it may be out.
@@ -63,9 +64,11 @@ pub fn compose(
 /// The conditions that do not depend on the spec.
 fn node_conditions(observed: &NodeObservation, attempts: &Attempts, is_idle: bool) -> Vec<Failure> {
     let mut conditions: Vec<Failure> = Vec::new();
+    // `trouble` keeps the agent from reading or changing Kong; `notices` are only warnings.
     conditions.extend(observed.kong.trouble.clone());
     conditions.extend(observed.notices.iter().cloned());
-    // Check Kong only between actions. In the middle of a change, its lists of plugins differ.
+    // Check Kong only between actions. In the middle of a change, kong.conf and the running Kong
+    // list different plugins, which is no fault.
     if is_idle {
         for condition in conditions::check_kong(&observed.kong) {
             let is_new_code = conditions.iter().all(|other| other.code != condition.code);
@@ -170,6 +173,7 @@ fn describe_drift(observed: &NodeObservation) -> Vec<Failure> {
             conditions.push(Failure::new(Code::DRIFT_FILES, message));
         }
     }
+    // Kong may have loaded the changed files of a `tainted` plugin before the agent restored them.
     for plugin in &observed.tainted {
         let message = format!(
             "files of {plugin} were changed on this node and restored; Kong needs a reload"

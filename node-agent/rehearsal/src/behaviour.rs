@@ -48,15 +48,19 @@ use crate::run::Run;
 /// What one Kong did with the requests of a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Recording<'a> {
+    /// Its version, and whether it is the stand-in.
     pub kong: &'a format::SavedKong,
+    /// The tried plugins.
     pub plugins: &'a BTreeSet<PluginName>,
+    /// The requests, and the declarative configuration that they ran on.
     pub plan: &'a RehearsalPlan,
+    /// The values to keep out of the file.
     pub secrets: &'a BehaviourSecrets,
     pub run: &'a Run,
     pub control: &'a Run,
 }
 
-/// The declarative configuration for the control.
+/// Copies the declarative configuration `document` without the tried `plugins`, for the control.
 pub fn remove_plugins(document: &Value, plugins: &BTreeSet<PluginName>) -> Value {
     let mut document = document.clone();
     if let Some(Value::Array(rows)) = document.get_mut("plugins") {

@@ -6,7 +6,7 @@
 //! | Find the results that vary even with the former release | `noise` |
 //! | Look for new errors outside of requests | `background` |
 //! | Compare each request | `requests`, `rounds`, `messages`, `outputs`, `gaps` |
-//! | Find whether stubs or missing data may explain a difference | `evidence`, `history`, `blame` |
+//! | Find whether fake services or missing data may be the cause | `evidence`, `history`, `blame` |
 //! | Decide whether the difference stops the upgrade | `severity` |
 //! | Compare the order in which Kong calls the plugins | `order` |
 //! | Count the changed lines that ran | `lines` |
@@ -61,7 +61,7 @@ use crate::run::{EarlyEnd, Exchange, Run};
 /// A *round* sends every request of the planner once. This many rounds are compared: the first
 /// finds a plugin's caches empty, and the second finds them filled.
 ///
-/// Further rounds only serve to find noise.
+/// Further rounds only serve to find the results that vary by chance, the noise.
 pub const ROUNDS: usize = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -162,6 +162,8 @@ fn examine_runs(
     if user_accepts_all_findings {
         findings.accept_failures();
     }
+    // On a route with a failure, omit what the failure mostly causes: requests that could not be
+    // tested (gaps), and differences in logs and calls (outputs).
     findings.drop_gaps_beside_failures(plan);
     findings.drop_outputs_beside_failures();
     findings

@@ -1,6 +1,9 @@
 //! The plan of a rehearsal: the declarative configurations of its Kongs, and the requests. It holds
 //! secrets, and never leaves the node.
 //!
+//! A rehearsal has two sides, each with its own Kong: the gateway before the change (former) and
+//! after it (new). The declarative configuration that a side loads is its document.
+//!
 //! kctl generates requests for each distinct configuration of a plugin, and the user may add probes
 //! with `--probe`. These are the base requests. While the Kongs run, [`crate::explore`] appends
 //! variants: edited copies of a base request.
@@ -20,8 +23,8 @@ use crate::stubs::StubAnswers;
 #[derive(Clone, Debug, Default)]
 pub struct RehearsalPlan {
     pub subject: RehearsalSubject,
-    /// A flat declarative configuration: each kind of entity is a list at the top. The Kong
-    /// before the change (the former side) loads it; the other loads [`Self::new_document`].
+    /// The former side's document; the new side has [`Self::new_document`]. Each kind of entity is
+    /// a list at the top.
     pub document: Value,
     /// The document's routes, by id.
     pub routes: BTreeMap<String, PlannedRoute>,
@@ -40,8 +43,8 @@ pub struct RehearsalPlan {
     pub read_inputs: BTreeSet<PluginInput>,
     /// The consumers that configurations name, and that the gateway lacks.
     pub absent_consumers: BTreeSet<String>,
-    /// Set to replay a file that kctl 0.5.0 saved. As in that version, the Kongs skip no waits and
-    /// record no outputs, which are all that a plugin does besides changing request and answer.
+    /// Set to replay a file that kctl 0.5.0 saved. As in that version, the Kongs let plugins wait
+    /// in real time, and do not record their outputs, such as log lines and calls to services.
     pub omits_outputs: bool,
 }
 
@@ -98,14 +101,15 @@ impl RehearsalPlan {
     }
 }
 
-/// What differs between the two sides of a rehearsal. A value is the new side's document, which has
-/// the routes, consumers and credentials of [`RehearsalPlan::document`].
+/// What differs between the two sides of a rehearsal. The `Value` is the new side's document, which
+/// has the same routes, consumers and credentials as the former one.
 #[derive(Clone, Debug, Default)]
 pub enum RehearsalSubject {
     /// Only the code of plugins.
     #[default]
     Releases,
-    /// The code of plugins, and values that were rewritten for it. It is judged as an upgrade.
+    /// The code of plugins, and configurations that the user has edited to suit it. The rules for
+    /// upgrades judge the result.
     ReleasesAndValues(Value),
     /// The configurations of plugins, and perhaps their code too.
     Configurations(Value),
@@ -130,7 +134,8 @@ pub struct PlannedRoute {
     /// The plugins that the document leaves out, although other plugins could read their results.
     /// Each has its priority, if kctl knows it.
     pub left_out: BTreeMap<String, Option<i64>>,
-    /// The document has another rule for this route, which lacks the captures of the real one.
+    /// The document's copy of the route lacks a regular expression of the real one. Plugins then
+    /// miss the parts of the path that it captures.
     pub has_lost_captures: bool,
 }
 

@@ -63,10 +63,12 @@ pub struct RouteTable {
     by_label: Vec<usize>,
     groups: Vec<RuleGroup>,
     lookalikes: LookalikePositions,
+    /// The keys of TCP and UDP routes, by port.
     stream_keys: StreamKeys,
     has_grpc_routes: bool,
     index: PathIndex,
     matches_by_host: bool,
+    /// The flavor of Kong's router, which decides the precedence of routes.
     router: Router,
 
     combinations: Combinations,
@@ -121,8 +123,9 @@ impl RouteTable {
         }
     }
 
-    /// Takes over from the table that this one replaces: the compiled patterns, and the combinations
-    /// whose routes still exist. Requests that were counted under their keys then keep a meaning.
+    /// Takes over from the table that this one replaces: the compiled patterns, and the
+    /// combinations whose routes still exist. Requests that were counted under their keys then keep
+    /// a meaning.
     pub fn inherit_from(&mut self, former: Self) {
         group::inherit_compiled_paths(&mut self.groups, former.groups);
         for combination in former.combinations.as_slice() {
@@ -234,9 +237,10 @@ impl RouteTable {
 
     /// Replaces lookalikes in `winners` with their routes, which then form a combination.
     ///
-    /// If a plugin rewrites the host, a route's successes have a shared key, but requests that are
-    /// denied before the rewrite have the route's own. The leader must compare the two, and reports
-    /// add the counts of a shared key to those of its routes only for a combination.
+    /// Suppose a plugin gives several routes the same host. Their successes then look alike in the
+    /// log. A request that is denied before the rewrite keeps its host, and counts for one route.
+    /// To see denials replace successes, the leader needs both in that route's counts. Reports add
+    /// a combination's counts to each of its routes, but do not do so for lookalikes.
     fn split_few_lookalikes(&mut self) {
         for key in std::mem::take(&mut self.winners) {
             match self.lookalikes.get(&key) {

@@ -112,6 +112,7 @@ impl Changer {
         let result = self
             .change_plugins(wanted, before, intent.purpose, progress)
             .await;
+        // This blocks while Kong's container shuts down, which may be what made the change fail.
         self.node.unless_stopping(result).await?;
 
         self.notices
@@ -149,11 +150,11 @@ impl Changer {
         // release has run on this database, and open migrations of other plugins must not delay it.
         if purpose != Purpose::Rescue {
             let is_fully_migrated = !self.node.state_file.snapshot().migrating;
-            let plugins = self
-                .migrated_releases
-                .begin_change(wanted, before, is_fully_migrated);
+            let plugins_to_migrate =
+                self.migrated_releases
+                    .begin_change(wanted, before, is_fully_migrated);
             self.migrator
-                .up(&plugins, &plan.edited, &plan.command)
+                .up(&plugins_to_migrate, &plan.edited, &plan.command)
                 .await
                 .map_err(wait_or_refuse)?;
         }
@@ -210,8 +211,11 @@ impl Changer {
 
     /// Edits kong.conf, and renders the prefix from it. Restores both if Kong rejects the file.
     async fn write_and_prepare(&self, plan: &ChangePlan<'_>) -> Result<(), Failure> {
-        self.notices.lock().reverted_file = warn_of_revert(&plan.rewrites);
-        save_reverts(&self.node, &plan.rewrites, plan.before, plan.wanted)?;
+        // The user may have edited the declarative file in ways that the former releases reject.
+        // A rollback must revert these edits, so save them, and warn the user.
+        let edits_to_revert = &plan.rewrites;
+        self.notices.lock().reverted_file = warn_of_revert(edits_to_revert);
+        save_reverts(&self.node, edits_to_revert, plan.before, plan.wanted)?;
         self.write_files(&plan.change, plan.wanted)?;
 
         // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.

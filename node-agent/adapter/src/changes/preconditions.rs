@@ -25,18 +25,20 @@ pub(crate) fn check_conf_is_in_effect(
     prepared: &KongEnv,
     wanted: &WantedPlugins,
 ) -> Result<(), Failure> {
-    // The running Kong and kong.conf may differ in the plugins of `wanted`, and in those of an
-    // interrupted edit by the agent.
-    let mut names = node.state_file.snapshot().unproven_names();
+    // A difference between the running Kong and kong.conf points to a variable, unless kctl has
+    // caused it. So ignore the plugins of `wanted`, and those of an interrupted edit by the agent.
+    let mut managed_names = node.state_file.snapshot().unproven_names();
     let plugins = wanted.listed.keys().chain(&wanted.unlisted);
-    names.extend(plugins.map(ToString::to_string));
-    overrides::check_directives(conf, prepared, &node.managed_path, &names)?;
+    managed_names.extend(plugins.map(ToString::to_string));
+    overrides::check_directives(conf, prepared, &node.managed_path, &managed_names)?;
 
-    // They may also differ in kctl's nginx settings: those in its lines, and those of its releases.
-    let mut settings = &conf.conf.nginx() - &conf.conf.users_nginx();
-    settings.extend(wanted.nginx());
-    settings.extend(node.last_proven_plugins().nginx());
-    overrides::check_nginx(conf, prepared, &settings)?;
+    // Also ignore kctl's own nginx settings: those in kong.conf that the user has not written, and
+    // those that the wanted or the running releases need.
+    let mut managed_nginx = &conf.conf.nginx() - &conf.conf.users_nginx();
+    managed_nginx.extend(wanted.nginx());
+    managed_nginx.extend(node.last_proven_plugins().nginx());
+    overrides::check_nginx(conf, prepared, &managed_nginx)?;
+    // The list of plugin servers must come from kong.conf too, if kctl is about to edit it.
     overrides::check_servers(conf, prepared, wanted)
 }
 

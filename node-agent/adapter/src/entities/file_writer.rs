@@ -66,7 +66,9 @@ impl FileWriter {
         edit: &DeclarativeEdit,
         kong_differs: bool,
     ) -> Result<BTreeMap<String, Failure>, Failure> {
+        // Kong's workers learn of a post by an event, which they could miss just after a reload.
         rebuild::wait_for_event_broker(node).await;
+        // Record on disk which entries of the file are kctl's, because it changes no others.
         file_records::record_entries(node, edit)?;
 
         let file = open_file(node)?;
@@ -96,6 +98,7 @@ impl FileWriter {
         if !rejections.is_empty() {
             return explain_rejections(&file, edit, rejections);
         }
+        // Keep the cached answer to `GET /`, which lists the plugins in use, up to date.
         listings.update_cache_after_edit(edit, &file.text, &text);
         if let Some(staged) = staged {
             staged.commit()?;
@@ -104,6 +107,7 @@ impl FileWriter {
         Ok(BTreeMap::new())
     }
 
+    /// Returns `text` with `edit` applied. Neither Kong nor the file changes.
     fn apply(
         &self,
         node: &KongNode,
@@ -132,6 +136,7 @@ impl FileWriter {
         Ok(edited)
     }
 
+    /// Takes step 4, unless it is done already.
     async fn finish_rebuild(&self, node: &KongNode, text: &str) {
         if !self.is_rebuild_over.load(Ordering::Relaxed) {
             rebuild::wait_for_rebuild(node, text).await;

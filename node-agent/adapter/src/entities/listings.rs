@@ -29,6 +29,7 @@ pub(crate) struct Listings {
     versioned_root: Mutex<Option<(LoadedVersion, AdminRoot)>>,
     /// The last answer to `GET /` of a Kong that has no [`LoadedVersion`], as with a database.
     slow_root: Mutex<SlowRoot>,
+    /// The names of the plugins in Kong's declarative file, which is costly to parse.
     file_names: Mutex<Option<FileNames>>,
 }
 

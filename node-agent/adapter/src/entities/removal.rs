@@ -15,8 +15,8 @@ use super::file_drift::list_first;
 use super::{DataPlanes, declarative_file_path, is_posted, managed_entries, read_declared_plugins};
 use crate::node::KongNode;
 
-/// Returns the data planes that still have the plugin. Without a database, the Admin API cannot
-/// delete `entities`, so any that remain are an error.
+/// Returns the data planes that still have the plugin. `entities` are its configurations that
+/// remain in Kong. Without a database, the Admin API cannot delete them, so they are an error.
 pub(super) async fn check(
     node: &KongNode,
     data_planes: &DataPlanes,
@@ -25,6 +25,7 @@ pub(super) async fn check(
 ) -> Result<Vec<LatePlane>, Failure> {
     let prepared = node.read_prepared()?;
     if prepared.home() == ConfigHome::Database {
+        // A deletion takes up to `push_time` to reach the data planes.
         let late = data_planes.follow_deletion(node, plugin, entities, prepared.push_time());
         late.await
     } else if entities.is_empty() {

@@ -1,4 +1,5 @@
-//! What Kong has said about its version and its libraries. `dialect.rs` fills and uses it.
+//! Caches what Kong's commands have said about its version and its libraries. A cached value is
+//! valid while Kong's files are unchanged. `dialect.rs` fills and uses the cache.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use kctl_kong::installation::distribution::Distribution;
 use kctl_kong::process::ProcessId;
 use kctl_protocol::spec::KongLibraries;
 
-/// Identifies the files and the master that an answer is about.
+/// Kong's files and its master process when `kong version` ran. If either changes, it runs again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     /// A hash of the metadata of Kong's files.
@@ -16,7 +17,7 @@ pub(super) struct Stamp {
     pub master: Option<ProcessId>,
 }
 
-/// A cached value, with a hash of the metadata of the files that it came from.
+/// A cached value that depends only on files. Its `stamp` is a hash of their metadata.
 #[derive(Clone, Debug)]
 pub(super) struct Stamped<T> {
     pub stamp: u64,
@@ -27,8 +28,8 @@ pub(super) struct Stamped<T> {
 #[derive(Debug)]
 pub(super) struct VersionAnswer {
     pub installation: Installation,
-    /// `None` makes the next detection ask again: a later `kong version` has failed, or
-    /// `warm_up` has not got the distribution.
+    /// `None` makes the agent run `kong version` again: its last run has failed, or the first query
+    /// for `distribution`, which runs beside it, has not succeeded.
     pub stamp: Option<Stamp>,
     /// The version, with the file format and the commands that follow from it.
     pub dialect: Dialect,

@@ -18,7 +18,7 @@ use crate::entities::find_edited_configs;
 use crate::node::KongNode;
 
 /// Reads the configurations of each plugin in `checks`, as its release in `wanted` would get
-/// them.
+/// them. `prepared` has Kong's settings, as `kong prepare` wrote them.
 pub(super) async fn read_existing_configs(
     node: &KongNode,
     prepared: &KongEnv,
@@ -73,7 +73,8 @@ fn fit_entities(
     let running_schema = node.schema_of(plugin, &node.last_proven_plugins());
 
     // The database keeps the values that an earlier change has dropped, but Kong does not show them
-    // while the running release lacks their fields. The test must not report them as missing.
+    // while the running release lacks their fields. `hidden` lists the paths of those fields by
+    // entity id, so that the test does not report them as missing.
     if let Some(running_schema) = &running_schema {
         configs.hidden = hidden_fields(node, plugin);
         for paths in configs.hidden.values_mut() {
@@ -107,7 +108,7 @@ fn fit_entities(
 }
 
 /// On a node that reloads from a cache of its configuration, keeps only the `hidden` fields whose
-/// values are still in that cache. Each new configuration overwrites them.
+/// values are still in that cache. Each new configuration that Kong receives overwrites the cache.
 fn forget_uncached_fields(node: &KongNode, hidden: &mut HiddenFields) {
     let Some(prepared) = read_prepared_if_cached(node) else {
         return;

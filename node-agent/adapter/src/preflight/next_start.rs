@@ -60,12 +60,14 @@ impl ScratchTester {
         // Plugins in Go run in server processes, which have a test of their own.
         test_servers(&self.node, wanted, &edited).await?;
         let cli = self.node.cli(None)?;
-        // Look the path up before the slow rendering: a `kong prepare` may delete `.kong_env` then.
+        // This path comes from Kong's `.kong_env`, so read it now. Setting up the temporary Kong is
+        // slow, and a `kong prepare` may delete that file meanwhile.
         let declarative_file = find_declarative_file(&self.node);
         let mut scratch =
             ScratchKong::like_next_start(&self.node, cli, &conf, wanted, &start_variables).await?;
 
         // Test the whole list, with the declarative file fitted to the new releases' schemas.
+        // `requiring_boot` makes the test start a Kong even if `mode` asks only for parsing.
         let new_text = fit_declarative_file(&self.node, wanted)?.map(|(_, text)| text);
         let runner = PreflightRunner {
             declarative_file: declarative_file.as_deref(),
@@ -128,8 +130,9 @@ impl ScratchTester {
         node.state_file
             .record_log_ends(ErrorLog::from_now(&logs).marks())?;
 
-        // kctl's first change adds its directory to kong.conf. It warns if the agent cannot see the
-        // command that starts Kong, which might override that file with `KONG_PLUGINS`.
+        // The command that starts Kong might override kong.conf with `KONG_PLUGINS`. Warn if the
+        // agent cannot see that command, but only at kctl's first change. Until then, kong.conf
+        // names no `link_dir`, kctl's directory of links to the releases.
         let conf = node.read_conf()?.conf;
         // Fail here if the list of plugins cannot be read.
         conf.plugins()?;
@@ -171,7 +174,7 @@ async fn may_be_caused_by_other_plugin(
     runner: &PreflightRunner<'_>,
     unchanged_conf: &[u8],
 ) -> bool {
-    // Kong also calls its declarative file invalid if the file only names a plugin that is missing.
+    // An invalid declarative file does not count, unless it only names a plugin that is missing.
     let lacks_configured_plugin = failure.message.contains(phrases::NOT_ENABLED);
     if failure.code == Code::DECLARATIVE_CONFIG_INVALID && !lacks_configured_plugin {
         return false;

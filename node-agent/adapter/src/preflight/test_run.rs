@@ -34,15 +34,17 @@ use crate::scratch_kong::ScratchKong;
 use crate::servers::checks::test_servers;
 
 impl ScratchTester {
-    /// Tests the plugins of `wanted` and their `existing_configs` in a scratch prefix.
+    /// Tests the plugins of `wanted`, and the configurations that Kong has of them, in a temporary
+    /// prefix. `requested_check` says whether `kong config parse` may be enough, or a Kong must
+    /// start. Returns the check that really ran, which differs if the node lacks memory, say.
     pub(super) async fn test_in_scratch(
         &self,
         wanted: &WantedPlugins,
-        mode: Preflight,
+        requested_check: Preflight,
         existing_configs: &[ExistingConfigs],
     ) -> Result<PreflightCheck, Failure> {
         let dialect = self.node.detect_version().await?;
-        let (conf, edited) = edit_conf_for(&self.node, wanted)?;
+        let (current, edited) = edit_conf_for(&self.node, wanted)?;
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(PreflightCheck::Skipped);
         }
@@ -56,7 +58,7 @@ impl ScratchTester {
         let cli = self.node.cli(tree.as_ref())?;
         let environment = match &prepared {
             Some(prepared) => {
-                self.check_reload_is_safe(wanted, &conf, prepared, tree.as_ref())
+                self.check_reload_is_safe(wanted, &current, prepared, tree.as_ref())
                     .await?;
                 self.infer_checked_environment(&cli, &edited, prepared, wanted, tree.as_ref())
                     .await?
@@ -66,8 +68,9 @@ impl ScratchTester {
         };
         let scratch = ScratchKong::new(&self.node, KongCommand { cli, environment }).await;
 
-        // A value that the new release has no field for, and that kctl may not drop, must stay in
-        // the declarative file. Kong then rejects the change.
+        // Normally Kong is tested with a copy of its declarative file that is adapted to the new
+        // schemas. But if the caller has found a configured value that the new release has no field
+        // for and that must not be lost, the file is tested unchanged, so that Kong rejects it.
         let must_keep_values = existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields);
@@ -82,7 +85,7 @@ impl ScratchTester {
             new_declarative_text: new_declarative_text.as_deref(),
             save_schemas: Some((&schemas, wanted)),
             existing_configs,
-            ..scratch.runner(mode)
+            ..scratch.runner(requested_check)
         };
 
         // An upgrade that can affect neither configurations nor other plugins needs no test with
@@ -94,14 +97,16 @@ impl ScratchTester {
             let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
             // Meanwhile test nginx's configuration, whose result is cached for the reload.
             let (outcome, ()) = join(quick_test, self.renderer.test_nginx_ahead(prepared)).await;
+            // A pass or a hang is final. After any other outcome, the full test below decides.
             if let QuickTestOutcome::Final(result) = outcome {
                 return self.conclude(result).await;
             }
         }
-        self.conclude(runner.test_change(&edited, &conf.text).await)
+        self.conclude(runner.test_change(&edited, &current.text).await)
             .await
     }
 
+    /// Finishes a test: records what a pass has skipped, or finds the cause of a database error.
     async fn conclude(
         &self,
         result: Result<PreflightDepth, Failure>,
@@ -134,8 +139,9 @@ impl ScratchTester {
         let entities_check = check_reload_keeps_entities(&self.node, prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
-            // It returns the user's edits of the declarative file that a rollback would revert.
-            self.notices.lock().reverted_file = warn_of_revert(&result?);
+            // The node's status warns if a rollback would revert edits of the declarative file.
+            let reverted_user_edits = result?;
+            self.notices.lock().reverted_file = warn_of_revert(&reverted_user_edits);
         }
         check_can_restart(&self.node, prepared, tree)?;
         check_conf_is_in_effect(&self.node, conf, prepared, wanted)
@@ -168,8 +174,8 @@ impl ScratchTester {
         Ok(environment)
     }
 
-    /// Records what a passed preflight could not check, for the node's status.
-    /// Returns the check that did run.
+    /// Splits the result of a passed test: returns the check that ran, and puts the reason why a
+    /// required start of Kong was skipped, if any, into the node's status.
     pub(crate) fn record_skipped_checks(&self, checked: PreflightDepth) -> PreflightCheck {
         let check = checked.check;
         self.notices.lock().skipped_checks = checked.into_warning();

@@ -45,8 +45,8 @@ impl ScratchTester {
 
         check_can_rehearse(&self.node)?;
         let sides = build_sides(&self.node, &plan, change, proven, previewed, &prepared)?;
-        // Both sides run with the running Kong's variables. Inferring them from the unedited
-        // kong.conf reuses a cached result.
+        // Both sides need the running Kong's environment variables, which `scratch_kong` infers
+        // from a kong.conf. Pass the unedited one, because the result for it is cached.
         let conf = self.node.read_conf()?.text;
         let scratch = self.scratch_kong(&conf, &proven.plugins).await?;
         let rehearser = scratch.rehearser();
@@ -95,6 +95,7 @@ async fn test_loading(
     plan: &RehearsalPlan,
 ) -> Result<RehearsalReport, (ScratchSide, StartError)> {
     for setup in [&mut sides.former, &mut sides.new] {
+        // An empty declarative configuration: no routes, and no configurations of plugins.
         setup.document = json!({"_format_version": "3.0"});
     }
     // The former side has to run only if the new one fails, or has errors outside of requests.

@@ -1,5 +1,6 @@
 //! Gathers what every rehearsal needs from this node: its settings, and the plugins that each of
-//! the two temporary Kongs loads.
+//! the two temporary Kongs loads. One runs the gateway before the change, the other after it. The
+//! plan has a declarative configuration for each: `document` and `new_document`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,6 +28,7 @@ use crate::traffic::list_modules;
 const MIN_SECRET_BYTES: usize = 6;
 
 /// Adds the proxy's settings, and the values of Kong's variables, which reports must mask.
+/// `prepared` has the settings that Kong's next reload loads.
 pub(super) fn add_node_settings(
     node: &KongNode,
     plan: RehearsalPlan,
@@ -47,6 +49,7 @@ pub(super) fn add_node_settings(
         ..plan
     };
     // A scratch Kong that fails to start may quote values that the node's Kong has not got yet.
+    // So add the values of the plan's configurations to those that the agent masks in messages.
     kctl_kong::secrets::learn(|masker| add_documents(masker, &plan));
     plan
 }
@@ -79,7 +82,7 @@ fn may_be_secret(name: &str, value: &str) -> bool {
     is_for_plugins(name) && value.len() >= MIN_SECRET_BYTES
 }
 
-/// The plugins without which Kong would reject the plan's document.
+/// The plugins without which Kong would reject the plan's declarative configurations.
 pub(super) fn list_plugins_in_use(plan: &RehearsalPlan, dialect: &Dialect) -> BTreeSet<String> {
     let routes = plan.routes.values();
     let mut plugins = BTreeSet::from_iter(routes.flat_map(|route| route.plugins.clone()));
@@ -94,8 +97,8 @@ pub(super) fn list_plugins_in_use(plan: &RehearsalPlan, dialect: &Dialect) -> BT
     plugins
 }
 
-/// The Lua modules of each rehearsed plugin, also outside its own directory. A release that kctl
-/// has not linked gets an empty set.
+/// The Lua modules of each rehearsed plugin, also outside its own directory. They are read from
+/// `link_dir`, which has links to the releases' files. A plugin without links gets an empty set.
 pub(super) fn list_tested_modules<'a>(
     plugins: &WantedPlugins,
     rehearsed: impl Iterator<Item = &'a PluginName>,

@@ -3,6 +3,8 @@
 //! Their plugins and Lua paths come from the output of `kong prepare`, which Kong runs with. If
 //! kctl has installed no plugin on a node, kong.conf may lack both: they can be defaults or
 //! variables.
+//!
+//! Each side loads a `document`: its declarative configuration, as JSON.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -70,6 +72,7 @@ pub(super) fn build_sides(
         Some(previewed) => describe_previewed_code(&node.managed_path, &former, previewed)?,
         None => former.clone(),
     };
+    // Drop the values for which the schemas of the new releases have no field.
     let new_document = fit_to_schemas(plan.new_document().clone(), &change.coming_schemas);
     Ok(Sides {
         former: set_up_side(node, plan, plan.document.clone(), &former, &new)?,
@@ -77,6 +80,8 @@ pub(super) fn build_sides(
     })
 }
 
+/// The code after the change: `former` with the added plugins (`listed`), without the removed ones
+/// (`unlisted`), and with the previewed releases in place of kctl's entries in the Lua path.
 fn describe_previewed_code<'a>(
     managed_path: &ManagedLuaPath,
     former: &SideCode<'_>,
@@ -110,10 +115,8 @@ fn set_up_side(
     // The plan names the plugins of both sides, so leave out those that only the other side has.
     let absent = &other_side.names - &code.names;
     let plugins_in_use = &list_plugins_in_use(plan, &node.dialect()) - &absent;
-    let tested = plan
-        .coverage
-        .keys()
-        .filter(|plugin| !absent.contains(plugin.as_str()));
+    let changed_plugins = plan.coverage.keys();
+    let tested = changed_plugins.filter(|plugin| !absent.contains(plugin.as_str()));
     // `link_dir` is kctl's entry in the Lua path. For previewed releases it is temporary, and the
     // editor of kong.conf would reject it. So leave it out here: `replace_code_settings` sets the
     // whole Lua path below.

@@ -49,18 +49,22 @@ use crate::servers::{PluginServers, releases_with_servers_in};
 /// needs memory for its own set, and for that of its rollback.
 const WORKER_SETS_PER_CHANGE: u64 = 2;
 
-/// Observations may overlap, so each watch has a lock. None waits for a change in progress.
+/// A `*Watch` keeps what one observation must pass on to the next. Observations may overlap, so
+/// each watch has a lock. No observation waits for a change in progress.
 #[derive(Debug)]
 pub(crate) struct Observer {
     node: Arc<KongNode>,
     renderer: Arc<ConfRenderer>,
     servers: Arc<PluginServers>,
     migrator: Arc<Migrator>,
+    /// What earlier changes have left to report, such as configured values that they dropped.
     notices: Arc<Mutex<Notices>>,
     /// Shared with the task that tests an upgraded Kong.
     pub upgrade: Arc<Mutex<UpgradeWatch>>,
-    rejections: Mutex<RejectionWatch>,
-    posts: Mutex<PostWatch>,
+    /// Whether a data plane has rejected the latest configuration from its control plane.
+    pushed_rejections: Mutex<RejectionWatch>,
+    /// Whether Kong has rejected the latest `POST /config`.
+    posted_rejections: Mutex<PostWatch>,
 }
 
 impl Observer {
@@ -79,12 +83,13 @@ impl Observer {
             migrator: migrator.clone(),
             notices: notices.clone(),
             upgrade: upgrade.clone(),
-            rejections: Mutex::default(),
-            posts: Mutex::default(),
+            pushed_rejections: Mutex::default(),
+            posted_rejections: Mutex::default(),
         }
     }
 
-    /// Reads all sources. Changes nothing in Kong.
+    /// Reads all sources. Changes nothing in Kong. `listings` caches costly reads, and `posted`
+    /// tracks a Kong that gets its configuration through `POST /config`.
     pub async fn observe(
         &self,
         listings: &Listings,
@@ -141,6 +146,7 @@ impl Observer {
         if tree.as_ref().is_some_and(|tree| !tree.is_settled()) {
             tree = ProcessTree::of(node.prefix()).or(tree);
         }
+        // An upgrade replaces only the files, so the running version may not be the installed one.
         let guessed_version =
             self.upgrade
                 .lock()
@@ -169,11 +175,11 @@ impl Observer {
         self.servers.observe(prepared, tree, observation).await;
         let prefix = self.node.prefix();
         if prepared.role() == KongRole::DataPlane {
-            let rejection = self.rejections.lock().check(prefix, prepared, tree);
+            let rejection = self.pushed_rejections.lock().check(prefix, prepared, tree);
             observation.warnings.extend(rejection);
         }
         if observation.facts.posted.is_some() {
-            let rejection = self.posts.lock().check(prefix, prepared, tree);
+            let rejection = self.posted_rejections.lock().check(prefix, prepared, tree);
             observation.warnings.extend(rejection);
         }
     }

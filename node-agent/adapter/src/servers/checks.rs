@@ -149,6 +149,7 @@ pub(crate) fn prove_server(
         let message = format!("Kong's workers use a former server of {}", server.plugin);
         return Err(Failure::new(Code::RELOAD_NOT_TAKEN, message));
     }
+    // Finally, the release's own executable must be what listens on the socket.
     server.prove()
 }
 
@@ -158,6 +159,7 @@ fn may_worker_have_given_up(node: &KongNode, server: &ReleaseServer, tree: &Proc
     // Workers that passed the checks after a reload have reached the socket once, which is enough.
     let proof = node.state_file.snapshot().proof;
     let proven_workers = proof.map(|proof| proof.workers).unwrap_or_default();
+    // In ticks since boot, like `worker.started`.
     let earliest_safe_start = server
         .listens_since()
         .and_then(|since| since.checked_sub(WORKER_CONNECT_WINDOW))

@@ -3,8 +3,9 @@
 //! Each sample reads the lines that are new since the last one. It sums the responses with the same
 //! route and time in a [`ResponseBatch`].
 //!
-//! The agent's own probes count for no route. If Kong's APIs log to the same file, their requests
-//! are left out as far as they can be recognised; see [`Sharing`].
+//! The agent's own probes count for no route. [`Sharing`] says what else writes to the file:
+//! nothing (`Exclusive`), other text, or Kong's APIs in the proxy's format (`SameFormat`). Requests
+//! to the APIs are left out as far as they can be recognised.
 
 mod api_requests;
 
@@ -36,6 +37,7 @@ pub(super) type Attribute<'a> = dyn FnMut(&Response<'_>, Option<&str>) -> Option
 #[derive(Debug)]
 pub(super) struct AccessLog {
     pub file: LogFile,
+    /// What Kong's settings say about this log, such as its format.
     pub chosen: ChosenLog,
     sharing: Sharing,
     /// The first lines of a request, in a format that has several.
@@ -54,11 +56,12 @@ pub(super) struct Lines {
     pub probes: RouteCounts,
     /// The number of all responses, with probes and outdated lines.
     pub responses: u64,
-    /// Other lines, if only the proxy writes to the file. Each is a request.
+    /// The lines that lack the log's format. They are counted only if the proxy alone writes to the
+    /// file, because then each is a request.
     pub unreadable: u64,
     /// Each line of the proxy is in `responses` or in `unreadable`.
     pub is_complete: bool,
-    /// The `unreadable` lines with a recent time in brackets, by second, if times matter.
+    /// With [`Written::Before`], the `unreadable` lines that have a recent time, by second.
     pub unreadable_by_time: BTreeMap<Timestamp, u64>,
 }
 
@@ -244,6 +247,7 @@ impl Counter<'_, '_> {
             return;
         }
         self.lines.unreadable += 1;
+        // nginx's usual formats have the time in the first pair of brackets.
         let time = line.split(|byte| matches!(byte, b'[' | b']')).nth(1);
         if let Some(period) = self.parse_time(time)
             && !self.is_outdated(period)
@@ -267,7 +271,7 @@ impl Counter<'_, '_> {
         (self.attribute)(response, api_requests::find_admin_segment(target))
     }
 
-    /// The time of a line, but not later than now. `None` if it does not matter.
+    /// The time of a line, but not later than now. `None` if it is unknown or does not matter.
     fn parse_time(&mut self, time: Option<&[u8]>) -> Option<Period> {
         let Written::Before(now) = self.written else {
             return None;

@@ -37,7 +37,9 @@ impl Routes {
     pub fn find_for_request(&mut self, request: &LoggedRequest<'_>) -> Option<RouteKey> {
         let result = self.table.attribute(request);
         let fits_known_route = match result {
+            // A guess fits the path, but not the logged host or method.
             Ok(found) => !found.is_guess,
+            // Routes fit, but too many to count the request under one key.
             Err(Miss::TooManyRoutes) => true,
             Err(Miss::NoRoute) => false,
         };
@@ -69,7 +71,8 @@ impl Routes {
         self.table.names_segment(target, segment)
     }
 
-    /// See [`AffectedRoutes::report`].
+    /// For each change that the leader `watches`: the routes that it affects, or the reason why its
+    /// requests cannot be counted by route. Leaves out changes whose routes are not looked up yet.
     pub fn select(&mut self, watches: &RouteWatches) -> RouteSets {
         self.affected.report(watches, &mut self.table)
     }
@@ -88,6 +91,7 @@ impl Routes {
 }
 
 impl RouteLookup for Routes {
+    /// Finds the route that a label of Kong's metrics names.
     fn find_by_label(&mut self, name_or_id: &str) -> Option<RouteKey> {
         let key = self.table.find_by_label(name_or_id);
         // Requests without a route have an empty label.
@@ -108,6 +112,7 @@ impl RouteLookup for Routes {
         self.table.has_grpc_routes()
     }
 
+    /// Lists the keys that stand for several HTTP routes.
     fn list_groups(&self) -> RouteGroups {
         self.table.list_shared_keys()
     }

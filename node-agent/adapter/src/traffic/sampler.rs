@@ -1,5 +1,8 @@
 //! Builds each sample of Kong's traffic from its logs, its processes, and what its APIs have said.
 //!
+//! [`Gauges`] collects the answers of Kong's `/status` and `/metrics` between two samples.
+//! [`Sources`] combines them with the access log into counts of requests and responses.
+//!
 //! A reload may change the logs, their format and the plugins' files, so the sampler sets itself up
 //! again whenever the serving workers change.
 
@@ -40,11 +43,11 @@ pub(super) struct Sampler {
     /// The first sample could not tell from the logs whether Kong had traffic before.
     pub lacks_history: bool,
     has_sampled: bool,
-    /// The processes for which `logs` and `servers` were set up.
+    /// The processes for which `logs` and `server_exits` were set up.
     master: Option<ProcessId>,
     workers: Vec<ProcessId>,
     logs: Logs,
-    servers: ServerExits,
+    server_exits: ServerExits,
     sources: Sources,
     memory: MemoryWatch,
 }
@@ -52,9 +55,11 @@ pub(super) struct Sampler {
 /// The parts of a sample that may quote secrets, and have yet to be masked.
 pub(super) struct RawErrors {
     pub uncaught: Vec<RawError>,
+    /// Errors that plugins have logged themselves.
     pub logged: Vec<RawError>,
     /// From before the agent's start.
     pub past: Vec<(Timestamp, RawError)>,
+    /// The plugin servers that have exited.
     pub exited: Vec<ReleaseServer>,
 }
 
@@ -99,6 +104,7 @@ impl Sampler {
             prepared.worker_processes(),
             new_workers.count(),
         );
+        // A hang of the former workers says nothing about the new ones.
         node.health.lock().hung_at = None;
 
         // Only the first sample needs the requests from before the agent's start.
@@ -107,7 +113,7 @@ impl Sampler {
             .logs
             .open(node.prefix(), prepared, tree.master.pid, history_bytes);
         self.sources.log.set(log);
-        self.servers.watch(prepared);
+        self.server_exits.watch(prepared);
         // Kong loads kctl's plugins through the links in this directory.
         let link_dir = prepared.conf.link_dir(&node.managed_path);
         self.logs.errors.modules = link_dir.as_deref().map(list_modules).unwrap_or_default();
@@ -141,10 +147,10 @@ impl Sampler {
             self.sources.log.set(log);
         }
 
-        let written = self.sources.log.date_new_lines(Timestamp::now());
-        let (mut inputs, entries) = self
-            .logs
-            .read(prepared, master, written, &mut routes.lock());
+        let time_of_new_lines = self.sources.log.date_new_lines(Timestamp::now());
+        let (mut inputs, entries) =
+            self.logs
+                .read(prepared, master, time_of_new_lines, &mut routes.lock());
         sample.log_fault = self.logs.find_fault(entries.is_unreadable, master);
         sample.unreadable = entries.problem;
         sample.crashes = entries.crashes;
@@ -152,10 +158,11 @@ impl Sampler {
             uncaught: entries.uncaught,
             logged: entries.logged,
             past,
-            exited: self.servers.read_new(prepared),
+            exited: self.server_exits.read_new(prepared),
         };
 
         add_workers(node, tree, &raw, &mut sample);
+        // New entities in Kong may explain a rise of its memory, which is then no leak.
         sample.is_memory_explained = self.memory.is_rise_explained(node, prepared, &sample);
         // The crashes of workers that the last reload replaced say nothing about the new ones.
         let mut crashed_pids = sample.crashes.iter().map(|crash| crash.pid);
@@ -168,6 +175,7 @@ impl Sampler {
         node.health.lock().stalled_at = gauges.stalled_at;
         inputs.counted = gauges.take_requests();
         inputs.scrape = gauges.scrape.take();
+        // This adds the requests to `sample`, and returns what to ask the APIs for from now on.
         gauges.needs = self.sources.combine(
             inputs,
             &mut *routes.lock(),
@@ -183,7 +191,8 @@ impl Sampler {
         // A Kong with neither an HTTP nor a stream proxy has no requests, so its count of zero is
         // complete.
         sample.is_counted |= !has_proxy(prepared);
-        // The blind spots so far are about HTTP requests, which need an HTTP proxy.
+        // A blind spot is what the agent cannot see of requests, such as their statuses. Those so
+        // far are about HTTP, so they do not matter without an HTTP proxy.
         if prepared.listener(listen::Server::Proxy) == KongListener::Off {
             sample.blind_spots = BlindSpots::default();
         }
@@ -211,6 +220,7 @@ fn add_workers(
     let serving = &sample.serving;
     // A worker that still serves has not crashed, whatever the log says.
     sample.crashes.retain(|crash| !serving.contains(&crash.pid));
+    // The workers that the agent's last reload replaced.
     sample.predecessors = node.state_file.snapshot().replaced;
     let pids = serving.iter().copied();
     sample.memory = pids.filter_map(process::private_memory).sum();

@@ -11,6 +11,9 @@
 //! | Cannot be read | counter | metrics | metrics |
 //!
 //! In the last two rows, the log lacks the statuses of some or all requests: [`Missing::Statuses`].
+//!
+//! A log without hosts shows `a.example/pay` and `b.example/pay` both as `/pay`, so it counts these
+//! routes as one group. [`Handover`] gives a group to the metrics once they cover its routes.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod blind_spots;
@@ -38,6 +41,7 @@ pub(super) trait RouteLookup {
     fn find_by_label(&mut self, label: &str) -> Option<RouteKey>;
     fn matches_by_host(&self) -> bool;
     fn has_grpc_routes(&self) -> bool;
+    /// The groups of routes that the log cannot tell apart.
     fn list_groups(&self) -> RouteGroups;
 }
 
@@ -57,6 +61,8 @@ pub(super) struct Inputs {
 
 #[derive(Debug, Default)]
 pub(super) struct Sources {
+    /// How much the access log shows, and how late. Its `silence` check compares the lines with
+    /// nginx's counter, and stops trusting a log that lacks most requests.
     pub log: LogStatus,
     /// When Kong has reloaded, which tells the responses of old and new workers apart.
     reloads: Reloads,
@@ -94,6 +100,7 @@ impl Sources {
         now: Timestamp,
     ) -> PollingNeeds {
         self.reloads.follow(sample, now);
+        // Old workers keep the log buffering from before a reload, until their last lines are read.
         if self.reloads.are_old_buffers_read() {
             self.log.forget_old_buffering();
         }
@@ -150,6 +157,7 @@ impl Sources {
             // `Handover` chooses the source for each group of routes.
             Missing::Hosts => false,
             Missing::Paths => self.metrics.coverage != Coverage::Nothing,
+            // `coverage` says for how many of the node's requests the metrics have a status.
             Missing::Statuses => match self.metrics.coverage {
                 Coverage::Nothing => false,
                 Coverage::Some => !self.log.gives_statuses(),

@@ -35,7 +35,8 @@ pub(super) struct Connections {
 }
 
 impl StreamProxy {
-    /// `open` opens the file of a log's name.
+    /// `choice` is the access log to read, or why there is none; `open` opens it by its name. The
+    /// reader expects other text in the file too, such as errors or HTTP requests.
     pub fn new(
         listeners: StreamListeners,
         choice: Result<ChosenLog, NoLog>,
@@ -53,19 +54,20 @@ impl StreamProxy {
         self.log.ok().map(|log| log.file)
     }
 
-    /// Counts the new lines. `attribute` finds the route for a connection's port.
+    /// Counts the new lines. `written` says whether they are all from since the last sample, or may
+    /// be older, so that each needs its own time. `find_route` gets a connection's port.
     pub fn read(
         &mut self,
         written: Written,
         now: Timestamp,
-        mut attribute: impl FnMut(Option<u16>) -> Option<RouteKey>,
+        mut find_route: impl FnMut(Option<u16>) -> Option<RouteKey>,
     ) -> Connections {
         let Ok(log) = &mut self.log else {
             return Connections::default();
         };
         let buffering = log.chosen.buffering;
         // The caller passes `Before` only for the lines from before the agent's start.
-        let is_history = matches!(written, Written::Before(_));
+        let is_from_before_start = matches!(written, Written::Before(_));
         // The lines of a buffered log may be older than the last sample.
         let written = if buffering == Buffering::None {
             written
@@ -73,11 +75,12 @@ impl StreamProxy {
             Written::Before(now)
         };
         let mut longest_ms = 0_u64;
+        // Probes are HTTP requests, so this log has none to leave out.
         let lines = log.read(written, &mut SentProbes::default(), &mut |connection, _| {
             longest_ms = longest_ms.max(connection.session_time_ms.unwrap_or_default());
-            attribute(self.listeners.find_port(connection))
+            find_route(self.listeners.find_port(connection))
         });
-        if longest_ms >= LONG_CONNECTION_MS && !is_history {
+        if longest_ms >= LONG_CONNECTION_MS && !is_from_before_start {
             self.long_connection_at = Some(now);
         }
         Connections { lines, buffering }
@@ -89,6 +92,7 @@ impl StreamProxy {
             Ok(log) => log.chosen.describe_status_gap(),
             Err(problem) => Some(problem.to_string()),
         };
+        // A long connection matters for as long as a change, by default, waits for traffic.
         let has_long_connections = self
             .long_connection_at
             .is_some_and(|at| now.since(at) < ROUTE_WATCH_MS);

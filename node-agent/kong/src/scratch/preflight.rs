@@ -36,9 +36,10 @@ use crate::entities::schemas::SchemaStore;
 /// Bytes that a scratch Kong and the command that starts it take at their peak.
 pub const SCRATCH_KONG_MEMORY: u64 = 160 * MIB;
 
-/// How thoroughly a list that passed was checked.
+/// The result of a preflight that has passed: how thorough it was.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreflightDepth {
+    /// The check that really ran, which may differ from the one that [`Rigor`] asks for.
     pub check: PreflightCheck,
     /// Says why a required boot check could not run.
     warning: Option<Failure>,
@@ -90,6 +91,7 @@ pub enum Rigor {
     StrictBoot,
 }
 
+/// [`Preflight`] is the check that the agent is asked to run.
 impl From<Preflight> for Rigor {
     fn from(mode: Preflight) -> Self {
         match mode {
@@ -149,8 +151,8 @@ impl<'a> PreflightRunner<'a> {
     /// is not blamed for a node that was broken before.
     ///
     /// # Errors
-    /// `NODE_ALREADY_BROKEN` if both fail, `NO_PREFLIGHT` if both lack memory, and otherwise the
-    /// failure of `edited`.
+    /// `NODE_ALREADY_BROKEN` if both fail, `NO_PREFLIGHT` if both reach the memory limit of a
+    /// scratch Kong, and otherwise the failure of `edited`.
     pub async fn test_change(
         &self,
         edited: &[u8],
@@ -248,7 +250,8 @@ impl<'a> PreflightRunner<'a> {
     pub async fn test_conf(&self, conf: &[u8]) -> Result<PreflightDepth, Failure> {
         let settings = Settings::new(&self.launcher, conf)?;
         if self.launcher.dialect.preflight_support == PreflightSupport::BootOnDatabase {
-            // This Kong is too old to have `kong config parse`.
+            // This Kong is too old to have `kong config parse`. Its scratch Kong reads the node's
+            // own database.
             return self.boot(&settings).await;
         }
 

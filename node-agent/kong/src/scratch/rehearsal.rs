@@ -60,9 +60,9 @@ pub struct Setup {
     /// The plugins of its routes. If set, Kong loads no other bundled ones, and so starts sooner.
     pub plugins_in_use: Option<BTreeSet<String>>,
     pub go_plugins: Vec<GoPlugin>,
-    /// The plugins whose lines and inputs are recorded, each with the names of its Lua modules.
-    /// Without names, the files in the directory of its handler count. Of Kong's own plugins, only
-    /// the inputs are recorded.
+    /// The plugins to observe, each with the names of its Lua modules. Without names, the files in
+    /// the directory of its handler count. The Kong records which of their lines run, and which
+    /// inputs they read. Of Kong's own plugins, it records only the inputs.
     pub tested: BTreeMap<PluginName, BTreeSet<String>>,
 }
 
@@ -95,7 +95,7 @@ pub enum StartError {
     Failed(#[from] Failure),
 }
 
-/// Tries the seal, and says why it does not work on this machine.
+/// Why this machine cannot seal a Kong; `None` if it can.
 pub fn find_seal_failure() -> Option<Failure> {
     let error = Seal::check_support().err()?;
     let message = format!("changes are not rehearsed here, because {error}");
@@ -138,6 +138,7 @@ impl Rehearser<'_> {
         plan: &RehearsalPlan,
         tasks: &BTreeMap<PluginName, RehearsalTask>,
     ) -> Result<ComparedRuns, (ScratchSide, StartError)> {
+        // The first run sends the plan to both Kongs, invents the variants, and adds them to it.
         let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
         let plan = &first.plan;
         let mut former_runs = vec![mem::take(&mut first.former.run)];
@@ -148,6 +149,7 @@ impl Rehearser<'_> {
         if suspects.is_empty() && !verdict.needs_confirmation {
             tokio::join!(first.former.stop(), first.new.stop());
         } else {
+            // Send the plan again, without the variants that came after the last suspect.
             let schedule = SendSchedule::new(plan, ROUNDS).ending_with(suspects);
             let with_repeats = schedule.repeating(suspects);
             let rerun_former = self.rerun_and_stop(&mut first.former, former, &with_repeats);
@@ -235,6 +237,7 @@ impl Rehearser<'_> {
     }
 }
 
+/// Sends the requests, and records their results and what the plugins' timers have done meanwhile.
 async fn record(kong: RehearsalKong, schedule: &SendSchedule<'_>) -> RunRecorder {
     let mut recorder = RunRecorder::begin(kong).await;
     let result = schedule.send_to(&mut recorder).await;

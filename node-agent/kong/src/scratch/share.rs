@@ -38,8 +38,9 @@ pub async fn run_both<A: Future, B: Future>(first: A, second: B) -> (A::Output, 
     }
 }
 
-/// The bytes that one process may allocate. With ample memory, several Kongs share it. Otherwise
-/// tests run one by one, and leave half for their other processes and for the serving Kong.
+/// The bytes that one process may allocate. Ample memory is divided among the Kongs that may run at
+/// once. With less, tests run one by one, and the process gets half. The rest is for the scratch
+/// Kong's other processes and for the serving Kong.
 fn choose_memory_limit(available: u64) -> u64 {
     if available > AMPLE_MEMORY {
         available / MAX_KONGS_AT_ONCE
@@ -91,11 +92,12 @@ mod tests {
 
     #[test]
     fn all_scratch_kongs_at_their_limits_fit_into_the_available_memory() {
+        // The memory of a scratch Kong's other processes, beside the one at its limit.
         let others_of_one_kong = 60 * MIB;
         for available in (160..=2048).map(|mib| mib * MIB) {
             assert!(choose_memory_limit(available) + others_of_one_kong <= available);
         }
-        // The former side of a rehearsal runs no new code.
+        // Only three of the four Kongs can reach the limit: the fourth runs the former release.
         let available = AMPLE_MEMORY + 1;
         assert!(3 * (choose_memory_limit(available) + others_of_one_kong) < available);
     }

@@ -44,8 +44,8 @@ pub enum EnactError {
     Waiting(Failure),
 }
 
-/// How thoroughly a list of plugins is tested before the running Kong changes; ordered by
-/// thoroughness.
+/// How thorough a preflight is asked to be, least thorough first. The test that really ran is a
+/// [`PreflightCheck`]. It may differ, for example if the node lacks memory for a temporary Kong.
 #[derive(
     Clone,
     Copy,
@@ -76,7 +76,8 @@ pub struct ConfigCheck {
     /// The change returns to a former release. If that holds for all plugins, the preflight may
     /// pass although their configurations cannot be read.
     pub goes_back: bool,
-    /// The release may drop any value. Otherwise it may drop only defaults.
+    /// The preflight accepts the loss of any configured value for which the new release has no
+    /// field. Otherwise it accepts that only for values that are the running release's defaults.
     pub may_drop_values: bool,
 }
 
@@ -106,6 +107,7 @@ pub struct ChangeRehearsal {
 }
 
 impl ChangeRehearsal {
+    /// The report if this rehearsal cannot run, with the number of configurations left untested.
     /// `reason` continues "not rehearsed, because".
     pub fn report_obstacle(&self, reason: impl Into<String>) -> RehearsalReport {
         let plugins = &self.request.list_coming_plugins() | &self.request.removed;
@@ -154,8 +156,9 @@ pub trait PluginListChanges: Send + Sync {
     /// `None` while Kong's configuration names other plugin files than the last proof.
     fn proven_plugins(&self) -> Option<ProvenPlugins>;
 
-    /// Sends the same requests through the gateway before and after `change`. Without `previewed`,
-    /// both sides run the `proven` plugins. It may run beside any other method, and be dropped.
+    /// Sends the same requests through the gateway before and after `change`. The side before runs
+    /// the `proven` plugins. The side after runs `previewed`, if the change has other plugins.
+    /// This may run beside any other method, and its future may be dropped.
     async fn rehearse_change(
         &self,
         change: &ChangeRehearsal,

@@ -38,7 +38,7 @@ pub struct KongObservation {
     pub prepared_link_dir: Option<PathBuf>,
     /// The nginx settings in the conf file; `None` when it cannot be read.
     pub conf_nginx: Option<BTreeSet<NginxSetting>>,
-    /// The releases in Go that the conf file gives Kong a server for.
+    /// The releases of Go plugins for which the conf file defines a plugin server.
     pub conf_servers: BTreeSet<Digest>,
     /// The nginx settings of the last `prepare`, from the file or the environment.
     pub prepared_nginx: BTreeSet<NginxSetting>,
@@ -49,7 +49,7 @@ pub struct KongObservation {
     pub enabled_in_cluster: Option<BTreeSet<String>>,
     /// Kong has plugin servers, so some of its plugins have no Lua files.
     pub has_plugin_servers: bool,
-    /// The user's servers that a release in Go can take over.
+    /// Plugin servers that were set up without kctl, and that a Go plugin's release can take over.
     pub found_servers: BTreeMap<PluginName, FoundServer>,
     /// The user's part of `lua_package_path`, entries absolute; `None` when Kong was never
     /// prepared.

@@ -24,7 +24,8 @@ pub struct TrafficSample {
     pub counts: Counts,
     /// The agent can count requests.
     pub is_counted: bool,
-    /// The lowest reading of the requests in flight.
+    /// The fewest requests in flight that [`Traffic::read_gauges`] has found since the previous
+    /// sample. `None` if it has read none.
     pub least_in_flight: Option<u64>,
     pub errors: Vec<UncaughtError>,
     /// Some of the warnings and errors that plugins logged themselves.
@@ -35,7 +36,8 @@ pub struct TrafficSample {
     pub serving: BTreeSet<i32>,
     /// The pids of old workers that finish their requests.
     pub draining: BTreeSet<i32>,
-    /// The processes that the agent's latest reload replaces.
+    /// The pids that the agent listed just before its latest reload. They are old workers, even if
+    /// no sample has seen them serve.
     pub predecessors: BTreeSet<i32>,
     /// Bytes of private memory of the serving workers.
     pub memory: u64,
@@ -180,8 +182,8 @@ pub trait Traffic: Send + Sync {
     /// them, with the time that Kong took to answer.
     async fn read_gauges(&self, pace: Pace);
 
-    /// What happened since the last call; `None` while Kong does not run. It asks Kong only
-    /// for the values that a new error may quote.
+    /// What happened since the last call; `None` while Kong does not run. It asks Kong only for
+    /// the configured values that a new error may quote, in order to mask them.
     async fn sample_traffic(&self) -> Option<TrafficSample>;
 
     /// Reads Kong's routes before the first sample, if the log has recent requests from before the

@@ -21,18 +21,18 @@ use crate::wanted::WantedPlugins;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeObservation {
     pub kong: KongObservation,
-    /// Releases on the node, each with the method that placed it. Their files were synced and then
-    /// hashed again.
+    /// The releases whose files are on the node's disk and were verified there. A [`Placement`] is
+    /// a release's digest and the method that installed the files.
     pub stored: BTreeMap<PluginName, BTreeSet<Placement>>,
     /// Stored releases that cannot be loaded together.
     pub conflicts: Conflicts,
-    /// The last proven configuration. The agent restores it when a new one fails.
+    /// The proven list of plugins. The agent restores it when a new one fails.
     pub proven: WantedPlugins,
     /// The releases of `proven` that were put into kong.conf while Kong was down.
     pub next_start: NextStart,
     /// Whether the running Kong still matches `proven`.
     pub proof_holds: bool,
-    /// A reload could not be proven, and the former configuration is not restored yet.
+    /// A reload could not be proven, and `proven` is not restored yet.
     pub rollback_due: bool,
     /// Plugins that this agent has ever added to `plugins` in kong.conf. It leaves the others
     /// alone.
@@ -54,7 +54,7 @@ pub struct NodeObservation {
     pub found: Vec<FoundPlugin>,
     pub policy: AgentPolicy,
     pub drain_state: DrainState,
-    /// Why a hook failed a moment ago. The agent waits before it runs the hook again.
+    /// Why a hook for the load balancer has just failed. The agent waits before it retries.
     pub hook_failure: Option<Failure>,
     /// Plugins to leave unchanged because the cluster was restored from a backup. The value is the
     /// release that the restored cluster had enabled, if any. The plugin is held until that
@@ -91,7 +91,7 @@ pub enum DrainState {
 /// Settings from the node's own configuration that control how the agent works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AgentPolicy {
-    /// Minimum milliseconds between two reloads. Restoring the former configuration does not wait.
+    /// Minimum milliseconds between two reloads. A rollback does not wait.
     pub reload_interval_ms: u64,
     /// Whether to repair changes that others made to kctl's files and directives, or only report
     /// them.

@@ -53,6 +53,7 @@ pub(super) fn merge(
 }
 
 /// After a shared preflight or reload has failed, its plugins go alone, to find the faulty one.
+/// That holds for one `grant`: the position in the Raft log that allowed the plugin's change.
 fn may_share(plugins: &Grants, attempts: &Attempts) -> bool {
     plugins
         .iter()

@@ -71,6 +71,7 @@ impl PluginReport<'_> {
         };
     }
 
+    /// Fails a plugin that is in Kong's `plugins`, though kctl has neither added nor adopted it.
     fn show_listed_by_others(&self, status: &mut PluginStatus) {
         status.word = StepWord::Failed;
         // If kctl was to take the plugin over and the test for that has failed, keep that failure.
@@ -82,6 +83,8 @@ impl PluginReport<'_> {
         }
     }
 
+    /// The cluster was restored from a backup that differs from this node. The agent leaves the
+    /// plugin alone until a person decides which is right.
     fn show_held_after_restore(&self, status: &mut PluginStatus) {
         let plugin = self.plugin;
         let own = name_version(self.observed.proven.listed.get(plugin));
@@ -185,9 +188,11 @@ impl PluginReport<'_> {
         if self.spec.enabled.is_some() {
             return false;
         }
-        let is_unloaded = self.on_node().is_foreign() || self.on_node().is_gone();
+        // kctl does not remove a plugin that others have listed.
+        let is_listed_by_others = self.on_node().is_foreign();
+        let has_nothing_to_remove = is_listed_by_others || self.on_node().is_gone();
         // After a failed reload, the agent restores the former list, which may have the plugin.
-        self.observed.rollback_due || !is_unloaded
+        self.observed.rollback_due || !has_nothing_to_remove
     }
 
     /// The last proven release. It counts as loaded until Kong itself reports something else.

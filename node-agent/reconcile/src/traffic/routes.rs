@@ -27,12 +27,12 @@ use later::LaterWatches;
 
 /// Old and new workers both take requests for about this long.
 const RELOAD_OVERLAP_MS: u64 = 300;
-/// A node without a request for this long is idle: its routes have no baseline.
+/// A node without a request for this long is idle: it has no earlier traffic to compare with.
 const IDLE_MS: u64 = 10 * 60_000;
 /// If not all routes fit into a report, they are ranked to choose some. That is slow for more
 /// routes than this.
 const MANY_ROUTES: usize = 1_000;
-/// A sample with more entries than this waits in the backlog.
+/// A sample, one reading of Kong's traffic, waits in the backlog if it has more batches than this.
 const LARGE_SAMPLE: usize = MANY_ROUTES;
 /// After ranking many routes, the figures stay unchanged for this long, which skips one report.
 const THROTTLE_MS: u64 = 900;
@@ -41,14 +41,14 @@ const THROTTLE_MS: u64 = 900;
 pub struct RouteRecorder {
     /// The counts of each route over time.
     ledger: RouteLedger,
-    /// A large sample that waits to enter `ledger` together with the next one, which is cheaper.
+    /// A large sample that waits for the next one. Adding both to `ledger` at once halves the work.
     backlog: Backlog,
     now: Timestamp,
     /// Reloads and outages, whose responses count for no route.
     ignored: IgnoredTimes,
     last_request_at: Option<Timestamp>,
 
-    /// What the leader has asked for.
+    /// The watches that the leader has asked for. A selector says which configurations change.
     selectors: RouteWatches,
     /// The watches of the changes in progress.
     watches: BTreeMap<String, RouteWatch>,
@@ -69,7 +69,7 @@ struct RouteWatch {
     routes: Routes,
 }
 
-/// The result of the gateway's search for the routes of a watch.
+/// The result of the adapter's search for the routes of a watch.
 #[derive(Debug)]
 enum Routes {
     Pending,
@@ -143,7 +143,7 @@ impl RouteRecorder {
         self.ledger.mark_change(at);
     }
 
-    /// The watches whose routes the gateway has to look up.
+    /// The watches whose routes the adapter has to look up.
     pub fn list_wanted(&self) -> RouteWatches {
         // Routes are of no use while no request can be attributed to one.
         if self.attribution_obstacle.is_some() {
@@ -224,9 +224,9 @@ impl RouteRecorder {
         self.last_request_at = self.last_request_at.max(Some(at));
     }
 
-    /// Adds the responses of a sample, one reading of Kong's traffic. A batch is dated if it has
-    /// the period in which its responses were sent. The gateway has already dropped the batches
-    /// whose period includes a reload.
+    /// Adds the responses of a sample. Each batch counts responses of one route, and is dated if it
+    /// has the period in which they were sent. The adapter has already dropped the batches whose
+    /// period includes a reload.
     pub fn record(&mut self, batches: &[ResponseBatch], previous_sample_at: Timestamp) {
         for batch in batches {
             match batch.period {
@@ -290,7 +290,8 @@ impl RouteRecorder {
             return true;
         }
         if !self.has_watches() {
-            // The last watch has ended if the report still has anything.
+            // Without watches, the report should have neither their routes nor the sum of `all`
+            // routes. If it does, it predates the end of the last watch.
             return !self.report.watches.is_empty() || !self.report.all.spans.is_empty();
         }
         let mut reported_keys = self.report.watches.keys();

@@ -19,20 +19,20 @@ const MAX_ENTRIES: usize = 64;
 const SERIES_GAP_MS: u64 = 5_000;
 /// If no error follows at all, the last series still counts as ongoing for this long.
 const SERIES_TIMEOUT_MS: u64 = 60_000;
-/// A series has paused if requests have ended this long after its latest error.
+/// A series has paused if Kong has served requests at least this long after its latest error.
 const MIN_PAUSE_MS: u64 = 400;
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// The line with the latest error comes last.
     errors: Vec<LuaError>,
-    /// The time of the last sample with requests.
+    /// When Kong was last seen to serve requests.
     served_at: Timestamp,
 }
 
 impl Tally {
     /// Counts an error. With `now`, it also starts or extends a series. Callers pass `None` if only
-    /// the count matters, as for an error of an old worker.
+    /// the count matters, as for an error of a worker from before the last reload.
     pub fn record(
         &mut self,
         occurrence: &UncaughtError,
@@ -50,7 +50,7 @@ impl Tally {
         self.add(error, now);
     }
 
-    /// Counts the exit of a plugin server like an error.
+    /// Counts the exit of a plugin server, the process that runs a plugin in Go, like an error.
     pub fn record_exit(&mut self, exit: &ServerExit, now: Option<Timestamp>) {
         let error = LuaError {
             plugin: exit.plugin.to_string(),
@@ -62,7 +62,8 @@ impl Tally {
         self.add(error, now);
     }
 
-    /// Notes a sample with requests. Call it after recording the errors of that sample.
+    /// Notes that Kong has served requests. First record the errors that it logged with them, or
+    /// their series would seem to have paused.
     pub fn note_requests(&mut self, now: Timestamp) {
         self.served_at = now;
     }

@@ -2,6 +2,9 @@
 //!
 //! Each request is also sent without the tried plugins, as a control. A detail (a header, a field,
 //! a path) that both results have comes from Kong. Any other detail comes from the plugins.
+//!
+//! An [`Exchange`] is one request with its result. The [`Stabilizer`] replaces dates and random
+//! ids in it, so that the file matches a later run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -80,13 +83,15 @@ pub(super) fn describe(
     // answers have different senders, such as a plugin and the upstream.
     if has_same_sender(exchange, control) {
         for (name, value) in in_control {
-            if !from_kong.contains_key(&name) && value != names::REQUEST_ID {
+            let is_kongs_request_id = value == names::REQUEST_ID;
+            if !from_kong.contains_key(&name) && !is_kongs_request_id {
                 from_plugins
                     .entry(name)
                     .or_insert_with(|| REMOVED.to_owned());
             }
         }
     }
+    // Add what the plugins did besides answering, such as logging or calling a service.
     from_plugins.extend(names::list_outputs(&exchange.outputs, stabilizer));
     SavedEffect {
         status: ending.status,
@@ -98,6 +103,7 @@ pub(super) fn describe(
         errors: list_errors(exchange.handler_calls(), stabilizer),
         from_plugins,
         from_kong,
+        // If another plugin answered first, the request was sent again without it: the bypass.
         bypass: exchange.bypass.as_ref().map(|bypass| {
             Box::new(SavedBypass {
                 skipped: bypass.skipped.clone(),

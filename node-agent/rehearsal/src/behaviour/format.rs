@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::run::PluginPhase;
 
-/// Version 1 has no outputs and no series.
+/// Version 1 lacks [`SavedSeries`] and outputs: what plugins send, write and log.
 pub const VERSION: u32 = 2;
 
 // Placeholders, which the file has in place of a detail's value.
@@ -178,6 +178,7 @@ pub struct SavedEffect {
     #[serde(default, skip_serializing_if = "is_default")]
     pub random_statuses: BTreeSet<Status>,
     pub reaches_upstream: bool,
+    /// The plugin that sent the response itself, if one did.
     #[serde(default, skip_serializing_if = "is_default")]
     pub answered_by: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -192,7 +193,8 @@ pub struct SavedEffect {
     pub bypass: Option<Box<SavedBypass>>,
 }
 
-/// The same request, without the other plugins that answered it.
+/// The result of sending the request again without other plugins, such as `key-auth`, that answered
+/// it themselves.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedBypass {

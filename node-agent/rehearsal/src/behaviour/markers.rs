@@ -2,7 +2,11 @@
 //! of a result (headers, fields, lines of a log) that differ between two runs of the same plugins.
 //! The file gets [`VARIES`] in place of such a value, or [`OPTIONAL`] if the detail may be absent.
 //!
-//! A detail that varies for one request is marked for all requests with the same [`Ending`]. Each
+//! A [`SavedEffect`] is one result of a request. Its details are `from_plugins` if they differ from
+//! a run without the plugins, and `from_kong` otherwise. Its [`Ending`] is the status, whether the
+//! request reached the upstream, and whether a plugin threw.
+//!
+//! A detail that varies for one request is marked for all requests with the same ending. Each
 //! request has only a few results, which may be equal by chance.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +37,8 @@ static CLOCK_NAME: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 
-/// Kong measures these for the plugins that log. A size includes the digits of the times.
+/// The name of a figure that Kong measures for logging plugins. Sizes vary too, because a message
+/// may contain times with more or fewer digits.
 static MEASURED_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"latenc|duration|elapsed|time|_at\b|\bms\b|size|bandwidth|bytes|free|memory|pid")
 });
@@ -50,6 +55,7 @@ fn sharing_key(effect: &SavedEffect) -> Ending {
 
 #[derive(Default)]
 pub(super) struct Markers {
+    /// The plugins may read the time.
     reads_clock: bool,
     /// This machine's name, unless it could also be a constant.
     hostname: Option<String>,
@@ -91,6 +97,7 @@ impl Markers {
 
     /// Records what varies among the results of one request that was sent many times in a row.
     pub fn learn_from_repeats(&mut self, route_id: Option<&str>, repeats: &[SavedEffect]) {
+        // A single switch, as in 200, 429, 429, has a cause. More of them count as random.
         if switches_often(repeats.iter().map(SavedEffect::ending)) {
             // Compares each result with the next.
             self.learn(route_id, repeats, &repeats[1..]);
@@ -169,6 +176,7 @@ impl Markers {
     fn mark_details(&self, variations: &Variations<String>, details: &mut SavedDetails) {
         for (name, value) in details.iter_mut() {
             let varies = variations.in_value.contains(name) || self.may_vary_later(name, value);
+            // `REMOVED` stands for a detail that the plugins have taken away, and is no value.
             if varies && value.as_str() != REMOVED {
                 *value = VARIES.to_owned();
             }
@@ -182,9 +190,10 @@ impl Markers {
     /// Examples are the current hour, a duration of 0 ms, and the host name.
     fn may_vary_later(&self, name: &str, value: &str) -> bool {
         let name = name.to_lowercase();
+        // A name such as `x-ratelimit-limit-minute` ends like a time, but holds a count.
         let is_time = self.reads_clock && CLOCK_NAME.is_match(&name) && !name.contains("limit");
-        let is_measured =
-            find_channel(&name).is_some() && !value.is_empty() && MEASURED_NAME.is_match(&name);
+        let is_output = find_channel(&name).is_some();
+        let is_measured = is_output && !value.is_empty() && MEASURED_NAME.is_match(&name);
         let mut words =
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
         is_time || is_measured || words.any(|word| self.hostname.as_deref() == Some(word))

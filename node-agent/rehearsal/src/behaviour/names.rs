@@ -44,8 +44,10 @@ pub(super) fn list(exchange: &Exchange, stabilizer: &Stabilizer<'_>) -> SavedDet
     details
 }
 
+/// The details of a plugin's outputs. To stabilize them, it replaces what varies between runs, such
+/// as times and ids, with placeholders.
 pub(super) fn list_outputs(outputs: &Outputs, stabilizer: &Stabilizer<'_>) -> SavedDetails {
-    // A secret would not be recognised once its line is split into words.
+    // Hide secrets first: they would not be recognised once their line is split into words.
     let hidden = outputs.list_recorded().iter().map(|output| PluginOutput {
         address: stabilizer.hide(&output.address),
         text: stabilizer.hide(output.text.expose()).into(),
@@ -66,6 +68,7 @@ pub(super) fn find_channel(name: &str) -> Option<Channel> {
     channels.find(|channel| channel.as_str() == receiver)
 }
 
+/// The name of the detail that counts the outputs on `channel`, such as `udp count`.
 pub(super) fn name_count(channel: Channel) -> String {
     name(&MessageDetail::count_of(channel), str::to_owned)
 }
@@ -89,6 +92,7 @@ fn parse_output(name: &str) -> Option<MessageDetail> {
     let channel = find_channel(name)?;
     let (_, rest) = name.split_once(' ')?;
     let part = match rest.split_once(' ').unwrap_or((rest, "")) {
+        // `body` is the whole body, and `body.user` is the field with the JSON path `$.user`.
         _ if rest == "body" => MessagePart::Body(String::new()),
         _ if rest.starts_with("body") => MessagePart::Body(rest.replacen("body", "$", 1)),
         ("address", _) => MessagePart::Address,
@@ -97,6 +101,7 @@ fn parse_output(name: &str) -> Option<MessageDetail> {
         ("count", _) => MessagePart::Count,
         ("argument", name) => MessagePart::QueryArgument(name.to_owned()),
         ("header", name) => MessagePart::Header(name.to_owned()),
+        // A line has `N` in place of each word with digits. Each such word is a detail of its own.
         ("line", line) => MessagePart::Message(line.to_owned()),
         ("number", place) => MessagePart::Number(place.to_owned()),
         _ => return None,

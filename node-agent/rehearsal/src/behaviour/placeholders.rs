@@ -39,7 +39,7 @@ static ENCODINGS: [(&str, GeneralPurpose); 2] = [
     ("base64url", BASE64_URL_SAFE_NO_PAD),
 ];
 static PLACEHOLDER: LazyLock<Regex> = LazyLock::new(|| compile(r"\$\{([^{}]*)\}"));
-static ENCODED: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9+/_-]{6,}={0,2}"));
+static BASE64_WORD: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9+/_-]{6,}={0,2}"));
 /// [`crate::explore`] pads requests with these characters.
 static PADDING: LazyLock<Regex> = LazyLock::new(|| compile("0{40,}|x{40,}"));
 
@@ -100,8 +100,9 @@ impl BehaviourSecrets {
         replace(text, self.find_plain_and_encoded(text), shorten_padding)
     }
 
+    /// Finds the secrets in `text`, and the Base64 words that contain one once they are decoded.
     pub(super) fn find_plain_and_encoded(&self, text: &str) -> Vec<Replacement> {
-        let base64_words = ENCODED
+        let base64_words = BASE64_WORD
             .find_iter(text)
             .filter_map(|word| Some((word.range(), self.hide_encoded(word.as_str())?)));
         // Of two replacements with the same range, `replace` applies the first.
@@ -156,20 +157,21 @@ impl BehaviourSecrets {
         (character.len() == 1 && count <= room).then(|| character.repeat(count))
     }
 
-    /// Finds each secret in `text`, with the placeholder for its spelling.
+    /// Finds each secret in `text`, with the placeholder for its spelling. The finder also matches
+    /// forms that [`list_spellings`] lacks, such as mixed case. Those become [`ENCODED_SECRET`].
     fn find_in(&self, text: &str) -> Vec<Replacement> {
         let ranges = self.finder.find_words(text, is_word).into_iter();
         let to_replacement = |range: Range<usize>| {
             // The `=` at the end of Base64 belong to the secret, because they depend on its length.
             let equals_signs = text[range.end..].bytes().take_while(|byte| *byte == b'=');
-            let padded = range.start..range.end + equals_signs.count();
+            let with_equals_signs = range.start..range.end + equals_signs.count();
             let find_name = |range: &Range<usize>| {
                 let mut spellings = self.spellings.iter();
                 let spelling = spellings.find(|spelling| spelling.text == text[range.clone()])?;
                 Some((range.clone(), format!("${{{}}}", spelling.name)))
             };
-            let named = find_name(&padded).or_else(|| find_name(&range));
-            named.unwrap_or((padded, ENCODED_SECRET.into()))
+            let named = find_name(&with_equals_signs).or_else(|| find_name(&range));
+            named.unwrap_or((with_equals_signs, ENCODED_SECRET.into()))
         };
         ranges.map(to_replacement).collect()
     }
@@ -188,8 +190,10 @@ impl BehaviourSecrets {
     }
 }
 
-/// Whether a match between these bytes is a whole word. It skips an adjacent `x`, because
-/// generated requests add one to a secret to test a near miss. It also skips dots after the match.
+/// Whether a match between these bytes is a whole word. A short secret counts only then.
+///
+/// It looks past an adjacent `x`, because generated requests add one to a secret to test a near
+/// miss. It also looks past dots after the match: `abc.` ends a word, but `abc.com` does not.
 fn is_word(before: &[u8], after: &[u8]) -> bool {
     let before = before.iter().rfind(|byte| **byte != b'x');
     let mut after = after.iter().skip_while(|byte| **byte == b'x');

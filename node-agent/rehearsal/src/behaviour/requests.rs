@@ -4,7 +4,8 @@
 //! are its variants: the same request with edited inputs.
 //!
 //! `secrets.hide` replaces secrets with placeholders, and `secrets.fill` puts the present values
-//! back. Names are only displayed, so `secrets.mask` writes `****` in them.
+//! back. `secrets.fill_request` does so too, but fails for an environment variable that neither the
+//! gateway nor a probe uses. Names are only displayed, so `secrets.mask` writes `****` in them.
 
 use kctl_protocol::probe::Probe;
 
@@ -161,6 +162,7 @@ fn restore_series(saved: SavedSeries) -> RequestSeries {
     }
 }
 
+/// The present id of the group's route. The file names the route by its label.
 fn find_route(
     group: &SavedRequestGroup,
     present: &RehearsalPlan,
@@ -189,7 +191,8 @@ fn restore_origin(
         return RequestOrigin::Probe;
     }
     let route_id = route_id.unwrap_or_default();
-    // The file lacks two fields of the sample, so copy them from its match in the present plan.
+    // A sample is the configuration that a request tests, on one route. The file lacks `is_spare`
+    // and `configurations`, so copy them from the same sample in the present plan.
     let planned = present
         .requests
         .iter()

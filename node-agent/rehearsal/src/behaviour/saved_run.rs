@@ -38,6 +38,7 @@ pub type ChangedValues = BTreeMap<String, ChangedValue>;
 pub(super) struct RunReader<'a> {
     behaviour: &'a Behaviour,
     recording: Recording<'a>,
+    /// Replaces dates, random ids and paths in the new run's details, as was done for the file.
     stabilizer: Stabilizer<'a>,
     pub by_plugins: ChangedValues,
     pub by_kong: ChangedValues,
@@ -54,7 +55,8 @@ impl<'a> RunReader<'a> {
         }
     }
 
-    /// Returns the saved run and the new one.
+    /// Returns the saved run and the new one. `expectations` has the file's results for each
+    /// request of the plan, in the same order.
     pub fn read_runs(&mut self, expectations: &[Expectation<'_>]) -> [Run; 2] {
         let Recording {
             plan, run, control, ..
@@ -92,7 +94,8 @@ impl<'a> RunReader<'a> {
         control: &Exchange,
     ) -> (Exchange, Exchange) {
         let now = effects::describe(exchange, control, &self.stabilizer);
-        // If the plugins have not caused the other ending, compare the new result with itself.
+        // The ending is the status, and whether the request reached the upstream or threw. If it
+        // has changed, but not because of the plugins, compare the new result with itself.
         let saved = if self.excuse_other_ending(request, saved, &now) {
             &now
         } else {
@@ -100,6 +103,7 @@ impl<'a> RunReader<'a> {
         };
         let mut former_details = effects::list_control_details(exchange, control, &self.stabilizer);
         former_details.extend(saved.from_plugins.clone());
+        // The file has `REMOVED` for a detail of the control that the plugins took away.
         former_details.retain(|_, value| value.as_str() != REMOVED);
         let mut new_details = former_details.clone();
         if saved.ending() == now.ending() {
@@ -163,8 +167,8 @@ impl<'a> RunReader<'a> {
         self.behaviour.kong != *self.recording.kong
     }
 
-    /// Whether the request's ending (its status, and whether it reached the upstream or threw) has
-    /// changed by chance or because of Kong's version. The latter is recorded in `by_kong`.
+    /// Whether the request's ending has changed by chance or because of Kong's version. The latter
+    /// is recorded in `by_kong`.
     fn excuse_other_ending(
         &mut self,
         request: &PlannedRequest,
@@ -177,6 +181,7 @@ impl<'a> RunReader<'a> {
         if saved.random_statuses.contains(&now.status) && now.errors.is_empty() {
             return true;
         }
+        // `status_without_plugins` is set only if the control ended in another way.
         let ends_like_control =
             saved.status_without_plugins.is_none() && now.status_without_plugins.is_none();
         // A later PDK accepts more of the odd values that kctl invents, such as a list as a header.
@@ -216,15 +221,17 @@ impl<'a> RunReader<'a> {
         details: &mut SavedDetails,
     ) {
         let former = details.get(name).map(String::as_str);
+        // Only a plugin's outputs have a channel, such as the log or UDP.
         let channel = names::find_channel(name);
-        if self.is_match(former, new) || channel.is_some_and(|channel| is_sampled(channel, details))
+        if self.is_match(former, new)
+            || channel.is_some_and(|channel| is_used_by_chance(channel, details))
         {
             return;
         }
         // A plugin's output, such as a log line, may quote Kong. The control cannot show that.
         let may_quote_kong = channel.is_some() && !names::is_count_of_sending(name);
         if self.is_other_kong()
-            && (is_kong_message || may_quote_kong || self.differs_by_version(former, new))
+            && (is_kong_message || may_quote_kong || self.differs_only_by_version(former, new))
         {
             return note(&mut self.by_kong, name, former, new);
         }
@@ -235,6 +242,7 @@ impl<'a> RunReader<'a> {
         };
     }
 
+    /// Records in `by_kong` each changed detail that the plugins set neither then nor now.
     fn note_kongs_details(&mut self, saved: &SavedEffect, now: &SavedEffect) {
         for name in list_all(&saved.from_kong, &now.from_kong) {
             let is_of_plugins =
@@ -250,6 +258,7 @@ impl<'a> RunReader<'a> {
     fn is_match(&self, former: Option<&str>, new: Option<&str>) -> bool {
         let secrets = self.recording.secrets;
         match (former, new) {
+            // In the file, `VARIES` accepts any value, and `OPTIONAL` also a missing detail.
             (Some(OPTIONAL), _) | (Some(VARIES), Some(_)) | (None, None) => true,
             (Some(former), Some(new)) if former == new => true,
             // One side may have a secret's placeholder where the other has its value.
@@ -260,7 +269,9 @@ impl<'a> RunReader<'a> {
         }
     }
 
-    fn differs_by_version(&self, former: Option<&str>, new: Option<&str>) -> bool {
+    /// Whether the values differ only in Kong's version, or in how Kong names itself in `Via` and
+    /// `Server`.
+    fn differs_only_by_version(&self, former: Option<&str>, new: Option<&str>) -> bool {
         let former = former.unwrap_or_default();
         let new = new.unwrap_or_default();
         let updated = former.replace(&self.behaviour.kong.version, &self.recording.kong.version);
@@ -292,7 +303,7 @@ fn expand_repeats(results: &[SavedEffect]) -> impl Iterator<Item = &SavedEffect>
 
 /// Whether the plugins use `channel` only by chance. The file then has just an optional count for
 /// it.
-fn is_sampled(channel: Channel, details: &SavedDetails) -> bool {
+fn is_used_by_chance(channel: Channel, details: &SavedDetails) -> bool {
     let on_channel = details
         .iter()
         .filter(|(name, _)| names::find_channel(name) == Some(channel));
@@ -313,6 +324,7 @@ fn is_worded_by_kong(name: &str, saved: &SavedEffect, now: &SavedEffect) -> bool
     is_message && has_kongs_words(saved) && has_kongs_words(now)
 }
 
+/// Records a changed detail, unless an earlier request has changed it too.
 fn note(changes: &mut ChangedValues, name: &str, saved: Option<&str>, now: Option<&str>) {
     changes
         .entry(name.to_owned())

@@ -1,7 +1,9 @@
 //! Finds the secrets of a gateway, so that `plugin try --save` can write placeholders for them.
 //! Each gets a name that stays when its value changes, such as `my-auth.key of pay`.
 //!
-//! A variant is a planned request with some inputs edited, possibly to values of the configuration.
+//! The plan's `document` is the gateway as a declarative configuration: a table of rows for each
+//! kind of entity. A variant is a planned request with some inputs edited, possibly to values of
+//! that configuration.
 
 mod field;
 mod variables;
@@ -41,6 +43,7 @@ static PLAIN_WORD: LazyLock<Regex> = LazyLock::new(|| compile("^[a-z]{4,15}$"));
 pub struct BehaviourSecrets {
     /// Each secret, plain and encoded, with its placeholder. Of two equal texts, the first wins.
     pub(super) spellings: Vec<Spelling>,
+    /// Searches a text for the secrets.
     pub(super) finder: Finder,
     values_by_name: BTreeMap<String, Vec<String>>,
     /// The values that variants may derive from secrets, such as a number plus 1.
@@ -111,6 +114,7 @@ impl BehaviourSecrets {
         values.any(|value| self.derived.contains(&value)) || self.needs_unused_variable(request)
     }
 
+    /// Adds the defaults of the fields that the schema marks as `encrypted` or `referenceable`.
     fn add_defaults(&mut self, plugin: &str, schema: &SchemaFields) {
         for (path, attributes) in schema {
             if is_marked(attributes)
@@ -187,6 +191,7 @@ impl BehaviourSecrets {
             }
             Value::Object(_) => {
                 for (key, inner) in sort_fields(value) {
+                    // A map's keys may be secret too. In a schema's paths, `{}` stands for them.
                     if field.is_map() {
                         self.add_text(name, field.descend("{}", field.secrecy).secrecy, key);
                     }
@@ -212,6 +217,7 @@ impl BehaviourSecrets {
         }
     }
 
+    /// Records one secret. A second value with the same name becomes `NAME/2`, and so on.
     fn add(&mut self, name: &str, value: String) {
         let name = name.replace(['$', '{', '}', '|'], "");
         let namesakes = self.values_by_name.entry(name.clone()).or_default();

@@ -1,8 +1,9 @@
 //! Chooses the requests that `plugin try --save` writes to its file.
 //!
-//! It keeps all base requests. Of their variants (edited copies), it keeps those that ran a new
-//! line or ended in a new way, and every series that tests a limit. Other variants fill the room
-//! that is left. Values in answers play no part, because they may be random.
+//! It keeps all base requests, which the planner has chosen. Of their variants (edited copies), it
+//! keeps those that ran a new line or ended in a new way. It also keeps every series, which repeats
+//! a request to exceed a limit. Other variants fill the room that is left. Values in answers play
+//! no part, because they may be random.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +32,7 @@ enum Fact<'a> {
     },
     Ended {
         route: Option<&'a str>,
+        /// Whether the fake service that the plugin may call was set to fail, deny or approve.
         stage: Stage,
         ending: Ending,
     },
@@ -47,6 +49,7 @@ pub fn select_requests(
     let mut chosen = BTreeSet::new();
     let mut fillers = BTreeSet::new();
     for (position, request) in explored.requests.iter().enumerate() {
+        // If another plugin answered first, judge the retry with that plugin turned off.
         let Some(exchange) = run.exchanges_of(position).first().map(Exchange::bypassed) else {
             continue;
         };
@@ -110,9 +113,10 @@ fn keep_variants(explored: &RehearsalPlan, positions: &BTreeSet<usize>) -> Rehea
 /// 4. By base request.
 pub(super) fn rank_for_sending(request: &PlannedRequest) -> Option<impl Ord + use<>> {
     let variant = request.variant.as_ref()?;
-    let series = request
-        .series()
-        .map(|series| (series.id, series.times == 1));
+    let series = request.series().map(|series| {
+        let is_sent_once = series.times == 1;
+        (series.id, is_sent_once)
+    });
     Some((
         request.stubs.service.stage(),
         series.is_none(),

@@ -1,6 +1,8 @@
 //! Replaces dates, random ids, memory addresses and paths in recorded values, so that a saved file
 //! matches a run on another day or in another directory. Patterns find them, because repeating a
 //! request does not reveal every varying value: two runs within seconds have the same date.
+//!
+//! The `convert_*` methods hide secrets first, and the `stabilize_*` methods do not.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -38,6 +40,7 @@ static TIME: LazyLock<Regex> = LazyLock::new(|| {
 static UUID: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}(?:#[0-9]+)?")
 });
+/// Such as `/tmp/x/handler.lua:12`. Only the name of the file is kept.
 static LUA_POSITION: LazyLock<Regex> =
     LazyLock::new(|| compile(r#"(?:[^\s"'{}]*/)?([\w-]+\.lua):[0-9]+"#));
 static PLUGINS_DIR: LazyLock<Regex> = LazyLock::new(|| compile(r#"[^\s"'{}]*/kong/plugins/"#));
@@ -45,15 +48,15 @@ static ADDRESS: LazyLock<Regex> = LazyLock::new(|| compile(r"0x[0-9a-f]{8,}"));
 
 pub(super) struct Stabilizer<'a> {
     secrets: &'a BehaviourSecrets,
-    /// The text of the gateway, the requests and the code's constants. A date or an id from there
-    /// does not vary, so it is kept.
+    /// The text of Kong's declarative configuration, the requests and the constants in the plugins'
+    /// code. A date or an id from there does not vary, so it is kept.
     input_texts: String,
 }
 
 impl<'a> Stabilizer<'a> {
     pub fn new(recording: &Recording<'a>) -> Self {
-        let document = recording.plan.document.to_string();
-        let mut texts = vec![document.as_str()];
+        let declarative_config = recording.plan.document.to_string();
+        let mut texts = vec![declarative_config.as_str()];
         for request in &recording.plan.requests {
             texts.extend([request.head.path.as_str(), request.body.as_str()]);
             texts.extend(request.head.headers.iter().map(|(_, value)| value.as_str()));
@@ -127,19 +130,20 @@ pub(super) fn digest(text: &str) -> String {
     hex::encode(&Sha256::digest(text.as_bytes())[..DIGEST_BYTES])
 }
 
-/// Sorts a JSON object or a plain list. Lua walks a table in another order in each process, and the
-/// comparison ignores that order.
+/// Sorts a JSON object, or a list such as `b=1&a=2`. Plugins build those from Lua tables, whose
+/// order differs in each process.
 fn sort_fields(text: &str) -> String {
     if let Ok(mut object @ Value::Object(_)) = serde_json::from_str::<Value>(text) {
         object.sort_all_objects();
         return object.to_string();
     }
-    let is_plain = |item: &&str| {
+    // A space suggests prose. A bracket or an open quote suggests a split within a nested value.
+    let is_list_item = |item: &&str| {
         !item.contains([' ', '{', '}', '[', ']']) && item.matches('"').count().is_multiple_of(2)
     };
     for separator in ["&", ",", ";"] {
         let mut items = Vec::from_iter(text.split(separator));
-        if items.len() > 1 && items.iter().all(is_plain) {
+        if items.len() > 1 && items.iter().all(is_list_item) {
             items.sort_unstable();
             return items.join(separator);
         }

@@ -1,5 +1,5 @@
-//! An *assumption* is an invented or missing part of a rehearsal on which a result may depend. A
-//! result without any is certain: a client can cause it on the real gateway.
+//! Names the invented or missing parts of a rehearsal on which a result may depend. A result
+//! without such an assumption is certain: a client can cause it on the real gateway.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +14,18 @@ pub(super) enum Assumption {
     Upstream(String),
     /// An earlier 5xx of the stub may have tripped a circuit breaker.
     UpstreamFailedBefore,
+    /// The plugin called a service, such as an identity provider, and a stub gave this answer.
     Service {
         plugin: String,
         answer: ServiceAnswer,
     },
-    Lacks {
-        plugin: String,
-        need: MissingPart,
-    },
-    /// The plugin may have failed to fetch its keys or rules.
-    LacksInBackground {
-        plugin: String,
-        need: MissingPart,
-    },
-    /// A plugin of the real route was skipped, left out, or had no server.
+    /// During the request, the plugin needed something that the temporary Kong does not have, such
+    /// as a database or a TLS handshake.
+    Lacks { plugin: String, need: MissingPart },
+    /// Like `Lacks`, but outside of requests. A timer may have failed to fetch keys or rules.
+    LacksInBackground { plugin: String, need: MissingPart },
+    /// A plugin of the real route was skipped or left out, or the temporary Kong had neither its
+    /// files nor its plugin server.
     Without(String),
     /// A plugin read the consumer of an invented credential.
     InventedConsumer,
@@ -63,8 +61,8 @@ impl Assumption {
         }
     }
 
-    /// Why a request counts as not rehearsed; `None` if the rehearsal has a substitute for this
-    /// part.
+    /// Says what a plugin lacked, as the reason why a request counts as not rehearsed. Returns
+    /// `None` for the assumptions with which a request still counts, such as a stub's answer.
     pub fn describe_gap(&self) -> Option<String> {
         match self {
             // The rehearsal's Kong has the setting too, only with another value than the node's.
@@ -92,7 +90,8 @@ impl Assumption {
     }
 }
 
-/// Whether the need is for something outside of Kong's worker, rather than a fact of one request.
+/// Whether `need` is the same for all requests, as the network is. A TLS handshake, for example,
+/// belongs to one request.
 pub(super) fn is_resource(need: MissingPart) -> bool {
     matches!(
         need,

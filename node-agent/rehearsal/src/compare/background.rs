@@ -71,8 +71,10 @@ pub(super) fn compare_other_plugins(
 /// if the change adds that configuration, any error in another line counts as new.
 fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
     let plan = upgrade.plan;
-    let is_first_config = plan.changes_configs() && !configures(&plan.document, upgrade.plugin);
-    // A timer's error may be recorded with a request in one run, and outside of any in another.
+    let was_configured = configures(&plan.document, upgrade.plugin);
+    let is_first_config = plan.changes_configs() && !was_configured;
+    // A timer's error may be recorded with a request in one run, and outside of any in another. So
+    // also look in `noise`, which has what varies even with the former release.
     let is_known_timer_error = call.is_timer && upgrade.noise.errors.contains(call);
     if is_known_timer_error && !is_first_config {
         return false;
@@ -91,11 +93,13 @@ fn list_assumptions(upgrade: &Upgrade<'_>, call: &Call) -> Assumptions {
     if !configures(upgrade.plan.new_document(), upgrade.plugin) {
         assumptions.insert(Assumption::Unconfigured(upgrade.plugin.to_owned()));
     } else if blame::is_about_configured_value(upgrade.new, call) {
+        // The error is about a configured value, so nothing that the rehearsal lacks explains it.
         assumptions.clear();
     }
     assumptions
 }
 
+/// Whether a `document`, the declarative file that a run loads, has an entry for `plugin`.
 fn configures(document: &Value, plugin: &str) -> bool {
     let mut rows = list_rows(document, "plugins").iter();
     rows.any(|row| row["name"] == plugin)

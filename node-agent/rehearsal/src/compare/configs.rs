@@ -1,7 +1,7 @@
 //! Judges the rehearsal of a change of configurations.
 //!
-//! The user expects such a change to alter responses. So only a new uncaught error, crash or hang
-//! stops it, and only if the new values have caused that.
+//! The user expects such a change to alter responses. So only a fault stops it: a new uncaught
+//! error, crash or hang. If the new values have not caused the fault, it is only a warning.
 //!
 //! A variant is one of the plan's ordinary requests with some inputs edited, such as a header.
 
@@ -38,6 +38,7 @@ pub fn compare_change(
     former: &[Run],
     new: &[Run],
 ) -> ChangeVerdict {
+    // Noise is what the runs show even without the change, or what varies between equal runs.
     let mut noise = Noise::find(plan, former);
     noise.learn_from_processes(new);
     let plugins = Vec::from_iter(plan.coverage.keys());
@@ -109,6 +110,7 @@ pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change)
     }
 }
 
+/// Whether the request sends its credential the way that only the new configuration accepts.
 fn has_migrated_credential(case: &Case<'_>) -> bool {
     let mut credentials = case.request.credentials.iter();
     credentials.any(|credential| credential.holder == ClientKind::Migrated)
@@ -129,6 +131,7 @@ fn is_fault_of_new_values(case: &Case<'_>, change: &Change, new: Outcome) -> boo
         // A crash or hang may leave no record of which plugin ran, so blame the changed one.
         let plugin = case.upgrade.plugin;
         let runs_only_kongs_code = is_bundled(plugin) && !CODE_RUNNERS.contains(&plugin);
+        // Configured values are not to blame if Kong's own code breaks on an edited request.
         let is_kongs_own_fault = runs_only_kongs_code && case.request.variant.is_some();
         return !is_kongs_own_fault && !is_unusual_for_added_plugin(case, plugin);
     }

@@ -1,4 +1,8 @@
 //! Finds uncaught errors, and tells which of them are the same.
+//!
+//! An [`Exchange`] is one request on its way through Kong. A [`Call`] is one run of a plugin's
+//! handler or timer. A [`Case`] has a request's exchanges with and without the change: one pair, a
+//! round, for each time that it was sent.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -23,11 +27,11 @@ pub(super) fn find<'a>(
     tested_plugin: &str,
 ) -> Option<&'a Call> {
     let mut errors = exchange.handler_calls().filter(|call| call.error.is_some());
+    let is_upgrade = !plan.changes_configs();
     // Another plugin may throw because of what the tested one did to the request. In an upgrade,
     // skip such errors of the log phase, because the client has its answer by then.
-    errors.find(|call| {
-        plan.changes_configs() || call.plugin == tested_plugin || call.phase != PluginPhase::Log
-    })
+    errors
+        .find(|call| !is_upgrade || call.plugin == tested_plugin || call.phase != PluginPhase::Log)
 }
 
 /// Identifies an error within one release. Its message is no help, because it may quote the input.
@@ -147,14 +151,15 @@ impl KnownErrors {
     /// Whether the route of `case` had the error before. An error that spreads from variants to
     /// ordinary requests is new.
     pub fn contains_on_route(&self, case: &Case<'_>, call: &Call) -> bool {
-        let first = case.rounds.first();
-        let Some(error) = first.and_then(|round| RouteError::of(round.new, call)) else {
+        let first_round = case.rounds.first();
+        let Some(error) = first_round.and_then(|round| RouteError::of(round.new, call)) else {
             return false;
         };
         self.of_ordinary_requests.contains(&error)
             || (case.request.variant.is_some() && self.of_variants.contains(&error))
     }
 
+    /// Whether any request or timer had the error before.
     pub fn contains(&self, call: &Call) -> bool {
         keep_stable_words(call).is_some_and(|words| self.all.contains(&words))
     }

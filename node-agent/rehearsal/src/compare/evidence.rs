@@ -81,8 +81,11 @@ fn assume_from_background_call(call: &Call) -> Vec<Assumption> {
 }
 
 struct Evidence<'a> {
+    /// The request. Its `upgrade` is the tested change, of a release or of configurations.
     case: &'a Case<'a>,
+    /// All results of the former or the new gateway.
     run: &'a Run,
+    /// What happened to the request in that run.
     exchange: &'a Exchange,
     aspect: Aspect<'a>,
 }
@@ -92,10 +95,14 @@ impl Evidence<'_> {
         self.case.upgrade.plan.changes_configs()
     }
 
+    /// The assumptions that need no record of the request's calls, such as plugins that the real
+    /// route runs and the rehearsal does not.
     fn assume_from_plan(&self) -> Assumptions {
         let request = self.case.request;
         let is_after_upstream =
             self.exchange.upstream.is_some() && self.last_phase() > PluginPhase::Access;
+        // Plugins are absent if they were turned off for this request, or if this Kong has no code
+        // for them (unserved), or if the planner has left them out of the route.
         let mut absent_plugins = self.case.skipped.clone();
         if let Some(route) = self.case.route {
             absent_plugins.extend(&route.plugins & &self.run.unserved_plugins);
@@ -109,6 +116,7 @@ impl Evidence<'_> {
             .map(Assumption::Without)
             .collect();
         if request.consumer_id().is_some() {
+            // Kong was told to treat the request as this consumer's.
             assumptions.insert(Assumption::ForcedConsumer);
         }
         // Not every read of the upstream's reply is recorded, so assume that a special reply
@@ -135,6 +143,7 @@ impl Evidence<'_> {
         }
     }
 
+    /// Whether `call` threw the error whose assumptions are wanted.
     fn is_thrower(&self, call: &Call) -> bool {
         matches!(self.aspect, Aspect::Error(thrower) if std::ptr::eq(thrower, call))
     }
@@ -198,6 +207,7 @@ impl Evidence<'_> {
     fn assume_from_need(&self, call: &Call, need: MissingPart) -> Vec<Assumption> {
         let request = self.case.request;
         let plugin = call.plugin.clone();
+        // The rehearsal may give a route another rule, without the capture groups of the real path.
         let has_lost_captures = self.case.route.is_some_and(|route| route.has_lost_captures);
         match need {
             // In these four cases nothing was invented or lost, so the real gateway behaves alike.
@@ -261,7 +271,8 @@ impl Evidence<'_> {
         Assumption::Upstream(self.case.request.stubs.upstream.label.clone())
     }
 
-    /// The plugins that might have left a value for `call` on the real gateway.
+    /// The plugins that the rehearsal leaves out, and that on the real gateway may run before
+    /// `call` and set a value for it, as in `kong.ctx.shared`.
     fn list_left_out_before(&self, call: &Call) -> Vec<Assumption> {
         let loaded = self.run.find_plugin(&call.plugin);
         let own_priority = loaded.and_then(|loaded| loaded.priority);
@@ -279,8 +290,8 @@ impl Evidence<'_> {
 
     /// Whether the request meets the same error after successes and errors of the upstream alike.
     ///
-    /// In an upgrade, bodies and headers get no such rule: new code may read a field that every
-    /// invented answer lacks.
+    /// If so, the error does not depend on the invented status. With a new release it may still
+    /// depend on the body or headers: new code may read a field that every invented answer lacks.
     fn throws_for_every_answer(&self) -> bool {
         let Aspect::Error(thrower) = self.aspect else {
             return false;

@@ -20,8 +20,8 @@ use crate::run::Call;
 /// How many requests a second run repeats for a changed header or argument. A few are enough,
 /// because a name that varies for one request is ignored for all.
 const SUSPECTS_PER_NAME: usize = 8;
-/// How many it repeats for each note or changed status, if configurations change. Such differences
-/// are intended, and most requests show them.
+/// How many it repeats for each changed status or note (a difference of the lowest severity), if
+/// configurations change. Such differences are intended, and most requests show them.
 const SUSPECTS_PER_EFFECT: usize = 4;
 
 /// What the new release does differently.
@@ -45,11 +45,11 @@ pub(super) struct Change {
 pub(super) enum Cause {
     /// An uncaught error at this place in the code.
     Error(String),
-    /// Requests no longer end in this way.
+    /// Requests no longer end in this way: with this status, a broken answer, a timeout or a crash.
     Lost(End),
     /// Requests now end in this way.
     Gained(End),
-    /// The former and the new outcome.
+    /// The former and the new outcome: the end, and whether the request passed or a plugin threw.
     Replaced(Outcome, Outcome),
     /// The text of a note, and the header, query argument or field that it names.
     Note(String, Option<String>),
@@ -159,6 +159,7 @@ impl Finding {
         (self.position, &self.change.cause, &self.change.output)
     }
 
+    /// Whether the request is a variant: kctl has derived it from another planned request.
     pub fn is_of_variant(&self, plan: &RehearsalPlan) -> bool {
         self.find_request(plan)
             .is_some_and(|request| request.variant.is_some())
@@ -186,6 +187,7 @@ impl Findings {
         });
     }
 
+    /// Adds a change of the one request that `case` compares.
     pub fn add_for_request(&mut self, case: &Case<'_>, change: Change) {
         self.differences.push(Finding {
             change,
@@ -208,7 +210,8 @@ impl Findings {
         findings.any(|finding| finding.is_failure() || finding.may_be_timing(plan))
     }
 
-    /// Keeps what `other_run` confirms.
+    /// Drops the findings that may be timing, and turns failures into warnings, unless `other_run`
+    /// repeats them.
     pub fn confirm(mut self, other_run: Self, plan: &RehearsalPlan) -> Self {
         let repeated = BTreeSet::from_iter(other_run.differences.iter().map(Finding::identify));
         self.differences.retain(|finding| {
@@ -239,6 +242,7 @@ impl Findings {
         }
     }
 
+    /// Turns all failures into warnings, for a user who accepts every finding.
     pub fn accept_failures(&mut self) {
         for finding in &mut self.differences {
             finding.change.demote_failure();

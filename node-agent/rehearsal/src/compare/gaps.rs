@@ -3,7 +3,7 @@
 //!
 //! A [`Case`] is one request. Each of its rounds has what the former and the new release did when
 //! it was sent once. If another plugin answers first, the request is sent again with that plugin
-//! skipped: its bypass.
+//! skipped: its bypass. `case.upgrade` has the whole rehearsal of the plugin, with all requests.
 
 use kctl_protocol::rehearsal::RehearsalGap;
 
@@ -68,14 +68,16 @@ fn explain(case: &Case<'_>) -> Option<String> {
     let Some(&round) = case.rounds.first() else {
         return Some(ENDED_EARLY.into());
     };
+    let is_bypass = !case.skipped.is_empty();
     // Another plugin answered, and the rehearsal ended before it sent the bypass.
-    if case.skipped.is_empty() && round.lacks_bypass(case.upgrade.plugin) {
+    if !is_bypass && round.lacks_bypass(case.upgrade.plugin) {
         return (!gets_through_with_credentials(case)).then(|| ENDED_EARLY.into());
     }
     explain_doubt(case).or_else(|| explain_untested_plugin(case, round))
 }
 
-/// A request that `key-auth` denies needs no bypass if it gets further with an invented key.
+/// Whether another planned request for the same route and consumer got past the other plugins. For
+/// example, a request that `key-auth` denies needs no bypass if one with an invented key passes.
 fn gets_through_with_credentials(case: &Case<'_>) -> bool {
     let upgrade = case.upgrade;
     upgrade
@@ -98,24 +100,24 @@ fn has_sibling_that_ran_plugin(case: &Case<'_>) -> bool {
             .any(|call| call.plugin == upgrade.plugin)
 }
 
-/// Tells why the result proves nothing: the plugin lacked something, or the former side varies or
-/// hangs.
+/// Tells why the result proves nothing. Either the answer depends on something that the rehearsal
+/// lacks, such as the network, or the former release hangs or varies its answers.
 fn explain_doubt(case: &Case<'_>) -> Option<String> {
     case.rounds.iter().find_map(|&round| {
         let assumptions = evidence::derive(case, case.upgrade.new, round.new, Aspect::Answer);
-        let lack = assumptions.iter().find_map(Assumption::describe_gap);
-        lack.or_else(|| explain_inconclusive(case, round))
+        let missing_part = assumptions.iter().find_map(Assumption::describe_gap);
+        missing_part.or_else(|| explain_inconclusive(case, round))
     })
 }
 
 /// Tells why neither release got to do its work. Equal results prove nothing then.
 fn explain_untested_plugin(case: &Case<'_>, Round { former, new }: Round<'_>) -> Option<String> {
     let plugin = case.upgrade.plugin;
-    let both_break_down =
+    let both_throw_hang_or_crash =
         case.outcome_of(former).is_breakdown() && case.outcome_of(new).is_breakdown();
     // It is no gap if the plugin failed because its call to a service was refused. A stub answers
     // that call for the request's variants, so they test the plugin.
-    if both_break_down && !has_need(new, plugin, MissingPart::Service) {
+    if both_throw_hang_or_crash && !has_need(new, plugin, MissingPart::Service) {
         return Some(format!(
             "the request fails with both {}s",
             case.upgrade.name_side()

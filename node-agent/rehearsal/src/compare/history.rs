@@ -20,6 +20,7 @@ use crate::stubs::ServiceAnswer;
 enum Symptom {
     /// An uncaught error at this place in the code.
     Error(String),
+    /// The new release fails the request with this status, or with a hang or a crash.
     Failure(End),
     /// The former and the new release's outcomes, which differ.
     Change(Outcome, Outcome),
@@ -38,6 +39,7 @@ pub(super) struct History {
     /// The skipped lookups, by the lines of code that ran instead. If these lines run on another
     /// route, it shares the cache.
     cache_hits: BTreeMap<Lines, Assumptions>,
+    /// The new release has called an external service in some request so far.
     has_asked_service: bool,
     /// All assumptions under which the former release has denied a request.
     pub former_denials: Assumptions,
@@ -51,6 +53,7 @@ impl History {
         let mut earlier_lookups = Assumptions::new();
         for round in &case.rounds {
             if case.is_denied(round.former) {
+                // `Passage` asks for the assumptions that kept the request from the upstream.
                 let denial = evidence::derive(case, upgrade.former, round.former, Aspect::Passage);
                 self.former_denials.extend(denial);
             }
@@ -59,11 +62,11 @@ impl History {
             let mut lookups = evidence::derive(case, upgrade.new, round.new, Aspect::Answer);
             lookups.retain(Assumption::may_be_cached);
             // A lookup that the previous round made and this one did not was served from a cache.
-            let cached = &earlier_lookups - &lookups;
+            let skipped = &earlier_lookups - &lookups;
             if !round.new.lines.is_empty() {
-                keep_first(&mut self.cache_hits, &round.new.lines, &cached);
+                keep_first(&mut self.cache_hits, &round.new.lines, &skipped);
             }
-            let cached = self.cache_hits.get(&round.new.lines).unwrap_or(&cached);
+            let cached = self.cache_hits.get(&round.new.lines).unwrap_or(&skipped);
             keep_first(&mut self.cached_by_route, &route, cached);
 
             keep_first(&mut self.breaker_causes, &route, &lookups);
@@ -77,12 +80,14 @@ impl History {
         }
     }
 
-    /// Returns the assumptions on which `aspect` of the new release's result rests, including the
-    /// inherited ones. Remembers its lookups for later requests with the same symptom.
+    /// Returns the assumptions on which the new release's result rests, including the inherited
+    /// ones. `aspect` selects the part of the result, such as the client's answer or an uncaught
+    /// error. Remembers the lookups for later requests with the same symptom.
     pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Assumptions {
         let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, aspect);
         let answer = &case.request.stubs.service;
         // The plugin may have kept the service's answer, even if this request did not ask for it.
+        // A refused connection is the default, and no answer.
         if self.has_asked_service && *answer != ServiceAnswer::Refuses {
             assumptions.insert(Assumption::Service {
                 plugin: case.upgrade.plugin.to_owned(),
@@ -120,6 +125,7 @@ impl History {
 }
 
 fn find_symptom(case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Option<Symptom> {
+    // `generalize` treats all statuses that come from the upstream as the same.
     let former = case.outcome_of(round.former).generalize();
     let new = case.outcome_of(round.new).generalize();
     match aspect {
@@ -129,6 +135,7 @@ fn find_symptom(case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Option
     }
 }
 
+/// Stores `assumptions` under `key`, unless they are empty or the key already has some.
 fn keep_first<K: Clone + Ord>(
     map: &mut BTreeMap<K, Assumptions>,
     key: &K,

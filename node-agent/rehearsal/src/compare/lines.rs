@@ -1,5 +1,8 @@
 //! Finds the lines of code that the new release adds, changes or removes, and counts how many of
 //! them ran.
+//!
+//! A [`Run`] records one release in a temporary Kong: its source files, and the lines that each
+//! request ran. The diff compares each file's [`Outline`], its code without comments and layout.
 
 mod outline;
 pub(super) mod tokens;
@@ -135,6 +138,7 @@ pub(super) fn measure(former: &Run, new: &Run, plugin: &str) -> Option<ChangedLi
         add_lines(&mut changed, hunk.new_file, hunk.new_lines);
     }
 
+    // Changed lines should have run in the new release, and removed lines in the former one.
     let mut figures = ChangedLines::default();
     for (run, ran, by_file, is_removed) in [
         (new, new_ran, changed, false),
@@ -154,6 +158,7 @@ pub(super) fn measure(former: &Run, new: &Run, plugin: &str) -> Option<ChangedLi
                     last: lines[lines.len() - 1],
                     count: count(lines.len()),
                     is_removed,
+                    // Whether not even a request that the user adds could reach these lines.
                     is_beyond_probes: depends_on_stubs
                         || outline.is_beyond_requests(lines[0], &ran[&name]),
                 });
@@ -178,7 +183,8 @@ fn have_all_run(ran: &LinesByFile, file: &str, lines: &BTreeSet<u32>) -> bool {
 
 /// Whether the plugin needs a service, the network, a file or a variable, which a rehearsal fakes
 /// or lacks. A user's `--probe` could then reach no further lines. The database does not count,
-/// because the rehearsal copies a probe's credential from it.
+/// because the rehearsal copies a probe's credential from it. Nor does a setting of Kong, which the
+/// temporary Kong has too, only with another value.
 fn asks_for_resource(run: &Run, plugin: &str) -> bool {
     run.list_exchanges()
         .flat_map(|exchange| &exchange.calls)

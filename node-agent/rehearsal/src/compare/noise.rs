@@ -7,6 +7,8 @@
 //!
 //! A [`Run`] records one temporary Kong, which gets each request several times. A variant is an
 //! edited copy of a planned request. A series repeats a request to exceed a rate limit.
+//! [`Outputs`] are a plugin's side effects, and a [`Channel`] is one kind of them, such as log
+//! lines or calls to a service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +41,9 @@ pub(super) struct Noise {
     variant_outcomes: BTreeSet<(usize, Outcome)>,
     /// The positions of the series on which the runs disagree.
     random_series: BTreeSet<usize>,
+    /// The errors that the former release has too.
     pub errors: KnownErrors,
+    /// The parts of messages and outputs that vary, such as one header.
     pub details: Variations<MessageDetail>,
 }
 
@@ -113,6 +117,7 @@ impl Noise {
             || (has_429 && may_depend_on_rate_limit_timing(case))
     }
 
+    /// Notes what varies among the exchanges of the plan's request at `position`.
     fn learn(&mut self, by_run: &[Exchanges], plan: &RehearsalPlan, position: usize) {
         let request = &plan.requests[position];
         let exchanges = by_run.concat();
@@ -194,8 +199,8 @@ fn split_by_channel(exchange: &Exchange) -> BTreeMap<Option<Channel>, Details> {
     by_channel
 }
 
-/// Replaces each exchange that another plugin has answered with its bypass. Drops such an exchange
-/// if the run ended before its bypass, and keeps all others unchanged.
+/// Replaces each exchange that another plugin has answered with its bypass: the same request with
+/// that plugin turned off. Drops such an exchange if the run ended before its bypass.
 fn take_bypasses<'a>(exchanges: &[&'a Exchange], tested_plugin: &str) -> Exchanges<'a> {
     exchanges
         .iter()
@@ -222,11 +227,11 @@ fn may_depend_on_rate_limit_timing(case: &Case<'_>) -> bool {
         && may_count_requests(case.upgrade.new, case.upgrade.plugin)
 }
 
-/// Whether a counter may cause the 429s: the plugin keeps state, is not measured, or another plugin
-/// sends them. Otherwise it only passes on a 429, such as that of its service.
+/// Whether a counter may cause the 429s: the plugin keeps state, its code was not traced, or
+/// another plugin sends them. Otherwise it only passes on a 429, such as that of its service.
 fn may_count_requests(run: &Run, plugin: &str) -> bool {
-    let is_measured = run.sources.contains_key(plugin);
-    !is_measured
+    let is_traced = run.sources.contains_key(plugin);
+    !is_traced
         || run.list_exchanges().any(|exchange| {
             let is_limited_by_other = exchange.status() == Some(TOO_MANY_REQUESTS)
                 && exchange.answered_by().is_some_and(|other| other != plugin);
@@ -241,6 +246,9 @@ fn limits_rate(run: &Run) -> bool {
 
 /// Whether the runs disagree on one request, or one run switches back and forth. With `has_state`,
 /// the plugin may count requests.
+///
+/// Each run has one result for each round in which it sent the request. The first [`ROUNDS`] are
+/// compared between runs. Further rounds only serve to find noise.
 fn is_random<T: Ord>(runs: &[Vec<T>], has_state: bool) -> bool {
     let runs_disagree = (0..ROUNDS).any(|round| {
         let results = BTreeSet::from_iter(runs.iter().filter_map(|run| run.get(round)));

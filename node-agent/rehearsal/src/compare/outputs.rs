@@ -3,7 +3,8 @@
 //! change.
 //!
 //! Outputs are compared as details: single values, such as one header of a call or one line of the
-//! log. Each kind of output (channel) that a release uses also has a detail with its count.
+//! log. A detail's `receiver` is its kind of output, the [`Channel`]. One more detail counts the
+//! outputs of a channel, and exists only if the release uses that channel.
 
 use kctl_protocol::plural;
 use kctl_protocol::rehearsal::DifferenceKind;
@@ -53,10 +54,10 @@ impl Comparison<'_> {
     /// Whether only one release has sent something, although the plugin sends for a random share of
     /// the requests. Its other outputs may follow from that, so nothing is compared.
     fn differs_by_sampling(&self) -> bool {
-        let optional = &self.upgrade.noise.details.optional;
+        let sporadic_in_former_runs = &self.upgrade.noise.details.optional;
         [Channel::Service, Channel::Udp].into_iter().any(|channel| {
             self.is_used_by_one_release(channel)
-                && optional.contains(&MessageDetail::count_of(channel))
+                && sporadic_in_former_runs.contains(&MessageDetail::count_of(channel))
         })
     }
 
@@ -160,7 +161,8 @@ impl Comparison<'_> {
         edit: Edit,
     ) -> Option<Change> {
         let change = match (&detail.part, edit) {
-            // A number comes or goes with its line, which is reported as a detail of its own.
+            // A line is split into its text (`Message`) and its words with digits (`Number`). If
+            // the line comes or goes, report only the text.
             (MessagePart::Number(_), Edit::Added | Edit::Removed) => return None,
             (MessagePart::Message(_) | MessagePart::Number(_), _) => {
                 let text = format!("{} {} a line", name_receiver(channel), edit.verb());

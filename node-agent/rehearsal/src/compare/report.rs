@@ -12,8 +12,9 @@ use crate::plan::RehearsalPlan;
 
 /// The report is replicated with its operation, so its texts have to stay short.
 const MAX_TEXT_CHARS: usize = 240;
-/// The most lines for harmless effects that only edited requests show: one for a former value of
-/// the configuration, and one for a new value. The report only counts the others.
+/// Limits the lines for side effects: harmless differences after a change of configurations, which
+/// show only in requests that the rehearsal has edited. Two lines leave room for a request with the
+/// configuration's former value, and one with its new value. The report only counts the others.
 const MAX_SIDE_EFFECTS: usize = 2;
 
 pub(super) fn condense(

@@ -7,7 +7,11 @@
 //!
 //! A change lists its assumptions: the invented or missing parts of the rehearsal on which it may
 //! depend, such as a stub's answer. A plugin may cache such an answer, so [`History`] carries
-//! assumptions over from earlier requests.
+//! assumptions over from earlier requests. They are derived for one [`Aspect`] of the result: the
+//! client's answer, an uncaught error, or whether the request reached the upstream (`Passage`).
+//!
+//! `upgrade.noise` holds what the former release does too: outcomes that vary by chance, and the
+//! errors that it throws.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
@@ -44,7 +48,7 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
                 _ => assumptions.clone(),
             };
             let mut change = build_change(case, round, kind, assumptions, history);
-            // These rules are for a new release. New configurations need some corrections.
+            // `build_change` rates a new release. Milder rules apply to new configurations.
             if case.upgrade.plan.changes_configs() {
                 configs::reconsider(case, round, &mut change);
             }
@@ -160,6 +164,7 @@ fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) 
         case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
     // The former release may have denied a user's valid request only because the rehearsal lacks
     // its service, such as an identity provider. A new release that needs none is right to pass it.
+    // The last condition asks whether any former denial rested on a lookup, as in such a service.
     if should_pass
         && !has_need(round.new, case.upgrade.plugin, MissingPart::Service)
         && history.former_denials.iter().any(Assumption::may_be_cached)
@@ -190,6 +195,8 @@ pub(super) fn build_change(
         DifferenceKind::Error => quote_error(case, round.new),
         _ => None,
     };
+    // Changes with the same cause share a line of the report. `Lost` and `Gained` name how requests
+    // no longer end, or now end. `generalize` treats all statuses from the upstream as one.
     let cause = match (&quote, kind) {
         (Some(Quote::Error(call)), _) => Cause::Error(errors::locate(call)),
         (_, DifferenceKind::Opened) => Cause::Lost(former.end),
@@ -256,6 +263,7 @@ pub(super) fn find_timer_error(
     let assumptions = history.assume(case, round, Aspect::Error(call));
     let mut change = Change::for_background_error(call, assumptions);
     if changes_configs && !configs::is_due_to_change(case, call) {
+        // The error is not blamed on the new configurations, so it is at most a warning.
         change.demote_failure();
     }
     Some(change)

@@ -93,6 +93,7 @@ fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
     let Some(variant) = &request.variant else {
         return Finder::default();
     };
+    // The configured values, joined into one text in which to search for each word.
     let configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();
     let text = request.list_texts().join(" ").to_lowercase();
     let words = text.split(|sign: char| !sign.is_alphanumeric() && !"-_.".contains(sign));
@@ -112,15 +113,18 @@ fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
         .collect()
 }
 
-/// Adds the values of the plan's configurations, and of the credentials that are not invented.
+/// Adds the values in the plan's documents, the declarative configurations that its Kongs load.
+/// Skips the credentials that the planner has invented for its test requests.
 pub fn add_documents(masker: &mut Masker, plan: &RehearsalPlan) {
     // A document has one list for each kind of entity.
     let documents = plan.list_documents().into_iter();
     let lists = documents.filter_map(Value::as_object).flatten();
     let entities = lists.filter_map(|(_, list)| list.as_array()).flatten();
-    let is_invented =
+    let is_invented_credential =
         |entity: &Value| entity["config"].is_null() && entity["tags"][0] == INVENTED_TAG;
-    for entity in entities.filter(|entity| !is_invented(entity)) {
+    for entity in entities.filter(|entity| !is_invented_credential(entity)) {
+        // `Secrets::NONE`: no schema says which fields are secret. The masker also masks the other
+        // values, unless they are very short.
         masker.add_entity(entity, &Secrets::NONE);
         // A plugin's fields that kctl does not know may be secret too, so mask them like its
         // `config`.
@@ -142,6 +146,7 @@ fn add_probes(masker: &mut Masker, plan: &RehearsalPlan) {
         let words = headers
             .chain([query])
             .flat_map(|text| text.split([' ', ',', ';', '&']));
+        // Take the value of each `name=value`. A `=` at the end is the padding of Base64.
         let values = words.filter_map(|word| word.trim_end_matches('=').rsplit('=').next());
         let values = Vec::from_iter(values.map(signs::decode_url));
         let headers = Value::from_iter(probe.head.headers.clone());

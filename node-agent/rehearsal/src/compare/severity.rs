@@ -2,7 +2,7 @@
 //!
 //! A difference is certain if it has no assumptions: it depends on no part that the rehearsal
 //! invents or lacks, such as the answer of a service. A variant is an edited copy of another
-//! request, its base.
+//! request, its base. A [`Case`] is one request, with what both releases did.
 
 use kctl_protocol::rehearsal::{DifferenceKind, Severity};
 
@@ -44,6 +44,7 @@ pub(super) fn rate(
 fn may_explain_passing(assumption: &Assumption, former_denials: &Assumptions) -> bool {
     match assumption {
         Assumption::Service { answer, .. } => matches!(answer, ServiceAnswer::Agrees(_)),
+        // None of these gives a plugin a reason to approve a request.
         Assumption::Lacks {
             need: MissingPart::Network,
             ..
@@ -57,12 +58,15 @@ fn may_explain_passing(assumption: &Assumption, former_denials: &Assumptions) ->
         Assumption::Lacks { .. } | Assumption::LacksInBackground { .. } => {
             !former_denials.contains(assumption)
         }
+        // The request may rightly pass if the rehearsal ran without one of the route's plugins, or
+        // authenticated the request itself, or if a probe's credentials may be valid after all.
         Assumption::Without(_) | Assumption::ForcedConsumer | Assumption::InvalidProbe => true,
     }
 }
 
 /// Whether the change is no harm, because the user wants it or may want it.
 pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome) -> bool {
+    // The effects that the user allows with `--accept`.
     let intended = case.upgrade.intended;
     let is_unvaried_probe = case.request.is_probe() && case.request.variant.is_none();
     let is_intended = match kind {
@@ -72,7 +76,7 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
         DifferenceKind::Denied => intended.rejections || !is_unvaried_probe,
         _ => false,
     };
-    is_intended || is_expected(case, new)
+    is_intended || has_requested_status(case, new)
 }
 
 /// Whether the configuration itself admits the request, so that the former denial was the fault. It
@@ -80,8 +84,9 @@ pub(super) fn is_acceptable(case: &Case<'_>, kind: DifferenceKind, new: Outcome)
 fn is_meant_to_pass(case: &Case<'_>) -> bool {
     let variant = case.request.variant.as_ref();
     let mut clients = case.request.credentials.iter().map(|login| login.holder);
-    // The credential is in a less usual place, or signed with another algorithm. If the new release
-    // has lost a check, the request with the usual credential reports that.
+    // The credential is in a less usual place, or signed with another algorithm. This is accepted
+    // only if the former release denied the base too. If the new release has lost a check, the
+    // request with the usual credential reports that.
     if clients.any(|client| matches!(client, ClientKind::Elsewhere | ClientKind::Signing(_))) {
         return !passed_former_release(case, case.upgrade.plan.find_base(case.position));
     }
@@ -91,12 +96,13 @@ fn is_meant_to_pass(case: &Case<'_>) -> bool {
     // If the former release passed any request with this value, it did honour the list. The new one
     // then accepts the value in a wrong place, such as another header.
     !case.upgrade.requests().any(|(position, request)| {
-        let mut sent = request.variant.iter().flat_map(Variant::list_secrets);
-        sent.any(|other| other == value) && passed_former_release(case, position)
+        let mut configured_values = request.variant.iter().flat_map(Variant::list_secrets);
+        configured_values.any(|other| other == value) && passed_former_release(case, position)
     })
 }
 
-/// Whether the former release let the request at `position` of the plan reach the upstream.
+/// Whether the former release let the request at `position` of the plan reach the upstream. If
+/// another plugin answered it, the repetition without that plugin (`bypassed`) counts.
 fn passed_former_release(case: &Case<'_>, position: usize) -> bool {
     let mut former = case.upgrade.former.exchanges_of(position).iter();
     former.any(|exchange| exchange.bypassed().upstream.is_some())
@@ -104,10 +110,11 @@ fn passed_former_release(case: &Case<'_>, position: usize) -> bool {
 
 /// Whether the user has asked for this change of a probe's answer, with `--probe-status`. The
 /// variants of that probe change with it.
-fn is_expected(case: &Case<'_>, new: Outcome) -> bool {
+fn has_requested_status(case: &Case<'_>, new: Outcome) -> bool {
     let base = case.upgrade.plan.find_base(case.position);
     let expected = case.upgrade.plan.requests[base].head.status;
     let mut former = case.upgrade.former.exchanges_of(base).iter();
+    // `generalize` counts every status that comes from the upstream as 200.
     expected.map(End::Status) == Some(new.generalize().end)
         && !new.has_thrown
         && former.any(|exchange| exchange.status() != expected)

@@ -1,5 +1,8 @@
 //! The inputs of the comparison: an [`Upgrade`] has the runs of both sides, a [`Case`] one request
 //! in them, and a [`Round`] one sending of that request.
+//!
+//! A run is what one temporary Kong did with the plan's requests. It has an [`Exchange`], the full
+//! record, for each sending. An [`Outcome`] reduces that to how the request ended.
 
 use std::collections::BTreeSet;
 
@@ -59,7 +62,8 @@ impl Upgrade<'_> {
         requests.filter(|(_, request)| request.plugin.as_str() == self.plugin)
     }
 
-    /// The rounds that both runs have of the request at this position in the plan.
+    /// The rounds that both runs have of the request at this position in the plan. Those beyond
+    /// [`ROUNDS`] only serve to find noise, unless the plan itself repeats the request more often.
     pub fn rounds_of(&self, position: usize) -> Vec<Round<'_>> {
         let former = self.former.exchanges_of(position);
         let new = self.new.exchanges_of(position);
@@ -93,12 +97,13 @@ pub(super) struct Case<'a> {
 impl<'a> Case<'a> {
     pub fn new(upgrade: &'a Upgrade<'a>, position: usize, request: &'a PlannedRequest) -> Self {
         let rounds = upgrade.rounds_of(position);
+        // The route for which the request was generated, and the one that Kong chose.
         let planned = request.sample().map(|sample| &sample.route_id);
         let matched = rounds
             .first()
             .and_then(|round| round.former.route_id.as_ref());
         let route_id = match request.variant {
-            // Another method or path may lead to another route.
+            // A variant is an edited copy of a request. Its method or path may match another route.
             Some(_) => matched.or(planned),
             None => planned.or(matched),
         };
@@ -163,7 +168,7 @@ impl<'a> Case<'a> {
             .any(|round| self.outcome_of(round.former) != self.outcome_of(round.new))
     }
 
-    /// The uncaught error of `exchange`, or else its answer.
+    /// The part of `exchange` to report: its uncaught error, or else its answer.
     pub fn find_aspect<'e>(&self, exchange: &'e Exchange) -> Aspect<'e> {
         self.find_error(exchange)
             .map_or(Aspect::Answer, Aspect::Error)

@@ -1,4 +1,7 @@
-//! Applies the edits of a variant to what the client sends.
+//! Builds an edited copy of a request, to test more of a plugin's code.
+//!
+//! Each edit changes one [`PluginInput`]: a part of the request that plugins read, such as a
+//! header. Its text may hold invented words or tokens, which `spell` writes out.
 
 use kctl_protocol::probe::Probe;
 use kctl_router::matching::url::split_target;
@@ -10,8 +13,8 @@ use super::fields::{
 use crate::plan::PlannedRequest;
 use crate::run::PluginInput;
 
-/// Returns `base` with `edits`, but leaves the stubs' answers unchanged. `serial` makes invented
-/// values unique.
+/// Returns `base` with `edits`. Ignores edits of what the fake upstream and services answer.
+/// `serial` makes invented values unique, so that no plugin has them in its cache.
 pub fn apply(base: &PlannedRequest, edits: &RequestEdits, serial: Option<usize>) -> PlannedRequest {
     let mut request = base.clone();
     // The status that the user expects holds only for the unedited request.
@@ -70,6 +73,7 @@ fn edit_head(head: &mut Probe, input: &PluginInput, edit: &RequestEdit, serial: 
     let (path, query) = split_target(&head.path);
     match (input, edit) {
         (PluginInput::Method, RequestEdit::Set(text)) => head.method = text.spell(serial),
+        // For the path and the whole query (`Arguments`), `Set` appends instead of replacing.
         (PluginInput::Path, RequestEdit::Set(text)) => {
             let suffix = escape(&text.spell(serial));
             head.path = join_target(&format!("{}{suffix}", path.trim_end_matches('/')), query);

@@ -60,6 +60,8 @@ pub struct Base {
 }
 
 impl Base {
+    /// Takes the request at `position` in the plan. `runs` are the results of sending the plan
+    /// through the former and the new gateway, and `observation` is what they show of this request.
     pub fn new(
         plan: &RehearsalPlan,
         position: usize,
@@ -69,6 +71,7 @@ impl Base {
         let request = &plan.requests[position];
         let planned_route = request.sample().map(|sample| sample.route_id.clone());
         let route_id = planned_route.or_else(|| observation.route_id.clone());
+        // `document` is Kong's declarative configuration before the change.
         let mut routes = list_rows(&plan.document, "routes").iter();
         let route = routes.find(|route| route["id"].as_str() == route_id.as_deref());
         let condition = route.map(|row| MatchableRoute::unchanged(row.clone()).condition());
@@ -81,6 +84,7 @@ impl Base {
         }
     }
 
+    /// Whether variants may edit `input`, which is a part of the request or of an answer to it.
     pub fn may_vary(&self, input: &PluginInput) -> bool {
         let credentials = &self.request.credentials;
         if credentials
@@ -89,8 +93,8 @@ impl Base {
         {
             return false;
         }
-        // A generated request needs its values to match the route or to log in. The exceptions are
-        // the content type and the default headers.
+        // Unlike a user's probe, a request that kctl has generated needs its values to match the
+        // route or to log in. The exceptions are the content type and the default headers.
         let is_needed = !self.request.is_probe() && self.has_value_for(input);
         match input {
             PluginInput::Header(name) if name == "content-type" => true,
@@ -160,7 +164,8 @@ impl Base {
         let added = headers
             .iter()
             .filter(|header| !self.request.head.headers.contains(header));
-        let mut invented = added.chain(&variant.stubs.upstream.headers);
+        let fake_upstream_reply = &variant.stubs.upstream;
+        let mut invented = added.chain(&fake_upstream_reply.headers);
         !has_duplicate
             && invented.all(|(_, value)| value.len() <= MAX_LINE_BYTES && is_printable(value))
     }
@@ -172,10 +177,13 @@ pub fn has_default_header(request: &PlannedRequest, name: &str) -> bool {
     !request.is_probe() && DEFAULT_HEADERS.contains(&(name, value))
 }
 
+/// Whether `request` may meet `condition` over HTTP or HTTPS, as written or normalized.
 fn may_match(condition: &Condition, request: &PlannedRequest) -> bool {
     condition.may_match_any(&Draft::variants_of(&request.head))
 }
 
+/// For a request without a body: the position of one with a body for the same plugin, route and
+/// consumer. It must have as many credentials, so that it is logged in alike.
 fn find_sibling_with_body(plan: &RehearsalPlan, request: &PlannedRequest) -> Option<usize> {
     if !request.body.is_empty() {
         return None;

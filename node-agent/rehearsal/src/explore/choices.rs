@@ -1,6 +1,6 @@
 //! Lists the edits to try for one input of a plugin, such as a header or the upstream's status.
-//! Those most likely to reveal a difference come first.
-//!
+//! Those most likely to reveal a difference come first. Each edit makes a variant of a request.
+//! A [`Text`] is a value together with its origin. `spell(None)` gives its characters.
 
 use super::constants::{RankedConstants, extend_distinct};
 use super::edit::{FORM, Framing, JSON, OBJECT, Payload, RequestEdit};
@@ -50,10 +50,13 @@ const PREREAD_BYTES: usize = 10 << 10;
 /// The values from the plugin's code and configuration that the variants of one request can use.
 #[derive(Debug)]
 pub struct Choices {
+    /// Values from the code, and prefixes such as `Token `, the most promising first.
     pub constants: RankedConstants,
+    /// Values from the configuration.
     pub configured: Vec<Text>,
     /// Numbers that may limit a length, the most promising first.
     pub sizes: Vec<Size>,
+    /// The node's `client_body_buffer_size`; `None` stands for Kong's default.
     pub body_buffer_bytes: Option<usize>,
 }
 
@@ -72,9 +75,11 @@ impl Choices {
                 .into_iter()
                 .map(RequestEdit::Upstream)
                 .collect(),
+            // The answer of a service that the plugin itself calls.
             PluginInput::Service => AnswerKind::list(self.list_statuses())
                 .map(RequestEdit::Service)
                 .collect(),
+            // A header, an argument, a cookie, or a field of a body.
             _ => interleave([
                 list_general(input),
                 self.list_words()
@@ -103,6 +108,7 @@ impl Choices {
             .filter(|status| (201..600).contains(status))
     }
 
+    /// Bodies that just meet and just exceed each possible size limit.
     fn list_sized_bodies(&self, framings: &[Framing]) -> Vec<RequestEdit> {
         let sizes = self.sizes.iter();
         sizes.flat_map(|size| size.list_bodies(framings)).collect()
@@ -143,8 +149,8 @@ impl Choices {
             texts = interleave([texts, list_tokens(scheme)]);
         }
         // Only configured sizes: `constants` already has the values for sizes in the code.
-        let sizes = self.sizes.iter().filter(|size| size.source.is_some());
-        texts = interleave([texts, sizes.flat_map(Size::list_values).collect()]);
+        let configured = self.sizes.iter().filter(|size| size.source.is_some());
+        texts = interleave([texts, configured.flat_map(Size::list_values).collect()]);
         texts.into_iter().map(RequestEdit::Set).collect()
     }
 
@@ -172,7 +178,8 @@ impl Choices {
             .collect()
     }
 
-    /// Uses each word as a path, an extension or a segment. `Set` appends to the request's path.
+    /// Uses each word as a path, an extension or a segment. `Set` appends to the request's path,
+    /// and `WholePath` replaces it.
     fn list_paths(&self) -> Vec<RequestEdit> {
         let mut paths = Vec::new();
         let mut segments = Vec::new();
@@ -284,6 +291,8 @@ fn list_general(input: &PluginInput) -> Vec<RequestEdit> {
     interleave([edits, other_types])
 }
 
+/// Invented JWTs behind `scheme`. An authorization header (`BEARER`) also gets a Basic login, a
+/// malformed one, and the scheme without a token.
 fn list_tokens(scheme: &str) -> Vec<Text> {
     let mut tokens = vec![Text::from(TextContent::Jwt(Claims::Usual)).with_prefix(scheme)];
     if scheme == BEARER {

@@ -81,6 +81,8 @@ fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let has_secret = !text.list_secrets(serial).is_empty();
     let placeholder = match &mut text.content {
         TextContent::Secret { source, value } => shell.hide(source, value),
+        // Padding is a run of zeros. Its length is fixed, or follows from a configured number,
+        // which may be secret and so becomes a variable.
         TextContent::Padding(bytes) => shell.generate_zeros(*bytes),
         TextContent::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
         TextContent::Login { user, password } if has_secret => {
@@ -117,7 +119,8 @@ fn mask_base(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) 
     }
     masked.head.headers.retain(|(name, _)| {
         let is_left_to_curl = has_default_header(request, name) && !is_read(plan, name);
-        !is_left_to_curl && !name.starts_with(OWN_HEADERS)
+        let controls_rehearsal = name.starts_with(OWN_HEADERS);
+        !is_left_to_curl && !controls_rehearsal
     });
     for (name, value) in &mut masked.head.headers {
         match name.as_str() {
@@ -130,6 +133,7 @@ fn mask_base(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) 
     masked
 }
 
+/// Masks the values of a query or a cookie header, which list `name=value` pairs.
 fn mask_pairs(list: &str, separator: char, shell: &mut Shell) -> Vec<String> {
     let pairs = list
         .split(separator)

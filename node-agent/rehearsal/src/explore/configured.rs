@@ -1,5 +1,7 @@
 //! Collects values for test requests from a plugin's configurations. Reports name a value by its
 //! top-level field only, because a deeper name may be the key of a map, and so a secret.
+//!
+//! An `entity` is one configuration in the declarative `document` that a rehearsal's Kong loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -29,8 +31,8 @@ const HEADER_FIELDS: [&str; 4] = ["header", "header_name", "key_name", "headerna
 const ARGUMENT_FIELDS: [&str; 4] = ["param", "param_name", "arg", "arg_name"];
 /// Parts of the names of fields that may limit a length.
 const SIZE_WORDS: [&str; 7] = ["size", "length", "_len", "bytes", "_kb", "_mb", "max_body"];
-/// Parts of the names of other numbers that count no requests.
-const UNCOUNTED_WORDS: [&str; 12] = [
+/// Parts of the names of fields whose number is no limit on requests.
+const NOT_A_LIMIT_WORDS: [&str; 12] = [
     "port",
     "time",
     "ttl",
@@ -48,10 +50,11 @@ const UNCOUNTED_WORDS: [&str; 12] = [
 /// The material for test requests that was found in configurations.
 #[derive(Debug, Default)]
 pub struct Configured {
-    /// The most promising come first.
+    /// The values to send. Those that the change adds or removes come first.
     pub values: Vec<Text>,
-    /// The headers and arguments that it seems to name.
+    /// The headers and arguments that the configurations seem to name.
     pub inputs: Vec<PluginInput>,
+    /// The numbers that may limit the length of a part of the request.
     pub sizes: Vec<Size>,
     /// The numbers that may limit how often a client is served.
     pub limits: BTreeSet<usize>,
@@ -70,7 +73,7 @@ impl Configured {
     ) -> Self {
         let mut plugins = vec![&request.plugin];
         if plan.changes_configs() {
-            // Read every plugin whose configurations change instead.
+            // Read all changed plugins instead. `coverage` has an entry for each.
             plugins = Vec::from_iter(plan.coverage.keys());
         }
         let mut configured = Self::default();
@@ -94,6 +97,7 @@ impl Configured {
         for other in others {
             configured.add(other);
         }
+        // Drop the values that would be sent as the same text as an earlier one.
         let mut seen = BTreeSet::new();
         configured
             .values
@@ -108,8 +112,10 @@ impl Configured {
         self.limits.extend(other.limits);
     }
 
+    /// The default values that only one of the two sides has.
     fn read_changed_defaults(one: &Value, other: &Value) -> Self {
         let mut changed = Self::default();
+        // Reports quote a default itself, so its source needs no name.
         changed.add_changed_values(one, other, "");
         changed.add_changed_values(other, one, "");
         changed.allow_quoting()
@@ -144,6 +150,7 @@ impl Configured {
         }
     }
 
+    /// Adds each positive integer in `value` to `sizes`, to `limits` or to neither, by its name.
     fn add_numbers(&mut self, field: &str, value: &Value) {
         for_each_leaf(value, field, &mut |path, leaf| {
             let has_word = |words: &[&str]| words.iter().any(|word| path.contains(word));
@@ -156,7 +163,7 @@ impl Configured {
             if has_word(&SIZE_WORDS) {
                 let source = Some(format!("config.{field}"));
                 self.sizes.push(Size { number, source });
-            } else if !has_word(&UNCOUNTED_WORDS) {
+            } else if !has_word(&NOT_A_LIMIT_WORDS) {
                 self.limits.insert(number);
             }
         });
@@ -208,7 +215,8 @@ fn find_entity<'a>(
         .sample()
         .and_then(|sample| sample.consumer_id.clone());
     let consumer = Value::from(consumer_id);
-    // In the order of Kong's precedence.
+    // In the order of Kong's precedence. `false` sorts first, so the minimum below is the most
+    // specific configuration.
     let scopes = [
         ("consumer", &consumer),
         ("route", &route["id"]),
@@ -226,7 +234,8 @@ fn find_entity<'a>(
         .unwrap_or(&Value::Null)
 }
 
-/// The value of `text`, if it is unchanged and from a field with a name like `allow_paths`.
+/// The value of `text`, if it comes from a field with a name like `allow_paths`, and has no added
+/// prefix or suffix.
 pub fn read_allowed_value(text: &Text) -> Option<&str> {
     let TextContent::Secret { source, value } = &text.content else {
         return None;
@@ -298,7 +307,8 @@ pub fn list_derived_values(value: &str) -> Vec<String> {
         .collect()
 }
 
-/// The value itself, and its neighbours or a match if it is a number, a network or a pattern.
+/// The texts to send for a configured value: the value itself, and also a number plus and minus 1,
+/// the address of a network, or a match of a Lua pattern. For Lua code, only its string literals.
 fn derive_texts(source: &str, value: &str) -> Vec<Text> {
     if is_code_reading_request(value) {
         return list_literals(source, value);

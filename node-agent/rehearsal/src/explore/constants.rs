@@ -30,19 +30,22 @@ const MAX_MATCHES: usize = 4;
 #[derive(Debug)]
 struct Entry {
     line: CodeLine,
-    /// Higher for a less promising constant: one far from a changed line, or an HTTP status.
+    /// Higher for a less promising constant: 0 in a changed line, 1 near one, and 2 elsewhere. An
+    /// HTTP status gets 2 more.
     penalty: u8,
     values: Vec<Text>,
     /// The constant is a Lua pattern, and the first of `values` matches it.
     is_pattern: bool,
+    /// See [`derive_prefix`].
     prefix: Option<String>,
+    /// Set if the constant is a number that may limit the length of a body.
     size: Option<Size>,
 }
 
 #[derive(Debug, Default)]
 pub struct Constants {
     entries: Vec<Entry>,
-    /// All files of both releases.
+    /// The text of all the plugin's files in both releases, joined.
     pub code: String,
 }
 
@@ -58,6 +61,7 @@ pub struct RankedConstants {
 }
 
 impl Constants {
+    /// `runs` are the rehearsal's records of the former and the new release, with their code.
     pub fn collect(plan: &RehearsalPlan, plugin: &str, runs: [&Run; 2]) -> Self {
         let secrets = list_secrets(plan);
         let mut constants = Self::default();
@@ -172,12 +176,13 @@ fn parse_size(text: &str) -> Option<Size> {
     let number = text.parse().ok()?;
     Some(Size {
         number,
+        // The number is from the code, not from a field of the configuration.
         source: None,
     })
 }
 
-/// The constant, and a match if it is a pattern. A number that may be a limit also gives its
-/// neighbours, and texts of about that length.
+/// The constant, and a match if it is a pattern. A number that may be a limit also gives the
+/// numbers next to it, a text of that length, and one that is a character longer.
 fn derive_values(text: &str, may_be_limit: bool) -> Vec<Text> {
     let mut values = Vec::from_iter(invent_match(text).filter(|example| is_printable(example)));
     // An anchored pattern is useful only through its match.

@@ -1,5 +1,6 @@
-//! Defines the edits that turn a request of the planner into a variant. Each sets one input: a part
-//! of the request, or of the answer of the upstream or a service.
+//! Defines the edits that turn a planned request into a [`Variant`]. Each sets one input: a part of
+//! the request, of the upstream's answer, or of the answer of an external service that a plugin
+//! calls, such as an authorization server. In a rehearsal, kctl fakes both answers.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,13 @@ pub type RequestEdits = BTreeMap<PluginInput, RequestEdit>;
 /// What to do with one input. The derived order sorts the simplest edits first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestEdit {
+    /// Removes the input.
     Absent,
     /// Sets the input to the text. If the input is the path, appends the text to it instead.
     Set(Text),
+    /// Replaces the path, and keeps the query.
     WholePath(Text),
+    /// Sends the value twice. In JSON, that is a list of two items.
     Repeated(Text),
     /// An argument without `=`, which Lua gets as `true`.
     Valueless,
@@ -32,6 +36,7 @@ pub enum RequestEdit {
     Body(Payload),
     /// The upstream's whole reply. Its input is [`PluginInput::UpstreamStatus`].
     Upstream(StubReply),
+    /// Chooses the answer of the external service, such as a denial.
     Service(AnswerKind),
 }
 
@@ -86,6 +91,8 @@ impl RequestEdit {
                     || payload.content_type != Some(JSON)
                     || payload.text != Text::fixed(OBJECT)
             }
+            // `Fixed` is an invented value of a special form, such as an address. Padding is a run
+            // of zeros. `OnlyId` is a token without a subject, an issuer or an expiry.
             Self::Set(text) | Self::WholePath(text) => matches!(
                 text.content,
                 TextContent::Empty
@@ -138,7 +145,7 @@ impl Variant {
         variant
     }
 
-    /// How the stub for services answers; `None` if it refuses the connection.
+    /// How the fake external service answers; `None` if it refuses the connection.
     pub(super) fn answer_kind(&self) -> Option<AnswerKind> {
         match self.edits.get(&PluginInput::Service) {
             Some(RequestEdit::Service(answer_kind)) => Some(*answer_kind),
@@ -146,8 +153,8 @@ impl Variant {
         }
     }
 
-    /// When to send this variant. Requests that the service approves go last, because plugins cache
-    /// approvals.
+    /// The part of the rehearsal in which this variant is sent. Requests that the service refuses
+    /// go first, and those that it approves go last, because plugins cache approvals.
     pub(super) fn stage(&self) -> Stage {
         self.answer_kind().map_or(Stage::Refusal, AnswerKind::stage)
     }

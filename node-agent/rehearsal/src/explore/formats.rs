@@ -1,5 +1,9 @@
 //! Lists request values that get past the parsers in a plugin's code: texts that match its
 //! patterns, and credentials of the form `user:password`.
+//!
+//! An input is something that the plugin has read, such as a header, and an edit gives it another
+//! value. [`Choices`] supplies the material: the `constants` of the plugin's code, and its
+//! `configured` values. A [`Text`] describes a value, and `spell` turns it into a string.
 
 use super::choices::{Choices, is_authorization};
 use super::edit::RequestEdit;
@@ -36,6 +40,7 @@ pub fn list_edits(choices: &Choices, input: &PluginInput, prefix: &str) -> Vec<R
     }
     let mut texts = matches.clone();
     // A pattern with a colon probably parses `user:password`. Try `PART:x` and `x:PART`.
+    // Only a client sends credentials, so skip the replies of upstreams and services.
     if is_named_by_client(input) && matches.iter().any(|text| text.spell(None).contains(':')) {
         for part in list_login_parts(choices) {
             texts.extend([part.with_suffix(":x"), part.with_prefix("x:")]);
@@ -82,12 +87,14 @@ pub fn list_logins(choices: &Choices, input: &PluginInput) -> Vec<RequestEdit> {
 /// The configured values that are most likely a user or a password, judged by their fields' names.
 fn list_login_parts(choices: &Choices) -> Vec<Text> {
     let mut login_parts = choices.configured.clone();
+    // `false` sorts first, so this puts the likely ones in front.
     login_parts.sort_by_key(|text| !is_named_like_login_part(text));
     login_parts.truncate(MAX_LOGIN_PARTS);
     login_parts
 }
 
 fn is_named_like_login_part(text: &Text) -> bool {
+    // Every configured value counts as a secret. Its `source` is its field, such as `config.key`.
     let TextContent::Secret { source, .. } = &text.content else {
         return false;
     };

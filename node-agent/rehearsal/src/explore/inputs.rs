@@ -1,7 +1,8 @@
 //! Chooses which inputs of a request to vary, such as a header or the upstream's status.
 //!
 //! A rehearsal edits a planned request, the [`Base`], to reach more of a plugin's code. The edited
-//! request is a variant. It sets the inputs that the plugin was seen to read.
+//! request is a variant. It sets the inputs that the plugin was seen to read, except those that the
+//! request needs to match its route or to log in ([`Base::may_vary`]).
 
 use super::base::{Base, is_token};
 use super::constants::extend_distinct;
@@ -12,8 +13,8 @@ use crate::run::PluginInput;
 /// arguments.
 const MAX_GUESSED_NAMES: usize = 3;
 
-/// Whether the input is a part of the client's request, and not of an upstream's or service's
-/// answer.
+/// Whether the input is a part of the client's request, and not of an answer from the upstream,
+/// or from a service that the plugin calls.
 pub fn is_of_client(input: &PluginInput) -> bool {
     is_named_by_client(input)
         || matches!(
@@ -22,6 +23,7 @@ pub fn is_of_client(input: &PluginInput) -> bool {
         )
 }
 
+/// Whether the input is a part of the client's request that has a name.
 pub fn is_named_by_client(input: &PluginInput) -> bool {
     matches!(
         input,
@@ -45,7 +47,8 @@ pub fn find_name(input: &PluginInput) -> Option<&str> {
     }
 }
 
-/// The inputs to vary if kctl cannot see what the plugin reads, as with a plugin in Go.
+/// The inputs to vary if kctl cannot see what the plugin reads, as with a plugin in Go: the
+/// headers and arguments that its configurations seem to name, and some common ones.
 pub fn list_usual(base: &Base) -> Vec<PluginInput> {
     let mut inputs = base.configured.inputs.clone();
     inputs.extend(
@@ -67,6 +70,7 @@ pub fn list_settable(read: &[PluginInput], base: &Base) -> Vec<PluginInput> {
     let mut inputs = Vec::new();
     for input in read {
         let settable = match input {
+            // These name no single value that a variant could set. `guess` covers `Headers`.
             PluginInput::Headers | PluginInput::Timers | PluginInput::State => Vec::new(),
             PluginInput::Header(name)
                 if matches!(
@@ -118,8 +122,8 @@ pub fn guess(read: &[PluginInput], base: &Base, constants: &[Text]) -> Vec<Plugi
                 .map(PluginInput::Argument),
         );
     }
-    // A plugin that walks through headers or arguments may look for configured names too.
-    if !inputs.is_empty() {
+    // It may look for the names in its configurations too.
+    if read.contains(&PluginInput::Headers) || read.contains(&PluginInput::Arguments) {
         extend_distinct(&mut inputs, base.configured.inputs.iter().cloned());
     }
     let reads_field = read
@@ -132,6 +136,7 @@ pub fn guess(read: &[PluginInput], base: &Base, constants: &[Text]) -> Vec<Plugi
     inputs
 }
 
+/// The constant, if it could be the name of a header or an argument.
 fn read_as_name(text: &Text) -> Option<String> {
     match &text.content {
         TextContent::Constant(name) if is_token(name) && !text.is_number() => Some(name.clone()),

@@ -7,8 +7,10 @@ pub fn invent_match(pattern: &str) -> Option<String> {
     if !pattern.contains(['^', '$', '%', '[', '(', '*', '+', '\\']) {
         return None;
     }
+    // Lua escapes with `%`, and has no special meaning for these three characters.
     let is_regex = pattern.contains(['\\', '{', '|']) && !pattern.contains('%');
     let regex = if is_regex {
+        // Of all white space, use only the plain space, as for Lua's `%s`.
         pattern.replace(r"\s", " ")
     } else {
         translate(pattern)?
@@ -40,7 +42,8 @@ fn translate(pattern: &str) -> Option<String> {
                 is_in_set = false;
                 regex.push(']');
             }
-            // Lua's lazy repetition. After a letter, the author more likely means a hyphen.
+            // After `.` or a set, `-` is Lua's lazy repetition. Elsewhere it more likely means a
+            // hyphen, and is copied.
             '-' if !is_in_set && regex.ends_with(['.', ']']) => regex.push('+'),
             '[' | '\\' | '{' | '}' | '|' => regex.extend(['\\', character]),
             _ => regex.push(character),
@@ -49,6 +52,7 @@ fn translate(pattern: &str) -> Option<String> {
     Some(regex)
 }
 
+/// Translates the character after a `%`: a class such as `%d`, its negation `%D`, or a literal.
 fn translate_escape(character: char) -> String {
     let class = match character.to_ascii_lowercase() {
         'a' => "a-zA-Z",

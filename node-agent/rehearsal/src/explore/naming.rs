@@ -1,5 +1,8 @@
 //! Names a request for a report, and tells which of two requests is simpler. A name has no values
-//! of configurations, probes or credentials.
+//! of configurations, probes or credentials: a secret is named by its `source`, such as
+//! `config.key`.
+//!
+//! A request is generated, a user's probe, or a variant: a copy of either with edited inputs.
 
 use super::edit::RequestEdit;
 use super::inputs::{find_name, is_of_client};
@@ -32,7 +35,8 @@ pub fn describe(request: &PlannedRequest) -> String {
 fn describe_single_request(request: &PlannedRequest) -> String {
     let credentials = request.credentials.iter();
     let mut features = Vec::from_iter(credentials.map(describe_credential));
-    // Only a probe lists an edited method, because all other names begin with the method.
+    // List the edits of what the client sends. Only a probe lists an edited method, because all
+    // other names begin with the method.
     let edits = Vec::from_iter(list_edits(request).filter(|(input, _)| {
         is_of_client(input) && (request.is_probe() || **input != PluginInput::Method)
     }));
@@ -48,6 +52,7 @@ fn describe_single_request(request: &PlannedRequest) -> String {
 
     let method = &request.head.method;
     let subject = if request.is_probe() {
+        // A variant goes by the name of the probe that it was made from.
         let base_name = request
             .variant
             .as_ref()
@@ -71,6 +76,7 @@ fn describe_single_request(request: &PlannedRequest) -> String {
 }
 
 /// A sort key that puts the simplest request first, as the best example for a report.
+/// Earlier elements weigh more, and `false` is simpler.
 pub fn measure(request: &PlannedRequest) -> impl Ord + use<> {
     let effort: usize = list_edits(request).map(|(_, edit)| rate_effort(edit)).sum();
     (
@@ -155,6 +161,7 @@ pub(super) fn describe_edit(input: &PluginInput, edit: &RequestEdit) -> String {
     }
 }
 
+/// Whether the input is a field in the body of the request, or of an answer.
 fn is_field(input: &PluginInput) -> bool {
     matches!(
         input,
@@ -179,6 +186,8 @@ fn describe_text(text: &Text, place: &str) -> String {
         TextContent::Empty => return format!("an empty {place}"),
         TextContent::Padding(LARGE_BYTES..) => return format!("a large {place}"),
         TextContent::Padding(_) => format!("{} characters", text.spell(None).len()),
+        // The filler is `fewer` bytes shorter than a configured limit, to leave room for its
+        // prefix. Without that room, the whole value exceeds the limit.
         TextContent::ConfiguredPadding(padding) if padding.fewer == 0 => {
             format!("more than {} characters", padding.source)
         }

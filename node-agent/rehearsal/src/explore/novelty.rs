@@ -18,12 +18,14 @@ use crate::stubs::Stage;
 
 /// The edits of an input cost this much more for each earlier request in which it was varied.
 const COST_PER_REPETITION: Cost = 8;
-/// The limit of that extra cost, for the variants of a request that has run new code.
+/// The limit of that extra cost for the variants of a request that has run new code, so that the
+/// queue still sends them early.
 const MAX_COST_IN_NEW_CODE: Cost = 2 * COST_PER_REPETITION;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// Lines that no request has run, or fields of a service that none has read.
+    /// Lines that no request has run. The search also uses this if the plugin reads a new field in
+    /// the answer of a service that it calls.
     Code,
     /// Lines, inputs or an outcome that are new only for this kind of base.
     Behaviour,
@@ -39,6 +41,7 @@ pub struct Doubts {
     /// The rehearsal leaves out plugins of its route.
     lacks_plugins: bool,
     has_credentials: bool,
+    /// The user has written it.
     is_probe: bool,
 }
 
@@ -62,7 +65,8 @@ impl Doubts {
 enum Fact {
     Ran(CodeLine),
     Read(PluginInput),
-    /// How the request ended with each of the two releases.
+    /// How the request ended with the former and the new release. The [`Stage`] says whether the
+    /// stubs of the plugin's services, such as an identity provider, refused or approved it.
     Ended(Stage, [RequestEnding; 2]),
 }
 
@@ -73,7 +77,7 @@ type BaseKind = (Doubts, BTreeSet<CodeLine>);
 pub struct Novelty {
     /// The lines that any request has run.
     covered: BTreeSet<CodeLine>,
-    /// By the position of the base.
+    /// The kind of each base, by its index in the plan's requests.
     kinds: BTreeMap<usize, BaseKind>,
     /// What the variants of each kind of base have shown so far.
     facts: BTreeMap<BaseKind, BTreeSet<Fact>>,
@@ -118,7 +122,8 @@ impl Novelty {
         is_smallest
     }
 
-    /// Counts a variation of `input`, and returns its extra cost.
+    /// Notes that the search goes on from `variant`, which has made `discovery`, by editing
+    /// `input`. Returns the extra cost of those edits.
     pub fn count_variation(
         &mut self,
         input: &PluginInput,

@@ -1,5 +1,8 @@
 //! Queues the variants of a request that has shown something new. Each is a copy of that request,
-//! the parent, with further edits. A variant with a lower cost is sent sooner.
+//! the parent, with further edits. An input is anything that the plugin reads, such as a header.
+//!
+//! A variant with a lower cost is sent sooner. Costs here run from [`BEST`] to [`MAX_COST`], above
+//! which a variant is dropped. A caller passes `extra_cost` to delay less promising variants.
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
@@ -52,9 +55,10 @@ impl<'a> Parent<'a> {
         // Each further value costs at least 1 more, so later ones would never be sent.
         let configured = Vec::from_iter(base.configured.values.iter().take(MAX_COST).cloned());
         let mut settable = inputs::list_settable(read, base);
-        // A stub answers the plugin's calls to services. While it must deny, leave the fields of
-        // its answer alone: an edit could make that an approval, which the plugin may cache.
-        if variant.stage() != Stage::Approval {
+        // The rehearsal fakes the answers of services that the plugin calls. Do not edit the fields
+        // of a denial: that could make it an approval, which the plugin may cache.
+        let does_service_approve = variant.stage() == Stage::Approval;
+        if !does_service_approve {
             settable.retain(|input| !matches!(input, PluginInput::ServiceField(_)));
         }
         Self {
@@ -76,9 +80,10 @@ impl<'a> Parent<'a> {
         self.vary_in_steps(input, extra_cost, 1, queue);
     }
 
-    /// Queues values in the formats that the code parses.
+    /// Queues values that match the patterns in the plugin's code, and logins for Basic auth.
     pub fn fit_formats(&self, input: &PluginInput, extra_cost: Cost, queue: &mut Queue) {
         let parent_value = self.variant.edits.get(input).and_then(RequestEdit::text);
+        // Keep what precedes the parent's value, such as `Bearer `.
         let prefix = parent_value.map_or("", |text| text.prefix.as_str());
         for edits in [
             formats::list_edits(&self.choices, input, prefix),
@@ -97,6 +102,7 @@ impl<'a> Parent<'a> {
         }
     }
 
+    /// Queues the edits of `input`, the most promising first. Each costs `step` more than the last.
     fn vary_in_steps(&self, input: &PluginInput, extra_cost: Cost, step: Cost, queue: &mut Queue) {
         if extra_cost >= MAX_COST {
             return;
@@ -133,6 +139,7 @@ impl<'a> Parent<'a> {
         }
     }
 
+    /// The named inputs, such as headers, that the plugin reads and the parent request lacks.
     fn list_unset(&self) -> Vec<&PluginInput> {
         let named = self.inputs.iter().filter(|input| is_named_by_client(input));
         named
@@ -149,7 +156,9 @@ impl<'a> Parent<'a> {
     fn fill(&self, mut choose: impl FnMut() -> Text) -> Variant {
         let mut variant = self.variant.clone();
         for input in self.list_unset() {
-            variant = self.add_edit(&variant, input, self.choices.with_scheme(input, &choose()));
+            // An authorization header gets a scheme, such as `Bearer`, before the value.
+            let edit = self.choices.with_scheme(input, &choose());
+            variant = self.add_edit(&variant, input, edit);
         }
         variant
     }

@@ -2,8 +2,10 @@
 //! requests, the bases. Whenever a request shows something new, it queues edited copies of it, each
 //! with a cost. The cheapest is sent next.
 //!
-//! `runs` has the results of the former and the new release. A service is an external server that
-//! the plugin calls, and whose answers kctl invents.
+//! An edit changes one input: something that the plugin reads, such as a header. The answer of a
+//! service, an external server that the plugin calls, is an input too, because kctl invents it.
+//!
+//! `runs` has the results of the former and the new release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -26,7 +28,8 @@ use crate::run::{PluginInput, Run};
 use crate::stubs::{Stage, StubAnswers};
 
 /// The cost of the denial and the approval that each sample (a configuration on a route) gets from
-/// a service. They follow the first sample's answers, which reveal the fields the plugin reads.
+/// a service. It exceeds the lowest cost, `BEST`, by one for each kind of answer. So the first
+/// sample tries all kinds before, which reveals the fields that the plugin reads in an answer.
 const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
 /// For a route whose configuration is already tested on another route.
 const EXTRA_COST_OF_FURTHER_ROUTE: Cost = 35;
@@ -39,13 +42,17 @@ pub struct Search {
     pub plugin: PluginName,
     /// How many variants it has handed out.
     pub spent: usize,
+    /// Holds back edits that may hang, crash or delay Kong.
     pub hazards: Hazards,
     /// Whether the runs record what the plugin reads. False for a plugin in Go.
     records_reads: bool,
     /// The planner's requests, by their positions in the plan.
     bases: BTreeMap<usize, Base>,
+    /// The plugin's code, and the values to try that were found for it.
     constants: Constants,
+    /// The fields that the plugin has read in a service's answers.
     service_fields: ServiceFields,
+    /// Remembers what requests have shown, to tell whether a result is new.
     novelty: Novelty,
     queue: Queue,
     /// Plans series: repetitions of one request that exceed a configured limit.
@@ -94,13 +101,14 @@ impl Search {
             }
             search.novelty.add_base(position, doubts, &observation);
 
-            let variant = Variant::of(position);
-            search.learn(plan, &variant, &observation);
+            let unedited = Variant::of(position);
+            search.learn(plan, &unedited, &observation);
+            // Bases of one sample count separately if they differ from real traffic in other ways.
             let is_first_of_sample = request
                 .sample()
                 .is_none_or(|sample| seen_samples.insert((sample, doubts)));
             if is_first_of_sample {
-                search.queue_filled_inputs(plan, &variant, &observation);
+                search.queue_filled_inputs(plan, &unedited, &observation);
             }
         }
         search
@@ -145,10 +153,10 @@ impl Search {
         }
         self.queue_service_answers(variant, observation);
         let mut discovery = self.novelty.record(variant, observation);
-        if self
-            .service_fields
-            .learn(&observation.inputs, &self.constants.code)
-        {
+        let code = &self.constants.code;
+        let reads_new_service_field = self.service_fields.learn(&observation.inputs, code);
+        if reads_new_service_field {
+            // That counts as much as reaching new lines of code.
             discovery = Some(Discovery::Code);
         }
         if let Some(discovery) = discovery {
@@ -201,6 +209,8 @@ impl Search {
         }
     }
 
+    /// Queues further edits of `variant`, the parent: of each input that the plugin has read or may
+    /// look for, and then of several inputs at once.
     fn queue_variants(
         &mut self,
         plan: &RehearsalPlan,
@@ -236,7 +246,8 @@ impl Search {
         self.series.take(plan, &self.bases, budget)
     }
 
-    /// The cheapest variant of `stage` that is valid, safe and new.
+    /// Takes the cheapest variant that is valid, safe and new. `stage` selects the variants in
+    /// which the service fails, denies or approves.
     pub fn take(
         &mut self,
         plan: &RehearsalPlan,
@@ -253,7 +264,8 @@ impl Search {
             if padding_bytes > MAX_PADDING_BYTES {
                 continue;
             }
-            // The draft has no serial number, so that duplicates have equal fingerprints.
+            // A serial number makes the invented values of a request unique. The draft has none, so
+            // that duplicates have equal fingerprints.
             let draft = self.build(base, &variant, None);
             if self.hazards.allows(&variant.edits)
                 && base.accepts(&draft)

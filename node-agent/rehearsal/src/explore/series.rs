@@ -4,7 +4,8 @@
 //! request to each of a few other routes, to see whether they still answer as before.
 //!
 //! A `position` is an index into the plan's requests. A [`Base`] is a request as the planner made
-//! it, before any input was edited, with the limits from its plugin's configuration.
+//! it, before any input was edited. Its `limits` are the numbers in its plugin's configuration that
+//! may be rate limits, in ascending order. A [`Variant`] is a request derived from a base.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +33,7 @@ pub struct RequestSeries {
 #[derive(Default)]
 pub struct SeriesPlanner {
     /// The samples (a configuration on a route) that have a series, and whether its request reached
-    /// the upstream. Each sample gets one series of either kind.
+    /// the upstream. So a sample gets at most two: one for a passed and one for a blocked request.
     seen: BTreeSet<(Option<Sample>, bool)>,
     /// The lowest limit and the position in the plan of each request to repeat. Low limits go
     /// first.
@@ -43,12 +44,13 @@ impl SeriesPlanner {
     /// Queues a series for the request at `position`, if the plugin has used state for it and has a
     /// limit. Skips a request that another plugin has answered.
     pub fn learn(&mut self, base: &Base, position: usize, observation: &Observation) {
+        let has_reached_upstream = observation.has_passed();
         if observation.inputs.contains(&PluginInput::State)
             && !observation.is_answered_by_other
             && let Some(lowest) = base.configured.limits.first()
             && self
                 .seen
-                .insert((base.request.sample().cloned(), observation.has_passed()))
+                .insert((base.request.sample().cloned(), has_reached_upstream))
         {
             self.waiting.insert((*lowest, position));
         }
@@ -68,7 +70,7 @@ impl SeriesPlanner {
             let limits = &bases[&plan.find_base(position)].configured.limits;
             let mut counts = limits.iter().map(|limit| limit + BEYOND_LIMIT);
             if let Some(times) = counts.rfind(|times| times + other_routes.len() <= budget) {
-                return build(plan, position, times, &other_routes);
+                return build_series(plan, position, times, &other_routes);
             }
         }
         Vec::new()
@@ -88,12 +90,14 @@ fn list_other_routes(request: &PlannedRequest, bases: &BTreeMap<usize, Base>) ->
         .collect()
 }
 
-fn build(
+/// Repeats the request at `position`, and then sends each of `other_routes` once.
+fn build_series(
     plan: &RehearsalPlan,
     position: usize,
     times: usize,
     other_routes: &[usize],
 ) -> Vec<PlannedRequest> {
+    // The plan grows with each series, so its length is a unique id.
     let id = plan.requests.len();
     let repeated = &plan.requests[position];
     let copy_for_series = |position: usize, times: usize, remark: String| {

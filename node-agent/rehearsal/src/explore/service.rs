@@ -1,6 +1,9 @@
 //! Invents the answers of an external service that a plugin calls, such as an authorization server.
 //! kctl cannot know the real service's JSON, so an answer has the fields that the former or the new
 //! release has tried to read so far.
+//!
+//! A [`Variant`] is a planned request with edits. One edit chooses the service's [`AnswerKind`],
+//! and others may change single fields of an approval.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +17,8 @@ use super::upstream::{ERROR, HTML, edit_reply, reply_with_status};
 use crate::run::PluginInput;
 use crate::stubs::{ServiceAnswer, Stage, StubReply};
 
-/// The usual names of a field that is true if the service approves. Every invented JSON body of a
-/// 200 has them all. So it can deny even before kctl has seen which fields the plugin reads.
+/// The usual names of a verdict: a field that is true if the service approves. Every invented JSON
+/// body of a 200 has them all. So it can deny before kctl has seen which fields the plugin reads.
 const VERDICTS: [&str; 10] = [
     "active",
     "allow",
@@ -41,14 +44,18 @@ const LIFETIME_SECONDS: u32 = 3600;
 pub enum AnswerKind {
     Unauthorized,
     Forbidden,
+    /// A 500.
     Failure,
+    /// A 200 in which every field is false.
     AllFalse,
-    /// The decision is false, and the other fields have plausible values.
+    /// The verdicts are false, and the other fields have plausible values.
     FalseVerdict,
-    /// The decision is true, and the other fields have plausible values.
+    /// The verdicts are true, and the other fields have plausible values.
     Plausible,
+    /// A 200 with HTML.
     NoJson,
-    /// A status that the plugin knows. It may mean anything, so it counts as an approval.
+    /// A number from the plugin's code or configuration that may be a status. Its meaning is
+    /// unknown, so it counts as an approval.
     Status(u16),
 }
 
@@ -92,6 +99,7 @@ impl AnswerKind {
             _ if is_verdict(path) => json!(self != Self::FalseVerdict),
             _ => match name {
                 "exp" | "expires" | "expires_at" => json!(FAR_FUTURE),
+                // As the time from which a token is valid (`iat`, `nbf`), this is long past.
                 "expires_in" | "ttl" | "iat" | "nbf" => json!(LIFETIME_SECONDS),
                 "roles" | "groups" | "scopes" | "permissions" => json!([INVENTED]),
                 _ => json!(INVENTED),
@@ -122,6 +130,7 @@ impl ServiceFields {
         self.paths.len() > known
     }
 
+    /// How the service answers for `variant`. Without an [`AnswerKind`], it refuses to connect.
     pub fn build_answer(&self, variant: &Variant) -> ServiceAnswer {
         let Some(answer_kind) = variant.answer_kind() else {
             return ServiceAnswer::Refuses;
@@ -204,8 +213,9 @@ fn ends_with_flag(path: &str, flags: &[&str]) -> bool {
     flags.contains(&name.trim_start_matches("is").trim_start_matches('_'))
 }
 
-/// For the field `result`, finds verdicts such as `result.allow` in the source code. kctl cannot
-/// send an object there and watch the reads: a table is true in Lua, so it might be an approval.
+/// For the field `result`, finds verdicts such as `result.allow` in the source code. To learn them
+/// from the plugin's reads, kctl would have to send `result` as an object. But any object is true
+/// in Lua, so the plugin might take an answer that is meant to deny for an approval.
 fn guess_inner_verdicts(path: &str, code: &str) -> Vec<String> {
     let name = path.rsplit('.').next().unwrap_or(path);
     let used = VERDICTS

@@ -44,19 +44,17 @@ impl Size {
     /// For each possible unit and each of `framings`: a JSON body of one byte more than this size,
     /// and one of exactly this size.
     pub fn list_bodies(&self, framings: &[Framing]) -> Vec<RequestEdit> {
-        let units = if self.source.is_some() {
-            &UNITS[..]
-        } else {
-            &UNITS[..1]
-        };
+        // A constant of the code is tried only in bytes.
+        let unit_count = self.source.as_ref().map_or(1, |_| UNITS.len());
+        let json_bytes = BEFORE_PADDING.len() + AFTER_PADDING.len();
         let name = self.source.clone().unwrap_or(self.number.to_string());
         let mut bodies = Vec::new();
-        for (unit, unit_name) in units {
+        for (unit, unit_name) in &UNITS[..unit_count] {
             if !BODY_BYTES.contains(&self.number.saturating_mul(*unit)) {
                 continue;
             }
-            for (extra, relation) in [(1, "just over"), (0, "exactly")] {
-                let padding = self.zeros(*unit, BEFORE_PADDING.len() + AFTER_PADDING.len() - extra);
+            for (fewer, relation) in [(json_bytes - 1, "just over"), (json_bytes, "exactly")] {
+                let padding = self.zeros(*unit, fewer);
                 bodies.extend(framings.iter().map(|framing| {
                     RequestEdit::Body(Payload {
                         text: wrap_in_json(&padding),
@@ -78,7 +76,9 @@ impl Size {
         if !VALUE_BYTES.contains(&self.number) {
             return Vec::new();
         }
-        Vec::from([1, 0].map(|fewer| self.zeros(1, fewer).with_prefix("x")))
+        let exact = self.zeros(1, "x".len()).with_prefix("x");
+        let longer = self.zeros(1, 0).with_prefix("x");
+        vec![exact, longer]
     }
 
     /// A run of zeros that is `fewer` bytes shorter than this size in `unit`.

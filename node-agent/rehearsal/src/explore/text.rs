@@ -36,20 +36,25 @@ pub enum TextContent {
     Fixed(String),
     /// From the code of a release.
     Constant(String),
-    /// `source` is like `config.key`.
+    /// From a configuration. Reports show only its `source`, such as `config.key`.
     Secret {
         source: String,
         value: String,
     },
     /// This number of `0` characters. A command that repeats the request can generate them.
     Padding(usize),
+    /// Zeros whose count comes from a configured limit. Reports name only the limit's field.
     ConfiguredPadding(ConfiguredPadding),
 }
 
+/// The payload of an invented JWT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claims {
+    /// `sub`, `iss`, and an `exp` in the future.
     Usual,
+    /// The same, with an `exp` in the past.
     Expired,
+    /// Nothing but `jti`.
     OnlyId,
 }
 

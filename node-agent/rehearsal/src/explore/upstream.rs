@@ -1,4 +1,7 @@
-//! Invents the replies of the upstream.
+//! Invents the replies that a rehearsal's stub gives in place of the upstream.
+//!
+//! A [`PluginInput`] is something that a plugin reads, and a [`RequestEdit`] says how to vary it.
+//! Despite its name, that type also edits replies.
 
 use super::edit::{JSON, RequestEdit, RequestEdits};
 use super::fields::{edit_json, list_values, set_header};
@@ -51,6 +54,7 @@ pub fn reply_with_status(status: u16) -> StubReply {
     }
 }
 
+/// Applies those `edits` that concern the upstream to the default reply.
 pub fn build_reply(edits: &RequestEdits) -> StubReply {
     let mut reply = StubReply::default();
     for (input, edit) in edits {
@@ -68,10 +72,11 @@ pub fn build_reply(edits: &RequestEdits) -> StubReply {
     reply
 }
 
-/// Edits a header, a field or the body of the upstream's or a service's reply. If that has an
-/// effect, the reply's label names the edit.
+/// Edits a header, a field or the body of a reply from the upstream, or from a service that the
+/// plugin calls. If that has an effect, the reply's label in the report names the edit.
 pub fn edit_reply(reply: &mut StubReply, input: &PluginInput, edit: &RequestEdit) {
     let before = reply.clone();
+    // Each `None` omits the serial number that makes the invented words of a request unique.
     match input {
         PluginInput::UpstreamHeader(name) => {
             set_header(&mut reply.headers, name, list_values(edit, None))

@@ -24,8 +24,8 @@ const MAX_WITH_SPARES: usize = 10;
 /// How many samples are searched for all plugins together. It limits the lookups of a large change.
 const MAX_CANDIDATES: usize = 4 * MAX_ROUTES;
 
-/// Chooses the samples of the changed plugins, which are the keys of `gaps`. Records there what
-/// will not be rehearsed.
+/// Chooses the samples of the changed plugins. `gaps` must have a key for each of these plugins.
+/// Its values receive the configurations and routes that will not be rehearsed, with the reasons.
 pub async fn choose(
     lookup: &Lookup<'_>,
     gaps: &mut BTreeMap<PluginName, Gaps>,
@@ -41,9 +41,11 @@ pub async fn choose(
         configs_by_plugin.push((plugin.clone(), configs));
     }
 
-    // Each distinct configuration gets a route before any gets a second, whose `configurations` is
-    // 0. The plugins take turns: `turn` is a sample's position among those of its plugin.
-    candidates.sort_by_key(|(turn, choice)| (choice.configurations == 0, *turn));
+    // Each distinct configuration gets a route before any gets a second. Among equal
+    // configurations, the first sample counts them all in `configurations`; further ones count 0.
+    let is_further_route = |choice: &ChosenSample| choice.configurations == 0;
+    // The plugins take turns: `turn` is a sample's position among those of its plugin.
+    candidates.sort_by_key(|(turn, choice)| (is_further_route(choice), *turn));
     let mut selection = Selection::default();
     for (_, choice) in candidates {
         selection.add(choice);
@@ -74,6 +76,7 @@ pub async fn find_spares(
         return Ok(Vec::new());
     }
     let configs = &configs[..configs.len().min(MAX_WITH_SPARES)];
+    // Keep one spare for each route without a sample, and none that needs a consumer.
     let mut routes = BTreeSet::from_iter(samples.iter().map(|sample| sample.route.real_id.clone()));
     let mut choices = list_spare_samples(lookup, plugin, configs).await?;
     choices.retain(|choice| {
@@ -136,6 +139,8 @@ struct Selection {
 }
 
 impl Selection {
+    /// Adds a sample, or merges it with the one of its route and consumer. If there is no room for
+    /// it, marks its plugin as incomplete.
     fn add(&mut self, choice: ChosenSample) {
         let position = self.choices.iter().position(|other| {
             other.route.real_id == choice.route.real_id && other.consumer_id == choice.consumer_id

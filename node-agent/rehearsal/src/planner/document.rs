@@ -1,8 +1,10 @@
-//! Writes the declarative configuration that the Kongs of a rehearsal load. It has the chosen
-//! routes and consumers, and all that they need.
+//! Writes the document: the declarative configuration that the Kongs of a rehearsal load. It has
+//! the chosen routes and consumers, and all that they need. Each side of the change, the former and
+//! the new, gets its own. A row is one entity as JSON, and the catalog lists the plugins'
+//! configurations on both sides.
 //!
-//! A route can be in it twice: unchanged for the probes, and as a copy with another id, which only
-//! kctl's requests match. The copy needs the route's plugins too.
+//! A route can be in it twice: unchanged for the user's probes, and as a copy with another id,
+//! which only generated requests match. The copy needs the route's plugins too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,8 +35,8 @@ const CONSUMER_FIELDS: [&str; 5] = [
     "consumer_name",
     "consumer_username",
 ];
-/// Limits the consumers that configurations name. Each costs a lookup, and the absent ones go to
-/// Kong in one header.
+/// Limits the consumers that configurations name. Each costs a lookup. Also, each request lists the
+/// absent ones in a header, so that the rehearsal's Kong can record a plugin that looks for one.
 const MAX_NAMED_CONSUMERS: usize = 50;
 const MAX_NAME_BYTES: usize = 100;
 
@@ -167,6 +169,8 @@ impl Contents {
     ) -> Vec<Value> {
         let mut rows = Vec::new();
         for config in self.list_configs(catalog, route) {
+            // A rehearsal leaves some plugins out, such as loggers. An added or deleted
+            // configuration exists on only one side.
             if config.is_left_out() || !config.role.is_on(side) {
                 continue;
             }
@@ -238,6 +242,7 @@ impl Contents {
     }
 }
 
+/// The ids and usernames of consumers in a configuration's `fields`, as single values or in lists.
 fn list_named_consumers(fields: &Value) -> Vec<String> {
     let mut names = Vec::new();
     for (field, value) in row::sort_fields(fields) {
@@ -277,6 +282,7 @@ fn write_plugin(config: &RehearsedConfig, route: &MatchableRoute) -> Value {
     row
 }
 
+/// The id that a route's configuration has on the copy of that route.
 pub fn id_of_copy(config_id: &str) -> String {
     named_id("copies", config_id)
 }

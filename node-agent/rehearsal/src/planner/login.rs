@@ -1,5 +1,5 @@
 //! Takes generated requests past Kong's own authentication, with credentials that exist only in
-//! the rehearsal's document.
+//! the declarative configuration of the rehearsal's temporary Kongs.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -49,8 +49,8 @@ impl Attempt {
         }
     }
 
-    /// Records which kind of client sends the request. The request's name mentions the kind of each
-    /// marked credential, so only the last one is marked.
+    /// Records which kind of client sends the request, on the last credential only. Reports would
+    /// otherwise repeat a remark such as "(of a newly denied group)" for each credential.
     fn held_by(mut self, holder: ClientKind) -> Self {
         if let Some(credential) = self.credentials.last_mut() {
             credential.holder = holder;
@@ -59,18 +59,19 @@ impl Attempt {
     }
 }
 
-/// What the document needs, so that Kong accepts the invented credentials.
+/// What the declarative configuration needs, so that Kong accepts the invented credentials.
 #[derive(Default)]
 pub struct Inventions {
     pub consumers: Vec<Value>,
     /// Credentials and ACL groups. A row may repeat.
     pub rows: Vec<InventedRow>,
-    /// Kong's own auth plugins, by the ids of their configurations.
+    /// The auth plugins that [`Self::relax`] may edit, by the ids of their configurations.
     auth_plugins: BTreeMap<String, Mechanism>,
 }
 
 impl Inventions {
-    /// Adds a credential and returns `true`, unless another consumer has its key.
+    /// Adds a JWT credential and returns `true`, unless another consumer has its `key`. A token
+    /// from `signed_tokens` names a fixed key, so only one consumer can use it.
     fn claim_key(&mut self, credential: InventedRow) -> bool {
         let is_free = self.rows.iter().all(|other| {
             other.row["key"] != credential.row["key"] || other.consumer_id == credential.consumer_id
@@ -93,7 +94,8 @@ impl Inventions {
 pub struct Logins<'a> {
     lookup: &'a Lookup<'a>,
     finder: AuthFinder<'a>,
-    /// By their ACL groups. One consumer is not enough: a route may deny what another allows.
+    /// The invented consumers, by their ACL groups. One is not enough: a route may deny the group
+    /// that another allows.
     accounts: BTreeMap<Option<String>, ConsumerAccount>,
     /// For each tested plugin, the mechanisms that [`Self::vary_logins`] has covered on some route.
     varied: BTreeSet<(PluginName, Mechanism)>,
@@ -167,8 +169,8 @@ impl<'a> Logins<'a> {
         self.store_credentials(former, account);
         self.store_credentials(new, account);
 
-        let heads = Vec::from_iter(former_logins.iter().map(|login| login.draft.to_head()));
-        new_logins.retain(|login| !heads.contains(&login.draft.to_head()));
+        let former_heads = Vec::from_iter(former_logins.iter().map(|login| login.draft.to_head()));
+        new_logins.retain(|login| !former_heads.contains(&login.draft.to_head()));
         // A request that only the new auth plugins accept stands for a client that has migrated.
         let new_holder = match holder {
             ClientKind::Usual if !former.is_empty() => ClientKind::Migrated,
@@ -219,6 +221,8 @@ impl<'a> Logins<'a> {
         logins
     }
 
+    /// Lists the consumers to log in as: the one that the sample's configuration is limited to, or
+    /// else an invented one for each ACL group worth testing.
     fn list_accounts(&mut self, sample: &ChosenSample) -> Vec<(ClientKind, ConsumerAccount)> {
         if let Some(id) = &sample.consumer_id {
             return vec![(ClientKind::Usual, ConsumerAccount::of(id))];
@@ -235,7 +239,7 @@ impl<'a> Logins<'a> {
             return false;
         };
         for auth in self.finder.find(&sample.route, GatewaySide::New).await {
-            // Ignore a failed read: the code that builds the document repeats it, and reports it.
+            // Ignore a failed read: building the declarative configuration repeats and reports it.
             if let Some(key) = auth.anonymous()
                 && let Ok(Some(consumer)) = self.lookup.get(EntityKind::Consumers, key).await
                 && row::id(&consumer) == id.as_str()

@@ -20,7 +20,8 @@ use crate::stubs::StubAnswers;
 /// Keeps the rehearsal small. A route that kctl cannot evaluate may match any probe.
 pub const MAX_ROUTES_OF_PROBE: usize = 200;
 
-/// Returns the requests for `probes`, and adds their routes and credentials to `contents`.
+/// Returns the requests for `probes`. Adds their routes and credentials to `contents`, the entities
+/// that the rehearsal's Kongs will load. Adds each probe that cannot be sent to `gaps`.
 pub async fn plan(
     lookup: &Lookup<'_>,
     plugin: &PluginName,
@@ -74,7 +75,8 @@ async fn scan_routes(
     lookup: &Lookup<'_>,
     probes: &[Probe],
 ) -> Result<Vec<Vec<MatchableRoute>>, Failure> {
-    let variants: Vec<_> = probes.iter().map(Draft::variants_of).collect();
+    // A router may see a probe in several forms: over HTTP or HTTPS, as written or normalized.
+    let forms_by_probe: Vec<_> = probes.iter().map(Draft::variants_of).collect();
     let mut candidates = vec![Vec::new(); probes.len()];
     let collect = |row| {
         let route = MatchableRoute::for_rehearsal(row);
@@ -82,9 +84,9 @@ async fn scan_routes(
             return;
         }
         let condition = route.condition();
-        for (variants, routes) in variants.iter().zip(&mut candidates) {
+        for (forms, routes) in forms_by_probe.iter().zip(&mut candidates) {
             let has_room = routes.len() <= MAX_ROUTES_OF_PROBE;
-            if has_room && condition.may_match_any(variants) && route.accepts_sni(variants) {
+            if has_room && condition.may_match_any(forms) && route.accepts_sni(forms) {
                 routes.push(route.clone());
             }
         }

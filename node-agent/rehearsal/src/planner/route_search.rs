@@ -16,6 +16,7 @@ use super::places::AnonymousAccess;
 pub enum Found {
     /// At least one route. Those that need no credentials come first.
     Routes(Vec<MatchableRoute>),
+    /// Why the configuration cannot be rehearsed.
     Nothing(GapReason),
 }
 
@@ -36,7 +37,9 @@ pub async fn find(
 
     let mut routes = Vec::new();
     let mut covered_plugin_sets = BTreeSet::new();
-    let mut last_obstacle = match config.role {
+    // The reason to report if there is no candidate at all. A new release then has no route to run
+    // on, and any other change alters nothing that Kong uses.
+    let mut gap_reason = match config.role {
         ConfigRole::Upgraded => GapReason::NoRoute,
         _ => GapReason::NoEffect,
     };
@@ -46,14 +49,14 @@ pub async fn find(
             continue;
         }
         if let Some(obstacle) = find_obstacle(lookup, &route).await? {
-            last_obstacle = obstacle;
+            gap_reason = obstacle;
             continue;
         }
         covered_plugin_sets.insert(plugins);
         routes.push(route);
     }
     if routes.is_empty() {
-        return Ok(Found::Nothing(last_obstacle));
+        return Ok(Found::Nothing(gap_reason));
     }
     Ok(Found::Routes(routes))
 }
@@ -124,6 +127,7 @@ async fn list_anonymous_keys(
         .collect())
 }
 
+/// Whether a plugin on `route` names one of `consumer_keys` in its field `anonymous`.
 fn falls_back_to(
     catalog: &ConfigCatalog,
     route: &MatchableRoute,

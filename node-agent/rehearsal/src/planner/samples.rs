@@ -4,7 +4,7 @@
 //! 2. Find a first route for each group.
 //! 3. If the limit leaves room, find further routes that have a different set of other plugins.
 //!
-//! A configuration that no sample stands for becomes a gap in the report.
+//! A configuration that no sample stands for becomes a gap: the report lists it as not rehearsed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -62,7 +62,8 @@ pub async fn choose<'a>(
     Ok(take_in_turns(&searches, plugin, limit))
 }
 
-/// Lists the plugin's tested configurations that can run in a rehearsal. The others become gaps.
+/// Lists the plugin's configurations that the change affects, and that can run in a rehearsal.
+/// Those that cannot run become gaps.
 pub fn list_usable<'a>(
     catalog: &'a ConfigCatalog,
     plugin: &PluginName,
@@ -73,6 +74,7 @@ pub fn list_usable<'a>(
         if !config.is_http {
             gaps.add_configs(GapReason::NotHttp, &[config]);
         } else if config.is_left_out() {
+            // Rehearsals run without some plugins, such as loggers and rate limits.
             gaps.add_configs(GapReason::LeftOut, &[config]);
         } else if config.scope.consumer_group.is_some() {
             gaps.add_configs(GapReason::ConsumerGroup, &[config]);

@@ -25,9 +25,11 @@ pub struct RouteCandidate {
     pub rank: Rank,
     /// The result of the tests that the log can answer.
     pub visible_match: Match,
-    /// The hash of the test that the logged host has passed.
+    /// The hash of the route's test of the host, such as an item of `hosts`, that the logged host
+    /// has passed.
     pub host_id: Option<u64>,
-    /// It matches if a plugin has replaced the client's host or method.
+    /// A plugin of the route replaces the host or method, and nginx logs the new value. This
+    /// candidate matches that value, not the one that the client sent and Kong routed by.
     pub is_rewritten: bool,
     /// It matches every host and path.
     pub is_catch_all: bool,
@@ -47,6 +49,7 @@ impl RouteCandidate {
         let has_same_hidden_tests = self.routes.hidden_tests == rival.routes.hidden_tests;
         // If the rival's plugin has rewritten the request, Kong has not routed the logged values.
         let log_proves_match = self.routes.hidden_tests.is_none() && !rival.is_rewritten;
+        // The order of the traditional router also depends on whether both match by the same host.
         let has_same_host = has_same_hidden_tests && self.host_id == rival.host_id;
         (log_proves_match || has_same_hidden_tests)
             && self.rank.surely_exceeds(&rival.rank, router, has_same_host)

@@ -22,6 +22,7 @@ pub type LookalikePositions = BTreeMap<RouteKey, Vec<usize>>;
 
 /// One rule of one route.
 struct Member<'a> {
+    /// The rule, with its rank: its precedence when several rules match a request.
     ranked: &'a RankedRule,
     route_position: usize,
     route_key: RouteKey,
@@ -90,7 +91,8 @@ fn build_lookalikes(
 }
 
 /// Hashes the members' tests that the log cannot answer, such as a test of a header. Returns `None`
-/// if the log alone shows whether a request matches one of them.
+/// if the log alone shows whether a request matches one of them. Only the equality of two
+/// hashes matters: a request that passes one set of tests then passes the other too.
 fn combine_hidden_tests(members: &[Member], logged_host: Option<u64>) -> Option<u64> {
     let mut hashes = BTreeSet::new();
     for member in members {
@@ -104,6 +106,7 @@ fn combine_hidden_tests(members: &[Member], logged_host: Option<u64>) -> Option<
 fn hash_hidden_tests(member: &Member, logged_host: Option<u64>) -> Option<u64> {
     let hidden_host = match logged_host {
         Some(_) => None,
+        // A test that ignores case accepts more hosts than an exact one, so its hash must differ.
         None if member.ranked.rule.ignores_host_case => {
             member.host_id.map(|id| hash(&format!("lower {id}")))
         }
@@ -125,12 +128,13 @@ fn identify_host(test: &Test) -> u64 {
 fn identify_group(ranked: &RankedRule) -> u64 {
     let rule = &ranked.rule;
     let rank = ranked.rank;
-    let rewritten = ranked.rewritten;
     let path: Vec<_> = rule.path.iter().map(describe).collect();
     let excluded: Vec<_> = rule.excluded_paths.iter().map(describe).collect();
     let mut shared = json!([rule.methods.0, rule.host.is_some(), path, excluded, rank]);
-    if rewritten.is_any() {
-        shared = json!([shared, rewritten.host, rewritten.method]);
+    // A rule that tests a host or method set by a plugin, not by the client, is in another group.
+    let set_by_plugin = ranked.rewritten;
+    if set_by_plugin.is_any() {
+        shared = json!([shared, set_by_plugin.host, set_by_plugin.method]);
     }
     hash(&shared.to_string())
 }

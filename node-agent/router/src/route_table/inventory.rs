@@ -27,6 +27,7 @@ use crate::matching::url::normalize;
 pub struct RouteInventory {
     routes: Vec<ParsedRoute>,
     row_count: usize,
+    /// Which of Kong's routers the node uses. Each matches and ranks routes differently.
     pub(super) router: Router,
 }
 
@@ -63,7 +64,7 @@ pub(super) struct ParsedRoute {
     /// The ports to which a stream route is limited; `None` if it may match any.
     pub ports: Option<Vec<u16>>,
     pub rules: Vec<RankedRule>,
-    /// Orders routes that have the same key.
+    /// A hash of what the route matches, such as its paths. It orders routes with the same key.
     matchers_hash: u64,
 }
 
@@ -100,6 +101,8 @@ impl RouteInventory {
         for (workspace, source) in workspaces.iter().enumerate() {
             inventory.add_workspace(source, workspace).await?;
         }
+        // The traditional router prefers all routes that list the text of the best matching regular
+        // expression as a path. So a route's rank depends on other routes, and needs them all read.
         if router.is_traditional() {
             traditional::mark_promoted_paths(&mut inventory.routes);
         }
@@ -118,6 +121,7 @@ impl RouteInventory {
         rules.any(|ranked| ranked.rule.tests_host_or_method())
     }
 
+    /// Gives routes further rules, which expect the host or method that a plugin sets.
     fn add_rewrites(&mut self, rewrites: &Rewrites, workspace: usize) {
         self.row_count += rewrites.row_count;
         for route in &mut self.routes {
@@ -194,6 +198,7 @@ fn parse_route(
     workspace: usize,
     router: Router,
 ) -> ParsedRoute {
+    // Before Kong 3.0, a regular expression has no `~` in front, so add it.
     if router == Router::Legacy {
         mark_regex_paths(&mut row);
     }
@@ -242,7 +247,8 @@ fn list_rules(route: &MatchableRoute, router: Router) -> Vec<RankedRule> {
     rules
 }
 
-/// Reads the paths of `rule` in the way of `router`.
+/// Adapts the paths of `rule` to `router`. A traditional router matches each alternative of a
+/// regular expression only at the start of the path. Before Kong 3.0, it also normalizes prefixes.
 fn adapt_paths(mut rule: MatchRule, router: Router) -> MatchRule {
     for test in &mut rule.path {
         match test {
@@ -283,7 +289,8 @@ fn matches_both_schemes(route: &Value) -> bool {
     row::has_protocol(route, &["http", "grpc"]) && row::has_protocol(route, &["https", "grpcs"])
 }
 
-/// Hashes `lists`, the headers and the expression, however the source writes an empty field.
+/// Hashes the route's headers, its expression, and the fields named in `lists`, such as `hosts`.
+/// A missing list gives the same hash as an empty one.
 fn hash_matchers(row: &Value, lists: &[&str]) -> u64 {
     let lists = Vec::from_iter(lists.iter().map(|field| row::list_rows(row, field)));
     let headers = row::sort_fields(&row["headers"]);

@@ -19,8 +19,8 @@ use super::inventory::Entry;
 use super::keys::combine;
 use crate::entities::row;
 
-/// Placeholder keys for the pools of a route that the change does not affect. They keep a key that
-/// is shared with such a route out of the affected routes' pools.
+/// Arbitrary pool keys for a route that the change does not affect. They differ from those of real
+/// pools, so a shared key that also counts such a route gets a pool of its own.
 const UNAFFECTED: Membership = Membership {
     by_config: 1,
     by_plugins: 1,
@@ -48,6 +48,7 @@ struct Membership {
 struct Config {
     workspace: usize,
     protocol: RouteProtocol,
+    /// Whether it affects all requests of the route, or only some.
     effect: Effect,
     /// What it is attached to, such as `service shop`. This names its pool.
     place: String,
@@ -145,22 +146,22 @@ impl Pools {
         }
     }
 
-    /// Sums the shared `key` with each candidate for its requests: each of its `routes`, and the
-    /// pool of each of their configurations. Every such sum is a further pool.
+    /// Makes a further pool of the shared `key` with each candidate that may have had its requests.
+    /// The candidates are its `routes`, and the pools of their configurations.
     ///
     /// For example, the log tells `orders` from `shop` only for successful requests. Failures count
     /// under "orders or shop", which has no earlier traffic. Summed with `orders`, they can be
     /// compared with that route's past.
     pub fn add_to_candidate_pools(&self, set: &mut RouteSet, key: RouteKey, routes: &[RouteKey]) {
-        let find_config = |member: &RouteKey| Some(self.memberships.get(member)?.by_config);
+        let config_pool_of = |member: &RouteKey| Some(self.memberships.get(member)?.by_config);
         // `add_member` has already put `key` into the pool of its own configuration.
-        let other_configs: BTreeSet<RouteKey> = routes
+        let other_config_pools: BTreeSet<RouteKey> = routes
             .iter()
-            .filter_map(find_config)
-            .filter(|config| Some(*config) != find_config(&key))
+            .filter_map(config_pool_of)
+            .filter(|pool| Some(*pool) != config_pool_of(&key))
             .collect();
-        for candidate in routes.iter().chain(&other_configs) {
-            // The key of the sum is the bitwise complement of the candidate's key.
+        for candidate in routes.iter().chain(&other_config_pools) {
+            // The further pool's key is the bitwise complement of the candidate's key.
             let pool_key = Pool::flip_candidate_key(*candidate);
             if let Some(pool) = set.pools.get_mut(&pool_key) {
                 pool.members.push(key);
@@ -184,8 +185,9 @@ fn start_candidate_pool(set: &RouteSet, key: RouteKey) -> Option<Pool> {
 }
 
 fn derive_key<'a>(routes: impl IntoIterator<Item = &'a RouteKey>) -> RouteKey {
-    // Rotate the sum of the keys, because the plain sum may be the shared key of these routes.
-    combine(routes).rotate_left(1)
+    // The plain sum may be taken: it is the shared key if the log cannot tell these routes apart.
+    let sum_of_keys = combine(routes);
+    sum_of_keys.rotate_left(1)
 }
 
 /// The key of the pool for requests that may belong to any of `pools`.

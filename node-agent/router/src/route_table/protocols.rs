@@ -24,13 +24,14 @@ pub(super) struct StreamKeys {
 }
 
 impl StreamKeys {
-    /// Records each shared key in `lookalikes`, with the positions of its routes in `routes`.
-    pub fn build(routes: &[ParsedRoute], lookalikes: &mut LookalikePositions) -> Self {
+    /// Adds each key that several routes share to `shared_keys`, with their positions in `routes`.
+    pub fn build(routes: &[ParsedRoute], shared_keys: &mut LookalikePositions) -> Self {
+        // A single route keeps its own key. Several routes share the hash of `name`.
         let mut assign_key = |name: &str, positions: Vec<usize>| match positions[..] {
             [] => None,
             [only] => Some(routes[only].entry.key),
             _ => {
-                lookalikes.insert(hash(name), positions);
+                shared_keys.insert(hash(name), positions);
                 Some(hash(name))
             }
         };

@@ -85,6 +85,7 @@ impl Changer {
         let check = check_used_plugins_are_listed(node, &prepared, &tree, &names);
         check_if_responsive(node, &prepared, &names, check).await?;
 
+        // A rollback adds no release whose plugin server would have to be watched.
         self.reload(before, &[], Purpose::Rescue, &command, progress)
             .await
             .map_err(ReloadFailure::into_failure)

@@ -51,6 +51,7 @@ pub(crate) async fn prove_reload(
     wanted: &WantedPlugins,
     before: &mut BeforeReload,
 ) -> Result<(), Failure> {
+    // The limit grows if a CPU quota slows Kong down.
     let deadline = Instant::now() + cpu::stretch(node.limits.proof);
     let mut hung_workers = HungWorkerWatch::default();
     let mut first_lua_error = None;
@@ -63,6 +64,7 @@ pub(crate) async fn prove_reload(
             .as_ref()
             .is_ok_and(|tree| before.is_master_loading(tree));
         if let Ok(tree) = &tree {
+            // An old worker that hangs keeps taking connections beside the new ones.
             hung_workers.kill_if_overdue(tree, before);
         }
         let logged_errors = before.log.poll_of(master);
@@ -78,6 +80,7 @@ pub(crate) async fn prove_reload(
                 match check_new_workers(node, wanted, before, &prepared, &tree).await {
                     Ok(()) => return conclude_proof(node, wanted, before, &tree).await,
                     Err(failure) => {
+                        // If a new plugin server has exited, report that at once instead.
                         before.check_no_server_has_exited()?;
                         failure
                     }
@@ -130,7 +133,8 @@ async fn conclude_proof(
     node.state_file.record_proof(tree, wanted)?;
 
     // Kong's control plane, or a tool that uses `POST /config`, may send a configuration as soon as
-    // the change has ended. The new workers may miss it until they get each other's events.
+    // the change has ended. One worker receives it, and tells the others through Kong's event
+    // broker. A new worker that is not connected to the broker yet may miss it, so wait for that.
     if let Ok(prepared) = node.read_prepared_cached()
         && (prepared.role() == KongRole::DataPlane || is_posted(node, &prepared))
     {

@@ -1,5 +1,8 @@
-//! Requests `/status` and `/metrics` from Kong when they are due. The lock on the gauges is never
-//! held while Kong is asked, so a sample can see for how long a request has been waiting.
+//! Polls Kong, and stores its answers in [`Gauges`]. A reading requests `/status`, for nginx's
+//! counters. A scrape requests `/metrics`, for the prometheus plugin's counts of responses.
+//!
+//! The lock on the gauges is never held while Kong is asked. So the code that samples the traffic
+//! can see for how long a request has been waiting.
 
 use kctl_kong::admin_api::AdminApi;
 use kctl_kong::conf::kong_env::KongEnv;
@@ -14,7 +17,8 @@ use crate::node::KongNode;
 use crate::traffic::listeners::has_proxy;
 use crate::traffic::metrics::Scrape;
 
-/// Does nothing while Kong lacks its database.
+/// Takes a reading and a scrape, if they are due. That depends on `pace`, which says whether the
+/// node has traffic and takes part in a change. Does nothing while Kong lacks its database.
 pub async fn poll(node: &KongNode, gauges: &Mutex<Gauges>, pace: Pace) {
     let has_database = recheck_known_outage(node).await.is_none();
     let is_due = has_database && gauges.lock().is_reading_due(pace);
@@ -30,11 +34,13 @@ pub async fn poll(node: &KongNode, gauges: &Mutex<Gauges>, pace: Pace) {
     }
 }
 
+/// Returns whether Kong has answered.
 async fn read_status(node: &KongNode, api: &AdminApi, gauges: &Mutex<Gauges>) -> bool {
     gauges.lock().begin_reading();
     let answer = api.gauges().await;
     let mut gauges = gauges.lock();
     gauges.finish_reading(answer);
+    // A long wait for `/status` tells the health check that the workers may hang.
     node.health.lock().stalled_at = gauges.stalled_at;
     answer.is_some()
 }

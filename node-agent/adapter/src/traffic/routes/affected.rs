@@ -2,6 +2,7 @@
 //!
 //! For each change, the leader sends a watch: a name, and a [`RouteSelector`] that says which
 //! plugin configurations change. The affected routes are those to which these configurations apply.
+//! To find them, the agent needs a reading: it fetches the routes and configurations from Kong.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ const AMBIGUOUS: &str = "the access log cannot tell its routes from many others"
 #[derive(Debug, Default)]
 pub(super) struct AffectedRoutes {
     entries: Vec<Entry>,
-    /// The routes for which a 404 was counted that may instead be Kong's "no route matched".
+    /// The routes for which a 404 was counted that may instead be Kong's "no route matched",
+    /// because they have conditions that the access log does not show.
     with_unclear_404: BTreeSet<RouteKey>,
     /// The watches whose counts may be too low: a request fitted too many routes to count for any.
     ambiguous_watches: BTreeSet<String>,
@@ -57,7 +59,7 @@ impl AffectedRoutes {
         }
     }
 
-    /// `Nothing` if the routes of this watch are known.
+    /// Why this watch needs a reading; `Nothing` if its routes are known.
     pub fn reason_to_read(&self, watch: &str, selector: &RouteSelector) -> ReadingReason {
         let mut entries = self.entries.iter();
         match entries.find(|entry| entry.watches.contains(watch) && entry.selector == *selector) {
@@ -77,10 +79,10 @@ impl AffectedRoutes {
     /// Marks the watches that have missed a request since the last call, because it fitted too many
     /// routes to count for any.
     pub fn collect_ambiguous(&mut self, table: &mut RouteTable) {
-        let ambiguous = table.take_crowded_keys();
+        let undercounted_routes = table.take_crowded_keys();
         for entry in &self.entries {
             if let Ok(routes) = &entry.routes
-                && ambiguous.iter().any(|key| routes.affects(*key))
+                && undercounted_routes.iter().any(|key| routes.affects(*key))
             {
                 self.ambiguous_watches.extend(entry.watches.clone());
             }
@@ -95,6 +97,7 @@ impl AffectedRoutes {
         let mut sets = RouteSets::new();
         for entry in &mut self.entries {
             let set = match &mut entry.routes {
+                // This marks the routes with an unclear 404 as not certainly affected.
                 Ok(routes) => Ok(routes.update(table, &self.with_unclear_404)),
                 Err(cause) => Err(cause.clone()),
             };

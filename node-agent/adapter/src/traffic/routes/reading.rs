@@ -2,7 +2,8 @@
 //! `schedule` says so. The lock on the routes is never held while Kong is asked.
 //!
 //! For each such change, the leader sends a watch. Its selector says which plugin configurations
-//! change, and so which routes are affected.
+//! change. [`Routes`] keeps all routes in `table`, and in `affected` the routes of each watch, or
+//! why they are unknown. `prepared` has Kong's settings, as `kong prepare` wrote them.
 
 use std::fs;
 use std::time::Duration;
@@ -57,7 +58,8 @@ fn find_age_of_last_request(node: &KongNode) -> Option<Duration> {
     let setting = |key: &str| prepared.get(key);
     let mut logs = vec![access_log::choose(prefix, &prepared)];
     if StreamListeners::of(setting).is_some() {
-        logs.push(access_log::choose_stream_log(prefix, setting, |_| true));
+        let is_readable = |_: &str| true;
+        logs.push(access_log::choose_stream_log(prefix, setting, is_readable));
     }
     let ages = logs.into_iter().flatten().filter_map(|log| {
         let metadata = fs::metadata(log_file::locate_for(master, prefix, &log.name)).ok()?;
@@ -141,14 +143,15 @@ async fn read(
         let workspaces = read_stored_entities(node, prepared, kinds).await?;
         read_table(&workspaces, router, routes, watches).await?
     };
-    // `Skipped` means that nobody needed a new table. The old one stays, with its version.
+    // After `Skipped`, the old table stays, and so does its version.
     if outcome != ReadingOutcome::Skipped {
         routes.lock().version = version;
     }
     Ok(outcome)
 }
 
-/// Reads plugins and routes together, because ids may not outlast a reload.
+/// Replaces the table, or returns `Skipped` if neither requests nor watches need a new one. Reads
+/// plugins and routes together, because their ids may change with a reload.
 async fn read_table(
     workspaces: &[impl EntitySource],
     router: Router,
@@ -156,10 +159,9 @@ async fn read_table(
     watches: &RouteWatches,
 ) -> Result<ReadingOutcome, Failure> {
     let plugins = PluginScopes::read(workspaces, watches).await?;
-    // Unless requests call for a new table, only a watch that selects something needs one.
-    let is_idle = routes.lock().reason_to_read == ReadingReason::Nothing;
+    let requests_need_table = routes.lock().reason_to_read != ReadingReason::Nothing;
     let mut selectors = watches.values();
-    if is_idle && selectors.all(|selector| plugins.selects_nothing(selector)) {
+    if !requests_need_table && selectors.all(|selector| plugins.selects_nothing(selector)) {
         let routes = &mut *routes.lock();
         routes.affected.look_up(watches, &routes.table, &plugins);
         return Ok(ReadingOutcome::Skipped);
@@ -189,12 +191,15 @@ impl Routes {
         plugins: &PluginScopes,
     ) -> ReadingOutcome {
         let mut former = std::mem::replace(&mut self.table, table);
+        // Only the old table knows which requests matched too many routes to be counted. Note the
+        // watches that have missed such a request.
         self.affected.collect_ambiguous(&mut former);
         let outcome = if self.table.has_same_routes(&former) {
             ReadingOutcome::SameRoutes
         } else {
             ReadingOutcome::OtherRoutes
         };
+        // Reuse the compiled patterns, and keep the keys under which requests were counted.
         self.table.inherit_from(former);
         self.affected.look_up(watches, &self.table, plugins);
         outcome

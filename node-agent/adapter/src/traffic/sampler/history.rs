@@ -1,6 +1,9 @@
 //! Reads the responses and errors from before the agent's start out of Kong's logs, so that a
 //! change right after that start has a baseline to be compared with. This runs once, for the first
 //! traffic sample.
+//!
+//! A batch has the counts of one route's responses. Its `period` says when they were logged, and is
+//! `None` if the log's format has no time.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +28,8 @@ use crate::traffic::responses::{AccessLog, Lines, MAX_AGE_MS, Written};
 use crate::traffic::routes::Routes;
 
 impl Sampler {
-    /// Reads the access logs up to their ends, and adds their responses to `sample`.
+    /// Reads the access logs of the HTTP proxy and the stream proxy up to their ends. Adds their
+    /// responses and connections to `sample`, both by second and by route.
     pub(super) fn read_past_responses(
         &mut self,
         node: &KongNode,
@@ -34,12 +38,13 @@ impl Sampler {
         routes: &Mutex<Routes>,
         sample: &mut TrafficSample,
     ) {
-        let written = Written::Before(Timestamp::now());
-        let mut lines = self.logs.read_responses(written, &mut routes.lock());
+        // Unlike in later samples, a line may be of any age, so it needs its own time.
+        let any_age = Written::Before(Timestamp::now());
+        let mut lines = self.logs.read_responses(any_age, &mut routes.lock());
         self.record_starting_point(tree, &lines);
-        let written = Written::Before(Timestamp::now());
-        let connections = self.logs.read_connections(written, &mut routes.lock());
-        let connections = connections.lines.batches;
+        let any_age = Written::Before(Timestamp::now());
+        let stream_proxy_log = self.logs.read_connections(any_age, &mut routes.lock());
+        let connections = stream_proxy_log.lines.batches;
         let are_connections_dated = connections.iter().all(|batch| batch.period.is_some());
 
         lines.batches.extend(connections);
@@ -126,10 +131,12 @@ fn shows_the_past(log: &AccessLog, lines: &Lines) -> bool {
     let is_idle =
         lines.responses == 0 || Timestamp::now().since(written_at(&log.file)) > MAX_AGE_MS;
     let logs_every_status = log.chosen.describe_status_gap().is_none();
+    let format_has_time = log.chosen.fields.time;
     // An idle node has no recent lines, so it does not matter whether they would have a time.
-    logs_every_status && (log.chosen.fields.time || is_idle)
+    logs_every_status && (format_has_time || is_idle)
 }
 
+/// The file's modification time; now if that is unknown.
 fn written_at(log: &LogFile) -> Timestamp {
     let age = fs::metadata(log.path())
         .and_then(|metadata| metadata.modified())

@@ -1,5 +1,6 @@
 //! Keeps Kong's logs open from one sample to the next, each at the position up to which it was
-//! read. `master` is always the pid of nginx's master.
+//! read. `master` is always the pid of nginx's master, and `prepared` has the settings that
+//! `kong prepare` wrote.
 
 use std::path::Path;
 
@@ -50,6 +51,7 @@ impl Logs {
             let file = reuse_or_open(&mut open_logs, &path, CHUNK_BYTES);
             self.errors.files.push(file);
         }
+        // Forget the last check that nginx writes to these files, so that it is repeated.
         self.errors.verified_files = None;
 
         let is_readable = |name: &str| is_live_log(&locate(name), &open_logs, master);
@@ -60,6 +62,7 @@ impl Logs {
         };
         if let Ok(chosen) = &choice {
             let file = reuse_or_open(&mut open_logs, &locate(&chosen.name), history_bytes);
+            // What else Kong writes to this file, such as errors or requests to its APIs.
             let sharing = Sharing::of(&file, chosen, &self.errors.files, locate);
             self.access = Some(AccessLog::new(file, chosen.clone(), sharing));
         }
@@ -78,6 +81,7 @@ impl Logs {
         log.is_some_and(|log| is_live_log(log.path(), &[], master))
     }
 
+    /// Opens the log of TCP and UDP connections, if Kong has stream listeners.
     fn open_stream_log(
         &mut self,
         prefix: &Path,
@@ -102,7 +106,8 @@ impl Logs {
         self.stream_proxy = Some(proxy);
     }
 
-    /// Reads what is new: the responses, and the entries of the error logs.
+    /// Reads what is new: the responses, and the entries of the error logs. `written` says whether
+    /// all responses came since the last sample, or each must be dated by its own time.
     pub fn read(
         &mut self,
         prepared: &KongEnv,

@@ -18,7 +18,8 @@ struct WatchedServer {
 }
 
 impl ServerExits {
-    /// Watches the servers that `prepared` names. Those already watched keep their count of exits.
+    /// Watches the servers in `prepared`, the settings that `kong prepare` last wrote. Those
+    /// already watched keep their count of exits.
     pub fn watch(&mut self, prepared: &KongEnv) {
         self.servers = plugin_servers::of(prepared)
             .into_iter()
@@ -33,8 +34,8 @@ impl ServerExits {
 
     /// The servers that have exited since the last sample. Several exits of one count as one.
     pub fn read_new(&mut self, prepared: &KongEnv) -> Vec<ReleaseServer> {
-        // If the clock was set back, `modified` may be in the future. `ticks_of` then returns the
-        // present, so `prepared_at` is never later than now.
+        // When the settings were written, but no later than now: the clock may have been set back.
+        // The conversion to ticks since boot and back applies that limit.
         let prepared_at = process::time_of(process::ticks_of(prepared.modified));
         let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
 

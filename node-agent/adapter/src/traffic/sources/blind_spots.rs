@@ -10,6 +10,8 @@ use crate::traffic::metrics::Coverage;
 const NO_METRIC_TIMES: &str = "the prometheus plugin has no latency_metrics";
 
 impl Sources {
+    /// Lists the blind spots of the source that the agent counts from. `missing` is what the access
+    /// log does not show; it decides whether the metrics replace the log.
     pub(super) fn list_blind_spots(
         &self,
         missing: Missing,
@@ -25,6 +27,7 @@ impl Sources {
                 statuses: status_gap,
                 ..self.list_missing_fields(log, routes)
             },
+            // Without a log that gives statuses, paths and times are unknown for the same reason.
             _ => BlindSpots {
                 statuses: status_gap.clone(),
                 paths: status_gap.clone(),
@@ -45,6 +48,7 @@ impl Sources {
 
     fn list_blind_spots_of_metrics(&self, status_gap: Option<String>) -> BlindSpots {
         let mut spots = BlindSpots::default();
+        // The log's gap does not matter if the metrics have the status of most requests.
         if self.metrics.coverage != Coverage::Most {
             spots.statuses = status_gap;
         }
@@ -59,8 +63,8 @@ impl Sources {
         if !log.fields.path {
             spots.paths = Some(explain_missing(log, "$request"));
         }
-        // Missing hosts are no blind spot once the metrics count all routes that differ only by
-        // host. `handover` moves those routes from the log to the metrics.
+        // A log without hosts cannot tell apart routes that differ only by host. `handover` tracks
+        // which of them the metrics count instead. Once that is all of them, no blind spot is left.
         let lacks_needed_hosts = !log.fields.host && routes.matches_by_host();
         if lacks_needed_hosts && !self.handover.is_complete {
             spots.hosts = Some(explain_missing(log, "$host"));

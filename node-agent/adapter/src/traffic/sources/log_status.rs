@@ -9,7 +9,7 @@ use kctl_reconcile::traffic::responses::silent_log::{
 use super::Inputs;
 use crate::traffic::responses::Written;
 
-/// What the access log does not show, so that the metrics are needed for it.
+/// The most important thing that the access log does not show, and that Kong's metrics must supply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Missing {
     Nothing,
@@ -80,7 +80,8 @@ impl LogStatus {
         }
     }
 
-    /// Compares the lines of one sample with nginx's counter.
+    /// Compares the lines of one sample, a periodic reading of Kong's traffic, with nginx's counter
+    /// of requests. That reveals a silent log, which lacks most requests.
     pub(super) fn record(
         &mut self,
         inputs: &Inputs,
@@ -142,7 +143,8 @@ impl LogStatus {
             return false;
         };
         if log.format_problem.is_some() {
-            // Rely on a doubtful format only after some of its lines could be read.
+            // The format has no status, or is unknown and read as nginx's `combined`. Rely on that
+            // guess only after some lines could be read.
             return log.format.has_status && self.silence.has_had_lines;
         }
         self.silence.cause().is_none()
@@ -156,6 +158,7 @@ fn describe_silence(cause: SilenceCause, log: &ChosenLog) -> String {
             "kctl cannot read the lines of log_format {}",
             log.format_name
         ),
+        // Some servers or locations of the proxy do not write to this log.
         SilenceCause::Bypassed => format!("the access log {name} lacks most requests"),
         SilenceCause::NeverWritten => {
             format!("the access log {name} stays empty while Kong counts requests")

@@ -8,8 +8,12 @@
 //! - `Paths`: usable metrics give the responses by route, and the log gives the node's totals.
 //! - `Statuses`: usable metrics give both.
 //!
-//! A batch sums responses with the same route and time. `explain` marks those 5xx in batches that
-//! the error log blames on an upstream.
+//! A batch sums responses with the same route and period of time. A scrape is one reading of the
+//! metrics.
+//!
+//! The error log names an upstream's failure at once, but its 5xx may show in a source much later.
+//! So each source remembers such failures in a field `failures_for_*`. There, `explain` marks the
+//! matching 5xx as the upstream's, and `expire` forgets failures whose responses are overdue.
 //!
 //! The connections of the stream proxy count like requests, and are only in its own log.
 
@@ -68,8 +72,8 @@ impl Sources {
             sample.counts += self.sum_statuses(&scraped);
         } else {
             sample.counts += self.sum_statuses(&logged);
-            // The agent's probes are in no batch. Their statuses must match the sample's number of
-            // requests, which includes them only if the log is not buffered.
+            // The agent's own probes are in no batch. The sample's number of requests includes them
+            // only if the log is not buffered, so only then add their statuses.
             if !self.log.is_buffered() {
                 sample.counts += without_requests(inputs.lines.probes.into());
             }
@@ -79,7 +83,8 @@ impl Sources {
         if missing == Missing::Hosts
             && let Some(is_during_change) = scraped_during_change
         {
-            // With the new scrape, choose the source of each group for the next samples.
+            // Choose the source of each group for the next samples. No group moves to the metrics
+            // while a plugin is being changed: its routes would lack figures from before.
             self.handover
                 .review(&routes.list_groups(), is_during_change, now);
         }
@@ -160,6 +165,7 @@ impl Sources {
     }
 
     pub(super) fn add_connections(&self, lines: Lines, sample: &mut TrafficSample) {
+        // Any line in the stream log shows that the agent can count requests.
         sample.is_counted |= lines.responses > 0;
         sample.counts.requests += lines.responses;
         sample.counts += self.sum_statuses(&lines.batches);

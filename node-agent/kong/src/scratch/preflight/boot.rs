@@ -43,15 +43,17 @@ enum Ignore {
 }
 
 impl PreflightRunner<'_> {
-    /// Runs the boot check. No process of the scratch Kong is left afterwards.
+    /// Runs the boot check. The result says whether Kong started fully, or only when the missing
+    /// database was ignored. No process of the scratch Kong is left afterwards.
     pub(super) async fn boot(&self, settings: &Settings) -> Result<PreflightDepth, Failure> {
         let Err(failure) = self.boot_on_free_ports(settings, Ignore::Nothing).await else {
             return Ok(PreflightDepth::by(PreflightCheck::Booted));
         };
         let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
-        // Only `StrictBoot` needs a second start to learn why `init_worker` failed. In the other
-        // modes, the caller tolerates that failure unless `kong config parse` rejects the plugins.
-        if !may_need_database || self.rigor != Rigor::StrictBoot {
+        // A strict check lets `init_worker` fail only for lack of the database. The other checks
+        // tolerate any cause, unless `kong config parse` rejects the plugins.
+        let does_cause_matter = self.rigor == Rigor::StrictBoot;
+        if !may_need_database || !does_cause_matter {
             return Err(failure);
         }
         match self
@@ -94,15 +96,16 @@ impl PreflightRunner<'_> {
             settings.prepend_lua_path(&mut config, &scratch.lua_path());
         }
         let endpoint = Endpoint::plain(([127, 0, 0, 1], listeners.admin_port).into());
-        let api = AdminApi::new(endpoint, cpu::stretch(self.launcher.timeout))
-            .with_secret(secret.clone());
+        // A Kong with less than a whole processor gets more time.
+        let timeout = cpu::stretch(self.launcher.timeout);
+        let api = AdminApi::new(endpoint, timeout).with_secret(secret.clone());
 
         let entrance = Entrance::Ports(listeners, secret);
         let mut kong = ScratchKong::new(&self.launcher, scratch, config, entrance)?;
         kong.prepare(settings).await?;
         // Unlike the Kong of a rehearsal, this one may use the network and the node's files.
-        let no_seal = None;
-        kong.start(no_seal).await?;
+        let no_sandbox = None;
+        kong.start(no_sandbox).await?;
 
         self.examine(&kong, scratch, &api).await
     }

@@ -1,7 +1,8 @@
 //! Runs the two checks of a preflight, and decides whether the list of plugins passes.
 //!
 //! The parse check runs `kong config parse`. The boot check starts a scratch Kong, which is more
-//! reliable, but needs memory and perhaps a licence. The first rule that applies decides:
+//! reliable, but needs memory and perhaps a licence. The caller's [`Rigor`] says which check is
+//! required. The first rule that applies decides:
 //!
 //! 1. The parse check rejects the node's declarative file: the list fails. If the reason is only a
 //!    missing licence, rule 3 applies instead.
@@ -29,7 +30,8 @@ enum BootCheck {
 }
 
 impl PreflightRunner<'_> {
-    /// Runs the checks in the quickest order, and returns the verdict.
+    /// Runs the checks in the quickest order. If the list passes, [`PreflightDepth`] says which
+    /// check it has really passed.
     pub(super) async fn run_checks(&self, settings: &Settings) -> Result<PreflightDepth, Failure> {
         let config = settings.for_parse();
         let will_boot = self.is_boot_required(settings) && self.has_memory_for_boot();
@@ -115,7 +117,7 @@ impl PreflightRunner<'_> {
         self.rigor == Rigor::StrictBoot && !is_missing_licence(boot_failure)
     }
 
-    /// Some plugins need the real node in `init_worker`. Unless the test is strict, it is enough
+    /// Some plugins need the real node in `init_worker`. Except with `StrictBoot`, it is enough
     /// that the parse check loaded the plugins and that Kong started.
     fn is_tolerated(&self, boot_failure: &Failure, parsed: &ParseOutcome) -> bool {
         boot_failure.code == Code::INIT_WORKER_FAILED

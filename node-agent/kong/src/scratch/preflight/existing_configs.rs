@@ -39,8 +39,9 @@ pub struct ExistingConfigs {
     pub node_api: Option<AdminApi>,
     /// These fields have a value, so they are not missing if the new release requires them.
     pub hidden: HiddenFields,
-    /// An entity is known to have a value that the new release has no field for, and kctl may not
-    /// drop it. The caller then leaves it in the declarative file, so that Kong rejects the change.
+    /// An entity has a value that the new release has no field for. It is not known to be a
+    /// default, and this change may drop only defaults. This module does not read the flag: the
+    /// caller then tests the declarative file unchanged, so that Kong rejects the change.
     pub has_unknown_fields: bool,
 }
 
@@ -170,12 +171,14 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();
     for body in configs.iter().flat_map(ExistingConfigs::bodies) {
-        // Kong's error may quote any value of the entity, so the masker must know them.
+        // Kong's error may quote any value of the entity, so register them for masking. The masker
+        // also learns values of fields that are not marked as secret, and `NONE` marks no field.
         secrets::learn(|masker| masker.add_entity(&body, &Secrets::NONE));
         let fields = ["id", "name", "config", "protocols"].into_iter();
         let mut plugin: Value = fields
             .filter_map(|field| Some((field, body.get(field)?.clone())))
             .collect();
+        // Also copy the entity's top-level fields that kctl does not know.
         unknown_fields::carry_over(&body, &mut plugin);
         for kind in ScopeKind::ALL {
             let Some(id) = body[kind.as_str()]["id"].as_str() else {

@@ -2,6 +2,9 @@
 //!
 //! The observer, `observer.lua`, runs inside that Kong and records every call of a plugin. It
 //! answers requests that have a [`Control`] in a special header, and returns a [`Trace`].
+//!
+//! Stubs, small fake servers, play the upstream and the services. Here a service is a server that a
+//! plugin calls itself, such as an identity provider, and not Kong's entity.
 
 mod source;
 
@@ -34,7 +37,8 @@ pub const WORKER_START_LIMIT: Duration = Duration::from_secs(10);
 pub enum Control<'a> {
     /// Returns the trace of the last request, and prepares for the next one.
     Turn { instructions: &'a Instructions },
-    /// Returns the trace of everything outside of requests.
+    /// Returns the trace of everything outside of requests. With `wants_sources`, it includes the
+    /// plugins' files.
     Background { wants_sources: bool },
 }
 
@@ -48,12 +52,13 @@ pub struct Instructions {
     consumer_id: Option<String>,
     /// The headers and arguments that carry an invented credential.
     credential_names: BTreeSet<String>,
-    /// The observer recognises the body of a stub by its length, when a plugin decodes it.
+    /// The length of the upstream's reply. When a plugin decodes a text, the observer recognises
+    /// the reply by this length.
     upstream_body_bytes: usize,
-    /// `None` if services refuse connections.
+    /// The same for the reply of services; `None` if they refuse connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     service_body_bytes: Option<usize>,
-    /// Changes with the answer of services. Kong then drops the former answer from its cache.
+    /// Changes whenever services get another reply. Kong then drops the former one from its cache.
     service_generation: u32,
     /// After the request, the timers of the tested plugins run without waiting for their time.
     runs_timers: bool,
@@ -108,17 +113,22 @@ pub struct Trace {
     pub address: Option<String>,
     #[serde(default)]
     pub calls: Vec<Call>,
+    /// The loaded plugins. Only [`Control::Background`] returns them.
     #[serde(default)]
     pub plugins: Vec<ObservedPlugin>,
+    /// What the tested plugins have read, such as a header.
     #[serde(default)]
     pub inputs: Vec<PluginInput>,
+    /// Their side effects, such as calls to services and lines in the log.
     #[serde(default)]
     pub outputs: Vec<PluginOutput>,
     /// How long the handlers have slept.
     #[serde(default)]
     pub waited_seconds: f64,
+    /// The lines of their code that have run.
     #[serde(default)]
     pub lines: Lines,
+    /// Their Lua files, by plugin and file name.
     #[serde(default)]
     pub sources: BTreeMap<String, BTreeMap<String, SourceFile>>,
 }
@@ -161,8 +171,8 @@ impl Observer {
             .get(BASE_URL)
             .header(CONTROL_HEADER, serde_json::json!(control).to_string())
             .timeout(limit.mul_f64(self.slowdown));
-        let response = request.send().await.map_err(to_answer)?;
-        let body = response.bytes().await.map_err(to_answer)?;
+        let response = request.send().await.map_err(classify_error)?;
+        let body = response.bytes().await.map_err(classify_error)?;
         // Lua's errors may have any bytes.
         serde_json::from_str(&String::from_utf8_lossy(&body)).map_err(|_| ClientResponse::Broken)
     }
@@ -176,7 +186,7 @@ impl Observer {
     }
 
     pub async fn send(&self, request: &PlannedRequest) -> ClientResponse {
-        self.fetch(request).await.unwrap_or_else(to_answer)
+        self.fetch(request).await.unwrap_or_else(classify_error)
     }
 
     async fn fetch(&self, request: &PlannedRequest) -> reqwest::Result<ClientResponse> {
@@ -206,7 +216,7 @@ impl Observer {
     }
 }
 
-fn to_answer(error: reqwest::Error) -> ClientResponse {
+fn classify_error(error: reqwest::Error) -> ClientResponse {
     if error.is_timeout() {
         ClientResponse::TimedOut
     } else {

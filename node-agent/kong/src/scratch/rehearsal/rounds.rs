@@ -23,7 +23,8 @@ use super::recorder::{Deadline, RunRecorder};
 
 /// The time in which the requests of rounds and bypasses may begin.
 const ROUNDS_LIMIT: Duration = Duration::from_secs(15);
-/// Twice the time in which the variants were first sent, so that a replay reaches all of them.
+/// The time for the variants. An earlier run (`exploration`) has made and sent them within its own
+/// limit. Twice that limit lets this run reach all of them.
 const VARIANTS_LIMIT: Duration = super::exploration::TIME_LIMIT.saturating_mul(2);
 const MAX_REPEATS: usize = 100;
 /// Fewer repeats for a change of configurations, which nearly always has suspects.
@@ -31,13 +32,16 @@ const QUICK_REPEATS: usize = 40;
 /// The repeats of each stage get this much time.
 const REPEATS_LIMIT: Duration = Duration::from_secs(1);
 
-/// What to send to one Kong. Requests are positions in the plan.
+/// What to send to one Kong. The lists have positions in `plan.requests`.
 #[derive(Clone)]
 pub struct SendSchedule<'a> {
     plan: &'a RehearsalPlan,
+    /// How many times each of `planned` is sent.
     rounds: usize,
+    /// The requests that are no variants.
     planned: Vec<usize>,
     variants: Vec<usize>,
+    /// The suspects, each as often as it is repeated.
     repeats: Vec<usize>,
 }
 

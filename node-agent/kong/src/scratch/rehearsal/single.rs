@@ -26,9 +26,11 @@ impl Rehearser<'_> {
             .start_and_run(setup, &SendSchedule::new(plan, ROUNDS))
             .await?;
         let mut explored = plan.clone();
+        // Variants need a Kong that has got all planned requests without a hang or a crash.
         if self.confinement == Confinement::Sealed && is_intact(&recorder) {
             let result = Box::pin(send_variants(&mut recorder, &mut explored)).await;
             recorder.run.early_end = result.err();
+            // Record what the plugins' timers have done meanwhile.
             recorder.update_background().await;
         }
         recorder.stop().await;
@@ -49,16 +51,19 @@ async fn send_variants(
     recorder: &mut RunRecorder,
     plan: &mut RehearsalPlan,
 ) -> Result<(), EarlyEnd> {
+    // The explorer is made to compare two releases, but here there is only one.
     let no_former_run = Run::default();
     let mut explorer = Explorer::new(plan, &no_former_run, &recorder.run);
     let deadline = Deadline::after(TIME_LIMIT);
     while let Some(index) = explorer.extend(plan, &no_former_run, &recorder.run) {
         let slow_after = Deadline::after(SLOW_REQUEST);
+        // If another plugin answers first, this also retries with that plugin turned off.
         recorder.send_with_bypass(plan, index, deadline).await?;
         if recorder.has_broken_down() {
             return Err(EarlyEnd::HangOrCrash);
         }
         if slow_after.has_passed() {
+            // The plugin may take a number in the request for a time to sleep.
             explorer.note_delay(&plan.requests[index]);
         }
     }

@@ -3,8 +3,8 @@
 //!
 //! A plugin is listed if Kong's `plugins` setting names it: in kong.conf, or in the prepared
 //! configuration that `kong prepare` has rendered from it. The proven list is the last one that
-//! Kong was seen to run, and `proof_holds` while Kong still runs it. A release that is arranged,
-//! written into kong.conf while Kong is down, enters that list at once.
+//! Kong was seen to run, and `proof_holds` is true while Kong still runs it. While Kong is down,
+//! a release enters that list as soon as the agent writes it into kong.conf.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ impl PluginOnNode<'_> {
         }
     }
 
-    /// Whether the release to enable is the proven or arranged one.
+    /// Whether the proven list has the release to enable.
     pub(super) fn is_enabled_release_proven(&self) -> bool {
         let proven = self.observed.proven.listed.get(self.name);
         match (proven, &self.spec.enabled) {
@@ -112,8 +112,9 @@ impl PluginOnNode<'_> {
     /// Whether a cluster restored from a backup wants a state that the node does not have. A person
     /// decides which is right.
     pub fn is_held_after_restore(&self) -> bool {
-        // Another release than at the restore is a new decision of the cluster.
-        if self.observed.held.get(self.name) != Some(&self.spec.enabled) {
+        // If the spec has changed since the restore, that is a new decision, which the agent obeys.
+        let enabled_at_restore = self.observed.held.get(self.name);
+        if enabled_at_restore != Some(&self.spec.enabled) {
             return false;
         }
         !self.proven_list_matches_spec() || !self.stored_releases_match_spec()

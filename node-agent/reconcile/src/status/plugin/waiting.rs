@@ -24,6 +24,7 @@ impl PluginReport<'_> {
         if self.is_done(on_disk) {
             return None;
         }
+        // Only tries under the current grant count: the leader's permission to change the plugin.
         let reason_of_last_try = self.attempts.waiting(self.plugin, self.spec.grant).cloned();
         // Kong's state is a reason to wait only while the agent still has to change Kong.
         if self.runs_as_specified() || self.failure().is_some() {
@@ -46,7 +47,8 @@ impl PluginReport<'_> {
         if self.observed.rollback_due || self.is_drift_repair_stuck() {
             return false;
         }
-        // A placement identifies files on the node: a release's digest, and its install method.
+        // `staged` has the releases whose files must be on the node. A placement identifies such
+        // files by the release's digest and its install method.
         let wanted_files = self.spec.staged.iter().map(ReleaseRef::placement);
         let has_wanted_files = on_disk.iter().map(ReleaseRef::placement).eq(wanted_files);
         self.runs_as_specified() && has_wanted_files
@@ -64,10 +66,10 @@ impl PluginReport<'_> {
 
     /// Reports `AWAITS_START` if the wanted release is arranged, and Kong only has to start.
     fn find_wait_for_start(&self) -> Option<Failure> {
-        let on_node = self.observed.proven.listed.get(self.plugin)?;
+        let proven = self.observed.proven.listed.get(self.plugin)?;
         let wanted = self.spec.enabled.as_ref()?;
         let is_down = self.observed.kong.facts.state == KongState::Down;
-        let is_wanted = on_node.is_same_as(wanted);
+        let is_wanted = proven.is_same_as(wanted);
         if !is_down || !is_wanted {
             return None;
         }
@@ -76,22 +78,22 @@ impl PluginReport<'_> {
         if !is_arranged || self.on_node().is_dropped_from_conf() {
             return None;
         }
-        let version = &on_node.version;
+        let version = &proven.version;
         let message = format!("Kong is not running; {version} is in place for its next start");
         Some(Failure::new(Code::AWAITS_START, message))
     }
 
     /// Reports `FIX_KEPT` if the node keeps an arranged release, because the wanted one has failed.
     fn find_kept_release(&self) -> Option<Failure> {
-        let on_node = self.observed.proven.listed.get(self.plugin)?;
+        let proven = self.observed.proven.listed.get(self.plugin)?;
         let wanted = self.spec.enabled.as_ref()?;
-        let has_change_failed = !on_node.is_same_as(wanted) && self.failure().is_some();
+        let has_change_failed = !proven.is_same_as(wanted) && self.failure().is_some();
         let was_arranged =
-            self.observed.next_start.last_arranged(self.plugin) == Some(on_node.digest);
+            self.observed.next_start.last_arranged(self.plugin) == Some(proven.digest);
         if !has_change_failed || !was_arranged {
             return None;
         }
-        let version = &on_node.version;
+        let version = &proven.version;
         let message = format!(
             "the node keeps {version}, because {} does not load there",
             wanted.version

@@ -2,6 +2,8 @@
 //!
 //! The pace is fastest while a new release is watched, for the first [`WATCH_MS`] after its reload.
 //! Other nodes speed up during a change too, because the leader compares them with changed ones.
+//!
+//! From slowest to fastest: `Idle`, `Serving`, `Compared`, `ChangedIdle`, `Changed`.
 
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::SLICE_MS;
@@ -40,6 +42,7 @@ impl TrafficRecorder {
         }
     }
 
+    /// Whether a new release is being watched, or the agent has reloaded Kong since its last turn.
     fn was_just_changed(&self, now: Timestamp) -> bool {
         // Traffic is counted in slices of time, so allow for the last slice of a watch.
         let is_watching = self
@@ -61,7 +64,7 @@ impl TrafficRecorder {
             .watches
             .values()
             .all(|active| active.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
-        // The watches do not cover a reload that has only just happened.
+        // Right after a reload, the new release has no watch yet that could count its requests.
         let may_slow_down = has_ample_requests && !self.has_reloaded;
         match self.pace(now) {
             Pace::Changed if may_slow_down => Pace::Compared,

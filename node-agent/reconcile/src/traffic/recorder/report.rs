@@ -61,6 +61,7 @@ impl TrafficRecorder {
             .map(|(plugin, active)| (plugin.clone(), active.report(busy, now)));
         TrafficReport {
             busy,
+            // Whether a change takes this node out of service for a moment.
             interrupts: self.drains_for_changes || self.restarts_for_changes,
             errors: self.errors.list(),
             logged: logged.collect(),
@@ -90,11 +91,11 @@ impl TrafficRecorder {
         have_counts_changed || self.has_recent_traffic(now) || self.routes.is_request_awaited(now)
     }
 
-    /// During a change, a node reports each slice: if it was `Changed` itself, or if it is
-    /// `Compared` with changed nodes.
+    /// Whether the next regular report is due. A node that has just been changed reports every
+    /// slice, even without traffic. So does a node that the leader may compare with such nodes.
     fn has_interval_passed(&self, now: Timestamp) -> bool {
         let interval_ms = match self.pace(now) {
-            // The next report would only repeat the counts by route, so skip it.
+            // New counts by route are too costly for now, so skip a report that would repeat them.
             Pace::Compared if self.routes.is_throttled(now) => 2 * SLICE_MS,
             Pace::Changed | Pace::ChangedIdle | Pace::Compared => SLICE_MS,
             Pace::Serving | Pace::Idle => SLOW_REPORT_INTERVAL_MS,

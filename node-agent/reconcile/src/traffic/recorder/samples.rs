@@ -1,7 +1,7 @@
 //! Adds a sample, what Kong has logged since the last one, to the next traffic report:
 //!
 //! - as one slice of the timeline, which has the node's counts over time,
-//! - to the errors of each release,
+//! - to the tallies, which count the errors of each release,
 //! - to the watches, which count the requests and errors of each new release.
 //!
 //! The agent's own test requests (probes) are left out.
@@ -22,6 +22,7 @@ impl TrafficRecorder {
         let is_reload = self.workers.update(&sample, now);
         let is_first_sample = self.next_report.timeline.slices.is_empty();
         self.routes.advance(now);
+        // The counts start over after a gap: Kong was down, or its logs could not be read.
         self.close_gap(&sample, now);
         // The first sample also has the `history`: what Kong logged before the agent's start.
         if let Some(history) = &sample.history {
@@ -84,7 +85,7 @@ impl TrafficRecorder {
 
     fn push_slice(&mut self, mut slice: Slice, now: Timestamp) {
         if self.is_database_down {
-            // Kong's database is down. The outage covers the whole slice, so set its length first.
+            // The outage covers the whole slice, so set the slice's length first.
             slice.counts.ms = now.since(self.next_report.timeline.until);
             mark_as_outage(&mut slice);
         }
@@ -101,6 +102,7 @@ impl TrafficRecorder {
 
     /// Keeps what the sample says about Kong's set-up, such as what cannot be measured there.
     fn note_kong_setup(&mut self, sample: TrafficSample) {
+        // If the agent cannot see the paths of requests, it cannot attribute them to routes.
         self.routes
             .set_attribution_obstacle(sample.blind_spots.paths.clone());
 

@@ -7,9 +7,9 @@
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::WATCH_MS;
 
-/// The lines of counted requests are overdue this long after the log's `flush=`.
+/// A request's line is overdue this long after nginx should have flushed the log's buffer.
 const GRACE_MS: u64 = 2_000;
-/// On a quiet node, a rise of the counter up to this waits for its lines.
+/// Health checks alone may raise the counter by this much in one sample.
 const MAX_HEALTH_CHECKS: u64 = 3;
 
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct RequestCounter {
     /// The first and the latest rise of the counter since it last paused.
     rising_since: Timestamp,
     last_rise_at: Timestamp,
-    /// Requests that were left out, and count once their lines come.
+    /// Requests that may have been health checks. They count only once lines confirm them.
     withheld: u64,
 }
 
@@ -41,8 +41,9 @@ impl RequestCounter {
             return counted + confirmed;
         }
 
-        // Without lines, the rise counts only if the proxy has had traffic lately, or if it is too
-        // large for health checks and its lines may still be in a buffer.
+        // Without lines, the rise counts in two cases. Either the log had a line lately: within the
+        // buffer's delay plus `WATCH_MS`, the time for which a change is watched. Or the rise is
+        // too large for health checks, and its lines may still be in the buffer.
         let has_traffic = now.since(self.last_line_at) <= overdue_ms.saturating_add(WATCH_MS);
         let may_be_new_traffic =
             counted > MAX_HEALTH_CHECKS && now.since(self.rising_since) <= overdue_ms;

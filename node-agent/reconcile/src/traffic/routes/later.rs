@@ -22,17 +22,18 @@ const THROTTLE_MS: u64 = 2_500;
 
 #[derive(Debug, Default)]
 pub(super) struct LaterWatches {
-    /// When each watch ends, by its key.
+    /// When each watch ends, by the key of its selector.
     ends: BTreeMap<String, Timestamp>,
-    /// The watches that outlast their end, because one of their routes has become worse.
+    /// The watches on a route whose answers have become worse. They may outlast their end by
+    /// [`MAX_OVERTIME_MS`].
     prolonged: BTreeSet<String>,
     /// The routes of the watches, as far as they are known.
     sets: BTreeMap<String, Arc<RouteSet>>,
     report: Option<LaterReport>,
     /// Until then, `report` is reused.
     throttled_until: Timestamp,
-    /// The watches have changed since `report`.
-    has_changed: bool,
+    /// The agent must rebuild `report` and send it now, even if it is throttled.
+    needs_new_report: bool,
 }
 
 impl LaterWatches {
@@ -45,8 +46,9 @@ impl LaterWatches {
                 self.ends.insert(key.clone(), now.plus_ms(later_ms));
             }
         }
-        // A new leader needs a fresh report to align the clocks, even from an idle node.
-        self.has_changed = !self.ends.is_empty() || self.report.is_some();
+        // Report even if the watches are the same, because the leader may be new. It converts the
+        // node's times to its own clock by taking the end of a fresh report as the present.
+        self.needs_new_report = !self.ends.is_empty() || self.report.is_some();
     }
 
     pub fn contains(&self, key: &str) -> bool {
@@ -72,7 +74,8 @@ impl LaterWatches {
             }
             goes_on
         });
-        self.has_changed |= self.ends.is_empty() && self.report.is_some();
+        // After the last watch, the report has to be withdrawn.
+        self.needs_new_report |= self.ends.is_empty() && self.report.is_some();
     }
 
     /// Adjusts the watches after the clock was set back by `ms`. The ledger of counts by route has
@@ -97,7 +100,7 @@ impl LaterWatches {
             {
                 have_sets_changed = true;
                 let former = self.sets.insert(key.clone(), set.clone());
-                self.has_changed |= former.is_none();
+                self.needs_new_report |= former.is_none();
             }
         }
         if have_sets_changed {
@@ -109,8 +112,7 @@ impl LaterWatches {
     /// is configured on more routes after the change, harm there is not due to its release.
     fn may_replace_routes(&self, key: &str, new: &Arc<RouteSet>) -> bool {
         let former = self.sets.get(key);
-        former
-            .is_none_or(|former| !Arc::ptr_eq(former, new) && new.route_count <= former.route_count)
+        former.is_none_or(|old| !Arc::ptr_eq(old, new) && new.route_count <= old.route_count)
     }
 
     fn list_sets(&self) -> WatchedSets<'_> {
@@ -120,8 +122,9 @@ impl LaterWatches {
             .collect()
     }
 
+    /// Whether the report is out of date in more than its counts.
     pub fn has_changed(&self) -> bool {
-        self.has_changed
+        self.needs_new_report
     }
 
     /// Returns the report, built anew unless it is throttled; `None` without watches. `in_progress`
@@ -135,11 +138,12 @@ impl LaterWatches {
         if self.ends.is_empty() {
             self.report = None;
             self.prolonged.clear();
-        } else if self.has_changed || now >= self.throttled_until {
+        } else if self.needs_new_report || now >= self.throttled_until {
             let mut sets = self.list_sets();
             sets.extend(in_progress);
             let report = ledger.report_later(&sets);
-            let worse_routes = report.trails.values().filter(|route| route.has_rise());
+            let route_histories = report.trails.values();
+            let worse_routes = route_histories.filter(|route| route.has_rise());
             let their_watches = worse_routes.flat_map(|route| &route.watches);
             self.prolonged = their_watches.cloned().collect();
             self.report = Some(report);
@@ -148,7 +152,7 @@ impl LaterWatches {
                 self.throttled_until = now.plus_ms(THROTTLE_MS);
             }
         }
-        self.has_changed = false;
+        self.needs_new_report = false;
         self.report.clone()
     }
 }

@@ -21,16 +21,19 @@ use crate::plan::{PlannedRequest, RehearsalPlan};
 const MIN_VARIABLE_BYTES: usize = 8;
 
 impl BehaviourSecrets {
+    /// Registers the variables that are secrets. `document` is Kong's declarative configuration.
     pub(super) fn add_variables(&mut self, document: &Value, variables: &BTreeMap<String, String>) {
         let vault_keys = signs::list_vault_keys(&document.to_string());
         for (name, value) in variables {
             let value = value.trim();
+            // `{vault://env/db-pass}` reads `DB_PASS`, perhaps with the vault's prefix before it.
             let is_used_by_vault = vault_keys.iter().any(|key| name.ends_with(key.as_str()));
             if is_used_by_vault {
                 self.add_variable(name, value);
             } else if is_secret(name, value, document) {
-                // It counts as unused until `allow_used_variables` finds its value. One
-                // variable can add several placeholders, so mark all that are new.
+                // It counts as unused until `allow_used_variables` finds its value. `add_variable`
+                // appends to `spellings` a placeholder for each part of the value and each encoding
+                // of it, named `NAME` or `NAME|ENCODING`. Mark the `NAME` of all new ones.
                 let first_new = self.spellings.len();
                 self.add_variable(name, value);
                 for spelling in &self.spellings[first_new..] {
@@ -47,7 +50,8 @@ impl BehaviourSecrets {
         self.add_all(name, &declarative::read(value).unwrap_or_default());
     }
 
-    /// Marks the variables as used whose values are in a base request or in Kong's configuration.
+    /// Marks a variable as used if its value is in Kong's configuration or in a planned request.
+    /// Variants, the altered copies of other requests, do not count.
     pub(super) fn allow_used_variables(&mut self, plan: &RehearsalPlan) {
         let requests = plan
             .requests
@@ -65,6 +69,7 @@ impl BehaviourSecrets {
         }
     }
 
+    /// Whether the request contains the value of an unused variable, so a replay would reject it.
     pub(super) fn needs_unused_variable(&self, request: &PlannedRequest) -> bool {
         request
             .list_texts()
@@ -85,6 +90,8 @@ impl BehaviourSecrets {
     }
 }
 
+/// decK fills `DECK_` variables into its files, so they count whatever the rest of their name is.
+/// Any other variable needs a name that suggests a secret.
 fn is_secret(name: &str, value: &str, document: &Value) -> bool {
     let is_distinctive = value.len() >= MIN_VARIABLE_BYTES;
     if name.starts_with("DECK_") {

@@ -42,10 +42,12 @@ pub(super) struct Outline {
 }
 
 struct Line {
+    /// Its tokens with spaces between them, without the plugin's version number.
     text: String,
     number: u32,
-    /// The number under which LuaJIT reports this line; `None` if it has no code.
-    code: Option<u32>,
+    /// The line number that LuaJIT reports when this line runs; `None` if it has no code. It may be
+    /// above `number`, because lines that are joined by a multi-line string count as one.
+    traced_number: Option<u32>,
     begins_with_closer: bool,
     /// The scope before the line's first token.
     start: Scope,
@@ -103,7 +105,7 @@ impl Outline {
             lines.push(Line {
                 text: VERSION.replace(&text, "VERSION").into_owned(),
                 number: first.line,
-                code: file
+                traced_number: file
                     .code_lines
                     .range(first.line..=last.last_line)
                     .next()
@@ -120,7 +122,8 @@ impl Outline {
         self.lines.iter().map(|line| line.text.as_str()).collect()
     }
 
-    /// The numbers of the lines of code that stand for the lines at these positions.
+    /// The numbers of the lines that run when the given lines do. `positions` are not line numbers,
+    /// but indices into [`Self::list_texts`].
     pub fn find_code(&self, positions: Range<usize>) -> BTreeSet<u32> {
         positions
             .filter_map(|index| self.find_code_for_line(index))
@@ -137,13 +140,13 @@ impl Outline {
             let Some(head) = find_line(inner.start.block) else {
                 break;
             };
-            let was_not_entered = !inner.code.is_some_and(|code| ran.contains(&code));
+            let was_not_entered = !inner.traced_number.is_some_and(|code| ran.contains(&code));
             if OTHER_PHASE.is_match(&head.text)
                 || (was_not_entered && CONFIGURED_CONDITION.is_match(&head.text))
             {
                 return true;
             }
-            // Go on with the enclosing block.
+            // The head lies in the next outer block. It must be an earlier line, so the loop ends.
             line = (head.number < inner.number).then_some(head);
         }
         false
@@ -151,14 +154,15 @@ impl Outline {
 
     fn find_code_for_line(&self, index: usize) -> Option<u32> {
         let line = &self.lines[index];
-        let code = line
-            .code
+        let in_statement = line
+            .traced_number
             .or_else(|| self.find_in_statement(line.start.statement));
-        let only_closes_block = line.begins_with_closer && line.end.block < line.start.block;
-        if code.is_some() || only_closes_block {
-            return code;
+        // An outer block begins earlier, so it has a lower number. A lone `end` needs no test.
+        let ends_in_outer_block = line.end.block < line.start.block;
+        if in_statement.is_some() || (line.begins_with_closer && ends_in_outer_block) {
+            return in_statement;
         }
-        // For a line such as `else` or the head of a function, use the block that it opens.
+        // Use the block in which the line ends. For `else` or a function's head, that is a new one.
         self.find_in_block(line.end.block, index)
     }
 
@@ -167,7 +171,7 @@ impl Outline {
             .lines
             .iter()
             .filter(|line| line.start.statement == statement);
-        lines.find_map(|line| line.code)
+        lines.find_map(|line| line.traced_number)
     }
 
     /// Finds the block's next line of code from `index`, or else its last. Skips inner blocks,
@@ -178,6 +182,6 @@ impl Outline {
             .iter()
             .chain(before.iter().rev())
             .filter(|line| line.start.block == block && !line.begins_with_closer)
-            .find_map(|line| line.code)
+            .find_map(|line| line.traced_number)
     }
 }

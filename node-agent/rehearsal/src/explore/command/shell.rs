@@ -1,8 +1,9 @@
 //! Quotes the words of a report's curl command for a POSIX shell.
 //!
-//! The command shows no secrets or long paddings, but expansions such as `${KEY}`. Encoding and
-//! quoting would break those. So the caller builds the request with placeholders such as
-//! `v731058294610000`, and [`Shell::quote`] replaces them with the expansions at the end.
+//! The command shows `${KEY}` in place of a secret, and `$(printf …)` in place of the many zeros
+//! that pad a value to a size. Encoding and quoting would break these shell expansions. So the
+//! caller builds the request with placeholders such as `v731058294610000`, and [`Shell::quote`]
+//! replaces them with the expansions at the end.
 
 use crate::explore::sizes::ConfiguredPadding;
 
@@ -22,7 +23,8 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// Returns the placeholder of a variable that is named after `source`.
+    /// Returns the placeholder for a secret `value`. It expands to a variable that is named after
+    /// `source`, the place where the value comes from.
     pub fn hide(&mut self, source: &str, value: &str) -> String {
         let expansion = self.add_variable(source, value);
         // A number gets a placeholder without the letter, so that it stays a number in JSON.
@@ -35,19 +37,23 @@ impl Shell {
     fn add_variable(&mut self, source: &str, value: &str) -> String {
         let name = name_variable(source);
         let same_name = self.variables.iter().filter(|(other, _)| *other == name);
-        let expansion = match same_name.take_while(|(_, other)| other != value).count() {
-            0 => format!("${{{name}}}"),
-            earlier => format!("${{{name}_{}}}", earlier + 1),
+        let earlier_values = same_name.take_while(|(_, other)| other != value);
+        let expansion = match earlier_values.count() + 1 {
+            1 => format!("${{{name}}}"),
+            number => format!("${{{name}_{number}}}"),
         };
         self.variables.push((name, value.to_owned()));
         expansion
     }
 
-    /// Returns the placeholder for so many zeros.
+    /// Returns the placeholder for `count` zeros. `printf %05d 0` prints five.
     pub fn generate_zeros(&mut self, count: usize) -> String {
         self.add_placeholder("v", format!("$(printf %0{count}d 0)"))
     }
 
+    /// As [`Self::generate_zeros`], if the count follows from a number in the plugin's
+    /// configuration. A variable hides that number, so the shell computes the count, as in
+    /// `$((${MAX_KB}*1024-20))`. The subtraction leaves room for the text around the zeros.
     pub fn generate_configured_zeros(&mut self, padding: &ConfiguredPadding) -> String {
         let number = self.add_variable(&padding.source, &padding.number.to_string());
         let count = format!("$(({number}*{}-{}))", padding.unit, padding.fewer);
@@ -76,23 +82,22 @@ impl Shell {
         let is_plain = word
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte));
-        if has_placeholder && !word.contains(['"', '$', '`', '\\', '!']) {
+        let is_safe_in_double_quotes = !word.contains(['"', '$', '`', '\\', '!']);
+        if has_placeholder && is_safe_in_double_quotes {
             self.expand(format!("\"{word}\""), "", "")
         } else if is_plain {
             word.to_owned()
         } else {
+            // A shell expands nothing in single quotes, so interrupt them: `'a'"${KEY}"'b'`.
             self.expand(format!("'{}'", word.replace('\'', r"'\''")), "'\"", "\"'")
         }
     }
 
-    /// Puts each expansion between `opening` and `closing`, which can leave and re-enter single
-    /// quotes.
+    /// Replaces each placeholder with its expansion, between `opening` and `closing`.
     fn expand(&self, mut quoted: String, opening: &str, closing: &str) -> String {
         for (placeholder, expansion) in &self.expansions {
-            quoted = quoted.replace(
-                placeholder.as_str(),
-                &format!("{opening}{expansion}{closing}"),
-            );
+            let replacement = format!("{opening}{expansion}{closing}");
+            quoted = quoted.replace(placeholder.as_str(), &replacement);
         }
         quoted
     }

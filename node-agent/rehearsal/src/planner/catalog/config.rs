@@ -24,16 +24,19 @@ pub enum ConfigRole {
     Unchanged,
     /// Its plugin gets another release.
     Upgraded,
+    /// The change creates or updates it. This is its new state.
     Written,
-    /// A written configuration takes its place, and is tested for both.
+    /// The former state of a `Written` one. The report counts the two as one configuration.
     Overwritten,
     /// It is deleted, disabled, or moved to another scope.
     Deleted,
-    /// It is written, but would fail without its vault. The rehearsal keeps the former state.
+    /// The change writes it, but it needs a remote vault, which a rehearsal cannot read. So neither
+    /// gateway has it, and both keep its former state, if any.
     Withheld,
 }
 
 impl ConfigRole {
+    /// Whether the gateway of this side has the configuration.
     pub fn is_on(self, side: GatewaySide) -> bool {
         match self {
             Self::Unchanged | Self::Upgraded => true,
@@ -43,7 +46,7 @@ impl ConfigRole {
         }
     }
 
-    /// Whether the report counts the configuration, as rehearsed or as a gap.
+    /// Whether the report counts the configuration, as rehearsed or as one that was missed.
     pub fn is_tested(self) -> bool {
         !matches!(self, Self::Unchanged | Self::Overwritten)
     }

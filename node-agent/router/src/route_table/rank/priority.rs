@@ -7,12 +7,15 @@
 use super::{Matchers, PathRank, Rank};
 use crate::route_table::router::Calculation;
 
+/// Added to the priority of a route with an expression, so that it outranks all other routes.
 const EXPRESSION_BITS: u64 = 0xff << 56;
 const PLAIN_HOSTS_BIT: u64 = 1 << 60;
 const REGEX_BIT: u64 = 1 << 51;
+// The bit at which Kong means each number to start; see `shift_like_kong` for where it lands.
 const KINDS_OFFSET: u32 = 61;
 const HEADERS_OFFSET: u32 = 52;
 const REGEX_PRIORITY_OFFSET: u32 = 19;
+/// The lowest bits, which hold the length of a path that is no regular expression.
 const LENGTH_MASK: u64 = (1 << REGEX_PRIORITY_OFFSET) - 1;
 const MAX_HEADERS: u16 = 255;
 
@@ -22,9 +25,10 @@ pub fn surely_exceeds(rank: &Rank, rival: &Rank, calculation: Calculation) -> bo
         .zip(calculate(rival))
         .is_some_and(|(priority, other)| priority > other);
     match calculation {
+        // Kong ranks a whole route (before 3.3) or each of its paths; both compare the same way.
         Calculation::ByRoute | Calculation::ByPath => has_higher_priority,
-        // Kong Enterprise's source for this is not public. So a route must win both by the
-        // calculated priority and in the documented order.
+        // Kong Enterprise's source for `route_match_calculation = strict` is not public. So a route
+        // must win both by the calculated priority and in the documented order.
         Calculation::Strict => has_higher_priority && exceeds_as_documented(rank, rival),
     }
 }

@@ -18,9 +18,11 @@ use crate::route_table::inventory::ParsedRoute;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Weight {
     has_wildcard_with_port: bool,
+    /// The route has the field `hosts`, and no wildcard in it.
     has_plain_hosts: bool,
     has_regex: bool,
     header_count: u16,
+    /// The length of a prefix, or the priority of a regular expression.
     path: PathRank,
 }
 
@@ -33,9 +35,11 @@ pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: 
         // Without TLS, a route with SNIs matches, but Kong may skip its category.
         return category > rival_category && !route.has(SNIS_BIT);
     }
-    // The route must be on each shortlist that the rival's host or path can form. The rival may be
-    // alone on one if its host names a port, or its path is promoted (see `mark_promoted_paths`).
+    // Kong must not pick a host that shortlists the rival without the route. It may do so if the
+    // route has a wildcard host, or if the rival's host names a port.
     let is_listed_by_host = has_same_host || (route.has_plain_hosts && !rival.has_port);
+    // Nor must it pick such a path. It may do so if the rival's path ranks higher, unless both are
+    // regular expressions, or if a third route has the rival's path (see `mark_promoted_paths`).
     let are_both_regexes = weigh(rival).has_regex && weigh(route).has_regex;
     let is_listed_by_path =
         !rival.has_promoted_path && (are_both_regexes || route.path >= rival.path);
@@ -64,9 +68,9 @@ fn weigh(route: &Matchers) -> Weight {
     }
 }
 
-/// Marks the paths that another route can promote to the shortlist. Kong picks the heaviest regular
-/// expression that matches, and shortlists every path with the same text: the same expression in a
-/// lighter route, or an equal prefix.
+/// Marks the paths that can get on the shortlist through another route. Kong picks the matching
+/// regular expression with the greatest [`Weight`], and shortlists every path with the same text:
+/// the same expression in a route with less weight, or an equal prefix.
 pub(in crate::route_table) fn mark_promoted_paths(routes: &mut [ParsedRoute]) {
     let mut heaviest: BTreeMap<String, Weight> = BTreeMap::new();
     for ranked in routes.iter().flat_map(|route| &route.rules) {
@@ -82,6 +86,7 @@ pub(in crate::route_table) fn mark_promoted_paths(routes: &mut [ParsedRoute]) {
         if let Rank::Matchers(matchers) = &mut ranked.rank {
             matchers.has_promoted_path = match &ranked.rule.path[..] {
                 [Test::Regex(pattern)] => heaviest[pattern.text()] > weigh(matchers),
+                // The text of a pattern begins with the anchor `^`.
                 [Test::Prefix(text)] => heaviest.contains_key(&format!("^{text}")),
                 _ => false,
             };

@@ -2,8 +2,8 @@
 //! deleted. It ends an aborted removal, or the undo of a finished one. One node, the *applier*,
 //! does the work.
 //!
-//! The step ends when two complete scans of Kong show all that the removal recorded. Configurations
-//! that Kong rejects do not block it.
+//! The applier also scans Kong: it lists the plugin's configurations again and again. The step ends
+//! when two scans in a row show all that the removal deleted, except those that Kong has refused.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::FeatureLevel;
@@ -33,7 +33,7 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
         let message = format!("{applier} is about to re-create plugin configurations");
         return round.wait_for(applier, Code::IN_PROGRESS, message);
     };
-    // Users see the rejected entities while the step waits for something else.
+    // Users see the refused entities while the step waits for something else.
     let since = round.step_started_at();
     let listed = scan.refused.iter().take(MAX_LISTED_REFUSALS);
     let refusals = listed.map(|(id, refusal)| {
@@ -46,7 +46,6 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
 
 fn decide_end(round: &PlanningRound<'_>, applier: &NodeId, scan: &EntityReport) -> Decision {
     let operation = round.operation;
-    // The applier must find the entities in consecutive scans.
     if let Some(obstacle) = &scan.waiting {
         return round.wait_for(applier, obstacle.code.clone(), obstacle.message.clone());
     }
@@ -56,8 +55,7 @@ fn decide_end(round: &PlanningRound<'_>, applier: &NodeId, scan: &EntityReport) 
         return round.wait_for(applier, Code::IN_PROGRESS, message);
     }
 
-    // In hybrid mode, wait for each data plane that lacks the entities (`late`), unless its Kong
-    // has stopped.
+    // In hybrid mode, wait for data planes that lack the entities, unless their Kong has stopped.
     if let Some(waiting) = check_data_planes(round, scan, WaitUntil::Stopped) {
         return Decision::wait([waiting]);
     }
@@ -89,14 +87,14 @@ fn summarize(total: usize, refused_count: usize) -> String {
     summary
 }
 
-/// A former applier that has not stopped yet. It could re-create entities that people delete after
-/// the operation.
+/// A former applier that may still write: it has not confirmed its replacement, and its lease has
+/// not expired. It could re-create entities that people delete after the operation.
 fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     let applier = round.operation.applier.as_ref()?;
     for (node, replaced_at) in &applier.replaced {
         let has_confirmed = round
             .current_report(node)
-            .is_some_and(|report| has_seen_grant(round.state, node, report, *replaced_at));
+            .is_some_and(|report| has_spec_since(round.state, node, report, *replaced_at));
         let has_lease_expired = round.now >= round.fleet.busy_until(node);
         if !has_confirmed && !has_lease_expired {
             return Some(node.clone());
@@ -105,12 +103,11 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     None
 }
 
-/// Whether the agent's report follows a spec (its desired state) that is at least as new as
-/// `grant`, the log position that replaced it as applier. A spec with the same content as the one
-/// before is not sent again, so an equal hash counts too.
-fn has_seen_grant(state: &ClusterState, node: &NodeId, report: &AgentReport, grant: Grant) -> bool {
+/// Whether the agent has acted on a spec from the log position `at` or later. The leader
+/// does not resend a spec whose content is unchanged, so the hash of the current spec counts too.
+fn has_spec_since(state: &ClusterState, node: &NodeId, report: &AgentReport, at: Grant) -> bool {
     let status = &report.status;
     let level = report.build.level.unwrap_or(FeatureLevel::SUPPORTED);
-    status.observed_generation >= grant.index
+    status.observed_generation >= at.index
         || status.spec_hash == node_spec(state, node).at_level(level).hash()
 }

@@ -1,9 +1,10 @@
 //! Decides when a step of an operation is over for a node ([`decide_verdicts`]), and what a removal
 //! needs beyond that to end the step ([`check_removal_barrier`]).
 //!
-//! `answer` is the status of the plugin that a node's agent reports for this step. If it shows what
-//! the step requires, the node is verified. Anything else fails the node, lets the operation go on
-//! without it (`Excused`), or becomes a reason to wait that users see.
+//! A [`JoinedNode`] combines a node's `entry` in the step, its `record` in the cluster's state and
+//! its agent's `report`. `answer` is the plugin's status in that report. If it shows what the step
+//! requires, the node is verified. Anything else fails the node, lets the operation go on without
+//! it (`Excused`), or becomes a reason to wait that users see.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -49,7 +50,8 @@ pub(crate) fn decide_verdicts(round: &PlanningRound<'_>, step: &OperationStep) -
     Decision { command, waits }
 }
 
-/// Returns the verdict on a node that was dispatched under `grant`, or why there is none yet.
+/// Returns the verdict on a node, or why there is none yet. `grant` is the position of the log
+/// entry that told the node to act, and identifies the agent's answer to this step.
 fn judge(
     round: &PlanningRound<'_>,
     step: &OperationStep,
@@ -65,7 +67,8 @@ fn judge(
         None => joined.answer(&round.operation.plugin, grant),
     };
 
-    // The answer comes first, so that a proof counts even if the node is held or overdue by now.
+    // The answer comes first, so that a proof counts even if the node is overdue by now, or a user
+    // has put it on hold (`kctl node hold`).
     if let Some(verdict) = answer.and_then(|answer| judge_answer(step, proof, joined, answer)) {
         return Ok(verdict);
     }

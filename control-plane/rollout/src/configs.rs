@@ -37,6 +37,7 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     let mut commands = Vec::new();
     for (group, record) in &state.groups {
         let configs = &record.configs;
+        // The group has no revision that agents must write, or compare Kong with.
         if configs.current().is_none() {
             continue;
         }
@@ -101,6 +102,8 @@ fn plan_writing(
         node,
         may_be_writing: is_out_of_touch(state, fleet, now, node),
     });
+    // A node is staying unless it is being decommissioned, or is ephemeral and has gone silent.
+    // While it has a `hold`, its agent changes nothing.
     let candidates = state
         .staying_nodes_of(group)
         .filter(|(_, node)| node.hold.is_none());
@@ -236,7 +239,7 @@ pub fn is_comparing(
         .filter(|node| fleet.can_write_configs(node, now) && !state.is_held(node));
     active_writers.any(|node| match report_of(state, fleet, configs, node) {
         Some(report) => is_making_progress(report),
-        // The node has not answered the present task yet.
+        // The node has not answered the present grant yet.
         None => true,
     })
 }

@@ -58,7 +58,8 @@ pub(super) fn decide_outages(round: &PlanningRound<'_>, step: &OperationStep) ->
         let Some(outage) = check_outage(round.fleet, node, round.now) else {
             continue;
         };
-        // Count from the dispatch at the earliest, so that a retried node gets the whole deadline.
+        // Count at the earliest from when the leader told the node to act, so that a retried node
+        // gets the whole deadline.
         let waiting_since = outage.since.max(entry.dispatched_at.unwrap_or_default());
         if round.now.since(waiting_since) > deadline_ms {
             overdue_nodes.insert(node.clone(), deadline_failure(&outage, deadline_ms));
@@ -75,11 +76,14 @@ pub(super) fn decide_outages(round: &PlanningRound<'_>, step: &OperationStep) ->
     Some(decision)
 }
 
-/// Whether anything depends on the health of the nodes in `step`, the operation's current one.
+/// Whether the nodes in `step`, the operation's current one, must show that the release is healthy.
+/// They need not if a person has promoted the step, or if no later step or check depends on it.
 fn must_show_health(operation: &Operation, step: &OperationStep) -> bool {
     let loads_release = step.kind == StepKind::Enable && operation.phase == Phase::Progressing;
-    let has_consequences = operation.has_next_step() || operation.policy.is_watched();
-    loads_release && has_consequences && !operation.is_promoted()
+    let is_checked_on_traffic = operation.policy.is_watched();
+    loads_release
+        && (operation.has_next_step() || is_checked_on_traffic)
+        && !operation.is_promoted()
 }
 
 /// Merges the nodes' waits for the database into one, and puts it first in the list.

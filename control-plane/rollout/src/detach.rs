@@ -61,6 +61,7 @@ fn decide_restart(round: &PlanningRound<'_>, step: &OperationStep) -> Decision {
     if entity_count == 0 {
         return Decision::default();
     }
+    // Each restart has added another detach step.
     let restarts = operation.steps_of(StepKind::Detach).skip(1).count();
     if restarts >= MAX_RESTARTS {
         return wait_for_recreated_entities(round, entity_count);
@@ -175,7 +176,8 @@ fn wait_for_recreated_entities(round: &PlanningRound<'_>, count: usize) -> Decis
     Decision::wait([WaitingOn::new(None, Code::ENTITY_RECREATED, message, since)])
 }
 
-/// Returns the wait for a data plane that still runs an older configuration.
+/// Returns the wait for a data plane that still runs an older configuration; `scan.late` lists
+/// them. `until` says when to give up on one that is disconnected from its control plane.
 pub(super) fn check_data_planes(
     round: &PlanningRound<'_>,
     scan: &EntityReport,

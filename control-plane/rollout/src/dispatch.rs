@@ -12,7 +12,10 @@ use kctl_state::state::operation::OperationStep;
 use super::round::{Decision, PlanningRound};
 use super::{barrier, batch, limits, rescue, traffic};
 
-/// Lets as many nodes act as the policy, holds and windows, and the group's other operations allow.
+/// Lets as many nodes act as the limits allow. None acts outside of a maintenance window, while a
+/// person has put it or its group on hold, or while another operation of the same batch is behind.
+///
+/// `reloading` has the nodes that may be reloading for any operation, by group.
 pub(super) fn decide(
     round: &PlanningRound<'_>,
     step: &OperationStep,
@@ -25,7 +28,9 @@ pub(super) fn decide(
         return Decision::wait([waiting]);
     }
 
+    // Nodes that retry after a failure are not subject to the limits on reloads.
     let mut nodes = barrier::find_nodes_to_retry(round, step);
+    // The nodes that have no verdict, and no permission to act (grant) yet.
     let mut new_nodes: Vec<_> = step
         .open_nodes()
         .filter(|(_, entry)| entry.grant.is_none())
@@ -72,7 +77,8 @@ fn limit_reloads(
         .acting_nodes()
         .filter(|node| rescue::counts_as_reloading(round, node))
         .count();
-    // On the way back to a former release, a stuck node counts against neither limit.
+    // On the way back to a former release, a node that cannot reload, such as a held one, counts
+    // against neither limit. It would otherwise block the other nodes.
     let stuck_nodes = reloading
         .iter()
         .filter(|node| !rescue::counts_as_reloading(round, node))

@@ -174,8 +174,8 @@ fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
         return served::decide_finish(round);
     };
 
-    // Store the report of a rehearsal before anything can end its step. A batch rolls back as a
-    // whole, so even a paused operation follows the others.
+    // Store the report of a rehearsal before anything can end its step. Operations that were
+    // started together, a batch, roll back together, so even a paused one follows its siblings.
     let despite_pause = rehearsal::plan_storing_report(round, step)
         .or_else(|| rehearsal::plan_abort_under_hold(round, step))
         .or_else(|| batch::plan_rollback_with_sibling(round));
@@ -191,7 +191,8 @@ fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
         return Decision::propose(abort);
     }
 
-    // A removal keeps its applier in later steps too, because a configuration may appear again.
+    // One node, the applier, deletes the plugin's configurations (detach) or re-creates them
+    // (attach). A removal keeps it in later steps too, because a configuration may appear again.
     detach::decide_applier_work(round, step, &mut busy_nodes.appliers).or_else(|| match step.kind {
         StepKind::Detach => detach::decide_step(round),
         StepKind::Attach => attach::decide_step(round),
@@ -212,6 +213,8 @@ fn decide_node_step(
     if let Some(stop) = on_failure::plan_stop(round, step) {
         return Decision::propose(stop);
     }
+    // Next, stop if clients suffer, skip a node that holds up the way back, and act on the
+    // rehearsal or choose a node for it.
     let watch = traffic::wave::build_watch(round, step);
     let command = watch
         .as_ref()
@@ -242,17 +245,20 @@ fn decide_barrier(
     if let Some(decision) = database::decide_outages(round, step) {
         return Some(decision);
     }
+    // The verdicts prove too little if the nodes have gone, if two machines report under one name
+    // (clones), or if the traffic is still being watched.
     let missing_evidence = ephemeral::check_nodes_remain(round)
         .or_else(|| clones::check_operation(round))
         .or_else(|| traffic::wave::check_watches(round, watch, step));
     if let Some(waiting) = missing_evidence {
         return Some(Decision::wait([waiting]));
     }
+    // Wait or pause if neither requests nor probes could be checked on any node of the wave.
     traffic::wave::decide_unseen(round, step)
         .or_else(|| rehearsal::decide_missing_report(round, step))
         // This may ask a person to approve the wave, so the automatic checks come first.
         .or_else(|| gate::decide(round, step))
-        // Health checks continue while another operation of the batch is behind.
+        // Wait for the rest of the batch last, so that the health checks go on meanwhile.
         .or_else(|| batch::check_siblings_ready(round).map(|waiting| Decision::wait([waiting])))
 }
 

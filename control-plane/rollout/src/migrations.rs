@@ -1,7 +1,8 @@
 //! Decides when a node may run `kong migrations finish` for its plugins.
 //!
-//! That second part of a migration deletes what former releases still read. So the leader requests
-//! it (`FinishMigrations`) only when no node of the same database may run another release.
+//! That second part of a migration, the teardown, deletes what former releases still read. So the
+//! leader requests it (`FinishMigrations`) only when no node of the same database may run another
+//! release.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -68,7 +69,7 @@ pub fn is_teardown_waiting(
     install: &Operation,
     now: Timestamp,
 ) -> bool {
-    // A node does not report which plugin it has to finish, so its report may be about a later one.
+    // A node reports unfinished migrations without naming them. They may be a later operation's.
     let mut operations = state.operations.values();
     if operations.any(|other| has_migrated_after(other, install)) {
         return false;
@@ -90,7 +91,8 @@ pub fn is_teardown_waiting(
     has_waiting_node
 }
 
-/// Whether `other` brought migrations to the group, and had not ended when `install` did.
+/// Whether `other` brought migrations to the group, and had not ended when `install` did. The
+/// operations of the same user command as `install` do not count.
 fn has_migrated_after(other: &Operation, install: &Operation) -> bool {
     let is_later = other.finished_at.is_none() || other.finished_at > install.finished_at;
     is_later
@@ -109,13 +111,13 @@ fn can_bring_older_release(operation: &Operation) -> bool {
     if operation.policy.rehearsal_only {
         return false;
     }
+    // Its release lacks a migration whose teardown is due, so that teardown must not run.
     let interrupts_teardown = operation
         .migrations
         .as_ref()
         .is_some_and(|plan| !plan.interrupted.is_empty());
-    operation.allow_downgrade
-        || interrupts_teardown
-        || !operation.dispatched_nodes(&[StepKind::Enable]).is_empty()
+    let has_nodes_to_roll_back = !operation.dispatched_nodes(&[StepKind::Enable]).is_empty();
+    operation.allow_downgrade || interrupts_teardown || has_nodes_to_roll_back
 }
 
 /// A group has one database. Across groups, `datastore` identifies it, and is empty without one.
@@ -149,7 +151,7 @@ fn may_run_other_release(
     wants_other_release || !is_running_only(&report.status, plugin, wanted, digest)
 }
 
-/// Whether the release has migrations. A release that the catalogue has forgotten may have some.
+/// Whether the release has migrations. A release that `state` no longer lists may have some.
 pub fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
     state.releases.get(digest).is_none_or(|release| {
         release

@@ -17,7 +17,7 @@ use kctl_state::state::operation::{NodeVerdict, OperationKind, OperationStep, St
 use super::round::PlanningRound;
 use super::traffic;
 
-/// How long an operation waits for the first such Kong, which its supervisor may be restarting.
+/// How long an operation waits for the first Kong that is down. Its supervisor may restart it.
 const RESTART_MS: u64 = 5_000;
 
 /// Whether the step ends without the node whose agent reports `answer` about the plugin.
@@ -36,6 +36,7 @@ pub(crate) fn is_deferred(
         return false;
     };
 
+    // `AWAITS_START`: Kong is down, and the release is in place for its next start.
     match (step.kind, &waiting.code) {
         (StepKind::Enable, Code::AWAITS_START) if is_needed_as_canary(round, step, node) => {
             round.now.since(dispatched_at) > operation.policy.node_deadline_ms
@@ -46,13 +47,15 @@ pub(crate) fn is_deferred(
             round.now.since(dispatched_at) > RESTART_MS
                 || entries.any(|(_, entry)| entry.verdict == Some(NodeVerdict::Excused))
         }
-        // A rollback does not wait for a Kong that is down, nor for one that needs the new release.
+        // The steps of a rollback wait neither for a Kong that is down, nor for a node that keeps
+        // the new release because the former one does not load there (`FIX_KEPT`).
         (StepKind::Restore | StepKind::Unstage, Code::AWAITS_START | Code::FIX_KEPT) => true,
         _ => false,
     }
 }
 
 /// Whether the node's Kong went down during the operation, in the first wave that can show harm.
+/// Only an ordinary change waits for it; a fix or an undo does not.
 fn is_needed_as_canary(round: &PlanningRound<'_>, wave: &OperationStep, node: &NodeId) -> bool {
     let operation = round.operation;
     let down_since = round

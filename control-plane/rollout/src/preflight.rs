@@ -28,6 +28,8 @@ pub(super) fn describe_checks(round: &PlanningRound<'_>, step: &OperationStep) -
     let checks: Vec<_> = step
         .verified_nodes()
         .map(|(node, entry)| {
+            // The grant identifies the leader's order to run this step. Only a report that quotes
+            // it is about this preflight.
             let answer = entry.grant.and_then(|grant| round.answer(node, grant));
             answer.map_or(PreflightCheck::Unknown, |answer| answer.preflight_check)
         })

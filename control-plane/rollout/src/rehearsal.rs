@@ -32,12 +32,13 @@ pub use self::choice::{RehearsalObstacle, choose_node, runs_former_release, sort
 /// Only a rehearsing agent counts the plugin's configurations, so the leader's own reports have 0.
 const UNCOUNTED_CONFIGS: u32 = 0;
 
-/// Gives the rehearsal to a node, if it needs one and the best one is free.
+/// Gives the rehearsal to a node, if it needs one and the best one is not acting in this step.
 pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Command> {
     if !rehearsal_in(round, step)?.needs_node(step) {
         return None;
     }
-    // These checks return a reason to wait, if there is one.
+    // Wait for the operations that the same command started for other plugins (the siblings in its
+    // batch), and while the group is on hold or outside its maintenance windows.
     let reason_to_wait = batch::check_siblings_caught_up(round, step)
         .or_else(|| limits::check_group_open(round, step.kind));
     if reason_to_wait.is_some() || find_unheard_node(round, step).is_some() {
@@ -52,6 +53,8 @@ pub(super) fn plan_assignment(round: &PlanningRound<'_>, step: &OperationStep) -
     })
 }
 
+/// Stores the report once the rehearsing node has sent it. The report must quote the node's
+/// `grant`, the log position of its assignment, so that one from an earlier try does not count.
 pub(super) fn plan_storing_report(
     round: &PlanningRound<'_>,
     step: &OperationStep,
@@ -195,6 +198,7 @@ pub(super) fn decide_missing_report(
     })
 }
 
+/// Stores a report that only says why there was no rehearsal, so that the upgrade can go on.
 fn give_up(
     round: &PlanningRound<'_>,
     rehearser: Option<&RehearsingNode>,
@@ -210,6 +214,7 @@ fn rehearsal_in<'a>(round: &PlanningRound<'a>, step: &OperationStep) -> Option<&
     (step.kind == StepKind::Preflight).then_some(rehearsal)
 }
 
+/// Chooses the best node to rehearse among the [`remaining_nodes`] of `step`.
 fn choose_in_step<'a>(
     round: &PlanningRound<'_>,
     step: &'a OperationStep,

@@ -1,10 +1,10 @@
 //! Keeps a single node from delaying a rescue: a rollback, an abort, or an undo that ends harm.
 //!
 //! A rescue waits only where it would lose data, keep Kong from starting, or override a person's
-//! hold. So the leader
+//! hold, the order that an agent must change nothing on its node. So the leader
 //!
-//! - does not wait long for files to be deleted. By the step `unstage`, new requests get the former
-//!   release, and each agent deletes the files as soon as it can;
+//! - does not wait long in the step `unstage`, which deletes the files. New requests already get
+//!   the former release, and each agent deletes the files as soon as it can;
 //! - goes on without held or unreachable nodes, in the steps where that is safe;
 //! - does not count stuck nodes against the limits on parallel reloads.
 //!
@@ -23,12 +23,12 @@ use super::round::PlanningRound;
 
 /// How many milliseconds a connected agent gets to delete the files.
 const UNSTAGE_DEADLINE_MS: u64 = 30_000;
-/// The same while old workers may need the files. Most of them end sooner; one with a websocket may
-/// run for days.
+/// The same while workers from before the reload may need the files. Most of them end sooner; one
+/// with a websocket may run for days.
 const OLD_WORKERS_DEADLINE_MS: u64 = 2_000;
 
 /// Whether the rollback goes on without a node that has not deleted its files yet. `answer` is what
-/// its agent has reported about the plugin in this step.
+/// its agent has reported about the plugin since `dispatched_at`, when the node got this step.
 pub(super) fn can_leave_files_behind(
     round: &PlanningRound<'_>,
     step: &OperationStep,
@@ -48,7 +48,8 @@ pub(super) fn can_leave_files_behind(
         && (is_unreachable(round, node) || waited_ms > UNSTAGE_DEADLINE_MS)
 }
 
-/// Excuses a node as a person would, if it cannot act and the other nodes need not wait for it.
+/// Excuses a node that has not finished the step and cannot act: the operation then goes on without
+/// it. The command is the same that a person would send.
 pub(super) fn plan_excuse(round: &PlanningRound<'_>, step: &OperationStep) -> Option<Command> {
     let operation = round.operation;
     if operation.purpose() != Purpose::Rescue {
@@ -104,8 +105,8 @@ fn reason_to_excuse(
     }
 }
 
-/// Whether a dispatched node counts against the limits on parallel reloads. A stuck node does not
-/// reload, so it must not block the others while they return to a former release.
+/// Whether a node that was told to reload counts against the limits on parallel reloads. A stuck
+/// node does not reload, so it must not block the others while they return to a former release.
 pub(super) fn counts_as_reloading(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     if !round.operation.purpose().goes_back() {
         return true;
@@ -126,6 +127,7 @@ pub(super) fn counts_as_reloading(round: &PlanningRound<'_>, node: &NodeId) -> b
     !is_unreachable(round, node)
 }
 
+/// Whether the agent has failed, or is blocked by something outside its control.
 fn is_stuck(plugin: &PluginStatus) -> bool {
     plugin.waiting.is_some() || plugin.failure.is_some()
 }

@@ -53,6 +53,7 @@ pub struct WatchedChange<'a> {
     pub key: String,
     subject: Subject<'a>,
     /// For how long to go on reporting after the change has ended; `None` while it is in progress.
+    /// Only [`recent`] lists ended changes.
     later_ms: Option<u64>,
 }
 
@@ -60,7 +61,9 @@ pub struct WatchedChange<'a> {
 enum Subject<'a> {
     Release(&'a Operation),
     Removal(&'a Operation),
+    /// All scopes of a revision together. A scope is the route or service of a configuration.
     Revision(&'a BTreeSet<RouteScope>),
+    /// One of those scopes, reported on its own.
     Scope(&'a RouteScope),
 }
 
@@ -178,6 +181,7 @@ fn awaits_first_step(operation: &Operation, node: &NodeId) -> bool {
         .steps
         .first()
         .and_then(|step| step.nodes.get(node));
+    // `cursor` is the index of the current step, and a `grant` is the leader's instruction to act.
     operation.cursor == 0 && first_entry.is_some_and(|entry| entry.grant.is_none())
 }
 
@@ -234,7 +238,8 @@ pub fn collect_scopes(all: impl IntoIterator<Item = RouteScope>) -> BTreeSet<Rou
     scopes
 }
 
-/// The routes that a place in [`Operation::entities`] covers.
+/// The routes that a deleted configuration covered. `place`, from [`Operation::entities`], encodes
+/// what it was attached to.
 fn decode_scope(place: &str) -> RouteScope {
     let mut scope = RouteScope::default();
     for (kind, id) in decode_place(place) {

@@ -30,7 +30,8 @@ pub enum UndoVerdict<'a> {
     /// Another writer may have changed the same fields. The state has no values, so only a
     /// comparison with Kong can tell.
     MayConflict,
-    /// The dry run of the step will reject it, unless the user forces it or waits.
+    /// The leader would reject the undo for now: another change is running on the plugin, or the
+    /// former release is not allowed, for example because the group has pinned another version.
     Hindered,
     Refused(UndoObstacle<'a>),
 }
@@ -124,8 +125,8 @@ impl<'a> UndoPlanner<'a> {
         has_work && !change.is_rescue
     }
 
-    /// The revisions after `revision` that are in effect, except those of its own change and of
-    /// repairs. Newest first.
+    /// The revisions after `revision` that are in effect, newest first. Leaves out those of its
+    /// own change, and repairs, which only bring back values that kctl had set before.
     pub fn list_later_revisions(&self, revision: u32) -> impl Iterator<Item = &PartEffect<'a>> {
         let own = self.group.change_of_revision(revision);
         self.lasting.iter().filter(move |later| {
@@ -176,15 +177,19 @@ impl<'a> UndoPlanner<'a> {
             .filter(|later| effect.change.revisions().all(|own| own != later.number));
         of_later_changes.any(|later| {
             let all_edits = later.edits.as_ref();
-            let met_drift = all_edits.is_some_and(|all| all.meets_drift.contains(effect.plugin));
+            let overwrote_drift =
+                all_edits.is_some_and(|all| all.meets_drift.contains(effect.plugin));
+            // An undo either takes one revision back (`reverts`) or returns to one (`undo_to`).
             let mut undo_targets = later.reverts.iter().chain(&later.undo_to);
             let undoes_older = undo_targets.any(|target| *target < revision.number);
             let edits = later.edits_of(effect.plugin);
-            met_drift || (undoes_older && edits.is_some() && may_overlap(effect.edits(), edits))
+            overwrote_drift
+                || (undoes_older && edits.is_some() && may_overlap(effect.edits(), edits))
         })
     }
 
-    /// Whether Kong rejected configurations when it got the revision. No drift shows those.
+    /// Whether Kong rejected configurations when it got the revision. Kong's values then differ
+    /// from kctl's, although agents report no drift.
     fn has_refused_configs(&self, revision: &ConfigRevision) -> bool {
         // `applied` is set once Kong has a revision, and lists the rejected configurations. If the
         // revision was superseded before Kong had it, the first later one with that field counts.
@@ -207,6 +212,7 @@ fn shows_conflict(report: &ConfigReport, effect: &PartEffect<'_>) -> bool {
     let edits = effect.edits();
     // An undo does not delete a configuration that another tool has written without kctl's tag.
     let is_untagged = report.untagged.contains(effect.plugin);
+    // `other_edits` are further edits by other tools, which users are not shown as drift.
     let mut differences = report
         .drift
         .iter()

@@ -126,7 +126,8 @@ pub(crate) async fn preview(
     }
     let dry_run = ApplyConfigsRequest {
         dry_run: true,
-        // With the id of the real request, the leader could take this for a retry.
+        // The leader recognizes a repeated command by its id, or by its intent, a hash of the
+        // wanted state. With those of the real request, it could take this for a retry.
         request_id: new_request_id(),
         intent: String::new(),
         fingerprint: String::new(),
@@ -145,7 +146,8 @@ pub(crate) async fn preview(
     }
 }
 
-/// Sends the request. An older leader does not say that it has not rehearsed, so this adds that.
+/// Sends the request. Below feature level 6, the leader does not say that it has not rehearsed, so
+/// this adds that note.
 async fn send(ctx: &CommandContext, apply: &ApplyConfigsRequest) -> Result<ConfigsAccepted, Fault> {
     let mut accepted =
         announce_long_wait(ctx.client.unary(ConfigApi::apply, apply.clone())).await?;
@@ -166,7 +168,7 @@ fn lacks_rehearsal(comparison: &ConfigComparison) -> bool {
     has_valid_changes && comparison.rehearsal.is_none()
 }
 
-/// For `--no-traffic-check`.
+/// Drops the remarks on the traffic check and its access logs, for `--no-traffic-check`.
 pub(crate) fn drop_traffic_warnings(comparison: &mut ConfigComparison) {
     comparison.traffic_warnings.clear();
     comparison.log_note.clear();

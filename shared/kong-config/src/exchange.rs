@@ -1,9 +1,9 @@
 //! The messages with which the control plane asks an agent to compare plugin configurations with
 //! its Kong.
 //!
-//! The control plane stores a [`ConfigSet`] for each group. A [`ConfigRequest`] changes it. Only
-//! the agent knows the objects that names refer to and the schemas, so the agent combines the two
-//! and compares the result with Kong.
+//! The control plane stores a [`ConfigSet`] for each group. A [`ConfigRequest`] changes it, and
+//! each such change is a revision. Only the agent knows the schemas and the objects that names
+//! refer to, so the agent applies the request to the set and compares the result with Kong.
 //!
 //! An *entry* is one plugin configuration that kctl stores or a user requests. An *entity* or *row*
 //! is one that Kong has. *Objects* are the services, routes and consumers that they are limited to.
@@ -165,10 +165,11 @@ pub struct ConfigRequest {
     /// consumers, which may have been renamed since.
     #[serde(default)]
     pub parents: Option<Parents>,
-    /// The defaults that the earlier revision in `entries` or `revert` relied on. This and the next
-    /// fields need an agent of feature level 7.
+    /// The schemas' default values that the earlier revision in `entries` or `revert` relied on.
+    /// This and the next fields need an agent of feature level 7.
     #[serde(default)]
     pub defaults: Defaults,
+    /// Each changes single fields of a configuration, whereas an entry replaces all of it.
     #[serde(default)]
     pub patches: Vec<Patch>,
     #[serde(default)]
@@ -191,7 +192,7 @@ impl ConfigRequest {
         *self == Self::default()
     }
 
-    /// Whether it does nothing but end the drift of configurations.
+    /// Whether it only ends drift: its patches write kctl's stored versions back to Kong unchanged.
     pub fn only_restores(&self) -> bool {
         let is_restore = |patch: &Patch| {
             patch.restores
@@ -398,7 +399,8 @@ impl Question {
         if !self.blind {
             return None;
         }
-        // Unlike `list_named`, pass the schema: it decides whether a path's `config.` is a field.
+        // Unlike `list_named`, pass the schema. It decides whether `config.` at the start of a
+        // patched path is only a prefix, or names a field of the plugin.
         let patched = self.request.patches.iter().filter_map(|patch| {
             let schema = kong.schemas.get(&patch.plugin);
             patch.apply_to(&patch.build_empty_entry(), schema).ok()

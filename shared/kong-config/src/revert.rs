@@ -1,4 +1,5 @@
-//! Builds the requests that take revisions back.
+//! Builds the requests that take revisions back. A revision is one change of a group's plugin
+//! configurations. Its [`ConfigSet`] has all configurations that kctl manages after it.
 //!
 //! [`take_back`] inverts the edits of one revision, as `git revert` does. [`return_to`] asks for
 //! the whole set of an earlier revision. An agent then fits either request to what Kong has.
@@ -38,7 +39,7 @@ pub fn take_back(
         .iter()
         .rev()
         .filter(|edit| plugins.contains(&edit.entry.name))
-        // An update without fields is an adoption. kctl keeps managing that configuration.
+        // An update without fields only put a configuration under kctl's management. That stays.
         .filter(|edit| edit.kind != EditKind::Update(Vec::new()))
         .map(|edit| edit.clone().invert())
         .collect();
@@ -67,6 +68,7 @@ pub fn take_back(
             replaced_ids,
             overwrites,
         }),
+        // The schemas' default values that the revision relied on.
         defaults: undone.set.defaults.clone(),
         ..ConfigRequest::default()
     }
@@ -86,7 +88,7 @@ pub fn invert_view(mut edit: ConfigChange) -> ConfigChange {
     edit
 }
 
-/// Whether `change` has edited what `conflict` is about.
+/// Whether `change` has edited the configuration or the field that `conflict` names.
 pub fn explains(change: &ConfigChange, conflict: &Conflict) -> bool {
     let is_same_config = change.id == conflict.id
         || (change.plugin == conflict.plugin && change.scope == conflict.scope.describe());
@@ -122,9 +124,8 @@ pub fn return_to(
     // the target revision, it gets its original values instead of being deleted.
     let managed_ids = current.ids();
     for (id, before_adoption) in current.adopted {
-        // If the target has the same saved original, the adoption was before it.
-        let is_adopted_later =
-            !target_ids.contains(&id) && target.adopted.get(&id) != Some(&before_adoption);
+        let was_adopted_before_target = target.adopted.get(&id) == Some(&before_adoption);
+        let is_adopted_later = !target_ids.contains(&id) && !was_adopted_before_target;
         if is_adopted_later && managed_ids.contains(&id) {
             target.entries.push(before_adoption);
         }

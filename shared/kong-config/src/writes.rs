@@ -95,8 +95,10 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
         writes.refused = refuse_conflicts(&mut set, &deleted_ids, kong, duty);
     }
     if kong.declarative {
+        // An adopted entity may have another id on each node, which is no drift. Use this node's.
         set.follow_adopted_ids(&live);
     }
+    // `unusable` has the entries with a problem, such as a reference to a missing route.
     let (comparison, unusable) = set.compare_with(kong, &duty.suspended);
 
     let mut findings = drift::Findings::new(&set, &live);
@@ -171,11 +173,13 @@ fn plan_file_edit(
     edit.delete
         .retain(|id| may_delete && !writes.refused.contains_key(id));
     edit.overwrites_file = duty.repairs_all();
+    // `withdraw` has the configurations of plugins that are being removed.
     let is_empty = edit.put.is_empty() && edit.delete.is_empty() && edit.withdraw.is_empty();
     (!is_empty).then_some(edit)
 }
 
-/// Rebases the set's pending edits onto Kong, and returns a failure for each id with a conflict.
+/// Replays the edits that Kong may still lack on its present configurations, and stores the results
+/// in `set`. Returns a failure for each id where another writer's change conflicts with an edit.
 /// Such a configuration is not written at all, because its edits were only validated together.
 fn refuse_conflicts(
     set: &mut ConfigSet,

@@ -1,5 +1,6 @@
-//! Applies the limits of decK files to YAML that serde will read. Its parser copies the value of
-//! every alias, and needs quadratic time for nested brackets.
+//! Rejects YAML that is too large or too deeply nested, before serde reads it. Serde's parser
+//! copies the value of every alias, and needs quadratic time for nested brackets. The limits are
+//! the same as for decK files.
 
 use granit_parser::Event;
 
@@ -42,7 +43,9 @@ pub fn check(text: &str) -> Result<(), YamlError> {
 struct Meter {
     /// The size so far and the anchor id of each unfinished list or map, the innermost last.
     open_collections: Vec<(Size, usize)>,
+    /// The size of each value with an anchor (`&name`), which every alias (`*name`) adds again.
     anchors: Anchors<Size>,
+    /// How many more values the document may have, including the copies for aliases.
     budget: Budget,
 }
 
@@ -71,9 +74,11 @@ impl Meter {
         }
     }
 
+    /// Counts a finished value against the budget, and adds its size to the enclosing list or map.
     fn add(&mut self, size: Size, anchor: usize) -> Result<(), FatalError> {
         self.budget.charge_value()?;
         if let Some((parent, _)) = self.open_collections.last_mut() {
+            // A map's keys arrive as values of their own, so the key here is empty.
             *parent = parent.with_child("", size);
         }
         self.anchors.define(anchor, &size, &mut self.budget)

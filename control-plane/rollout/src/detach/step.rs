@@ -5,7 +5,8 @@
 //! 3. The step ends after two complete scans that find nothing, once Kong's workers have had time
 //!    to notice.
 //!
-//! `--step` pauses the operation before the step ends, because a scan from days ago proves nothing.
+//! With `--step`, the user approves each step. The operation then pauses just before this step
+//! ends, not after it: the pause may last days, and only a fresh scan may end the step.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,8 @@ use crate::round::{Decision, PlanningRound};
 use crate::waiting::WaitingOn;
 use crate::{propagation, traffic};
 
-/// Another tool may keep re-creating the entities. After so many further recordings, kctl waits.
+/// How often the leader records more entities after the first time. Beyond that it only waits,
+/// because another tool seems to keep re-creating them.
 const MAX_RERECORDED: u32 = 9;
 
 /// The detach step: records the entities that a scan found, has them deleted, and ends once scans
@@ -39,7 +41,7 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
         return end_step(round, explain_skipped_scan(operation).into());
     }
 
-    // An earlier rule assigns the applier. Without one, there is nothing to plan.
+    // `assignment.rs` chooses the applier. Without one, there is nothing to plan.
     let Some(applier) = operation.applier_node() else {
         return Decision::default();
     };
@@ -52,7 +54,8 @@ pub(crate) fn decide_step(round: &PlanningRound<'_>) -> Decision {
     }
 
     // The applier's scan covers only its own Kong.
-    // Data planes and other nodes' declarative files may still have the plugin.
+    // Data planes and other nodes' declarative files may still have the plugin. Even a stopped data
+    // plane counts until it is gone from the cluster, because it would start with the plugin.
     if let Some(waiting) = check_data_planes(round, scan, WaitUntil::Gone) {
         return Decision::wait([waiting]);
     }
@@ -206,7 +209,8 @@ fn decide_end(round: &PlanningRound<'_>, empty_since: Timestamp) -> Decision {
 
     // Ask for approval last, so that the operation pauses only when detaching is complete.
     if let Some(cause) = operation.required_approval(operation.cursor) {
-        // A pause postpones that reload, so the running workers must notice the deletion too.
+        // A pause postpones the next step's reload, so wait until the running workers have noticed
+        // the deletion.
         if !operation.entities.is_empty()
             && let Some(waiting) = propagation::check_group_propagation(round, empty_since)
         {

@@ -67,7 +67,8 @@ struct Rank {
     suitability: Suitability,
     /// An older agent finds less. `false` ranks first.
     has_older_agent: bool,
-    /// Some preflight of the batch would start no scratch Kong here. `false` ranks first.
+    /// For some operation of the batch, the preflight starts no temporary Kong on this node, so the
+    /// node would start one only to rehearse. `false` ranks first.
     needs_extra_scratch_kong: bool,
 }
 
@@ -95,6 +96,7 @@ impl Rank {
 /// Whether the sibling's rehearsal went to another node, or cannot run on this one.
 fn rehearses_elsewhere(sibling: &Operation, node: &NodeId, status: &NodeStatus) -> bool {
     match &sibling.rehearsal {
+        // It has no node yet.
         Some(RehearsalState::Due) => {
             let can_run_here =
                 sibling.target.includes(node) && runs_former_release(sibling, status);
@@ -140,6 +142,7 @@ fn ensure_can_rehearse<'a>(
     operation: &Operation,
     node: &NodeId,
 ) -> Result<&'a NodeStatus, RehearsalObstacle> {
+    // The agent of a held node must change nothing on it.
     if !fleet.is_kong_running(node, now) || state.is_held(node) {
         return Err(RehearsalObstacle::Unavailable);
     }
@@ -204,6 +207,7 @@ pub fn sort_for_configs(
     });
 }
 
+/// Whether the node has loaded another release of some plugin than its group has.
 fn runs_other_releases(state: &ClusterState, group: &GroupName, status: &NodeStatus) -> bool {
     let mut plugins = state
         .groups

@@ -1,8 +1,9 @@
 //! Keeps the routes of an operation or revision (a [`ChangePart`] of a change) watched for ten
 //! minutes after its end.
 //!
-//! A watch lasts longer while the agent reports that one of its routes is worse than before.
-//! Otherwise the problem would vanish from the status while the route is still broken.
+//! A watch asks an agent to report the traffic of the routes that the part affects. It lasts longer
+//! while the agent reports that one of those routes is worse than before. Otherwise the problem
+//! would vanish from the status while the route is still broken.
 
 use std::collections::BTreeSet;
 
@@ -47,15 +48,16 @@ impl RecentPart<'_> {
     }
 }
 
-/// Lists the ended changes whose routes `node` still reports. Only an agent of feature level 6
-/// understands them.
+/// Lists a watch for each ended part whose routes `node` should still report. Only an agent of
+/// feature level 6 understands such watches.
 pub fn list_watches<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
     node: &NodeId,
     now: Timestamp,
 ) -> Vec<WatchedChange<'a>> {
-    // A trail is the recent traffic of a route. It names its watches only if harm is suspected.
+    // The keys of the watches with a route that the agent finds worse than before. It lists them
+    // only then, beside the route's recent traffic (its trail).
     let suspected: BTreeSet<&str> = find_report(fleet, node)
         .into_iter()
         .flat_map(|report| report.trails.values())
@@ -75,10 +77,12 @@ pub fn list_watches<'a>(
             ChangePart::Release(operation) => Subject::Release(operation),
             ChangePart::Configs(revision) => Subject::Revision(&revision.watch.as_ref()?.scopes),
         };
+        // Skip a part in progress, because the parent module watches those.
+        let remaining_ms = recent.watched_until?.since(now);
         Some(WatchedChange {
             key: part_key(recent.group, recent.part),
             subject,
-            later_ms: Some(recent.watched_until?.since(now)),
+            later_ms: Some(remaining_ms),
         })
     });
     watches.collect()
@@ -145,6 +149,7 @@ fn list_parts_with_ends<'a>(
         .open_watches()
         .map(|revision| revision.number)
         .collect();
+    // `scopes` says which routes, services and so on a revision affects.
     for revision in &group.configs.revisions {
         if let Some(watch) = &revision.watch
             && !watch.scopes.is_empty()

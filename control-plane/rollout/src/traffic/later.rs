@@ -61,13 +61,14 @@ pub fn find_harm(
         return Vec::new();
     };
 
-    // What came before the latest reload or rollback says nothing about the present.
-    let last_reload = traffic.history.reloads().next();
+    // The node serves the configurations of its own group, and those of its Kong control plane.
     let configuring_groups = list_configuring_groups(state, fleet, node);
     let revisions: Vec<_> = configuring_groups
         .iter()
         .flat_map(|(_, group)| group.configs.revisions.iter().rev())
         .collect();
+    // What came before the latest reload or rollback says nothing about the present.
+    let last_reload = traffic.history.reloads().next();
     let last_revert = find_last_revert(state, node, &revisions, traffic.report.config_delay_ms);
     let relevant_from = last_reload.max(last_revert).unwrap_or_default();
 
@@ -170,7 +171,8 @@ fn find_rises(
             let is_shown = match finding.harm {
                 Harm::ServerErrors | Harm::UpstreamErrors => true,
                 Harm::Slowness => !is_slowness_accepted(state, group, now),
-                // Crashes and Lua errors are reported separately, and 4xx may be intended.
+                // Crashes and Lua errors are reported separately. More 4xx (`Rejections`), or
+                // fewer 401s and 403s (`Admissions`), may be intended.
                 Harm::Crashes | Harm::Throws | Harm::Rejections | Harm::Admissions => false,
             };
             let code = finding.harm.code();

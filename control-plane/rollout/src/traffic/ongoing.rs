@@ -23,7 +23,8 @@ const CLEAN_AFTER_RELOAD_MS: u64 = 1_000;
 /// An overloaded Kong serves a configuration up to this much later than its settings say.
 pub(super) const MAX_LATENESS_MS: u64 = 5_000;
 
-/// A series of one error. Its times are on the leader's clock, if the agent reports a timeline.
+/// A series of one error. Its times are on the leader's clock, or on the node's if the agent
+/// reports no measurements of traffic.
 #[derive(Clone, Copy, Debug)]
 pub struct ErrorSeries<'a> {
     pub node: &'a NodeId,
@@ -91,8 +92,8 @@ pub fn list_configuring_groups<'a>(
     let cluster = hybrid_cluster(fleet, node);
     let mut groups = Vec::new();
     for (name, group) in &state.groups {
-        let applier = group.configs.applier_node();
-        let configured_cluster = applier.and_then(|applier| hybrid_cluster(fleet, applier));
+        let config_writer = group.configs.applier_node();
+        let configured_cluster = config_writer.and_then(|writer| hybrid_cluster(fleet, writer));
         if Some(name) == own_group || (cluster.is_some() && configured_cluster == cluster) {
             groups.push((name, group));
         }
@@ -100,7 +101,8 @@ pub fn list_configuring_groups<'a>(
     groups
 }
 
-/// From when all of Kong's workers use the revision, if that is known.
+/// From when all of Kong's workers use the revision, if that is known. That follows `revision.at`,
+/// when the cluster recorded it, and `written_at`, when an agent wrote it to Kong.
 pub fn find_served_at(revision: &ConfigRevision, config_delay_ms: u64) -> Option<Timestamp> {
     let written_at = revision.watch.as_ref()?.written_at?;
     Some(written_at.plus_ms(config_delay_ms))
@@ -110,12 +112,12 @@ impl<'a> ErrorSeries<'a> {
     fn of(fleet: &Fleet, node: &'a NodeId, error: &'a LuaError) -> Option<Self> {
         let (first_at, latest_at) = error.ongoing?;
         let traffic = NodeTraffic::of(fleet, node);
-        let convert = |at| traffic.map_or(at, |traffic| traffic.uncapped_leader_time(at));
+        let to_leader_time = |at| traffic.map_or(at, |traffic| traffic.uncapped_leader_time(at));
         Some(Self {
             node,
             error,
-            first_at: convert(first_at),
-            latest_at: convert(latest_at),
+            first_at: to_leader_time(first_at),
+            latest_at: to_leader_time(latest_at),
             config_delay_ms: traffic.map_or(0, |traffic| traffic.report.config_delay_ms),
         })
     }
@@ -179,7 +181,8 @@ impl<'a> ErrorSeries<'a> {
         let Some(traffic) = NodeTraffic::of(fleet, self.node) else {
             return false;
         };
-        // The next report of a busy node may have the error again.
+        // A node that gets requests may have had the error again since its last measurement. So
+        // while it keeps reporting, count only the time that it has reported on.
         let known_until = if traffic.report.busy && traffic.is_fresh(now) {
             traffic.history.until
         } else {

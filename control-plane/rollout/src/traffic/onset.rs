@@ -13,8 +13,8 @@ use super::verdict::latency_ms;
 /// Slices may look healthy by chance. They prove that the harm had not begun only if it would have
 /// caused this many crashes, slow requests or 5xx in them.
 const MIN_EXPECTED_SIGNS: f64 = 5.0;
-/// A slice is harmed if it shows more than this fraction of the rise. The fraction is low, because
-/// the harm may begin in the middle of a slice.
+/// A slice is harmed if it shows more than this fraction of the rise from the usual level to the
+/// harmed one. The fraction is low, because the harm may begin in the middle of a slice.
 const PART_OF_RISE: f64 = 0.25;
 
 /// Walks back from the newest slice, until enough healthy traffic precedes the oldest harmed one.
@@ -46,9 +46,10 @@ pub(super) fn find(
 
 /// The level of the harm: crashes per millisecond, latency, or the share of 5xx.
 fn measure(harm: Harm, counts: Counts) -> f64 {
+    let long_lived_connections = 0.0;
     match harm {
         Harm::Crashes => counts.crashes as f64 / counts.ms.max(1) as f64,
-        Harm::Slowness => latency_ms(counts, 0.0),
+        Harm::Slowness => latency_ms(counts, long_lived_connections),
         _ => counts.server_errors as f64 / counts.answers().max(1) as f64,
     }
 }

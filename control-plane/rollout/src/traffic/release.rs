@@ -88,17 +88,21 @@ fn find_reload<'a>(
     operation: &Operation,
     entry: &NodeStep,
 ) -> Option<ChangedNode<'a>> {
+    // Agents report the routes of the operation under this key.
     let key = operation_key(operation);
     let dispatched_at = entry.dispatched_at?;
     // Reloads come newest first, so this is the first one after the dispatch.
     let reloads = traffic.history.reloads();
     let first_reload = reloads.take_while(|at| *at >= dispatched_at).last();
-    // If the timeline shows no reload, the time of the node's verdict stands in for it.
+    // If the agent has reported no reload, the time of the node's verdict stands in for it.
     let seen_at = first_reload.or(entry.finished_at)?;
+    // If the agent has seen everything since the dispatch, that one time is both when the node
+    // changed and when all its workers served the release.
     if traffic.covers(dispatched_at) {
         return Some(ChangedNode::new(traffic, key, seen_at, seen_at));
     }
-    // In a gap of the counts, Kong may have loaded the release at any time since the dispatch.
+    // The agent has missed some time, so Kong may have loaded the release at any time between the
+    // dispatch and the verdict.
     let served_at = entry.finished_at.unwrap_or(seen_at);
     Some(ChangedNode::new(traffic, key, dispatched_at, served_at))
 }

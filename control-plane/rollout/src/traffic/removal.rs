@@ -25,8 +25,8 @@ use crate::route_watches::operation_key;
 use crate::runbook;
 use crate::waiting::WaitingOn;
 
-/// Returns `None` unless the operation is a removal that is watched, has begun to take something
-/// away, and can still be aborted.
+/// Compares each serving node's traffic before and since the removal. Returns `None` unless the
+/// operation is a watched removal that has begun to take something away, and can still be aborted.
 pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<'a>> {
     let operation = round.operation;
     let group = &operation.group;
@@ -36,7 +36,8 @@ pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<
         // Kong's workers serve a change in the database only after a delay.
         let served_at = changed_at.plus_ms(traffic.report.config_delay_ms);
         let mut node = ChangedNode::new(traffic, operation_key(operation), changed_at, served_at);
-        // The deletion of a configuration reaches all nodes at once, so none is unchanged.
+        // The deletion of a configuration reaches all nodes at once, so the list of unchanged
+        // nodes to compare with is empty.
         node.findings = changed_node::judge(round.state, group, &node, &[]);
         nodes.push(node);
     }
@@ -102,6 +103,7 @@ pub(crate) fn check_watch_after_detach(
         return None;
     }
     let mut watch = build_watch(round)?;
+    // This node has deleted them, so its Kong learns of that sooner than the others.
     let writer = round.operation.applier_node();
     for node in &mut watch.nodes {
         // Count only the requests since all workers have dropped the last configuration.
@@ -141,6 +143,8 @@ pub(super) fn check_watch_after_wave(
     })
 }
 
+/// Whether to wait for more of the node's traffic: it is busy, has reported too little since it
+/// began to serve the change, and [`WATCH_MS`] has not passed.
 fn needs_requests(node: &ChangedNode<'_>, now: Timestamp) -> bool {
     let history = node.traffic.history;
     let is_overdue = now >= node.served_at.plus_ms(WATCH_MS);

@@ -3,6 +3,9 @@
 //! The sentence is a list of clauses, such as "250 requests, no Lua errors; 2 probes passed". When
 //! a wave is over, the leader appends the sentence to the wave's summary. It covers all waves so
 //! far.
+//!
+//! Some clauses are also kept as [`TrafficNotes`], for shorter output: the warnings say what got
+//! worse, and the gaps say what could not be checked.
 
 mod chart;
 mod clauses;
@@ -85,6 +88,7 @@ pub(crate) fn describe_step(
 fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
     match removal::build_watch(round) {
         Some(watch) => describe_group_change(&watch),
+        // The removal returns to an earlier state, as when it undoes an install.
         None if round.operation.policy.purpose.goes_back() => {
             TrafficSummary::unchecked("not checked (the removal is a rescue)")
         }
@@ -114,6 +118,7 @@ pub(super) fn describe_group_change(watch: &TrafficWatch<'_>) -> TrafficSummary 
     let has_readable_log = nodes
         .iter()
         .any(|node| node.traffic.report.unreadable.is_none());
+    // A node is `busy` if requests arrive at its proxy.
     let has_busy_node = nodes.iter().any(|node| node.traffic.report.busy);
     let requests = summary.count_all_requests(total.requests);
     if total.lua_errors > 0 {
@@ -156,7 +161,8 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     let mut has_gap = false;
     for node in &changed_nodes {
         let traffic = node.traffic;
-        // The last report of an excused node may be from long before its rollback.
+        // The operation goes on without an excused node, so that node's last report may be from
+        // long before its rollback.
         has_gap |= operation.is_excused(traffic.node) || !node.has_complete_counts();
         total += node.since_change();
         release_errors += traffic
@@ -183,7 +189,7 @@ fn describe_rollback(round: &PlanningRound<'_>) -> Option<String> {
     } else {
         ""
     };
-    // After a gap, it is unknown when the harm began.
+    // If the counts miss some time, it is unknown when the harm began.
     let duration = if has_gap {
         String::new()
     } else {

@@ -36,6 +36,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
         .traffic
         .count_by_place(&node.key, node.served_at..until);
     failing.retain(|_, since| since.successes == 0 && since.server_errors > 0);
+    // A mutant is a bug that only tests plant.
     if failing.is_empty() || Mutant::RestartForgetsChange.is_planted() {
         return Vec::new();
     }
@@ -55,7 +56,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
         .fold(until, Timestamp::min);
     let compared_ms = compared_until.since(node.served_at.max(node.traffic.complete_since()));
 
-    // Single routes come first, because they say where the harm is.
+    // The map sorts single routes before sums. Keep that order: they say where the harm is.
     let findings = failing.into_iter().filter_map(|(tested, since)| {
         let evidence = Evidence {
             since,
@@ -116,9 +117,11 @@ struct Evidence {
 }
 
 impl Evidence {
+    /// Returns a finding if the change has caused the failure, or may have.
     fn judge(&self, place: &str) -> Option<TrafficFinding> {
         let has_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
         let is_mostly_upstream = 2 * self.since.upstream_errors >= self.since.server_errors;
+        // `DRASTIC` is a quarter of the answers.
         let do_peers_fail = error_share(self.on_peers).ratio() >= DRASTIC;
         // The change is not the cause if the peers fail too. And errors of an upstream may be older
         // than the change: if the past is known, the tests for a rise judge them.
@@ -150,6 +153,7 @@ impl Evidence {
                 Harm::ServerErrors
             },
             certainty,
+            // A suspicion may extend the watch up to its limit, as a route may have few requests.
             patience: Patience::OfRoute,
             lockout: None,
             figures: format!("{place}{rise}"),

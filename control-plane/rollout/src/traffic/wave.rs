@@ -110,7 +110,7 @@ fn check_wave(
     if let Some(awaited) = watch.find_awaited_on_routes(&nodes, &of_earlier_waves, length, time) {
         waits.push((awaited, last_node, time));
     }
-    // The user sees one reason. The greatest is the most specific.
+    // The user sees one reason. `Awaited` sorts the most specific one last.
     let (awaited, node, time) = waits.iter().max_by_key(|(awaited, ..)| awaited)?;
     Some(time.wait_for(awaited, Some(node)))
 }
@@ -140,7 +140,8 @@ fn measure_time(watch: &TrafficWatch<'_>, node: &NodeId, started_at: Timestamp) 
 /// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
 /// The watch is also brief if the policy only reports harm.
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
-    // `requests` is `None` if the agent cannot count them. There may have been some then.
+    // Ignore the nodes whose agents cannot read Kong's logs. `requests` is `None` if an agent
+    // cannot count them. There may have been some then.
     let had_traffic = passed_waves(round.operation)
         .flat_map(OperationStep::verified_nodes)
         .filter(|(node, _)| find_log_fault(round.fleet, node).is_none())
@@ -167,6 +168,7 @@ fn find_awaited_on_node(
         return None;
     }
     match find_agent_counts(round, name, entry) {
+        // The time limit of the watch has passed, so stop waiting for traffic.
         Some(_) if time.is_over() => None,
         Some(counts) => find_awaited_traffic(watch, name, counts, length, time),
         None => {

@@ -18,6 +18,8 @@ use super::{UndoObstacle, UndoPlanner, UndoVerdict};
 use crate::migrations::is_teardown_waiting;
 
 impl<'a> UndoPlanner<'a> {
+    /// Decides whether the operation can be undone. `Refused` rules the undo out. `Hindered` means
+    /// that the leader would reject it now, unless the user forces it or waits.
     pub(super) fn judge_release(
         &self,
         effect: &PartEffect<'_>,
@@ -37,7 +39,7 @@ impl<'a> UndoPlanner<'a> {
         let running = record.and_then(|record| self.state.running_change(record));
         let is_locked_by_other_change =
             running.is_some_and(|running| effect.change.operations().all(|own| *own != running.id));
-        // A running operation is aborted, and a first install is removed. Neither installs a
+        // The undo aborts a running operation, and removes a first install. Neither needs a former
         // release.
         let needs_former_release =
             operation.phase.has_ended() && operation.former_release().is_some();
@@ -58,7 +60,9 @@ impl<'a> UndoPlanner<'a> {
         operation: &Operation,
     ) -> Option<UndoObstacle<'a>> {
         let has_ended = operation.phase.has_ended();
+        // A removal is no first install: its former release is the one that it removes.
         let is_first_install = operation.former_release().is_none();
+        // kctl cannot restore the copy of the plugin that it has taken over.
         if is_first_install && operation.adopt && has_ended {
             return Some(UndoObstacle::Adopted);
         }
@@ -76,11 +80,13 @@ impl<'a> UndoPlanner<'a> {
             // replaced the configurations that this operation saved for an undo.
             installed.is_some() || later.is_some()
         } else {
+            // The group no longer has the release that this operation installed.
             installed != Some(operation.subject_release())
         };
         if has_ended && is_replaced {
             return Some(UndoObstacle::Replaced(later.map(|later| later.change)));
         }
+        // Removing the plugin would delete what a later change has configured.
         if is_first_install && let Some(change) = self.find_later_configuration(effect, operation) {
             return Some(UndoObstacle::Configured(change));
         }
@@ -100,6 +106,7 @@ impl<'a> UndoPlanner<'a> {
         history[..end].last()
     }
 
+    /// The newest later change that has edited the configurations of the operation's plugin.
     pub fn find_later_configuration(
         &self,
         effect: &PartEffect<'_>,
@@ -117,6 +124,7 @@ impl<'a> UndoPlanner<'a> {
         effect: &PartEffect<'_>,
         operation: &Operation,
     ) -> impl Iterator<Item = &PartEffect<'a>> {
+        // `effects` has the newest first, so those before the operation's own are the later ones.
         self.effects
             .iter()
             .take_while(

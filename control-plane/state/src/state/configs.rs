@@ -252,9 +252,8 @@ pub(super) fn conclude_watch(
         return Err(not_watched());
     }
 
-    // From feature level 6 on, the leader keeps judging a revision's routes for a while after the
-    // outcome, and needs its `scopes` for that. Exactly the revisions of those levels have `edits`.
-    let keeps_scopes = record
+    // Only revisions from feature level 6 on have `edits`.
+    let is_from_level_6 = record
         .configs
         .revision(revision)
         .is_some_and(|own| own.edits.is_some());
@@ -266,9 +265,12 @@ pub(super) fn conclude_watch(
         denials: outcome.denials.or(former_denials),
         ..outcome
     });
-    if !keeps_scopes {
+    // `scopes` says which routes the revision affects. From level 6 on, the leader still needs it,
+    // because it keeps judging those routes for a while after the outcome.
+    if !is_from_level_6 {
         watch.scopes.clear();
     }
+    // The same scopes for each edit, by which the watch tells which edits have caused 4xx answers.
     watch.separate_scopes.clear();
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),

@@ -21,7 +21,8 @@ use crate::problem::outdated;
 
 pub(super) struct Runner<'a> {
     pub changes: &'a PluginChanges,
-    /// The hash by which a repeated command finds this change. `None` below feature level 6.
+    /// The hash by which a repeated command finds this change. `None` if the leader is below
+    /// feature level 6.
     pub intent: Option<&'a str>,
     pub args: &'a ApplyArgs,
 }
@@ -81,9 +82,9 @@ impl Runner<'_> {
         mut flow: FlowArgs,
     ) -> CommandOutcome {
         let mut files = step.files.clone();
-        // A leader that knows intents runs plans of several steps itself. So only a plan for an
-        // older leader can have other steps here.
-        files.has_other_steps = self.intent.is_none();
+        // From level 6 on, the leader runs plans of several steps itself, so they never get here.
+        let is_below_level_six = self.intent.is_none();
+        files.has_other_steps = is_below_level_six;
         // A removal must delete its plugin's configurations itself, so that its undo restores them.
         // `--prune` would delete them first, so name the other deletions instead.
         let removals = &self.changes.removals;
@@ -97,15 +98,16 @@ impl Runner<'_> {
         // changes. An empty one turns that check off.
         let mut fingerprint = String::new();
         let review = &step.request;
-        let was_reviewed = review.only_planned;
-        if was_reviewed {
+        // `only_planned` limits the step to the changes that the plan showed, which are `planned`.
+        // `unplanned` lists the fields that the plan could not compare.
+        if review.only_planned {
             // Compare again, because the installs can take hours.
             let comparison = compare(results.ctx, &files.request).await?;
             if covers(&review.planned, &review.unplanned, &comparison.changes) {
                 fingerprint = comparison.fingerprint;
                 // The user has confirmed these changes, so `write_configs` need not ask again. It
-                // must ask if the plan lacked a plugin's schema. `unplanned`, the fields that the
-                // plan could not compare, then has an empty path for the whole plugin.
+                // must ask if the plan lacked a plugin's schema, and so compared none of its
+                // fields. An empty path stands for all of them.
                 let has_uncompared_plugins =
                     review.unplanned.iter().any(|field| field.path.is_empty());
                 flow.yes |= !has_uncompared_plugins;

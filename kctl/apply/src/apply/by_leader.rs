@@ -79,7 +79,7 @@ pub(super) async fn follow(
                 .printer
                 .print_value(change, &format!("change/{id}"), || format!("change {id}\n"))
         }
-        // The document that `Results::finish` prints has the id.
+        // Output for scripts is one document, which `Results::finish` prints with the id.
         _ => Ok(()),
     }
 }
@@ -122,6 +122,8 @@ pub(super) fn ignore_failed_step(outcome: CommandOutcome) -> CommandOutcome {
     }
 }
 
+/// Builds the output for a step that writes configurations: its changes, and how many entries of
+/// `files` it leaves unchanged.
 fn report_configs(step: StartedStep, files: &MergedDeckFiles) -> DiffOutput {
     let written = step
         .configs
@@ -141,15 +143,16 @@ fn report_configs(step: StartedStep, files: &MergedDeckFiles) -> DiffOutput {
     }
 }
 
-/// Explains why the leader did not start a step. Its log lacks Kong's objections, which may quote
-/// values. So this compares again, to show them with file and line.
+/// Explains why the leader did not start a step. The Raft log does not store Kong's objections,
+/// because they may quote secrets. So this compares `files` with Kong again, to show the objections
+/// with file and line. If that does not reproduce `fault`, it returns `fault` itself.
 async fn explain_rejection(
     results: &mut Results<'_>,
     change: &ChangeView,
     mut fault: Fault,
     files: &MergedDeckFiles,
 ) -> CommandOutcome {
-    // Without its release, Kong would object to a plugin's values for the wrong reason.
+    // If the install was skipped, Kong lacks the new schema, and would object for the wrong reason.
     let lacks_release = has_install(change, ChangeStepState::Skipped);
     let comparison = if fault.code == Code::REHEARSAL_FAILED {
         explain_failed_rehearsal(results.ctx, change, &fault, files).await
@@ -168,6 +171,7 @@ async fn explain_rejection(
         return Err(fault.into());
     }
     if has_install(change, ChangeStepState::Succeeded) {
+        // The last line must say that the plugins are installed, but not configured.
         report.failure_note = ONLY_INSTALLED;
     }
     results.show(report)

@@ -34,7 +34,7 @@ const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Layout {
     /// Each step prints what its own command would print.
     EachStep,
-    /// For scripts: the plan, with the results added, is printed at the end.
+    /// For scripts: one document of data, such as JSON, at the end. It has the plan and results.
     OneDocument,
     /// For people: one result for all steps, at the end.
     OneReport,
@@ -101,6 +101,7 @@ impl<'a> Results<'a> {
         self.report.as_ref()?.rehearsal.as_ref()
     }
 
+    /// Adds the problems, warnings, rehearsal and revision of one step to the plan.
     fn merge(&mut self, step: DiffOutput) {
         let Some(report) = &mut self.report else {
             self.report = Some(step);
@@ -120,7 +121,7 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Follows the revision, the numbered state of the configurations that a write has made.
+    /// Follows the step that writes configurations. `report.revision` is the number of that write.
     /// Without one, nothing was written, and this only shows `report`.
     pub async fn follow_configs(
         &mut self,
@@ -137,6 +138,7 @@ impl<'a> Results<'a> {
         }
         let has_other_steps =
             report.has_other_steps || self.change.is_some() || !self.operations.is_empty();
+        // A single step needs no combined report, so it prints its own result.
         if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && !has_other_steps)
         {
             let printing = wait_and_print(ctx, &self.group, revision, report, flow);
@@ -151,6 +153,7 @@ impl<'a> Results<'a> {
         until_ctrl_c(ctx, self.record_revision(revision, flow)).await
     }
 
+    /// Waits for the end of the revision, and keeps its result for [`Self::finish`] to print.
     async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> CommandOutcome {
         let report = self.report.get_or_insert_default();
         let masked = report.masked_values.clone();

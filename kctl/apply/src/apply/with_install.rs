@@ -77,6 +77,8 @@ pub async fn install_and_apply(
     results.finish(outcome).await
 }
 
+/// Starts one change with two steps, the install and the configurations, and follows it. Then saves
+/// the file of `--lock`.
 async fn run_by_leader(
     results: &mut Results<'_>,
     args: &InstallArgs,
@@ -99,6 +101,7 @@ async fn run_by_leader(
         .iter()
         .map(|install| install.digest.clone())
         .collect();
+    // By this hash of the wanted state, a repeated command finds the change that is running.
     let intent = intent::hash_install(&files.request, &installs);
     let requests = vec![
         ChangeStepRequest {
@@ -106,6 +109,7 @@ async fn run_by_leader(
             ..ChangeStepRequest::default()
         },
         ChangeStepRequest {
+            // Unreviewed: the user has seen no comparison of these configurations with Kong's.
             configs: Some(steps::build_unreviewed(files, &args.rollout)),
             ..ChangeStepRequest::default()
         },
@@ -131,6 +135,7 @@ async fn follow(
         } else {
             install::follow_step(ctx, step.operations, plugins, options).await
         };
+        // If the install has failed, the change's outcome fails the command below.
         by_leader::ignore_failed_step(outcome)?;
         if options.flow.detach {
             // The id stays the only output, even if the change is complete by now.
@@ -141,13 +146,15 @@ async fn follow(
     by_leader::follow_from(results, INSTALL_STEP + 1, files, flow).await
 }
 
+/// Installs the plugins, waits for that, and then writes the configurations with its own request.
 async fn run_by_client(
     results: &mut Results<'_>,
     args: &InstallArgs,
     checked: CheckedInstall,
     mut files: MergedDeckFiles,
 ) -> CommandOutcome {
-    // The request id and the timeout belong to the install, and no second question follows it.
+    // The request id and the timeout apply only to the install. The user confirms only once, so
+    // the write of the configurations does not ask again.
     let flow = FlowArgs {
         timeout: None,
         request_id: None,

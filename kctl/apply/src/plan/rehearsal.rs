@@ -23,6 +23,7 @@ impl ApplyPlan {
     /// Whether it changes configurations other than by removing their plugins.
     pub fn edits_configs(&self, changes: &PluginChanges) -> bool {
         let mut plugins = self.changes.iter().map(|change| &change.plugin);
+        // `uncompared` plugins have unknown schemas, so assume that their configurations change.
         !self.uncompared.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
     }
 
@@ -35,7 +36,9 @@ impl ApplyPlan {
     ) -> ConfigComparison {
         let edits_configs = self.edits_configs(changes);
         let mut removals = self.report.removals.iter();
-        if !edits_configs && removals.all(|removal| removal.configurations == Some(0)) {
+        // The number of a removed plugin's configurations is `None` if it is unknown.
+        let may_delete_configs = removals.any(|removal| removal.configurations != Some(0));
+        if !edits_configs && !may_delete_configs {
             return ConfigComparison::default();
         }
         let mut change = ChangeToRehearse {
@@ -54,7 +57,9 @@ impl ApplyPlan {
 
 /// The releases that `kctl plugin install --config` changes. That command makes no [`ApplyPlan`].
 pub(crate) struct ChangedReleases {
+    /// The code of the releases that the group does not have yet.
     releases: Vec<CheckedPlugin>,
+    /// For each of `releases`, how it compares with the group's present release.
     installs: Vec<Install>,
 }
 

@@ -16,6 +16,8 @@ use crate::plugin_diff::{DroppedValue, Install, Removal};
 use crate::problem::{PASS_REHEARSAL, ProblemOutput, UNCHANGED};
 
 impl DiffOutput {
+    /// The report as text. After problems, it ends with `failure_note`, which says what the command
+    /// has changed so far.
     pub fn render(&self) -> String {
         let text = render(&self.to_report());
         // The report of a failed rehearsal says itself that nothing was written.
@@ -184,15 +186,18 @@ impl DiffOutput {
     /// What kctl cannot compare yet, does not remove, or leaves to others.
     fn list_notes(&self, detail: ReportDetail) -> Vec<ReportLine> {
         let mut notes = Vec::new();
+        // The plan lacks these configurations: their schemas are known only after the installs.
         if self.after_installs > 0 {
             let later = plural::count(self.after_installs, "configuration");
             notes.push(format!("after the installs: {later} of these plugins"));
         }
-        // A brief plan leaves the unlisted plugins out, because the write warns of them.
+        // A brief plan omits this note, because writing the configurations prints it as a warning.
         if detail == ReportDetail::Full {
             notes.extend(self.describe_unlisted());
         }
-        // decK cannot write to nodes without a database.
+        // kctl writes only plugins. `from_deck` names the routes, services and consumers that must
+        // be created first, and `left_alone` counts the files' entities that are not plugins.
+        // Both are decK's job, but decK cannot write to nodes without a database.
         let (missing_label, others_label) = if self.is_declarative {
             (
                 "add to each node's declarative file first, and reload Kong",
@@ -219,6 +224,7 @@ impl DiffOutput {
             .collect()
     }
 
+    /// Names the installed plugins that stay although the files do not list them.
     pub fn describe_unlisted(&self) -> Option<String> {
         (!self.unlisted.is_empty()).then(|| {
             format!(

@@ -23,8 +23,9 @@ use crate::unknown_fields;
 
 pub(super) struct ChangeBuilder<'a, 'b> {
     input: &'b ComparisonInput<'a>,
+    /// Kong's routes, services and consumers, to turn the ids in a scope into names.
     objects: &'b ScopeIndex<'a>,
-    /// By plugin.
+    /// Which fields are secret, by plugin.
     secrets: BTreeMap<&'b str, Secrets>,
     /// For a plugin without a schema.
     all_secret: Secrets,
@@ -86,6 +87,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
             old_instance_name,
             is_conditional: unknown_fields::has_condition(&body),
             fields,
+            // A later step lists the fields that another writer has set.
             overwrites: Vec::new(),
             body: Some(body.into()),
         }))

@@ -19,6 +19,7 @@ pub fn read_gateway(
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Value, Vec<DeckProblem>> {
     // Ignore `_konnect`: the result is written to no gateway, so files for Konnect are fine too.
+    // `contents` has the plugin configurations of all files, and `roots` each file's whole tree.
     let (contents, roots) = read_with_roots(files, env, &["_konnect"])?;
     let mut problems = DeckProblems::new(files.iter().map(|source| source.name));
     let mut gateway = Map::new();
@@ -64,6 +65,7 @@ pub fn read_gateway(
     Ok(Value::Object(gateway))
 }
 
+/// Adds `entities` to the list of their `kind`, such as `routes`, which several files may have.
 fn append(gateway: &mut Map<String, Value>, kind: &str, entities: Value) {
     if let Value::Array(entities) = entities
         && let Value::Array(list) = gateway.entry(kind).or_insert_with(|| json!([]))
@@ -88,6 +90,8 @@ fn complete_children(
             complete_children(entity, defaults, budget)?;
             for (field, value) in kind_defaults.into_iter().flatten() {
                 if !entity.contains_key(field) {
+                    // Limit the memory that copies of defaults take. Long text counts as several
+                    // values, in the field's name too.
                     budget.charge_copies(weight(field.len()) + Size::of_json(value).values)?;
                     entity.insert(field.clone(), value.clone());
                 }

@@ -43,7 +43,8 @@ pub struct DeclarativeEdit {
     pub withdraw: BTreeMap<String, String>,
     /// By plugin: the schemas of the running releases, which the entries in `put` are fitted to.
     pub schemas: BTreeMap<String, Schema>,
-    /// For the caller: the entries also replace edits of their rows that Kong has not loaded yet.
+    /// Whether an entry may replace a row that the file's owner has edited since Kong loaded it.
+    /// [`Self::apply`] ignores this; its caller enforces it.
     pub overwrites_file: bool,
 }
 
@@ -128,6 +129,7 @@ impl DeclarativeEdit {
                 }
                 obsolete_rows.remove(&old_row.path);
                 let mut new_row = build_row(entry, &entities, &parents, old_row.nested_in);
+                // Keep the fields that kctl does not manage, such as Kong Enterprise's `condition`.
                 new_row.extend(entry.choose_unknown_fields(Some(old_row.fields)));
                 plan.replace_if_changed(old_row, fit_and_order_row(new_row, schema));
             } else {
@@ -181,8 +183,8 @@ impl DeclarativeEdit {
     }
 }
 
-/// The text with the entries in `ids` fitted to `schemas`, which are those of the releases that
-/// Kong loads next.
+/// Removes from kctl's rows with these `ids` the values that do not fit `schemas`, and returns the
+/// new text. The schemas are those of the releases that Kong loads next.
 ///
 /// # Errors
 /// As [`DeclarativeEdit::apply`].
@@ -294,9 +296,9 @@ fn build_row(
         let parent = &entities.all[position];
         if Some(position) == nested_in {
             entry.scope.set(part, None);
-        } else if let Some(reference) = parent.text("id").or(parent.key()) {
+        } else if let Some(id_or_name) = parent.text("id").or(parent.key()) {
             // Prefer the id to the name, so that the reference survives a rename of the parent.
-            entry.scope.set(part, Some(reference.to_owned()));
+            entry.scope.set(part, Some(id_or_name.to_owned()));
         }
     }
 

@@ -2,6 +2,10 @@
 //!
 //! Every write and every undo passes through [`replay`]. Its rule: a field gets the edit's new
 //! value if it has the edit's former value. A third value is a conflict, and stays.
+//!
+//! The plugin's `schema` supplies the defaults of missing fields. Two kinds of fields are not
+//! comparable, and so never have a third value: those whose value Kong generates, and, without a
+//! schema, missing ones.
 
 use super::settings::set_field;
 use super::{ConfigEdit, ConfigSettings, Conflict, EditKind, FieldEdit};
@@ -68,8 +72,9 @@ pub fn force(
     entry
 }
 
-/// How many of the first edits Kong has already. If one of them were replayed, the values of a
-/// later one would look like conflicts. A single edit has no later one, so it is always replayed.
+/// Counts the leading edits that Kong has already, so that [`replay`] skips them. After the edits
+/// 1 → 2 and 2 → 3, Kong has 3, which the first edit would take for a conflict. That cannot happen
+/// with a single edit, so it is always replayed.
 fn count_applied_edits(
     edits: &[&ConfigEdit],
     live: Option<&ConfigEntry>,
@@ -147,6 +152,7 @@ fn has_third_value(live: &ConfigSettings<'_>, field: &FieldEdit) -> bool {
         && !live.has(path, after.as_ref())
 }
 
+/// Returns `entry` with the new values of `fields`, whatever values it had.
 fn update<'a>(
     entry: &ConfigEntry,
     fields: impl Iterator<Item = &'a FieldEdit>,

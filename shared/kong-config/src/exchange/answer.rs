@@ -2,7 +2,9 @@
 //! Kong's plugin configurations, and which [`ConfigSet`] must be stored afterwards?
 //!
 //! An *entry* is a configuration in the request or in the stored set; an *entity* is one in Kong.
-//! *Objects* are the services, routes and consumers that they refer to. The steps:
+//! *Objects* are the services, routes and consumers that they refer to. The comparison finds
+//! changes, which the user sees. The set stores each as an edit, which an agent later replays on
+//! the values that Kong has by then. The steps:
 //!
 //! 1. Bring the stored entries up to date: follow renamed objects, and drop the values that the
 //!    running releases have no fields for.
@@ -92,14 +94,18 @@ impl Question {
 
         // Step 6: build the new set. A patched entry was compared with the values that other tools
         // wrote to Kong, so that Kong keeps them. The set stores the entry without those values.
-        for (position, for_set) in &expansion.for_set {
-            entries[*position] = for_set;
+        for (position, entry_to_store) in &expansion.for_set {
+            entries[*position] = entry_to_store;
         }
         let mut set = self.build_set(&entries, &comparison, &live);
+        // Put back the values that step 1 dropped.
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, &live);
         set.record_edits(&comparison.changes, &live);
-        if !unwritten_ids.is_empty() || !set.created.is_empty() {
+        // Kong may still have an entity whose deletion is unwritten. The agent that writes this set
+        // must not take it for the work of another tool.
+        let plans_creations = !set.created.is_empty();
+        if !unwritten_ids.is_empty() || plans_creations {
             set.tolerate_existing_entities(kong);
         }
 
@@ -146,17 +152,18 @@ impl Question {
         ids
     }
 
-    /// The writes of earlier revisions that an agent is about to make, and whether it will refuse
-    /// one because another tool has changed that entity or taken its plugin and scope.
+    /// Returns the changes of earlier revisions that an agent has yet to write, and whether it will
+    /// refuse one because another tool has changed that entity or taken its plugin and scope.
     fn find_unwritten(&mut self, kong: &KongSnapshot) -> (Vec<EntityChange>, bool) {
         if self.stored.changed.is_empty() {
             return (Vec::new(), false);
         }
+        // Replay the pending edits on Kong's present values, as that agent will.
         let mut rebased = self.stored.clone();
         let conflicts = rebased.rebase(kong);
-        let (ConfigComparison { mut changes, .. }, unusable) =
+        let (ConfigComparison { mut changes, .. }, problems) =
             rebased.compare_with(kong, &BTreeSet::new());
-        let is_scope_taken = unusable.iter().any(|(position, problem)| {
+        let is_scope_taken = problems.iter().any(|(position, problem)| {
             let id = rebased.entries[*position].id.as_ref();
             problem.code == Code::CONFIG_NOT_OURS
                 && id.is_some_and(|id| rebased.changed.contains(id))
@@ -180,6 +187,7 @@ impl Question {
         comparison: &mut ConfigComparison,
         unwritten: Vec<EntityChange>,
     ) {
+        // `ids` is keyed by entry number, and the request's entries come first.
         let requested_ids = comparison.ids.range(..self.request.entries.len());
         let mut unchanged_ids: BTreeSet<_> = requested_ids.map(|(_, id)| id.clone()).collect();
         for change in &comparison.changes {
@@ -224,7 +232,7 @@ impl Question {
                 self.stored.recall_unknown_fields(entry);
             }
         }
-        // Write out the defaults of that revision which a release has changed since.
+        // If a release has changed a default since that revision, set the old value explicitly.
         let edits = self
             .request
             .revert

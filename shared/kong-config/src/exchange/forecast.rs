@@ -13,7 +13,7 @@ use super::KongSnapshot;
 use crate::PackedJson;
 use crate::canonical::{canonicalize, minimize};
 use crate::compare::{Row, named_id};
-use crate::fit::{find_losses, fit};
+use crate::fit::{find_losses, fit as remove_unknown_fields};
 use crate::schema::{FieldKind, RecordSchema, Schema};
 use crate::scope::{
     DeclaredObject, Object, ResolveError, ScopeIndex, ScopeKind, ScopeObjects, ScopeRoute,
@@ -33,6 +33,7 @@ pub struct Assumptions {
 pub struct Forecast {
     /// The objects that Kong lacks until decK creates them, such as `route r-7`.
     pub awaited: Vec<String>,
+    /// The existing configurations that the coming releases will run with.
     pub inherited: Vec<InheritedConfig>,
 }
 
@@ -86,11 +87,13 @@ impl Assumptions {
         self.schemas.is_empty() && self.objects.is_empty()
     }
 
-    /// Changes the snapshot. `secret_fields` has, by plugin, the paths that users have made secret.
+    /// Gives `kong` the assumed objects and schemas. `secret_fields` has, by plugin, the paths that
+    /// users have declared secret.
     ///
-    /// `hides_secrets` is for a user who may not read secrets, and masks them in the snapshot. That
-    /// user supplies the coming schemas, and could otherwise write one that renames a secret field
-    /// to a plain one, or that tests a guess as the field's default.
+    /// The returned forecast always masks secrets. `hides_secrets` masks them in `kong` too, for a
+    /// user who may not read them. That user supplies the coming schemas, and could otherwise learn
+    /// a secret: by renaming its field to a plain one, or by making a guess the field's default and
+    /// seeing whether Kong's value differs.
     pub fn apply_to(
         &self,
         kong: &mut KongSnapshot,
@@ -132,8 +135,8 @@ impl Assumptions {
     }
 }
 
-/// Gives the plugin its `coming` schema, and cuts its configurations in Kong (the *rows*) down to
-/// the fields of that schema.
+/// Gives the plugin its `coming` schema, and returns its configurations. Removes the values from
+/// them, also in `kong.rows`, for which that schema has no fields.
 fn replace_schema(
     kong: &mut KongSnapshot,
     plugin: &str,
@@ -141,7 +144,7 @@ fn replace_schema(
     hides_secrets: bool,
 ) -> Vec<InheritedConfig> {
     let Some(running) = kong.schemas.remove(plugin) else {
-        mask_leftover_configs(&mut kong.rows, plugin);
+        mask_all_values(&mut kong.rows, plugin);
         kong.schemas.insert(plugin.to_owned(), coming);
         return Vec::new();
     };
@@ -154,15 +157,15 @@ fn replace_schema(
     let index = ScopeIndex::new(&kong.objects);
     let mut inherited = Vec::new();
     for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
-        let mut user_values = minimize(&running, &read_config(row));
+        let mut without_defaults = minimize(&running, &read_config(row));
         if hides_secrets {
-            user_values = running_secrets.masked_config(user_values).unpack();
+            without_defaults = running_secrets.masked_config(without_defaults).unpack();
         }
-        let dropped = find_dropped_values(&running, &coming, &user_values);
+        let dropped = find_dropped_values(&running, &coming, &without_defaults);
 
         // Fill in the defaults of the running release, not of the coming one: Kong has stored them.
-        let mut config = canonicalize(&running, &user_values);
-        fit(&coming, &mut config);
+        let mut config = canonicalize(&running, &without_defaults);
+        remove_unknown_fields(&coming, &mut config);
         write_config(row, config.clone());
 
         inherited.push(InheritedConfig {
@@ -177,8 +180,9 @@ fn replace_schema(
     inherited
 }
 
-/// Masks all values of a plugin that Kong does not run, because no schema tells which are secret.
-fn mask_leftover_configs(rows: &mut [Row], plugin: &str) {
+/// For configurations that remain in Kong from a plugin that it no longer runs. Kong has no schema
+/// for them that tells which values are secret.
+fn mask_all_values(rows: &mut [Row], plugin: &str) {
     for row in rows.iter_mut().filter(|row| row.plugin == plugin) {
         let config = Secrets::all().masked_config(read_config(row));
         write_config(row, config.unpack());
@@ -186,6 +190,7 @@ fn mask_leftover_configs(rows: &mut [Row], plugin: &str) {
 }
 
 /// By path: the values of `config` that the coming schema has no fields for, except defaults.
+/// [`find_losses`] masks the secrets among them.
 fn find_dropped_values(
     running: &Schema,
     coming: &Schema,
@@ -198,8 +203,9 @@ fn find_dropped_values(
         .collect()
 }
 
-/// A schema that was read without Kong has no types for the fields that it takes from Kong's
-/// modules. They are most likely those of the running release.
+/// Replaces each field of unknown type (`Any`) in `coming` with that field of `running`, which is
+/// the best guess. The coming schema was read without Kong, so it lacks the types of the fields
+/// that it imports from Kong's Lua modules.
 fn fill_in_unknown_types(coming: &mut RecordSchema, running: &RecordSchema) {
     for (name, field) in &mut coming.fields {
         let Some(known) = running.fields.get(name) else {

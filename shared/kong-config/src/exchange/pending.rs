@@ -56,6 +56,7 @@ impl<'a> LiveConfigs<'a> {
     /// secrets, and the tag with which kctl marks the entities that it manages.
     pub fn export(&self, row: &Row) -> Option<ConfigEntry> {
         let mut entry = Listing::UNMASKED.export_row(row, self.kong, &self.index)?;
+        // Use names instead of ids, which can differ between nodes without a database.
         entry.scope = self.index.to_portable(&row.scope);
         if has_tag(&row.fields.unpack()) {
             entry.tags.insert(TAG.to_owned());
@@ -81,11 +82,14 @@ impl<'a> LiveConfigs<'a> {
         if change.action != Action::Delete {
             entry.tags.insert(TAG.to_owned());
         }
+        // The entry names its service, route and consumer. `parents` has their ids, which survive
+        // a rename.
         entry.scope = change.names.clone();
         Some(ConfigEdit {
             kind,
             entry,
             parents: change.scope.clone(),
+            // A node may not skip this edit if it conflicts.
             is_optional: false,
         })
     }
@@ -113,7 +117,7 @@ pub(crate) fn group_by_id<'a>(
 }
 
 impl ConfigSet {
-    /// The edits that Kong may still lack, oldest first.
+    /// The edits that Kong may still lack: those of earlier revisions, then this revision's own.
     pub fn list_pending(&self) -> impl Iterator<Item = &ConfigEdit> {
         self.earlier_edits.iter().chain(self.edits.iter().flatten())
     }
@@ -131,19 +135,17 @@ impl ConfigSet {
         let edits_by_id = group_by_id(&edits);
         let edited_ids = edits_by_id.keys().copied().collect();
 
+        let is_managed_by_kctl = |id: &str| self.owned.contains(id);
         let mut conflicts = Vec::new();
         let mut rebased_by_id = BTreeMap::new();
-        for (id, config_edits) in edits_by_id
-            .iter()
-            .filter(|(id, _)| self.owned.contains(**id))
-        {
+        for (id, config_edits) in edits_by_id.iter().filter(|(id, _)| is_managed_by_kctl(id)) {
             let plugin = &config_edits[0].entry.name;
             // Kong has not loaded the plugin, so nothing can be written for it.
             let Some(schema) = kong.schemas.get(plugin) else {
                 continue;
             };
             let row = live.find(config_edits[0], &edited_ids);
-            let row = row.filter(|row| self.owned.contains(&row.id));
+            let row = row.filter(|row| is_managed_by_kctl(&row.id));
             let in_kong = row.and_then(|row| live.export(row));
             let outcome = replay(config_edits, in_kong.as_ref(), Some(schema));
             conflicts.extend(outcome.conflicts);
@@ -154,6 +156,7 @@ impl ConfigSet {
                 rebased_by_id.insert(*id, (result, schema));
             }
         }
+        // Copy the rebased settings and scope into the stored entries.
         for entry in &mut self.entries {
             if let Some((result, schema)) = entry.id.as_deref().and_then(|id| rebased_by_id.get(id))
             {

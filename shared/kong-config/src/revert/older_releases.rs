@@ -3,6 +3,9 @@
 //!
 //! - Such a revision has no edits to invert, so [`derive_edits`] reconstructs them.
 //! - Such an agent cannot revert edits, so [`expand_without_agent`] turns them into entries.
+//!
+//! A [`ConfigSet`] has a group's entries at one revision, and lists ids: `owned` are those that
+//! kctl manages, `changed` those that differ from Kong, and `created` those that Kong lacked.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +44,7 @@ pub fn derive_edits(
                 is_optional: false,
             });
         };
+        // If both sets list the id as created, the creation belongs to the earlier revision.
         let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
         let old = if is_new_to_kong {
             None
@@ -106,11 +110,13 @@ fn derive_fields(
     };
     let mut fields = Vec::new();
     for field in shown {
+        // The edits of this field, or of a field inside or around it.
         let mut edits = entry_edits.clone();
         edits.retain(|edit| overlap(&edit.path.join("."), &field.path));
         // Below `config.FIELD`, a shown path is ambiguous: it may have an index or a dotted key.
         let is_ambiguous = field.path.split('.').count() > 2;
-        // The shown tags include kctl's own, which no edit may have.
+        // Prefer the shown values, with two exceptions. The shown tags include kctl's own, which no
+        // edit may have. And an ambiguous path is used only if the entries have no edit there.
         if let Some(shown_edit) = parse_unmasked(field)
             && field.path != "tags"
             && (!is_ambiguous || edits.is_empty())
@@ -123,6 +129,7 @@ fn derive_fields(
     fields
 }
 
+/// The shown change as an edit; `None` if a value is not JSON, or has a masked secret.
 fn parse_unmasked(field: &ConfigFieldChange) -> Option<FieldEdit> {
     let parse = |text| {
         serde_json::from_str(text)
@@ -182,11 +189,12 @@ pub fn expand_without_agent(
         });
         let mut outcome = replay(&edits, in_kong.as_ref(), None);
         // If a later revision has deleted or re-created the configuration, report one conflict for
-        // all of it. Only `overwrites` then changes it.
+        // all of it. It then stays as it is, unless the undo overwrites conflicts.
         if revert.replaced_ids.contains(id) && outcome.result != in_kong {
             outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
             outcome.result.clone_from(&in_kong);
         }
+        // If Kong has what kctl has stored, the conflict comes from a later revision of kctl.
         let has_drifted = listed.iter().any(|listed| {
             listed.entry.id.as_deref() == Some(id) && listed.state != SyncState::InSync
         });

@@ -45,7 +45,8 @@ pub fn describe(change: &EntityChange, tense: Tense) -> String {
     }
 }
 
-/// Cuts each path to `config.FIELD`. Deeper parts can be keys of a map, which may be secret.
+/// Lists the changed fields, but not `tags` if only kctl's own tag is missing. Cuts each path to
+/// `config.FIELD`, because deeper parts can be keys of a map, which may be secret.
 fn list_outer_fields(change: &EntityChange) -> BTreeSet<String> {
     let fields = change.fields.iter().filter(|field| !field.only_adds_tag());
     fields
@@ -55,7 +56,9 @@ fn list_outer_fields(change: &EntityChange) -> BTreeSet<String> {
 
 /// Collects the differences between kctl's `set` and Kong that the agent leaves as they are.
 pub(super) struct Findings<'a> {
+    /// The configurations that kctl wants Kong to have.
     set: &'a ConfigSet,
+    /// The configurations that Kong has.
     live: &'a LiveConfigs<'a>,
     drift: Vec<Drift>,
     /// For each element of `drift`, the id of its configuration.
@@ -171,6 +174,7 @@ fn mention_open_routes(drift: &mut Drift, scope: &Scope, open_routes: &[&ScopeRo
 /// The configurations that kctl has deleted, and another tool has created again.
 pub(super) fn list_recreated(set: &ConfigSet, live: &LiveConfigs<'_>) -> Vec<Drift> {
     let is_recreated = |deleted: &&DeletedConfig| {
+        // Look under the former ids of its route, service and consumer, and under their names.
         let scopes = [&deleted.ids, &deleted.names].into_iter();
         let mut rows = scopes.filter_map(|scope| live.by_scope(&deleted.plugin, scope));
         rows.any(|row| !set.owned.contains(&row.id))

@@ -1,4 +1,7 @@
 //! Runs the statistics of [`verdict`] on a node as a whole, and on the routes of the change.
+//!
+//! The node gets the change at `changed_at`, and all its workers have it from `served_at` on. The
+//! statistics compare the answers before the time `at` with those since the time `from`.
 
 use kctl_protocol::name::GroupName;
 use kctl_state::state::model::ClusterState;
@@ -25,9 +28,10 @@ pub(in crate::traffic) fn judge(
     );
     if let Some(routes) = node.routes {
         let on_routes = judge_changed_routes(state, node, routes, peers);
-        // Both branches keep all findings. The more telling list goes first, to win ties below.
+        // Both branches keep all findings. The more telling list goes first, so that its findings
+        // stay ahead of equally grave ones in the sort below.
         if do_routes_tell_more(node, routes) {
-            findings = locate_on_routes(findings, on_routes);
+            findings = merge_with_routes_first(findings, on_routes);
         } else {
             findings.extend(on_routes);
         }
@@ -58,7 +62,8 @@ fn do_routes_tell_more(node: &ChangedNode<'_>, routes: NodeRoutes<'_>) -> bool {
     let changed_at = routes.node_time(node.changed_at);
     let answers = routes.all.since(changed_at).answers();
     let on_changed_routes = routes.watched.total.since(changed_at).answers();
-    routes.watched.listed.len() > 1 || 2 * on_changed_routes < answers
+    let routes_with_requests = routes.watched.listed.len();
+    routes_with_requests > 1 || 2 * on_changed_routes < answers
 }
 
 fn judge_changed_routes(
@@ -71,22 +76,24 @@ fn judge_changed_routes(
         .iter()
         .filter_map(|peer| peer.select_routes(&node.key))
         .collect();
+    // If this node can tell the route of a request, compare it only with peers that can too.
     if routes.are_known() {
         peer_routes.retain(NodeRoutes::are_known);
     }
-    // The verdict compares the answers before `at` with those since `from`.
     let since_change = RouteChange {
         node: routes,
         at: node.changed_at,
         from: node.changed_at,
         peers: &peer_routes,
+        // Periods under a change that was taken back do not show the node's normal traffic.
         reverted: &node.list_reverted_effects(state),
     };
     let mut findings = judge_routes(RouteChange {
         from: node.served_at,
         ..since_change
     });
-    // Most workers get a configuration well before `served_at`, so harm may be clear sooner.
+    // Most workers get a configuration well before `served_at`. So also judge the answers since
+    // `changed_at`, which may prove harm sooner.
     if node.served_at > node.changed_at {
         let early_findings = judge_routes(since_change);
         findings.extend(early_findings.into_iter().filter(TrafficFinding::is_clear));
@@ -105,7 +112,7 @@ fn judge_changed_routes(
 /// Merges both lists, with the findings on routes first, because they say where the harm is. If a
 /// harm is clear on the node, but a route needs more requests to prove it, the node's finding
 /// quotes that route's figures.
-fn locate_on_routes(
+fn merge_with_routes_first(
     mut on_node: Vec<TrafficFinding>,
     mut on_routes: Vec<TrafficFinding>,
 ) -> Vec<TrafficFinding> {

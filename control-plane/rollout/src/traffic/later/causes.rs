@@ -1,5 +1,6 @@
 //! Decides which recent change is to blame for a [`Turn`], the moment at which a route's responses
-//! got worse.
+//! got worse. That moment is known only as a range, `turn.began`: from the last usual response to
+//! the time by which the harm had surely begun.
 //!
 //! The candidates are operations and revisions of configurations, the parts of changes
 //! ([`ChangePart`]). An effect is what one part did to one plugin.
@@ -76,7 +77,8 @@ pub(super) fn list<'a>(
             delay_ms,
             now,
         });
-        // Agents watch the first part that has passed a check on traffic, and all parts after it.
+        // Agents report routes for the first part that has passed the traffic check of its own
+        // rollout, and for all parts after it.
         is_watched |= recent.has_passed();
         let own = history.list_effects_of(recent.part);
         // Taking existing configurations over changes nothing for clients.
@@ -196,6 +198,7 @@ impl Cause<'_> {
 
     /// Whether a person may have made the change for this very effect.
     fn may_intend(&self, harm: Harm) -> bool {
+        // No value of `--accept` allows crashes, throws or 5xx: they are never intended.
         let Some(option) = harm.accept_option() else {
             return false;
         };
@@ -203,9 +206,12 @@ impl Cause<'_> {
             // An undo restores the former behaviour, whatever that was.
             _ if self.fate != Fate::Lasts => true,
             ChangePart::Release(operation) => {
-                operation.policy.accept.contains(&option)
-                    || matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue)
-                    || (operation.kind == OperationKind::Remove && harm != Harm::Slowness)
+                let goes_back =
+                    matches!(operation.policy.purpose, Purpose::Return | Purpose::Rescue);
+                // Removing a plugin may be meant to admit or deny clients, never to slow them down.
+                let fits_removal =
+                    operation.kind == OperationKind::Remove && harm != Harm::Slowness;
+                operation.policy.accept.contains(&option) || goes_back || fits_removal
             }
             // Users often edit configurations to admit or deny clients. Denials count as harm only
             // if the revision is checked for them.
@@ -247,7 +253,6 @@ impl Cause<'_> {
             return false;
         };
         let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
-        // `began` runs from the last usual response until the harm had surely begun.
         let is_rare = turn.began.end().since(*turn.began.start()) >= RARE_PAUSE_MS;
         is_new_code && is_rare && !self.has_served_well(turn)
     }
@@ -301,8 +306,8 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
 }
 
 /// If a route's `changes` first configured a plugin and later changed its release, finds when Kong
-/// began to serve that configuration. Denials that began then are the plugin's job, so a release
-/// that ends them opens the route.
+/// began to serve that configuration. Denials that began then are intended. So a release that ends
+/// them is no fix: it admits clients that the plugin should deny.
 pub(super) fn find_first_configuration(changes: &[&Cause<'_>]) -> Option<Timestamp> {
     let mut lasting = changes.to_vec();
     lasting.retain(|cause| cause.is_watched && cause.fate == Fate::Lasts);

@@ -237,12 +237,11 @@ fn judge<'a>(
         .filter(|cause| cause.may_touch(&watches))
         .collect();
 
-    // If a route denied everybody and now admits clients, that may be a fix. Count it as harm only
-    // if other routes of the same changes admitted clients all along: the denials were then
-    // probably intended.
-    let has_open_neighbour = trails.iter().any(|trail| trail.has_open_neighbour);
+    // A route that denied everybody may now admit clients. That is harm only if the denials were
+    // intended, which is likely if other routes of the same changes admitted clients all along.
+    let were_denials_intended = trails.iter().any(|trail| trail.has_open_neighbour);
     let mut turns = list_turns(by_node, &changes, usual, now);
-    turns.retain(|turn| has_open_neighbour || !turn.opens_closed_route);
+    turns.retain(|turn| were_denials_intended || !turn.opens_closed_route);
 
     let name = trails.first().map_or("", |trail| trail.name.as_str());
     let mut verdict = Verdict::default();
@@ -264,6 +263,7 @@ fn judge<'a>(
     verdict
 }
 
+/// Finds the moments at which the route's responses got worse, on all nodes together.
 fn list_turns(
     by_node: &[(NodeTraffic<'_>, &RouteTrail)],
     changes: &[&Cause<'_>],
@@ -276,16 +276,17 @@ fn list_turns(
     // under a broken release. The first period hides that turn, so search again without it.
     if let Some(configured_at) = causes::find_first_configuration(changes) {
         spans.retain(|span| span.middle() >= configured_at);
-        let opening = find_turns(&spans, &gaps, usual, now)
+        let end_of_denials = find_turns(&spans, &gaps, usual, now)
             .into_iter()
             .find(|turn| turn.harm == Harm::Admissions && !turn.opens_closed_route);
-        turns.extend(opening);
+        turns.extend(end_of_denials);
     }
     turns
 }
 
 /// Converts the nodes' spans, which are periods with their response counts, to the leader's clock.
-/// If a change was reverted, the spans from its time become gaps.
+/// Spans from the time of a reverted change say nothing about the present, and are left out. Their
+/// times are returned as gaps, so that they do not lower the route's rate of requests.
 fn collect_spans(
     by_node: &[(NodeTraffic<'_>, &RouteTrail)],
     changes: &[&Cause<'_>],
@@ -305,7 +306,7 @@ fn collect_spans(
                 let covered_ms = span.last.since(previous_end.unwrap_or(span.first));
                 gaps.push(OmittedTime {
                     end: span.last,
-                    // Each node adds its own gaps for the same time.
+                    // All nodes omit the same period, which must count only once in the sum.
                     length_ms: covered_ms / node_count as u64,
                 });
             } else {

@@ -1,7 +1,8 @@
 //! Finds uncaught errors that other plugins began to throw on a node with a change.
 //!
-//! The agent reports a run of occurrences of one error by its first and its latest time. `peers`
-//! are nodes with traffic that did not get the change.
+//! The agent reports a series of occurrences of one error by its first and its latest time. `peers`
+//! are nodes with traffic that did not get the change. A node's `history` has its counts of
+//! requests and errors in slices of time, up to its latest report (`until`).
 
 use std::ops::Range;
 
@@ -26,6 +27,7 @@ const AFTERMATH_MS: u64 = 15_000;
 struct ErrorSeries {
     first: Timestamp,
     latest: Timestamp,
+    /// When the node last served requests without this error, in the middle of the series.
     paused_at: Option<Timestamp>,
 }
 
@@ -74,7 +76,9 @@ impl NodeTraffic<'_> {
         Some(TrafficFinding {
             harm: Harm::Throws,
             certainty,
+            // A mere suspicion extends the watch only briefly, up to `WATCH_MS`.
             patience: Patience::OfNode,
+            // This field is only for a rise of 4xx.
             lockout: None,
             figures,
         })

@@ -25,6 +25,7 @@ pub(super) fn may_be_due_to_revision(
         // still looking the routes up, and will soon tell more.
         return node.traffic.report.routes.is_none();
     };
+    // The answers over time, on the routes where clients are locked out.
     let series = match lockout {
         Lockout::Route(key) => routes.watched.listed.get(&key).map(|route| &route.series),
         Lockout::Pool(key) => routes.watched.pools.get(&key).map(|pool| &pool.series),
@@ -58,6 +59,7 @@ pub(super) fn find(node: &ChangedNode<'_>, watch: &RevisionWatch) -> Option<Deni
         .find(|finding| finding.is_clear() && finding.lockout.is_some())?;
     let mut unrelated_scopes = BTreeSet::new();
     for (index, scope) in watch.separate_scopes.keys().enumerate() {
+        // Agents report the routes of each scope under the revision's key and the scope's index.
         let routes = node.traffic.routes(&scope_key(&node.key, index));
         if routes.is_some_and(|routes| is_unrelated(node, routes, finding.lockout)) {
             unrelated_scopes.insert(scope.clone());
@@ -75,7 +77,8 @@ pub(super) fn find(node: &ChangedNode<'_>, watch: &RevisionWatch) -> Option<Deni
 
 /// Whether none of the routes of a scope has the lock-out, or a drastic share of 4xx.
 fn is_unrelated(node: &ChangedNode<'_>, scope: &WatchedRoutes, lockout: Option<Lockout>) -> bool {
-    // Incomplete figures rule nothing out.
+    // The figures rule nothing out if the agent cannot count by route (`unknown`), or has left out
+    // a route whose answers have changed.
     if scope.unknown.is_some() || scope.omits_changes {
         return false;
     }

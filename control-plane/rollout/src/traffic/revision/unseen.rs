@@ -18,6 +18,9 @@ use crate::waiting::WaitingOn;
 
 /// Returns the wait for a node whose traffic a fault has hidden: a gap in its counts, as after a
 /// restart, unreadable logs, or a downtime. Returns `None` if one busy node was watched in full.
+///
+/// An agent finished writing the revision to Kong at `written_at`. `changed_at` is the earliest
+/// time at which it is assumed to have begun.
 pub(super) fn check(
     watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
@@ -49,10 +52,11 @@ pub(super) fn check(
 
 /// Waits for more requests on a node whose counts have a gap since the change, until time is up.
 fn check_after_gap(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
+    // The time runs from when all workers had the change, or from the end of the gap if later.
     let time = watch.time_since(node.served_at.max(node.traffic.complete_since()));
-    let is_harm_suspected = node.findings.iter().any(TrafficFinding::awaits_route);
+    let is_route_suspected = node.findings.iter().any(TrafficFinding::awaits_route);
     let needs_more = node.needs_requests_after_gap(time.watched_ms())
-        || (is_harm_suspected && !node.has_complete_counts());
+        || (is_route_suspected && !node.has_complete_counts());
     (needs_more && !time.is_over()).then(|| time.wait_for(&Awaited::Requests, None))
 }
 
@@ -75,7 +79,8 @@ fn check_log_fault(node: &ChangedNode<'_>, written_at: Timestamp) -> Option<Wait
     ))
 }
 
-/// Waits for a node that may have had traffic, and went down after the change.
+/// Waits for a node that may have had traffic, and went down after the change. The wait ends
+/// [`MAX_OUTAGE_MS`] after the write.
 fn check_down(
     watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
@@ -94,6 +99,7 @@ fn check_down(
         let was_idle = watch.node(name).is_some_and(|node| {
             node.has_complete_counts() && !node.traffic.had_steady_traffic(changed_at)
         });
+        // A node is not staying if it is being decommissioned, or is a container that went silent.
         if was_down_before || was_idle || !watch.state.is_staying(name) {
             return None;
         }
@@ -114,7 +120,7 @@ fn find_downtime_start(watch: &TrafficWatch<'_>, node: &NodeId) -> Option<Timest
     let Some(report) = fleet.reports.get(node) else {
         return Some(last_seen);
     };
-    // A busy node reports often, so its silence shows sooner than in its liveness.
+    // A busy node reports often, so a missing report shows before the node counts as lost.
     let is_overdue = NodeTraffic::of(fleet, node)
         .is_some_and(|traffic| traffic.report.busy && !traffic.is_fresh(now));
     // An agent that has just started reports no spec yet, and has not read any traffic either.

@@ -26,6 +26,7 @@ const ERROR_FREE_MS: u64 = 1_000;
 /// Waits until the workers of all busy nodes have the revision.
 pub(super) fn check_served(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     // Without the nodes' first reports, a new leader does not know whether there is traffic.
+    // It waits for them for at most `WATCH_MS`, the usual length of a watch.
     let is_new_leader = watch.now.since(watch.fleet.leader_since) < WATCH_MS;
     let mut nodes = watch.state.nodes_of(watch.group);
     if is_new_leader
@@ -71,8 +72,9 @@ pub(super) fn check_errors_ended(
     None
 }
 
-/// Waits for enough requests to judge the revision. This function decides for the nodes' total
-/// traffic, for at most [`WATCH_MS`]. The watch adds what it still needs on single routes.
+/// Waits for enough requests to judge the revision. This function looks at the nodes' total
+/// traffic, for at most [`WATCH_MS`]. `TrafficWatch::check_traffic` then adds the waits for single
+/// routes.
 pub(super) fn check_traffic(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     let served_at = find_served_at(watch, written_at);
     let is_overdue = watch.now >= served_at.plus_ms(WATCH_MS);
@@ -99,6 +101,7 @@ fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: T
         let delay_ms = watch.measure_delay_ms(written_at);
         WATCH_MS.saturating_sub(delay_ms).max(BRIEF_WATCH_MS)
     };
+    // A node was watched for long enough once its reports reach up to this time.
     let end = served_at.plus_ms(length_ms);
     let requests: u64 = watch
         .busy_nodes()
@@ -110,6 +113,7 @@ fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: T
             .all(|node| node.traffic.history.until >= end)
 }
 
+/// The reason to wait, if the database of a busy node is down.
 pub(super) fn find_outage(watch: &TrafficWatch<'_>) -> Option<WaitingOn> {
     let mut nodes = watch.busy_nodes();
     nodes.find_map(|node| database::check_outage(watch.fleet, node.traffic.node, watch.now))

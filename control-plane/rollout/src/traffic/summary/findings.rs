@@ -1,4 +1,7 @@
 //! Chooses the findings that a traffic summary mentions, and words each with its verdict.
+//!
+//! A finding says that a node's traffic got worse after a change. It is clear if the change caused
+//! that, suspected if it is too early to tell, and explained if there is another cause.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -31,6 +34,7 @@ impl Exposure {
                 counts.server_errors > 0
             }
             (Self::Routes(counts), Harm::Rejections) => counts.client_errors > 0,
+            // `Admissions` are successes where a route used to answer 401 or 403.
             (Self::Routes(counts), Harm::Admissions | Harm::Slowness) => counts.answers() > 0,
         }
     }
@@ -80,6 +84,7 @@ impl ReportedFinding<'_> {
             }
             _ => false,
         };
+        // After any finding, the summary may no longer claim that the answers are fine.
         summary.has_doubtful_answers = true;
         if self.finding.is_clear() || (self.finding.is_suspected() && !is_minor) {
             summary.add_warnings([self.describe()]);

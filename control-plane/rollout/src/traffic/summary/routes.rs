@@ -40,6 +40,7 @@ pub(super) struct RouteCoverage<'a> {
     has_findings: bool,
     /// Some finding needs more requests.
     has_suspicion: bool,
+    /// The gRPC calls and stream connections whose outcome the logs do not show.
     protocol_gaps: ProtocolGaps<'a>,
     /// The routes that had steady requests before the change, with their names. If one of them has
     /// no answer since, its requests may hang: the access log shows only those that have ended.
@@ -134,6 +135,7 @@ impl<'a> RouteCoverage<'a> {
         }
     }
 
+    /// Sums the answers to all requests that may have met the change, if the figures are complete.
     pub fn measure_exposure(&self) -> Exposure {
         let is_incomplete =
             self.has_requests_without_route || self.may_lack_requests || self.omits_routes;
@@ -147,7 +149,8 @@ impl<'a> RouteCoverage<'a> {
         Exposure::Routes(counts)
     }
 
-    /// Says whether the leader goes on judging the routes, if the watch has left something open.
+    /// Says whether the leader goes on judging the routes after the change. Adds nothing if every
+    /// route has had requests and no finding awaits more, or if a node does not count by route.
     pub fn add_later_watch(&self, summary: &mut TrafficSummary, state: &ClusterState) {
         let is_complete = self.visited.len() >= self.route_count as usize && !self.has_suspicion;
         if is_complete || self.has_requests_without_route {
@@ -254,8 +257,8 @@ impl<'a> RouteCoverage<'a> {
         routes.filter(|route| !route.label.is_certain)
     }
 
-    /// A lower bound. With certain requests, at least one route had some, even if none can be
-    /// named.
+    /// A lower bound for the routes with certain requests, given that there are such requests.
+    /// Skips ambiguous labels, which stand for several routes that the log cannot tell apart.
     fn count_visited_routes(&self) -> u32 {
         let distinct = self
             .certain_routes()
@@ -275,7 +278,7 @@ impl<'a> RouteCoverage<'a> {
     }
 
     /// Says how the certain requests were served, and adds any doubt to the summary's notes.
-    /// Returns `None` if a finding, a silent route or a gap of the protocol has its own clause.
+    /// Returns `None` if a finding, a silent route or `protocol_gaps` has its own clause.
     fn describe_outcome(&self, summary: &mut TrafficSummary, is_rescue: bool) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;

@@ -3,6 +3,9 @@
 //!
 //! Each verified node reports [`AgentCounts`]: its requests, errors and probes since it loaded the
 //! release. The leader's [`TrafficWatch`] adds the comparison with the time before.
+//!
+//! A summary is a list of `clauses`. Its `notes` repeat some of them by kind: as warnings, as
+//! remarks, or as gaps, which say what was not checked.
 
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
@@ -98,8 +101,8 @@ fn describe_traffic(
     if routes.is_unvisited() {
         summary.add_gaps([describe_unvisited(round.operation, &routes)]);
     } else {
-        let is_rescue = round.operation.policy.purpose == Purpose::Rescue;
-        routes.add_requests(&mut summary, is_rescue);
+        let undoes_harmful_change = round.operation.policy.purpose == Purpose::Rescue;
+        routes.add_requests(&mut summary, undoes_harmful_change);
     }
     if !with_log.is_empty() {
         let errors = describe_plugin_errors(round, &plugin_errors);
@@ -108,6 +111,7 @@ fn describe_traffic(
     summary.add_warnings(describe_timer_errors(&timer_errors));
     add_unreadable_logs(&mut summary, round.fleet, names.clone());
 
+    // The exposure says which requests can have run the plugin: none, if it has no configurations.
     let exposure = if watch.may_affect_routes {
         routes.measure_exposure()
     } else {
@@ -120,8 +124,9 @@ fn describe_traffic(
     }
 
     add_unknown_routes(&mut summary, &nodes);
+    // Says whether the leader goes on watching the routes after the operation.
     routes.add_later_watch(&mut summary, round.state);
-    // A probe speaks only HTTP.
+    // A probe helps if no request has surely run the plugin. But it speaks only HTTP.
     let would_probe_help = !routes.has_certain_requests() && !routes.has_only_stream_routes();
     if would_probe_help && could_add_probe(round, &nodes) {
         let hint = "to check the plugin with a request, use --probe";

@@ -25,7 +25,8 @@ pub struct NodeChangeTraffic<'a> {
     pub node: History<'a>,
     /// When the change happened. The baseline ends here.
     pub at: Timestamp,
-    /// From when answers count as the change's; not before `at`.
+    /// The start of the answers that are compared with the baseline. It equals `at`, or is later if
+    /// the node served the change only later, or if only recent answers are judged.
     pub from: Timestamp,
     /// The traffic of nodes that did not get the change at that time.
     pub peers: &'a [History<'a>],

@@ -15,6 +15,8 @@ const CRASH_FACTOR: u64 = 4;
 /// Fewer crashes give no rate that could be compared with an earlier one.
 const MIN_CRASHES_FOR_RATE: u64 = 3;
 
+/// Compares the crashes before `change.at`, the time of the change, with those since `change.from`.
+/// That is the same time or a later one, from which the traffic counts as the change's result.
 pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
     let baseline = measure_baseline(change.node, change.at);
     let since = change.node.since(change.from);
@@ -32,10 +34,11 @@ pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFindi
         .iter()
         .map(|peer| peer.since(change.from).crashes)
         .sum();
+    let until_all_peers_reported = change.comparable_history();
     let certainty = if CRASH_FACTOR * peer_crashes >= since.crashes {
         // The peers crash too, so the cause is not the change.
         Certainty::Explained
-    } else if change.comparable_history().since(change.from).crashes == 0 {
+    } else if until_all_peers_reported.since(change.from).crashes == 0 {
         // All crashes are newer than the last report of some peer, which may have crashed too.
         Certainty::Suspected
     } else {
@@ -53,7 +56,9 @@ pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFindi
     Some(TrafficFinding {
         harm: Harm::Crashes,
         certainty,
+        // A mere suspicion extends the watch only briefly, up to `WATCH_MS`.
         patience: Patience::OfNode,
+        // This field is only for a rise of 4xx.
         lockout: None,
         figures,
     })

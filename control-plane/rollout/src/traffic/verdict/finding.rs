@@ -71,14 +71,16 @@ pub enum Certainty {
     Clear,
 }
 
-/// For how long a suspicion extends a watch.
+/// How much longer the leader watches the traffic to settle a [`Certainty::Suspected`] finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Patience {
     /// Not at all, as for a single stray answer.
     None,
-    /// Up to [`kctl_protocol::traffic::WATCH_MS`].
+    /// Briefly, up to [`kctl_protocol::traffic::WATCH_MS`]. This is for findings about the whole
+    /// node, such as crashes.
     OfNode,
-    /// Up to the limit of the watch, because a route may have few requests.
+    /// For as long as the watch may last. This is for findings about routes, which may have few
+    /// requests.
     OfRoute,
 }
 
@@ -87,7 +89,8 @@ pub enum Patience {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lockout {
     Route(RouteKey),
-    /// Several routes of one configuration, counted together.
+    /// Several routes of one configuration, counted together. The key identifies that sum in the
+    /// node's report.
     Pool(RouteKey),
     /// All routes of the change together.
     Total,
@@ -101,7 +104,7 @@ pub struct TrafficFinding {
     pub harm: Harm,
     pub certainty: Certainty,
     pub patience: Patience,
-    /// Only for [`Harm::Rejections`].
+    /// Set only for [`Harm::Rejections`], and only if the rise is drastic.
     pub lockout: Option<Lockout>,
     /// A sentence for people, with the figures from before and after the change.
     pub figures: String,

@@ -197,13 +197,14 @@ pub fn convert_to_node_time(
     }
 }
 
-/// Like a [`NodeChangeTraffic`], for the routes that it affects.
+/// A change on one node, and the traffic of its routes to judge it by.
 #[derive(Clone, Copy, Debug)]
 pub struct RouteChange<'a> {
     pub node: NodeRoutes<'a>,
-    /// When the change happened.
+    /// When the change happened. The answers before it are the baseline.
     pub at: Timestamp,
-    /// From when answers count as the change's.
+    /// The start of the answers that are compared with the baseline. It equals `at`, or is later if
+    /// the node served the change only later, or if only recent answers are judged.
     pub from: Timestamp,
     pub peers: &'a [NodeRoutes<'a>],
     /// When earlier changes were in effect on `node` that were rolled back or undone.
@@ -240,9 +241,9 @@ fn count_former_denials(change: RouteChange<'_>, tested: TestedRequests) -> u64 
     past.denials.into()
 }
 
-/// Judges each pool. `explained_denials` counts the former 401s and 403s of routes that a fix has
-/// opened. Their pool then admits more requests too. That is no harm if these denials were more
-/// than half of the pool's.
+/// Judges each pool. [`Harm::Admissions`] means that it lets requests pass that used to get 401 or
+/// 403. That is expected if a fix has opened some of its routes. `explained_denials` counts the
+/// former 401s and 403s of such routes. They excuse the pool if they are over half of its own.
 fn judge_pools(change: RouteChange<'_>, explained_denials: u64) -> Vec<TrafficFinding> {
     let pools = &change.node.watched.pools;
     let mut findings = Vec::new();
@@ -291,7 +292,7 @@ fn count_comparisons(change: RouteChange<'_>) -> u64 {
     visited.count().max(1) as u64
 }
 
-/// Names the place in the finding's sentence.
+/// Puts the place, such as `route pay`, before the finding's text for the user.
 fn locate(finding: TrafficFinding, place: &str) -> TrafficFinding {
     TrafficFinding {
         figures: format!("on {place}, {}", finding.figures),
@@ -349,6 +350,8 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<TrafficFinding> {
         && !shares::is_wave_of_bots(as_node)
     {
         findings.push(TrafficFinding {
+            // A lockout says where 4xx have replaced a drastic share of the successes. `shares`
+            // names the whole node, but it was given only the change's routes.
             lockout: rejections.lockout.and(Some(Lockout::Total)),
             ..rejections
         });

@@ -74,7 +74,10 @@ pub(super) fn find_slowness(change: NodeChangeTraffic<'_>) -> Option<TrafficFind
     Some(TrafficFinding {
         harm: Harm::Slowness,
         certainty,
+        // A suspicion prolongs the watch only up to `WATCH_MS`. Findings about a single route,
+        // which may have few requests, get longer.
         patience: Patience::OfNode,
+        // Only a finding about 4xx answers can say that clients are locked out.
         lockout: None,
         figures: describe_slowness(window, &baseline, rise, peer_rise),
     })
@@ -97,6 +100,7 @@ fn describe_slowness(
     }
 
     let silence = format_latency(window.ms);
+    // The earlier latency is reliable only if the requests in flight were read often enough.
     if baseline.has_enough_readings {
         format!("Kong has answered no request for {silence}; one took {before} before{peers}")
     } else {

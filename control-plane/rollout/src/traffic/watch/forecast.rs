@@ -1,7 +1,8 @@
 //! Predicts how many requests a route will get after a change. If they came regularly up to the
 //! change, their recent rate is assumed to continue. Otherwise none are expected.
 //!
-//! A [`Span`] sums a run of the route's answers, and has the times of the first and the last.
+//! The input is the route's past as a series of [`Span`]s. Each span counts consecutive answered
+//! requests, and has only the times of the first and the last.
 
 use kctl_protocol::routes::{ROUTE_WATCH_MS, Span, SpanSeries};
 use kctl_protocol::time::Timestamp;
@@ -11,14 +12,15 @@ use crate::traffic::verdict::routes::NodeRoutes;
 
 /// Older requests predict nothing.
 const MAX_AGE_MS: u64 = 120_000;
-/// Requests count as stopped once the silence exceeds both `MIN_SILENCE_MS` and `OVERDUE_FACTOR`
-/// times their longest pause.
+/// A shorter silence never means that the requests have stopped.
 const MIN_SILENCE_MS: u64 = 1_500;
+/// Requests count as stopped after a silence of this many times their longest pause.
 const OVERDUE_FACTOR: u64 = 3;
 /// The rate and the longest pause are measured over about this many of the latest requests.
 const ENOUGH_REQUESTS: u64 = 30;
 
-/// How many requests to expect on a series of `node` in the `ms` after a change.
+/// How many requests to expect on a series of `node` in the `ms` after a change. `changed_at` is
+/// on the leader's clock, and the series on the node's.
 pub fn predict_requests(
     node: NodeRoutes<'_>,
     series: &SpanSeries,
@@ -26,7 +28,8 @@ pub fn predict_requests(
     ms: u64,
 ) -> u64 {
     let (past, _) = series.split_at(node.node_time(changed_at));
-    // The past ends at the node's last answer, because it may have been drained for the change.
+    // The node may have been drained for the change, and that silence says nothing about the route.
+    // So measure only up to the node's last answer on any route.
     count_expected(past, node.last_answer_before(changed_at), ms)
 }
 
@@ -42,9 +45,9 @@ pub(super) fn count_expected(past: &[Span], end: Timestamp, ms: u64) -> u64 {
         return 0;
     }
 
-    // The spans come from an agent, and may be out of order.
-    let length_ms = end.max(last_request_at).since(rhythm.start).max(1);
-    rhythm.requests.saturating_mul(ms) / length_ms
+    // An agent's report may have a request after `end`. The measured time must include it.
+    let measured_ms = end.max(last_request_at).since(rhythm.start).max(1);
+    rhythm.requests.saturating_mul(ms) / measured_ms
 }
 
 /// How the latest requests of a series were spread over time.
@@ -65,25 +68,26 @@ impl Rhythm {
             start: last_request_at,
             ..Self::default()
         };
-        // The start of the oldest span whose bursts were counted. A span that begins less than
-        // `BURST_MS` before it is part of the same burst. At first it lies in the future, so that
-        // the newest span always counts.
-        let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
+        // A span that begins less than `BURST_MS` before the burst that was counted last is part of
+        // that burst. No burst is counted yet, so start with a time that the newest span passes.
+        let mut counted_burst_at = last_request_at.plus_ms(BURST_MS);
         for span in past.iter().rev() {
             let has_enough = rhythm.requests >= ENOUGH_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
             if has_enough || end.since(span.last) >= MAX_AGE_MS {
                 break;
             }
             rhythm.add_earlier_span(span);
-            let is_separate_burst = later_burst_at.since(span.first) >= BURST_MS;
+            let is_separate_burst = counted_burst_at.since(span.first) >= BURST_MS;
             if is_separate_burst {
                 rhythm.bursts += count_bursts(span);
-                later_burst_at = span.first;
+                counted_burst_at = span.first;
             }
         }
         rhythm
     }
 
+    /// Adds the span before `start`. Pauses lie between its own requests, where only their mean is
+    /// known, and between its last request and `start`.
     fn add_earlier_span(&mut self, span: &Span) {
         let answers = span.counts.answers();
         let pauses_within = answers.saturating_sub(1).max(1);
@@ -94,6 +98,8 @@ impl Rhythm {
         self.start = span.first;
     }
 
+    /// After a longer silence, the requests count as stopped. It is at most [`ROUTE_WATCH_MS`], the
+    /// default time for which a change waits for requests.
     fn max_silence_ms(&self) -> u64 {
         self.longest_pause_ms
             .saturating_mul(OVERDUE_FACTOR)

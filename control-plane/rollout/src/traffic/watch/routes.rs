@@ -8,7 +8,10 @@
 //! 3. In the first seconds only: the node lacks a larger sample, or a single route a few answers.
 //!    These find faults that hit only some requests.
 //!
-//! Rarer routes are judged after the change has ended.
+//! The watch does not wait for routes with rare requests. They are judged after the change.
+//!
+//! A [`Sample`] sums the answers of some routes on the changed nodes: `before` the change,
+//! `since_change` reached the first worker, and since all workers have `served` it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +38,8 @@ const UNUSUAL_PAUSE_MS: u64 = 10_000;
 /// The watch gives up on routes that have been silent for this long.
 const MAX_SILENCE_MS: u64 = 8_000;
 
-/// Each route and pool is looked up on every node, which would take long in a large fleet. Harm on
-/// further routes still raises a suspicion.
+/// The watch tests only about this many routes and pools, because it looks up each on every node.
+/// It still waits if the verdict suspects harm on another route.
 const MAX_ROUTES_AND_POOLS: usize = 256;
 
 /// The watch of a change's routes. Times are on the leader's clock.
@@ -103,6 +106,7 @@ impl RouteWatch<'_> {
         }
     }
 
+    /// Whether the verdict suspects a relevant harm, and needs more requests on a route to tell.
     fn is_harm_suspected(&self) -> bool {
         self.findings
             .iter()
@@ -132,18 +136,17 @@ impl RouteWatch<'_> {
     /// Whether requests were counted whose statuses are still in the buffer of a log.
     fn awaits_statuses(&self, node: &WatchedNode<'_>) -> bool {
         let report = node.routes.report;
-        let has_statuses = node
-            .sum_since(TestedRequests::Node, node.served_at)
-            .answers()
-            > 0;
+        let served = node.sum_since(TestedRequests::Node, node.served_at);
+        let has_statuses = served.answers() > 0;
         if !report.are_statuses_delayed || has_statuses || !node.has_traffic(self.now) {
             return false;
         }
+        // The agent reports a blind spot if it sees statuses too late for a watch, or never.
         let will_come_in_time = report.blind_spots.statuses.is_none();
+        let has_earlier_statuses = !node.routes.all.spans.is_empty();
         match self.length {
-            // Wait beyond `WATCH_MS` for the first status, unless the agent expects none and has
-            // no earlier ones (`spans`) either.
-            WatchLength::Full => will_come_in_time || !node.routes.all.spans.is_empty(),
+            // The first wave with traffic has a full watch, which may outlast the usual `WATCH_MS`.
+            WatchLength::Full => will_come_in_time || has_earlier_statuses,
             WatchLength::Brief => will_come_in_time && self.watched_ms < WATCH_MS,
         }
     }
@@ -201,6 +204,8 @@ impl RouteWatch<'_> {
             && self.is_undecided(Harm::Admissions)
     }
 
+    /// Whether the answers hint at a harm that more requests could still prove (rule 1).
+    /// `all_before` has the past answers on all routes of the change.
     fn is_unusual(&self, sample: &Sample, all_before: RouteCounts) -> bool {
         [sample.served, sample.since_change]
             .into_iter()
@@ -228,7 +233,7 @@ impl RouteWatch<'_> {
                 && match finding.certainty {
                     Certainty::Clear => true,
                     // Something other than the change explains this harm. That may not hold on
-                    // other routes, so give them time to raise a suspicion.
+                    // other routes, so give them `WATCH_MS`, the usual length of a watch.
                     Certainty::Explained => self.watched_ms >= WATCH_MS,
                     Certainty::Suspected => false,
                 }

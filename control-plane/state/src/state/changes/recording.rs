@@ -221,8 +221,10 @@ fn add_revision(
 /// of that one.
 fn find_rolled_back_revision(configs: &Configs, revision: &ConfigRevision) -> Option<u32> {
     let former = configs.revision_before(revision)?;
-    let restores_state_before = revision.undo_to? + 1 == former.number;
-    (former.undo_due().is_some() && restores_state_before).then_some(former.number)
+    let restored_number = revision.undo_to?;
+    let undoes_only_former = restored_number + 1 == former.number;
+    let was_former_harmful = former.undo_due().is_some();
+    (was_former_harmful && undoes_only_former).then_some(former.number)
 }
 
 fn push_with_one_step(changes: &mut Vec<ChangeRecord>, change: ChangeRecord, kind: ChangeStepKind) {

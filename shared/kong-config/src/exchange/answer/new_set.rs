@@ -2,7 +2,8 @@
 //! does this after it has compared the request with its Kong.
 //!
 //! The set has an entry for each plugin configuration; Kong has an entity, a row of `GET /plugins`.
-//! `****` in an entry stands for the secret that Kong has.
+//! A change is one difference between the two, and an edit is its stored form, which an undo can
+//! invert. `****` in an entry stands for the secret that Kong has.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,8 +17,9 @@ use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot, Listing, Question}
 use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
-/// The set keeps an entity's [`unknown_fields`] after its deletion, so that an undo can restore
-/// them. Beyond this many such leftovers, the next deletion drops them all.
+/// An entry cannot describe some fields of an entity, such as Kong Enterprise's `condition`. The
+/// set keeps these [`unknown_fields`] after a deletion, so that an undo can restore them. Beyond
+/// this many such leftovers, the next deletion drops them all.
 const MAX_LEFTOVER_UNKNOWN_FIELDS: usize = 1_000;
 /// Limits the history in [`ConfigSet::deleted`], because every revision stores it.
 const MAX_DELETION_HISTORY: usize = 200;
@@ -94,8 +96,9 @@ impl ConfigSet {
             .collect();
         // Deletions sort first: a configuration that moves must free its id before it is created.
         edits.sort_by_key(|edit| edit.action());
-        let former = self.edits.replace(edits);
-        self.earlier_edits.extend(former.into_iter().flatten());
+        // Kong may still lack the previous edits, so the agent makes those first.
+        let previous = self.edits.replace(edits);
+        self.earlier_edits.extend(previous.into_iter().flatten());
 
         // Only a database stores defaults. Without one, they follow the running release.
         if live.kong.declarative {
@@ -114,7 +117,8 @@ impl ConfigSet {
     /// otherwise take an entity that is still there for the work of another tool.
     pub(super) fn tolerate_existing_entities(&mut self, kong: &KongSnapshot) {
         let live = LiveConfigs::new(kong);
-        // The agent gives up an id in `created` if Kong has it without kctl's tag.
+        // `created` has the ids that kctl plans to create. The agent stops managing such an id if
+        // Kong already has it without kctl's tag.
         self.created.retain(|id| live.by_id(id).is_none());
         // The agent refuses a deletion if the edit has kctl's tag and the entity lacks it.
         for edit in self.edits.iter_mut().flatten() {
@@ -158,7 +162,8 @@ impl ConfigSet {
         self.deleted.drain(..excess);
     }
 
-    /// kctl no longer owns an id once Kong has deleted its entity.
+    /// Drops the unknown fields of deleted entities, whose ids have left `owned`, if there are too
+    /// many.
     fn trim_leftover_unknown_fields(&mut self) {
         let ids = self.unknown_fields.keys();
         let leftover_count = ids.filter(|id| !self.owned.contains(*id)).count();

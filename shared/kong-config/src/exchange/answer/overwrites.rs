@@ -10,11 +10,12 @@ use crate::exchange::ConfigSet;
 use crate::exchange::pending::LiveConfigs;
 use crate::review::overlap;
 
-/// The path that stands for a whole configuration.
+/// A path names a field, such as `config.minute`. The empty path stands for the whole entity.
 const WHOLE_ENTITY: String = String::new();
 
-/// Fills in [`EntityChange::overwrites`]. `stored` and `new` are kctl's configurations before and
-/// after the `changes`. Returns the plugins with a configuration that changes and has drift.
+/// Fills in [`EntityChange::overwrites`]. Returns the plugins with a configuration that changes and
+/// has drift. `stored` and `new` are kctl's configurations before and after the `changes`, and
+/// `live` are those in Kong.
 pub(super) fn mark(
     changes: &mut [EntityChange],
     stored: &ConfigSet,
@@ -77,7 +78,8 @@ fn list_drift(
         }
         // All values of an entity that kctl does not manage are another writer's.
         (None, Some(_)) => ["config", "enabled", "protocols"].map(str::to_owned).into(),
-        // Another writer has deleted it, unless it is among those that kctl plans to create.
+        // Another writer has deleted it. That is not so for the ids in `created`: kctl has
+        // stored those configurations, but an agent has yet to create them in Kong.
         (Some(_), None) if !stored.created.contains(id) => vec![WHOLE_ENTITY],
         (_, None) => Vec::new(),
     }

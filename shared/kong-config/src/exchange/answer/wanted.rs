@@ -1,6 +1,8 @@
 //! Turns a request's patches (`kctl config set`) and its revert (an undo) into whole plugin
 //! configurations, which can then be compared with Kong.
 //!
+//! A [`Question`] has the user's `request` and the configurations that kctl has `stored`.
+//!
 //! A configuration exists twice: `in_kong`, and `in_set`, the set that kctl stores. The request
 //! changes each on its own, into `for_kong` and `for_set`. So Kong keeps what other writers have
 //! set, and the set does not get those values: they stay visible as drift.
@@ -22,6 +24,7 @@ use crate::patch::Patch;
 use crate::problem::EntryProblem;
 use crate::schema::Schema;
 
+/// The results of expanding a request, besides the entries and deletions that it gains.
 #[derive(Default)]
 pub(super) struct Expansion {
     /// What the set stores in place of the request's entry at this position.
@@ -43,6 +46,7 @@ impl Question {
         expansion
     }
 
+    /// Adds the patched configuration to the request, as a whole entry.
     fn expand_patch(&mut self, patch: &Patch, live: &LiveConfigs<'_>, expansion: &mut Expansion) {
         let schema = live.schema(&patch.plugin);
         let position = self.request.entries.len();
@@ -142,6 +146,8 @@ impl Question {
                     for_kong.tags.remove(TAG);
                     // The edit may have been made under a release with other fields.
                     for_kong.fit(&live.kong.schemas);
+                    // If the entity is created again, it needs the saved fields that kctl does not
+                    // manage, such as Kong Enterprise's `condition`.
                     self.stored.recall_unknown_fields(&mut for_kong);
                     if let Some(for_set) = config.build_for_set() {
                         let position = self.request.entries.len();
@@ -177,7 +183,8 @@ enum RevertAction {
 
 impl RevertedConfig<'_> {
     /// Decides what happens in Kong, and adds to `conflicts` where others have changed the same
-    /// values since. With `overwrites`, the revert wins there.
+    /// values since. [`replay`] applies the edits and reports such conflicts. With `overwrites`,
+    /// [`force`] applies them regardless.
     fn decide(&self, overwrites: bool, conflicts: &mut Vec<Conflict>) -> RevertAction {
         let in_kong = self.in_kong.as_ref();
         let mut outcome = replay(self.edits, in_kong, self.schema);
@@ -190,6 +197,7 @@ impl RevertedConfig<'_> {
             outcome.conflicts = vec![Conflict::new(&self.edits[0].entry, &[])];
         }
         let is_blocked = blocks_whole_config(&outcome.conflicts, self.edits);
+        // If no other tool has changed the configuration, kctl itself wrote the conflicting values.
         let is_from_kctl = is_in_sync(in_kong, self.in_set, self.schema);
         for mut conflict in outcome.conflicts {
             conflict.is_from_kctl = is_from_kctl;
@@ -230,7 +238,8 @@ fn is_in_sync(
     drift.is_empty() && in_kong.tags.contains(TAG)
 }
 
-/// Only updates can be taken back in part, by leaving out the fields that conflict.
+/// Whether the conflicts prevent the whole revert of a configuration. Only updates can be taken
+/// back in part, by leaving out the fields that conflict.
 fn blocks_whole_config(conflicts: &[Conflict], edits: &[&ConfigEdit]) -> bool {
     let has_only_updates = edits.iter().all(|edit| edit.action() == Action::Update);
     conflicts

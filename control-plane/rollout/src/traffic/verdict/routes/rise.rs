@@ -10,8 +10,8 @@
 //! 5. **Peers and duration.** A rise that stands out from the peers and lasts is `Clear`.
 //!
 //! `hits` are the answers with the symptom in question, such as 5xx. `denials` are 401 and 403. A
-//! `Span` sums a run of answers from the time `first` to `last`. *Peers* are nodes that did not get
-//! the change.
+//! `Span` sums a run of answers from the time `first` to `last`, and a `Stretch` has only a sum and
+//! its duration. *Peers* are nodes that did not get the change.
 
 mod clients;
 mod duration;
@@ -55,6 +55,7 @@ pub(super) fn find_rises(
     if has_only_quick_successes(since) && !has_any_denial(change.node.spans(tested)) {
         return Vec::new();
     }
+    // The answers before the change, but not from the time of earlier changes that were reverted.
     let past = past::collect(change.node, tested, change.at, change.reverted);
 
     list_symptoms(tested, since, &past)
@@ -75,6 +76,8 @@ fn has_any_denial(spans: &[Span]) -> bool {
     spans.iter().any(|span| span.counts.denials > 0)
 }
 
+/// The answers that count as the change's. They begin at `change.from`, which can be later than the
+/// change itself (`change.at`), for example when all workers had it.
 fn select_spans_since(change: RouteChange<'_>, tested: TestedRequests) -> &[Span] {
     let from = change.node.node_time(change.from);
     let spans = change.node.spans(tested);
@@ -206,6 +209,7 @@ impl<'a> Evidence<'a> {
         })
     }
 
+    /// Where clients are locked out, if the symptom is that their requests are rejected.
     fn locate_lockout(&self) -> Option<Lockout> {
         let lockout = match self.tested {
             TestedRequests::Route(key) => Lockout::Route(key),

@@ -45,6 +45,9 @@ fn estimate_usual_share(own: Share, of_all: Share) -> f64 {
     with_prior.max(own.ratio()).max(MIN_SHARE)
 }
 
+/// Sums the log-likelihood ratios of the answers: how much likelier each is with the fault than
+/// without. An answer without the symptom has the ratio `(1 - faulty) / (1 - usual)`, which equals
+/// `1 - FAULT_SIZE`.
 fn is_unusual(sample: Share, usual: f64) -> bool {
     let faulty = usual + FAULT_SIZE * (1.0 - usual);
     let weight_of_hits = sample.hits as f64 * (faulty / usual).ln();

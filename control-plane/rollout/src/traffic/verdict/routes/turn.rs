@@ -5,7 +5,9 @@
 //! the check during a change.
 //!
 //! A [`Span`] counts one node's answers in an interval, and the start of each span is a candidate
-//! for the turn. `hits` are the answers with the symptom in question, such as 5xx.
+//! for the turn. A [`Split`] sums the answers before and since one candidate. A [`Share`] has the
+//! `hits`, the answers with the symptom in question, out of a `total`. For `Harm::Admissions`, a
+//! hit is an answer that is not a denial (401 or 403), so the inverted share counts the denials.
 
 mod rates;
 mod split;
@@ -46,7 +48,8 @@ const FALSE_ALARM_BUDGET: f64 = 0.01;
 /// Bounds of that limit for the p-value.
 const STRICTEST_P_VALUE: f64 = 1e-9;
 const LOOSEST_P_VALUE: f64 = 1e-4;
-/// A harm that has become milder goes on while its share is this far above the usual one.
+/// A harm that has become milder goes on while its share is this far above the usual one. That is
+/// half of the rise, [`DRASTIC`], with which most harms begin to count.
 const MILD_RISE: f64 = DRASTIC / 2.0;
 /// Errors of upstreams count from this share. A wrong target fails every request.
 const TOTAL_FAILURE: f64 = 0.9;
@@ -62,10 +65,11 @@ pub struct Turn {
     pub latest_at: Timestamp,
     /// The route denied everybody before. The turn may then be a fix.
     pub opens_closed_route: bool,
+    /// The counts before and since the turn, as a sentence for the user.
     pub figures: String,
 }
 
-/// A time whose answers are left out of the spans. It must not lower the route's rate of requests.
+/// A gap: a time whose answers are left out of the spans. Rates of requests skip it too.
 #[derive(Clone, Copy, Debug)]
 pub struct OmittedTime {
     pub end: Timestamp,
@@ -150,6 +154,7 @@ impl<'a> Rise<'a> {
     /// that have the share of `other_routes`, or the route's own if that is higher.
     fn is_significant(&self, other_routes: RouteCounts) -> bool {
         let others = self.measure(other_routes);
+        // If the other routes have fewer answers than are borrowed, the rest count as no hits.
         let others_share = others.hits as f64 / others.total.max(BORROWED_ANSWERS) as f64;
         let lent_share = match self.symptom {
             Symptom::ServerErrors => others_share,
@@ -173,6 +178,7 @@ impl<'a> Rise<'a> {
         let usual = self.before.ratio().clamp(MIN_SHARE, MAX_SHARE);
         let mut later_splits = splits.iter().filter(|later| later.at > self.split.at);
         later_splits.any(|later| {
+            // `later` divides the answers since the turn. Were only the `earlier` ones harmed?
             let newest = self.measure(later.since);
             let earlier = self.since.subtract(newest);
             let harmed = earlier.ratio().clamp(usual, MAX_SHARE);
@@ -180,6 +186,7 @@ impl<'a> Rise<'a> {
             let ln_odds = newest.hits as f64 * (usual / harmed).ln()
                 + newest.invert().hits as f64 * ((1.0 - usual) / (1.0 - harmed)).ln();
             let is_usual = !newest.exceeds(self.before, MILD_RISE, Significance::Weak);
+            // One or two stray hits, followed by usual answers, are not a harm that has ended.
             let had_begun = earlier.hits >= MIN_HARMED_ANSWERS.div_ceil(2);
             is_usual && had_begun && ln_odds >= CLEAR_ODDS.ln()
         })
@@ -207,6 +214,7 @@ impl<'a> Rise<'a> {
         }
 
         let before_ms = measure_covered_ms(splits.first()?.at, at, gaps);
+        // n answers span only n - 1 intervals, so add one.
         let since_ms = measure_covered_ms(at, latest_at, gaps) + mean_interval_ms;
         let rates = Rates {
             before,
@@ -233,6 +241,7 @@ impl<'a> Rise<'a> {
         })
     }
 
+    /// Whether the rise is large enough, and has no harmless cause such as a new bot.
     fn is_harmful(&self, rates: &Rates, splits: &[Split]) -> bool {
         let is_drastic = self.since.rise_over(self.before) >= DRASTIC;
         match self.harm {
@@ -240,7 +249,7 @@ impl<'a> Rise<'a> {
             Harm::Rejections => is_drastic && rates.are_successes_lost(),
             Harm::Admissions => !self.had_denials_risen(splits) && rates.are_denied_served(),
             Harm::Slowness => {
-                // An upstream that is down often fails by a timeout.
+                // An upstream that is down often times out. That is no slowness of Kong.
                 let are_mostly_timeouts =
                     u64::from(rates.since.upstream_errors) >= self.since.hits.div_ceil(2);
                 is_drastic && !are_mostly_timeouts

@@ -20,6 +20,7 @@ const LARGE_RISE: f64 = 0.2;
 
 /// The shares that decide how certain a rise is. The peers count as one sample.
 pub(super) struct Evidence<'a> {
+    /// The traffic of the node and its peers. Answers count as since the change from `change.from`.
     pub change: NodeChangeTraffic<'a>,
     pub class: ErrorClass,
     /// A smaller rise on the node does not count. For the peers, the margin of `class` applies.
@@ -89,11 +90,8 @@ impl Evidence<'_> {
         if self.peers_since.hits > 0 {
             return Significance::Conclusive;
         }
-        let compared_ms = self
-            .change
-            .comparable_history()
-            .until
-            .since(self.change.from);
+        let all_reported_until = self.change.comparable_history().until;
+        let compared_ms = all_reported_until.since(self.change.from);
         // Peers with few requests need some time to show a shared outage.
         if compared_ms < PEER_GRACE_MS {
             return Significance::Strong;
@@ -109,7 +107,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// Whether the rise began before the last window and continues in it, unlike a single hiccup.
+    /// Whether the rise shows both before and within the last `RECENT_WINDOW_MS`, unlike a single
+    /// hiccup. The recent rise may be smaller than the whole one, by less than `FADING_DIVISOR`.
     fn is_lasting(&self) -> bool {
         let history = self.change.comparable_history();
         let window_start = history.until.minus_ms(RECENT_WINDOW_MS);

@@ -6,8 +6,8 @@
 //! The agent regularly asks Kong how many requests are in flight (`readings`). The latency that is
 //! estimated from the readings has two parts:
 //!
-//! - The requests in flight divided by the throughput (Little's law).
-//! - How long the agent had to wait for a worker to answer.
+//! - The service time: the requests in flight divided by the throughput (Little's law).
+//! - The worker wait: how long the agent had to wait for a worker to answer.
 
 use kctl_protocol::timeline::Counts;
 
@@ -31,7 +31,7 @@ const MIN_ADDED_SERVICE_MS: f64 = 40.0;
 /// Alternatively, the wait for a worker must grow by this much.
 const MIN_ADDED_WAIT_MS: f64 = 250.0;
 
-/// From which time on a request is slow, if requests took `usual_ms` before.
+/// The duration from which a request counts as slow, if requests took `usual_ms` before.
 pub fn find_slow_limit_ms(usual_ms: f64) -> f64 {
     (SLOWDOWN_FACTOR * usual_ms).max(usual_ms + MIN_ADDED_SERVICE_MS)
 }
@@ -93,6 +93,7 @@ impl Baseline {
         Some(baseline)
     }
 
+    /// How many of the requests in flight are long-lived connections, and so do not count.
     fn ignored_connections(&self) -> f64 {
         match self.long_lived_connections {
             LongLivedConnections::RuledOut => 0.0,
@@ -127,8 +128,8 @@ impl Baseline {
         worker_wait_ms(window) >= worker_wait_ms(self.counts) + MIN_ADDED_WAIT_MS
     }
 
-    /// Whether the service time has grown even without the requests that may be in flight by
-    /// chance.
+    /// Whether the service time has grown. The number of requests in flight varies at random, so
+    /// this first subtracts as many as chance can explain.
     fn has_longer_service_time(&self, window: Counts) -> bool {
         let ignored = self.ignored_connections();
         let by_chance = estimate_in_flight_by_chance(self.counts, window, ignored);

@@ -105,8 +105,9 @@ impl Evidence<'_> {
         }
         // Lately the route denied everybody. That looks intended only if it has always done so,
         // while the former release admitted clients on its other routes.
+        let all_routes_of_change = TestedRequests::Total;
         let was_closed_on_purpose =
-            !self.has_ever_admitted() && self.has_admitted_lately(TestedRequests::Total);
+            !self.has_ever_admitted() && self.has_admitted_lately(all_routes_of_change);
         !was_closed_on_purpose
     }
 
@@ -184,7 +185,8 @@ impl Evidence<'_> {
         }
     }
 
-    /// A new bot adds 4xx, but takes no successes away.
+    /// Whether successes have fallen below `BOTS_MIN_SUCCESS_RATE` times their former rate. A new
+    /// bot adds 4xx, but takes no successes away.
     fn have_rejections_cost_successes(&self) -> bool {
         let before = self.before.counts;
         let expected = self.extrapolate(before.successes.into());
@@ -225,8 +227,10 @@ impl Evidence<'_> {
     /// For how long the node has served requests since the change.
     fn measure_served_ms(&self) -> u64 {
         let node = self.change.node;
-        let in_effect_from = node.node_time(self.change.from);
-        let (_, spans_since) = node.all.split_at(in_effect_from);
+        // The answers in `since` begin at `from`. That is later than `at`, the time of the change,
+        // if the workers took a while to get it.
+        let counted_from = node.node_time(self.change.from);
+        let (_, spans_since) = node.all.split_at(counted_from);
         match (spans_since.first(), spans_since.last()) {
             (Some(oldest), Some(newest)) => newest.last.since(oldest.first),
             _ => 0,

@@ -2,7 +2,8 @@
 //!
 //! `hits` are the answers with the symptom in question, such as 5xx. A `Span` sums a run of answers
 //! from the time `first` to `last`. *Peers* are nodes that did not get the change. The [`Evidence`]
-//! has a route's answers `before` and `since` the change.
+//! has the answers `before` and `since` the change to the `tested` requests: those of one route, or
+//! of several together.
 
 use kctl_protocol::routes::{RouteCounts, Span};
 use kctl_protocol::time::Timestamp;
@@ -25,11 +26,11 @@ impl Evidence<'_> {
     /// Chooses whether the watch waits for more answers to prove a suspected rise. It waits up to
     /// its time limit (`OfRoute`) if the symptom has occurred more than once, and recently.
     pub(super) fn choose_patience(&self) -> Patience {
-        let until = self.change.node.report.timeline.until;
+        let reported_until = self.change.node.report.timeline.until;
         let mut recent_spans = self
             .spans
             .iter()
-            .filter(|span| until.since(span.last) < STALE_MS);
+            .filter(|span| reported_until.since(span.last) < STALE_MS);
         let goes_on = recent_spans.any(|span| self.share(span.counts).hits > 0);
         if goes_on && self.share(self.since).hits > 1 {
             Patience::OfRoute
@@ -44,6 +45,7 @@ impl Evidence<'_> {
             // Cold caches explain only slowness.
             return true;
         };
+        // Collect the evidence again, but count only the answers `from` the end of the warm-up.
         let change = RouteChange {
             from: self.change.from.plus_ms(COLD_CACHE_MS),
             ..self.change
@@ -55,8 +57,8 @@ impl Evidence<'_> {
             return false;
         };
         // The node must be slow compared with its peers too, not only with its own past.
-        let peers_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
-        let slow_ms = limit_ms.max(find_slow_limit_ms(peers_ms as f64) as u64);
+        let peers_mean_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
+        let slow_ms = limit_ms.max(find_slow_limit_ms(peers_mean_ms as f64) as u64);
         let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= slow_ms);
         // The comparable spans are those up to the time that all peers have reported on.
         is_slow && !warm.is_shared_by_peers() && warm.is_lasting(warm.select_comparable_spans())
@@ -78,9 +80,9 @@ impl Evidence<'_> {
         }
 
         // The rise is fading if the latest answers show only a small part of it.
-        let base = self.share(self.before.counts);
+        let before = self.share(self.before.counts);
         let recent = self.share(sum_latest(spans, newest.last.minus_ms(RECENT_WINDOW_MS)));
-        recent.hits > 1 && recent.rise_over(base) > whole.rise_over(base) / FADING_DIVISOR
+        recent.hits > 1 && recent.rise_over(before) > whole.rise_over(before) / FADING_DIVISOR
     }
 }
 

@@ -23,7 +23,7 @@ use crate::traffic::verdict::routes::{NodeRoutes, RouteChange, TestedRequests};
 use crate::traffic::verdict::shares::{self, PEER_GRACE_MS};
 
 /// The highest p-value at which the node counts as worse than its peers.
-const PEER_CHANCE: f64 = 5e-3;
+const MAX_P_VALUE: f64 = 5e-3;
 /// A symptom that hits every request on the node needs at least this many hits to count.
 const MIN_HITS_ON_NODE: u64 = 4;
 /// This many answers without the symptom on the peers then rule out a common cause.
@@ -112,7 +112,8 @@ impl<'a> Evidence<'a> {
         &self.spans[..self.spans.partition_point(|span| span.last <= end)]
     }
 
-    /// Whether the node, with the answers in `sample`, does worse than its peers at the same time.
+    /// Whether the node does worse than its peers at the same time. Here and below, `sample` sums
+    /// the node's answers in [`Self::select_comparable_spans`].
     pub(super) fn is_above_peers(&self, sample: RouteCounts) -> bool {
         let peers = self.change.peers;
         let may_be_outage = self.symptom.harm_in(sample) == Harm::UpstreamErrors;
@@ -165,15 +166,16 @@ impl<'a> Evidence<'a> {
     fn differs_from_peers_beyond_chance(&self, sample: RouteCounts) -> bool {
         let on_peers = self.share(self.peers_since);
         let is_new_on_peers = on_peers.hits > 0 && self.share(self.peers_before).hits == 0;
-        // Each repetition of this test may be a false alarm, so the limit is divided by the tries
-        // (Bonferroni): usually `JUDGEMENTS`, but 1 if every request was hit. A symptom that is new
-        // on a peer may be the first sign of a shared outage, so it always gets the strict limit.
+        // The leader repeats this test about `JUDGEMENTS` times in a watch. Each try may be a false
+        // alarm, so they share the limit (Bonferroni). A symptom that has hit every request counts
+        // as one try, because such a run can only begin at the change. But a symptom that is new on
+        // a peer may be the first sign of a shared outage, so it always gets the strict limit.
         let tries = if is_new_on_peers {
             JUDGEMENTS
         } else {
             self.count_tries()
         };
-        find_chance(self.share(sample), on_peers) <= PEER_CHANCE / tries
+        find_chance(self.share(sample), on_peers) <= MAX_P_VALUE / tries
     }
 
     /// Whether to blame the change although the peers have hardly any requests on the route. After

@@ -49,7 +49,8 @@ fn decide_end(round: &PlanningRound<'_>, applier: &NodeId, scan: &EntityReport) 
     if let Some(obstacle) = &scan.waiting {
         return round.wait_for(applier, obstacle.code.clone(), obstacle.message.clone());
     }
-    if scan.attached_in_a_row < COMPLETE_SCANS {
+    let complete_scans = scan.attached_in_a_row;
+    if complete_scans < COMPLETE_SCANS {
         let configurations = plural::count(operation.entities.len(), "plugin configuration");
         let message = format!("{applier} is re-creating {configurations}");
         return round.wait_for(applier, Code::IN_PROGRESS, message);
@@ -103,8 +104,9 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
     None
 }
 
-/// Whether the agent has acted on a spec from the log position `at` or later. The leader
-/// does not resend a spec whose content is unchanged, so the hash of the current spec counts too.
+/// Whether the agent has acted on a spec from the log position `at` or later. A spec's generation
+/// is its log position. The leader does not resend an unchanged spec, so an older one counts too if
+/// it equals the current spec, cut down to the agent's feature level.
 fn has_spec_since(state: &ClusterState, node: &NodeId, report: &AgentReport, at: Grant) -> bool {
     let status = &report.status;
     let level = report.build.level.unwrap_or(FeatureLevel::SUPPORTED);

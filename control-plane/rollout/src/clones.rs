@@ -29,8 +29,10 @@ pub(super) fn check_node(round: &PlanningRound<'_>, node: &NodeId) -> Option<Wai
     if !round.fleet.is_cloned(node, round.now) {
         return None;
     }
-    // If the leader rejects the remaining copy, the node counts as cloned until a person approves.
-    let message = if round.fleet.refused.contains_key(node) {
+    // If the connected copy stops, the leader may reject the other until a person approves it. The
+    // node still counts as cloned, because its last report came from the stopped copy.
+    let awaits_approval = round.fleet.refused.contains_key(node);
+    let message = if awaits_approval {
         format!(
             "one of two copies of the agent of {node} has stopped; to go on with the other: \
              kctl node approve {node}"

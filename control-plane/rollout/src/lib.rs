@@ -138,7 +138,8 @@ fn plan_forgetting_leftovers(state: &ClusterState, fleet: &Fleet) -> Vec<Command
 }
 
 fn is_fully_removed(plugin: &PluginStatus) -> bool {
-    plugin.stage == Stage::Absent && plugin.staged.is_empty() && plugin.loaded.is_none()
+    let has_files = !plugin.staged.is_empty();
+    plugin.stage == Stage::Absent && !has_files && plugin.loaded.is_none()
 }
 
 /// Nodes that already act for an operation, or will after this round.
@@ -174,8 +175,9 @@ fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
         return served::decide_finish(round);
     };
 
-    // Store the report of a rehearsal before anything can end its step. Operations that were
-    // started together, a batch, roll back together, so even a paused one follows its siblings.
+    // Even in a pause: store the report of a rehearsal before anything can end its step, abort a
+    // mere rehearsal if a person has put its node or group on hold, and roll back together with
+    // the other operations of the batch, which were started with this one.
     let despite_pause = rehearsal::plan_storing_report(round, step)
         .or_else(|| rehearsal::plan_abort_under_hold(round, step))
         .or_else(|| batch::plan_rollback_with_sibling(round));
@@ -256,7 +258,7 @@ fn decide_barrier(
     // Wait or pause if neither requests nor probes could be checked on any node of the wave.
     traffic::wave::decide_unseen(round, step)
         .or_else(|| rehearsal::decide_missing_report(round, step))
-        // This may ask a person to approve the wave, so the automatic checks come first.
+        // The gate may ask a person to approve the wave, so the automatic checks come first.
         .or_else(|| gate::decide(round, step))
         // Wait for the rest of the batch last, so that the health checks go on meanwhile.
         .or_else(|| batch::check_siblings_ready(round).map(|waiting| Decision::wait([waiting])))

@@ -111,11 +111,13 @@ fn can_bring_older_release(operation: &Operation) -> bool {
     if operation.policy.rehearsal_only {
         return false;
     }
-    // Its release lacks a migration whose teardown is due, so that teardown must not run.
+    // `interrupted` lists the migrations that the operation's release lacks, and whose teardown
+    // has not begun. That teardown would delete what the release reads.
     let interrupts_teardown = operation
         .migrations
         .as_ref()
         .is_some_and(|plan| !plan.interrupted.is_empty());
+    // A node that was told to load the new release may yet return to the former one.
     let has_nodes_to_roll_back = !operation.dispatched_nodes(&[StepKind::Enable]).is_empty();
     operation.allow_downgrade || interrupts_teardown || has_nodes_to_roll_back
 }
@@ -143,12 +145,27 @@ fn may_run_other_release(
     if fleet.liveness(node, now) != Liveness::Live {
         return true;
     }
+    // `None` if the node should not have the plugin.
     let wanted = state
         .plugin(&record.group, plugin)
         .filter(|installed| installed.target.includes(node))
         .and_then(|installed| installed.release);
     let wants_other_release = wanted.is_some_and(|wanted| wanted != *digest);
-    wants_other_release || !is_running_only(&report.status, plugin, wanted, digest)
+
+    let status = &report.status;
+    let loaded = status
+        .plugins
+        .get(plugin)
+        .and_then(|status| status.loaded.as_ref())
+        .map(|release| release.digest);
+    // `found` lists the copies of plugins that were installed without kctl.
+    let has_other_unmanaged_release = status
+        .found
+        .iter()
+        .any(|found| found.plugin == *plugin && found.digest != Some(*digest));
+    // Workers from before a reload may still run a former release.
+    let has_old_workers = status.kong.old_workers != 0;
+    wants_other_release || loaded != wanted || has_other_unmanaged_release || has_old_workers
 }
 
 /// Whether the release has migrations. A release that `state` no longer lists may have some.
@@ -159,25 +176,4 @@ pub fn has_migrations(state: &ClusterState, digest: &Digest) -> bool {
             .iter()
             .any(|file| file.path.contains("migrations"))
     })
-}
-
-/// Whether the node has loaded exactly `wanted`, and can run no other release than `digest` in old
-/// workers or from a copy that others installed. `wanted` is `digest`, or `None` if the node should
-/// not have the plugin.
-fn is_running_only(
-    status: &NodeStatus,
-    plugin: &PluginName,
-    wanted: Option<Digest>,
-    digest: &Digest,
-) -> bool {
-    let loaded = status
-        .plugins
-        .get(plugin)
-        .and_then(|status| status.loaded.as_ref())
-        .map(|release| release.digest);
-    let has_other_unmanaged_release = status
-        .found
-        .iter()
-        .any(|found| found.plugin == *plugin && found.digest != Some(*digest));
-    loaded == wanted && !has_other_unmanaged_release && status.kong.old_workers == 0
 }

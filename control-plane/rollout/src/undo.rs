@@ -44,9 +44,9 @@ pub enum UndoObstacle<'a> {
     Forgotten,
     /// kctl has taken over a copy of the plugin that it cannot restore.
     Adopted,
-    /// The group has another release, from this change if the history knows it.
+    /// The group has got another release since. Holds the change that brought it, if known.
     Replaced(Option<&'a ChangeRecord>),
-    /// The removal of the plugin would delete what this change has configured.
+    /// The undo would remove the plugin, and so delete what the given change has configured.
     Configured(&'a ChangeRecord),
 }
 
@@ -142,7 +142,8 @@ impl<'a> UndoPlanner<'a> {
             return UndoVerdict::PluginRemoved;
         }
         let configs = &self.group.configs;
-        if revision.number > 1 && configs.revision_before(revision).is_none() {
+        let is_first_revision = revision.number <= 1;
+        if !is_first_revision && configs.revision_before(revision).is_none() {
             return UndoVerdict::Refused(UndoObstacle::Forgotten);
         }
 
@@ -165,34 +166,23 @@ impl<'a> UndoPlanner<'a> {
             .any(|later| may_overlap(effect.edits(), later.edits()))
     }
 
-    /// Whether a later revision may have altered the plugin's values, even though it is an undo or
-    /// was undone. A change and its undo normally cancel out, except in two cases:
-    ///
-    /// - One of them overwrote the values of another tool (drift).
-    /// - The undo goes back to before `revision`, and may have edited the same fields.
+    /// Whether a revision of a later change may leave the plugin with other values, even if it is
+    /// an undo or was undone. Such pairs normally cancel out, so `is_edited_later` skips them.
     fn has_uncancelled_edits(&self, effect: &PartEffect<'_>, revision: &ConfigRevision) -> bool {
         let revisions = self.group.configs.revisions.iter();
-        let mut of_later_changes = revisions
+        revisions
             .filter(|later| later.number > revision.number)
-            .filter(|later| effect.change.revisions().all(|own| own != later.number));
-        of_later_changes.any(|later| {
-            let all_edits = later.edits.as_ref();
-            let overwrote_drift =
-                all_edits.is_some_and(|all| all.meets_drift.contains(effect.plugin));
-            // An undo either takes one revision back (`reverts`) or returns to one (`undo_to`).
-            let mut undo_targets = later.reverts.iter().chain(&later.undo_to);
-            let undoes_older = undo_targets.any(|target| *target < revision.number);
-            let edits = later.edits_of(effect.plugin);
-            overwrote_drift
-                || (undoes_older && edits.is_some() && may_overlap(effect.edits(), edits))
-        })
+            .filter(|later| effect.change.revisions().all(|own| own != later.number))
+            .any(|later| {
+                follows_drift(later, effect.plugin) || undoes_older(later, revision.number, effect)
+            })
     }
 
-    /// Whether Kong rejected configurations when it got the revision. Kong's values then differ
-    /// from kctl's, although agents report no drift.
+    /// Whether Kong rejected configurations, of any plugin, when it got the revision. Kong's values
+    /// then differ from kctl's, although agents report no drift.
     fn has_refused_configs(&self, revision: &ConfigRevision) -> bool {
         // `applied` is set once Kong has a revision, and lists the rejected configurations. If the
-        // revision was superseded before Kong had it, the first later one with that field counts.
+        // revision was superseded before Kong had it, the first later one that Kong got counts.
         let revisions = self.group.configs.revisions.iter();
         let refused = revisions
             .filter(|later| later.number >= revision.number)
@@ -201,13 +191,30 @@ impl<'a> UndoPlanner<'a> {
     }
 }
 
+/// Whether others had changed the plugin's configurations in Kong before `revision` did. Its
+/// recorded edits compare with Kong, so they do not tell how kctl's own values changed.
+fn follows_drift(revision: &ConfigRevision, plugin: &str) -> bool {
+    let edits = revision.edits.as_ref();
+    edits.is_some_and(|edits| edits.meets_drift.contains(plugin))
+}
+
+/// Whether `later` takes back (`reverts`) or returns to (`undo_to`) a revision before `revision`,
+/// and may have edited the same fields as `effect`.
+fn undoes_older(later: &ConfigRevision, revision: u32, effect: &PartEffect<'_>) -> bool {
+    let mut targets = later.reverts.iter().chain(&later.undo_to);
+    let has_older_target = targets.any(|target| *target < revision);
+    let edits = later.edits_of(effect.plugin);
+    has_older_target && edits.is_some() && may_overlap(effect.edits(), edits)
+}
+
 /// Whether two revisions may edit the same field. Unknown edits may be any.
 fn may_overlap(own: Option<&PluginEdits>, later: Option<&PluginEdits>) -> bool {
     own.zip(later)
         .is_none_or(|(own, later)| own.may_overlap(later))
 }
 
-/// Whether an agent's comparison with Kong shows that others may have changed what the effect did.
+/// Whether an agent reports that Kong may lack what the effect wrote: Kong has rejected any
+/// configuration, or others have removed kctl's tag or edited the same fields.
 fn shows_conflict(report: &ConfigReport, effect: &PartEffect<'_>) -> bool {
     let edits = effect.edits();
     // An undo does not delete a configuration that another tool has written without kctl's tag.
@@ -239,8 +246,8 @@ fn may_touch(edits: &PluginEdits, drift: &Drift) -> bool {
             || drift.fields.is_empty()
             || fields.any(|field| edit.fields.contains(field))
     };
-    let mut named = edits.first.iter();
+    let mut recorded = edits.first.iter();
     edits.more > 0
         || drift.scope.is_empty()
-        || named.any(|edit| edit.scope == drift.scope && has_drifted_field(edit))
+        || recorded.any(|edit| edit.scope == drift.scope && has_drifted_field(edit))
 }

@@ -158,7 +158,7 @@ impl ConfigService for ConfigApi {
         let request = self.member.accept_as_leader(request).await?;
         let update = self.build_undo(&request).await?;
         let group = update.group.clone();
-        // If the undone revision came from an `apply`, warn that the next one would repeat it.
+        // If `kctl apply` made the undone revision, warn that its next run would repeat it.
         let advice = self.member.with_state(|state| {
             let undone = state
                 .groups
@@ -176,8 +176,8 @@ impl ConfigService for ConfigApi {
         Ok(Response::new(accepted))
     }
 
-    /// Declares as intended that revisions have turned successful requests into 4xx (denials). It
-    /// is no error if the group has none, so that a retry succeeds.
+    /// Accepts the group's denials as intended: the 4xx that clients get since a revision, in place
+    /// of successes. A group without denials is no error, so that a retry succeeds.
     async fn accept(
         &self,
         request: Request<v1::AcceptConfigsRequest>,
@@ -185,22 +185,24 @@ impl ConfigService for ConfigApi {
         let request = self.member.accept_as_leader(request).await?;
         let group = parse_allowed_group(&request.group)?;
         let reason = request::parse_reason(&request.reason)?;
-        let accepted = self
+        let denials = self
             .member
             .view(|sources| sources.group(&group))
             .ok_or_else(|| unknown_group(&group))?
             .denials;
-        if !accepted.is_empty() {
+        if !denials.is_empty() {
             let command = Command::AcceptDenials {
                 group,
-                revisions: accepted.iter().map(|denials| denials.revision).collect(),
+                revisions: denials.iter().map(|entry| entry.revision).collect(),
                 reason,
             };
             self.member
                 .propose_or_dry_run(vec![command], request.dry_run, |_| ())
                 .await?;
         }
-        Ok(Response::new(v1::AcceptConfigsResponse { accepted }))
+        Ok(Response::new(v1::AcceptConfigsResponse {
+            accepted: denials,
+        }))
     }
 }
 

@@ -4,8 +4,7 @@
 //! A *feature level* numbers the commands and stored fields that a build understands, so that old
 //! and new members can share a log during an upgrade.
 //!
-//! Members name their level in their reports to the leader. The cluster's level is also the first
-//! byte of a snapshot, and a file in the data directory. Agents get specs cut to their own level.
+//! Each member reports the level of its build. The cluster's level is in the replicated state.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -21,6 +20,7 @@ use super::{ensure_all_support, next_level};
 #[derive(Clone, Debug)]
 pub struct Levels {
     pub consensus: Consensus,
+    /// The artifact store. It is used here only to ask the members for their reports.
     pub artifacts: Artifacts,
 }
 
@@ -45,8 +45,9 @@ impl Levels {
         if is_allowed() {
             return Ok(());
         }
-        // The stored level stays too low while a member is old or silent; this names that member.
-        // It can also succeed: `raise` never stores a level below 3, which all may still support.
+        // Let the members' reports decide: an old or silent member causes the error. If all support
+        // `needed` but one is below level 3, the command may go ahead without a raise, because that
+        // member could not decode `RaiseFeatureLevel`.
         self.consensus
             .with_state(|state| ensure_all_support(state, &reports, needed))
     }
@@ -58,16 +59,17 @@ impl Levels {
 /// `NO_QUORUM`.
 pub(super) async fn raise(consensus: &Consensus, reports: &MemberReports) -> Result<(), Fault> {
     let reachable_level = || consensus.with_state(|state| next_level(state, reports));
-    // Decide again after a linearizable read: a leader that has not applied its whole log yet may
-    // take the cluster for a new one, or miss a member.
     if reachable_level().is_none() || consensus.ensure_linearizable().await.is_err() {
         return Ok(());
     }
+    // Decide again after that linearizable read: a leader that has not applied its whole log yet
+    // may take the cluster for a new one, or miss a member.
     let Some(level) = reachable_level() else {
         return Ok(());
     };
 
-    // A rejection means that another task raised it first.
+    // Only a failure to commit is an error. If the state rejects the command, another task has
+    // raised the level first.
     let result = consensus
         .propose(vec![Command::RaiseFeatureLevel { level }])
         .await;

@@ -63,7 +63,7 @@ impl ViewSources<'_> {
             .ok_or_else(|| changes::not_found(group, number))
     }
 
-    /// The view of a change that is not stored.
+    /// The view of a change that is only planned, and so has no time, outcome or effects yet.
     pub fn planned_change(&self, name: &GroupName, change: &ChangeRecord) -> v1::ChangeView {
         v1::ChangeView {
             created_at: None,
@@ -154,7 +154,8 @@ impl ViewSources<'_> {
             rescue: change.is_rescue,
             // Only the leader's API knows why the next step cannot start, and fills that in.
             obstacle: None,
-            // `kctl undo` exists from level 6. `is_certain` says whether it will be accepted.
+            // `kctl undo` exists from level 6. `is_certain` says whether it will be accepted; the
+            // empty list of plugins asks about the whole change.
             undoable: self.state.feature_level >= FeatureLevel::SIX
                 && undo_planner.is_certain(change, &[]),
             incomplete: is_incomplete(self.state, group, change, &undo_planner.effects),
@@ -222,7 +223,8 @@ impl ViewSources<'_> {
         else {
             return missing;
         };
-        // Kong may have got the revision only together with a later one, which has the rejections.
+        // If Kong got this revision only as part of a later one, that one records what Kong
+        // rejected. `find_written` returns whichever was written.
         let refused = progress::find_written(&group.configs, revision.number)
             .map_or(0, progress::count_refused);
         if step.rollback.is_some() {

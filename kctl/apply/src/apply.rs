@@ -129,9 +129,9 @@ impl Wanted {
 
 /// Rebuilds from a saved plan what kctl had read from the decK files.
 fn restore_files(saved: &SavedPlan, args: &ApplyArgs) -> MergedDeckFiles {
-    // A plan does not record whether its files had `_kctl.plugins`, so infer that from its format.
-    // Plans that wait for objects from decK have the same format. For those, the wrong `true` is
-    // harmless: it only skips a write that would change nothing.
+    // A plan does not record whether its files listed plugins (`_kctl.plugins`). Assume so if it
+    // is checked by its changes (see `plan_and_start`). That is wrong for a plan that only waits
+    // for decK's objects, but harmless: it skips a write that would change nothing.
     let may_list_plugins = saved.is_checked_by_changes();
     MergedDeckFiles {
         request: saved.request.clone(),
@@ -179,7 +179,7 @@ async fn plan_and_start(
     intent: Option<&str>,
     args: &ApplyArgs,
 ) -> CommandOutcome {
-    let needs_plan = match &wanted.saved_plan {
+    let needs_whole_plan = match &wanted.saved_plan {
         Some(saved) => {
             // Add the installs and removals of the plan that are still open.
             saved.restore(&mut wanted.changes)?;
@@ -192,7 +192,7 @@ async fn plan_and_start(
         .changes
         .plan_konnect(results.ctx, listed, &args.flow)
         .await?;
-    if !needs_plan {
+    if !needs_whole_plan {
         return konnect
             .run_around(Box::pin(apply_only_configs(results, &wanted, intent, args)))
             .await;
@@ -230,15 +230,16 @@ async fn apply_only_configs(
 }
 
 fn warn_of_unused_rollout_options(changes: &PluginChanges, args: &ApplyArgs) {
-    // Only these options also apply to configurations. A policy that differs has further ones.
+    // Build the policy from only the options that also apply to configurations. If the real policy
+    // differs from it, the user has given an option that is only for releases.
     let watch = args.plugins.rollout.watch;
-    let plain_policy = RolloutPolicy {
+    let configs_policy = RolloutPolicy {
         no_traffic_check: watch.no_traffic_check,
         max_watch_ms: watch.limit.max_watch_ms,
         accept: configs::list_accepted(&args.plugins.rollout),
         ..RolloutPolicy::default()
     };
-    let has_rollout_options = changes.options.request.policy != Some(plain_policy);
+    let has_rollout_options = changes.options.request.policy != Some(configs_policy);
     if has_rollout_options {
         let warning = "no release changes, so the options of the rollout have no effect";
         show_warnings(args.flow.progress, [&warning.to_owned()]);
@@ -279,11 +280,13 @@ async fn execute(
     show_plan(flow.progress, plan.report.list_briefly());
     results.report = Some(plan.report);
 
+    let changes_plugins = !changes.is_empty();
     match intent {
-        // Without installs and removals, as in a half-applied saved plan, one request is enough.
-        Some(intent) if !changes.is_empty() => {
+        Some(intent) if changes_plugins => {
             run_by_leader(results, wanted, &steps, konnect, intent, flow).await
         }
+        // The members are too old to run the steps. Or only configurations are left, as in a
+        // half-applied saved plan, and one request writes them.
         _ => {
             let runner = by_client::Runner {
                 changes,
@@ -323,8 +326,9 @@ async fn run_by_leader(
     outcome
 }
 
-/// Adds the rehearsal of the whole change to the plan, if a person reads it or if it can stop the
-/// change. If no plugin changes, the leader's own rehearsal of the write stops it early enough.
+/// Adds the rehearsal of the whole change to the plan, if a person reads the plan, or if both
+/// plugins and configurations change. The leader rehearses a write of configurations too, but that
+/// can stop the change in time only if no plugin changes before it.
 async fn rehearse(
     ctx: &CommandContext,
     changes: &PluginChanges,

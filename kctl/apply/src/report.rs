@@ -171,10 +171,11 @@ impl DiffOutput {
         !self.changes.is_empty() || !self.installs.is_empty() || !self.removals.is_empty()
     }
 
-    /// Masks the values of variables in the parts that do not come from the comparison.
+    /// Masks the values of environment variables in the fields that are filled after [`Self::new`].
     pub fn mask_plan(&mut self) {
         let values = &self.masked_values;
         let installs = self.installs.iter_mut();
+        // The configured values that an install drops. Also mask those that look like secrets.
         for dropped in installs.flat_map(|install| &mut install.dropped) {
             let mut old = serde_json::from_str(&dropped.old).unwrap_or_default();
             mask_by_signs(&dropped.path, &mut old);
@@ -220,7 +221,7 @@ impl ProblemOutput {
         let awaits_deck = code == Code::CONFIG_REFERENCE_UNKNOWN
             && entry.is_some_and(|(files, index)| files.defines_target_of(index, &problem.path));
         let mut message = problem.message;
-        // The agent's message may suggest a similar name, but this one is not misspelt.
+        // The name is not misspelt, so replace the agent's message, which may suggest another.
         if awaits_deck
             && let Some((files, index)) = entry
             && let Some(plain) = describe_unknown_target(files, index, &problem.path)

@@ -115,13 +115,13 @@ fn is_fully_restored(view: &OperationView) -> bool {
         return false;
     }
     let is_undone_removal = view.phase == Phase::Compensated;
+    // Only an install or upgrade that has rolled back completely has this description.
     let is_rolled_back_install = evidence::describe_rollback(view).is_some();
     view.phase == Phase::Aborted || is_undone_removal || is_rolled_back_install
 }
 
-/// Prints some of the warnings that agents report for the nodes of these operations: those of
-/// `AFTER_SUCCESS` if the operation succeeded, and `DECLARATIVE_CONFIG_REVERTED` in any case. The
-/// latter says that a rollback has edited the node's declarative file, or that an undo would.
+/// Prints the warnings that agents report for the nodes of these operations, if they concern the
+/// command.
 pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[OperationView]) {
     /// These matter only on a node that now runs the release: checks that could not run, growing
     /// memory, and problems that may keep Kong's next start from loading the plugins.
@@ -139,6 +139,7 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
     let successful = operations
         .iter()
         .filter(|view| view.phase == Phase::Succeeded);
+    // In the `Enable` step, a node loads the release.
     let changed_nodes = list_nodes_of_steps(successful, &[StepKind::Enable]);
     // A dry run with `--rehearse` has no `Enable` step.
     let target_nodes =
@@ -154,6 +155,7 @@ pub(crate) async fn warn_of_node_conditions(ctx: &CommandContext, operations: &[
         for condition in &node.conditions {
             let code = Code::parse(&condition.code);
             let follows_success = AFTER_SUCCESS.contains(&code) && changed_nodes.contains(&node.id);
+            // A rollback has edited the node's declarative file, or an undo would.
             if follows_success || code == Code::DECLARATIVE_CONFIG_REVERTED {
                 let nodes = nodes_by_warning.entry(&condition.message).or_default();
                 nodes.push(&node.id);
@@ -177,8 +179,8 @@ fn list_nodes_of_steps<'a>(
         .collect()
 }
 
-/// Shows the warnings and the progress of one step's operations, and returns them once they are
-/// done.
+/// Shows the warnings and the progress of operations that have started together, and returns them
+/// once they are done.
 pub async fn follow_operations(
     ctx: &CommandContext,
     answers: &[OperationAccepted],

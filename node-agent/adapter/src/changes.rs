@@ -2,13 +2,14 @@
 //!
 //! A change passes through these modules:
 //!
-//! - `preflight` tests the new plugins in a temporary Kong.
-//! - `rehearse` compares the former and the new release there, on the same requests.
+//! - `preflight` tests the new plugins with `kong config parse`, or in a temporary Kong.
+//! - `rehearse` compares the former and the new release in temporary Kongs, on the same requests.
 //! - `enact` checks the node, edits kong.conf, and rolls back after a failure.
 //! - `reload` makes Kong load the edited file.
 //! - `prove` checks that Kong's new workers run the wanted releases.
 //!
 //! `wanted` is the whole list of plugins after a change, and `before` is the list to roll back to.
+//!
 //! `unless_stopping` holds a result back while Kong's container shuts down, so that the agent
 //! reports no failure that the shutdown has caused. `secrets.read` learns the secret values in
 //! Kong, so that an error which quotes one is masked.
@@ -36,13 +37,15 @@ use crate::rehearse::sides::read_proven_plugins;
 
 #[async_trait]
 impl PluginListChanges for Kong {
+    /// Tests whether Kong can load `wanted`, and checks the configurations of the plugins in
+    /// `config_checks`. `mode` says whether the test always starts a temporary Kong.
     async fn preflight(
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,
-        plugins: &ConfigChecks,
+        config_checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        let preflight = self.tester.preflight(wanted, mode, plugins);
+        let preflight = self.tester.preflight(wanted, mode, config_checks);
         let (_, result) = tokio::join!(self.secrets.read(), preflight);
         self.node.unless_stopping(result).await
     }
@@ -51,12 +54,12 @@ impl PluginListChanges for Kong {
         &self,
         wanted: &WantedPlugins,
         mode: Preflight,
-        plugins: &ConfigChecks,
+        config_checks: &ConfigChecks,
         rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
-        let preflight = self
-            .tester
-            .preflight_with_rehearsal(wanted, mode, plugins, rehearsal);
+        let preflight =
+            self.tester
+                .preflight_with_rehearsal(wanted, mode, config_checks, rehearsal);
         let (_, result) = tokio::join!(self.secrets.read(), preflight);
         self.node.unless_stopping(result).await
     }
@@ -65,8 +68,9 @@ impl PluginListChanges for Kong {
         read_proven_plugins(&self.node)
     }
 
-    /// Rehearses a change outside an operation. `previewed` has the plugins after a change that is
-    /// only rehearsed. Without it, both sides run the `proven` ones, which Kong was seen to run.
+    /// Rehearses a change outside an operation. Both temporary Kongs run the `proven` plugins,
+    /// which the real Kong was seen to run. If the change would alter the plugins too, `previewed`
+    /// has those for the Kong with the change.
     async fn rehearse_change(
         &self,
         change: &ChangeRehearsal,
@@ -134,6 +138,7 @@ impl PluginListChanges for Kong {
         changer.roll_back(before, progress).await
     }
 
+    /// Finishes the plugins' database migrations, if that is due.
     async fn finish_migrations(&self) -> Result<(), Failure> {
         // A change in progress may bring migrations that this request is not about. Skip it; the
         // leader asks again.

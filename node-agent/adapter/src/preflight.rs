@@ -2,9 +2,9 @@
 //! gathers the inputs from the node; `kctl_kong::scratch::preflight` has the checks themselves.
 //!
 //! Throughout, `wanted` is the list of plugins to test, and `checks` names the plugins whose
-//! existing configurations are tested too. `mode` is the requested level: `Parse` asks Kong to
-//! parse the files, and the stricter `Boot` also starts it. The returned [`PreflightCheck`] says
-//! how far the test really went.
+//! existing configurations are tested too. [`Preflight`] is the requested level: `Parse` asks Kong
+//! to parse the files, and the stricter `Boot` also starts it. The returned [`PreflightCheck`] is
+//! the level that the test really reached.
 
 pub(crate) mod boot_check;
 mod existing_configs;
@@ -42,7 +42,8 @@ pub(crate) struct ScratchTester {
     pub renderer: Arc<ConfRenderer>,
     /// Warnings for the node's status.
     notices: Arc<Mutex<Notices>>,
-    /// The releases that have passed `check_defaults`, which is repeated just before their reload.
+    /// The releases that have passed `check_defaults`, the check that Kong will have their default
+    /// values. It is repeated just before their reload.
     with_checked_defaults: Mutex<BTreeMap<PluginName, Digest>>,
 }
 
@@ -64,13 +65,13 @@ impl ScratchTester {
     pub(crate) async fn preflight(
         &self,
         wanted: &WantedPlugins,
-        mode: Preflight,
+        level: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
-        let check = self.test_with_schemas(wanted, mode, checks).await?;
+        let reached = self.test_with_retry(wanted, level, checks).await?;
         // A Kong that reloads from a cached configuration may lack the new release's defaults.
         Box::pin(self.check_defaults(wanted, checks)).await?;
-        Ok(check)
+        Ok(reached)
     }
 
     /// Runs the test, and repeats it if an unknown schema may have decided the result.
@@ -78,10 +79,10 @@ impl ScratchTester {
     /// The test uses copies of the configurations, without the values that the new release has no
     /// field for and is allowed to drop. Finding these values needs the releases' schemas, which
     /// only a started Kong can provide. So a scratch Kong starts before the second test.
-    async fn test_with_schemas(
+    async fn test_with_retry(
         &self,
         wanted: &WantedPlugins,
-        mode: Preflight,
+        level: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
         // Clear the former warning that a change reverts edits of the declarative file.
@@ -91,14 +92,14 @@ impl ScratchTester {
 
         let running = self.node.running_plugins();
         let mut plugin_lists = vec![wanted];
-        // Without `may_drop_values`, a value may be dropped only if it is the running release's
-        // default. So that release's schema is needed too.
-        if checks.values().any(|check| !check.may_drop_values) {
+        let may_drop_only_defaults = checks.values().any(|check| !check.may_drop_values);
+        if may_drop_only_defaults {
+            // Only the running release's schema tells which values are defaults.
             plugin_lists.push(&running);
         }
         let unknown_before = count_unknown_schemas(&self.node.schemas(), &plugin_lists);
 
-        let result = self.test_with_existing_configs(wanted, mode, checks).await;
+        let result = self.test_with_existing_configs(wanted, level, checks).await;
         let depends_on_schemas = match &result {
             // The declarative file may have a saved copy of values that an earlier change dropped.
             // Only the schema tells whether the new release gets them back.
@@ -108,7 +109,7 @@ impl ScratchTester {
         if depends_on_schemas {
             self.boot_to_learn_schemas(&plugin_lists).await;
             if count_unknown_schemas(&self.node.schemas(), &plugin_lists) < unknown_before {
-                return self.test_with_existing_configs(wanted, mode, checks).await;
+                return self.test_with_existing_configs(wanted, level, checks).await;
             }
         }
         result
@@ -133,21 +134,21 @@ impl ScratchTester {
     async fn test_with_existing_configs(
         &self,
         wanted: &WantedPlugins,
-        mode: Preflight,
+        level: Preflight,
         checks: &ConfigChecks,
     ) -> Result<PreflightCheck, Failure> {
         let prepared = match self.node.read_prepared() {
             Ok(prepared) if !checks.is_empty() => prepared,
             // No plugin needs its configurations tested, or there are no settings to find them by.
-            _ => return self.test_in_scratch(wanted, mode, &[]).await,
+            _ => return self.test_in_scratch(wanted, level, &[]).await,
         };
 
         // The agent's own setting may demand `Boot` although the request does not.
-        let stricter_mode = mode.max(self.node.config.preflight);
+        let stricter_level = level.max(self.node.config.preflight);
         let reading = read_existing_configs(&self.node, &prepared, wanted, checks);
         let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
-            Some(Ok(configs)) => return self.test_with_partials(wanted, mode, configs).await,
-            Some(Err(failure)) if can_skip_configs(&failure, stricter_mode, checks) => {
+            Some(Ok(configs)) => return self.test_with_partials(wanted, level, configs).await,
+            Some(Err(failure)) if can_skip_configs(&failure, stricter_level, checks) => {
                 format!("Kong's Admin API failed ({})", failure.code)
             }
             Some(Err(failure)) => return Err(failure),
@@ -156,12 +157,12 @@ impl ScratchTester {
 
         // Test only the plugins. Failing instead could block the very release that repairs the
         // Admin API.
-        let check = self.test_in_scratch(wanted, mode, &[]).await?;
+        let reached = self.test_in_scratch(wanted, level, &[]).await?;
         let names = Vec::from_iter(checks.keys().map(PluginName::as_str)).join(", ");
         let message =
             format!("{reason_to_skip}, so the configurations of {names} were not checked");
         self.notices.lock().skipped_checks = Some(Failure::new(Code::NO_PREFLIGHT, message));
-        Ok(check)
+        Ok(reached)
     }
 
     /// Tests `wanted` with `all_configs`. Warns if they lack the values of a partial, a block of
@@ -169,21 +170,21 @@ impl ScratchTester {
     async fn test_with_partials(
         &self,
         wanted: &WantedPlugins,
-        mode: Preflight,
+        level: Preflight,
         mut all_configs: Vec<ExistingConfigs>,
     ) -> Result<PreflightCheck, Failure> {
         let mut lacks_partials = false;
         for configs in &mut all_configs {
             lacks_partials |= skip_unmerged(configs);
         }
-        let check = self.test_in_scratch(wanted, mode, &all_configs).await?;
+        let reached = self.test_in_scratch(wanted, level, &all_configs).await?;
         // `skipped_checks` holds only one warning. If Kong only parsed the files, it may already
         // hold the more important one: that Kong's start was skipped.
-        if lacks_partials && check != PreflightCheck::Parsed {
+        if lacks_partials && reached != PreflightCheck::Parsed {
             let message = "kctl cannot resolve some partials, so their values were not checked";
             self.notices.lock().skipped_checks = Some(Failure::new(Code::NO_PREFLIGHT, message));
         }
-        Ok(check)
+        Ok(reached)
     }
 }
 
@@ -196,11 +197,11 @@ fn count_unknown_schemas(schemas: &SchemaStore, plugin_lists: &[&WantedPlugins])
 
 /// Whether the preflight may pass although reading the configurations ended with `failure`. Only a
 /// rollback, or a test at the lenient level `Parse`, may do without them.
-fn can_skip_configs(failure: &Failure, mode: Preflight, checks: &ConfigChecks) -> bool {
+fn can_skip_configs(failure: &Failure, level: Preflight, checks: &ConfigChecks) -> bool {
     // An outage is transient, so the agent retries later instead of skipping the check.
     if failure.code == Code::DATABASE_UNREACHABLE {
         return false;
     }
     let is_rollback = checks.values().all(|check| check.goes_back);
-    is_rollback || mode == Preflight::Parse
+    is_rollback || level == Preflight::Parse
 }

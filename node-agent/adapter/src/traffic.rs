@@ -70,9 +70,8 @@ impl Traffic for Kong {
     async fn sample_traffic(&self) -> Option<TrafficSample> {
         let (mut sample, mut raw) = self.traffic.take_sample(&self.node)?;
         let secrets = &self.secrets;
-        // Errors from before the agent's start (`past`), and the exits of plugin servers, may quote
-        // secrets. `add_exits_and_past` masks only secrets that the agent has already read from
-        // Kong, so read them first.
+        // Errors from before the agent's start, and the exits of plugin servers, may quote secrets.
+        // Masking them uses only the secrets that the agent knows, so read Kong's first.
         if !raw.past.is_empty() || !raw.exited.is_empty() {
             secrets.read().await;
         }

@@ -30,8 +30,8 @@ const MIN_PAUSE_MS: u64 = 500;
 const MAX_PAUSE_MS: u64 = 5_000;
 /// Keeps the doubling from overflowing.
 const MAX_DOUBLINGS: u32 = 10;
-/// Longest pause while the database is unreachable. It is short, because the next try may be a
-/// rollback.
+/// The longest pause while Kong's database is unreachable. It is short, so that a rollback that
+/// waits for the database continues soon.
 const DATABASE_PAUSE_MS: u64 = 1_000;
 
 /// A `not_before` that has always passed.
@@ -53,25 +53,24 @@ struct Attempt {
     /// Why the agent has given up under this grant.
     failure: Option<Failure>,
     /// The releases that have passed a preflight in which no other plugin changed, newest last.
-    /// `None` stands for a removal: Kong passed without the plugin.
+    /// `None` stands for a removal: Kong passed without the plugin. Outlives the grant.
     passed: Vec<Option<ReleaseRef>>,
-    /// Those of `passed` whose preflight had the stricter level `Boot`, which starts a temporary
-    /// Kong. The other level only asks Kong to parse the files.
+    /// Like `passed`, but only for preflights that were to start a temporary Kong (`Boot`), and not
+    /// just to parse the files.
     #[serde(default)]
     booted: Vec<Option<ReleaseRef>>,
-    /// The last passed preflight in which other plugins changed too.
+    /// The last passed preflight in which other plugins changed too. Outlives the grant.
     #[serde(skip)]
     shared: Option<SharedPass>,
     /// A preflight or reload together with other plugins failed. The next one has as few plugins as
     /// possible, to find the faulty one.
     #[serde(default)]
     alone: bool,
-    /// The last try had to wait, because it would have dropped a plugin that Kong's entities use.
-    /// Unlike `waiting`, this is written to the disk, so that Kong's next start keeps the plugin.
+    /// The last try had to wait: it would have dropped a plugin from `plugins` in kong.conf that
+    /// still has configurations. This is stored, so that Kong's next start keeps the plugin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     in_use: bool,
-    /// A preflight has passed under this grant. `passed` and `shared` cannot tell that, because
-    /// they outlive a grant.
+    /// A preflight has passed under this grant, not only under an earlier one.
     #[serde(skip)]
     has_passed_under_grant: bool,
     /// How far the preflight of each release really went under this grant, for the status. A node
@@ -165,10 +164,9 @@ impl Attempts {
         self.get(plugin, grant).is_some_and(|attempt| attempt.alone)
     }
 
-    /// Records that a change of these plugins has failed. Returns whether the failure is final.
-    ///
-    /// The first failure of several plugins together is not final. Any of them may be the cause, so
-    /// each is tried alone next.
+    /// Gives up on a failed change of these plugins, and returns true. If several plugins have
+    /// failed together for the first time, it returns false instead: any of them may be the cause,
+    /// so each is tried alone next.
     pub fn give_up(&mut self, plugins: &Grants, failure: &Failure) -> bool {
         // Some plugins cannot be separated, such as two that ship the same Lua module. They share
         // the next try although they are marked `alone`, and its failure is final.
@@ -189,7 +187,7 @@ impl Attempts {
     /// Like [`Self::give_up`], for a preflight. If Kong's message names some of the plugins, only
     /// these are tried alone next. Returns whether the failure is final.
     pub fn record_failed_preflight(&mut self, plugins: &Grants, failure: &Failure) -> bool {
-        // Skip those that are marked `alone` already. Marking them again would retry forever.
+        // A plugin that is marked `alone` already must not count, or the retries would never end.
         let mut new_suspects = plugins.clone();
         new_suspects.retain(|plugin, grant| {
             failure.message.contains(plugin.as_str()) && !self.must_go_alone(plugin, *grant)
@@ -253,9 +251,8 @@ impl Attempts {
         }
     }
 
-    /// Gives up at once on each plugin whose rehearsal has failed. A retry alone could hide
-    /// a fault that shows only together with another new release. The other plugins still need
-    /// their preflight.
+    /// Gives up at once on each plugin whose rehearsal has failed, and records nothing for the
+    /// others. A retry alone could hide a fault that shows only together with another new release.
     pub fn record_failed_rehearsals(
         &mut self,
         plugins: &Grants,

@@ -63,9 +63,9 @@ impl RehearsalPlan {
         variant.map_or(position, |variant| variant.base)
     }
 
-    /// Whether the request at `position` lacks credentials, and another one for its route has
-    /// invented ones. The other request gets past Kong's authentication, so this one needs no retry
-    /// that skips the auth plugins.
+    /// Whether the request at `position` lacks credentials, and another one for the same plugin,
+    /// route and consumer has invented ones. The other request gets past Kong's authentication, so
+    /// this one need not be sent again with the auth plugins turned off.
     pub fn is_also_sent_with_credentials(&self, position: usize) -> bool {
         let base = &self.requests[self.find_base(position)];
         let mut with_credentials = self
@@ -95,8 +95,10 @@ impl RehearsalPlan {
     /// Fills [`Self::read_inputs`].
     pub fn note_inputs(&mut self, runs: [&Run; 2]) {
         for exchange in runs.iter().flat_map(|run| run.exchanges.values().flatten()) {
-            self.read_inputs
-                .extend(exchange.bypassed().inputs.iter().cloned());
+            // If another plugin, such as `key-auth`, answered before the tested one could run, the
+            // request was sent again with that plugin turned off.
+            let last_attempt = exchange.bypassed();
+            self.read_inputs.extend(last_attempt.inputs.iter().cloned());
         }
     }
 }
@@ -108,8 +110,8 @@ pub enum RehearsalSubject {
     /// Only the code of plugins.
     #[default]
     Releases,
-    /// The code of plugins, and configurations that the user has edited to suit it. The rules for
-    /// upgrades judge the result.
+    /// The code of plugins, and configurations that the user has edited to suit it. This still
+    /// counts as an upgrade, not as a change of configurations.
     ReleasesAndValues(Value),
     /// The configurations of plugins, and perhaps their code too.
     Configurations(Value),

@@ -87,6 +87,7 @@ pub enum PluginInput {
     UpstreamField(String),
     /// The plugin has tried to connect to a service.
     Service,
+    /// A field in that service's answer.
     ServiceField(String),
     /// The plugin has set a timer that is not due yet.
     Timers,
@@ -123,7 +124,7 @@ pub struct Exchange {
     pub lines: Lines,
     /// Kong's error log meanwhile, and the output of plugin servers.
     pub log: String,
-    /// Set if another plugin than the tested one answered the request.
+    /// The repeat of the request, if another plugin than the tested one answered it.
     pub bypass: Option<Box<Bypass>>,
 }
 
@@ -193,7 +194,7 @@ impl Call {
     }
 }
 
-/// In the order in which Kong runs them. Behaviour files store these names.
+/// In the order in which Kong runs them. The names are stored in files, so keep them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PluginPhase {
@@ -216,7 +217,7 @@ pub enum PluginPhase {
 pub enum MissingPart {
     /// A socket that the rehearsal's sandbox refused.
     Network,
-    /// A TCP connection, which the stub for services took or refused.
+    /// A TCP connection to another server. The rehearsal imitates it, or refuses the connection.
     Service,
     Database,
     /// Write access outside the scratch prefix.
@@ -278,7 +279,7 @@ impl Run {
 }
 
 impl Exchange {
-    /// The exchange of the [`Bypass`], or this one if it has no bypass.
+    /// The repeat without the plugins that answered first, or this exchange if there was none.
     pub fn bypassed(&self) -> &Self {
         self.bypass.as_ref().map_or(self, |bypass| &bypass.exchange)
     }
@@ -300,7 +301,7 @@ impl Exchange {
         }
     }
 
-    /// The consumer that the node lacks, if the plugin that needs it has failed the request.
+    /// The consumer that a plugin did not find on this node, if that plugin then answered 500.
     pub fn find_absent_consumer(&self) -> Option<&str> {
         let call = self.calls.iter().find(|call| call.has_answered)?;
         let consumer = call.absent_consumer.as_deref()?;

@@ -44,20 +44,22 @@ pub fn take_back(
         .map(|edit| edit.clone().invert())
         .collect();
 
-    // Find the configurations that a later revision has deleted or created anew.
-    let mut later_ids = BTreeSet::new();
-    let mut later_scopes = BTreeSet::new();
+    // Find the configurations that a later revision has deleted or created anew. A new one may have
+    // another id, so also match by plugin and scope: its service, route and consumer.
+    let mut recreated_or_deleted_ids = BTreeSet::new();
+    let mut recreated_or_deleted_scopes = BTreeSet::new();
     for change in undone.later {
         if change.action != Action::Update {
-            later_ids.insert(change.id.as_str());
-            later_scopes.insert((&change.plugin, change.scope.clone()));
+            recreated_or_deleted_ids.insert(change.id.as_str());
+            recreated_or_deleted_scopes.insert((&change.plugin, change.scope.clone()));
         }
     }
     let replaced_ids = edits
         .iter()
         .filter(|edit| {
-            later_ids.contains(edit.id())
-                || later_scopes.contains(&(&edit.entry.name, edit.entry.scope.describe()))
+            recreated_or_deleted_ids.contains(edit.id())
+                || recreated_or_deleted_scopes
+                    .contains(&(&edit.entry.name, edit.entry.scope.describe()))
         })
         .map(|edit| edit.id().to_owned())
         .collect();
@@ -112,8 +114,10 @@ pub fn list_repeated(planned: &[ConfigEdit], earlier: &[ConfigEdit]) -> BTreeSet
 }
 
 /// Builds the request that turns the `current` set into the earlier set `target`, except for the
-/// `suspended` plugins, which are not installed or are being removed. `target_ids` are the ids that
-/// kctl managed at that time; the caller may have dropped outdated entries from `target`.
+/// `suspended` plugins, which are not installed or are being removed.
+///
+/// `target` lacks the configurations of plugins that were removed and installed anew since.
+/// `target_ids` has all ids that kctl managed at that revision, theirs too.
 pub fn return_to(
     mut target: ConfigSet,
     target_ids: &BTreeSet<String>,
@@ -124,9 +128,9 @@ pub fn return_to(
     // the target revision, it gets its original values instead of being deleted.
     let managed_ids = current.ids();
     for (id, before_adoption) in current.adopted {
-        let was_adopted_before_target = target.adopted.get(&id) == Some(&before_adoption);
-        let is_adopted_later = !target_ids.contains(&id) && !was_adopted_before_target;
-        if is_adopted_later && managed_ids.contains(&id) {
+        let target_has_same_adoption = target.adopted.get(&id) == Some(&before_adoption);
+        let was_adopted_after_target = !target_ids.contains(&id) && !target_has_same_adoption;
+        if was_adopted_after_target && managed_ids.contains(&id) {
             target.entries.push(before_adoption);
         }
     }

@@ -26,7 +26,8 @@ pub fn occurs_in(text: &str, value: &Value) -> bool {
     occurs_in_scalar(text, value) || occurs_in_key(text, value)
 }
 
-/// A short text counts only as a whole key, because most keys are the names of fields.
+/// Most keys are the names of fields, so this is stricter than [`occurs_in_scalar`]. A short text
+/// never counts, a distinctive one counts as a whole key, and only a long one as a part of a key.
 fn occurs_in_key(text: &str, value: &Value) -> bool {
     match value {
         Value::Array(list) => list.iter().any(|inner| occurs_in_key(text, inner)),
@@ -41,6 +42,7 @@ fn occurs_in_key(text: &str, value: &Value) -> bool {
     }
 }
 
+/// A short text counts only as a whole string or number, and a distinctive one as a part too.
 fn occurs_in_scalar(text: &str, value: &Value) -> bool {
     let has_text = |scalar: &str| {
         scalar == text || (text.len() >= MIN_DISTINCTIVE_LENGTH && scalar.contains(text))
@@ -90,6 +92,7 @@ pub fn record_fields(
     }
 }
 
+/// Cuts `config.redis.password` to `config.redis`.
 fn cut_to_outer_field(path: &str) -> String {
     Vec::from_iter(path.split('.').take(2)).join(".")
 }

@@ -64,7 +64,7 @@ pub struct Writes {
     pub refused: BTreeMap<String, Failure>,
     /// The differences that stay; those that open routes come first.
     pub drift: Vec<Drift>,
-    /// The plugins of the entities that have lost only kctl's tag.
+    /// The plugins of the entities that differ only by lacking the tag that marks them as kctl's.
     pub untagged: BTreeSet<String>,
     /// The configurations that kctl has deleted, and another tool has created again.
     pub recreated: Vec<Drift>,
@@ -84,42 +84,42 @@ enum Reason {
 /// Compares `set` with Kong, and sorts each difference into one field of [`Writes`]. The caller has
 /// removed the suspended plugins from Kong's rows, so that they are not deleted here.
 pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
-    // kctl must delete the entities that it owns and that have no entry in the set any more.
-    let deleted_ids = &set.owned - &set.ids();
-    // This follows renamed routes, services and consumers. It also removes an id from `owned` if
-    // another tool has created an entity with it, so `deleted_ids` has to come first.
+    // The ids that kctl manages in Kong (`owned`), but that the set has no entry for any more.
+    let ids_to_delete = &set.owned - &set.ids();
+    // Aligning follows renamed routes, services and consumers. It also removes an id from `owned`
+    // if another tool has created an entity with it, so `ids_to_delete` has to come first.
     let mut set = set.align_with_kong(kong);
-    let live = LiveConfigs::new(kong);
+    let in_kong = LiveConfigs::new(kong);
     let mut writes = Writes::default();
     if duty.writes_revision {
-        writes.refused = refuse_conflicts(&mut set, &deleted_ids, kong, duty);
+        writes.refused = refuse_conflicts(&mut set, &ids_to_delete, kong, duty);
     }
     if kong.declarative {
         // An adopted entity may have another id on each node, which is no drift. Use this node's.
-        set.follow_adopted_ids(&live);
+        set.follow_adopted_ids(&in_kong);
     }
-    // `unusable` has the entries with a problem, such as a reference to a missing route.
-    let (comparison, unusable) = set.compare_with(kong, &duty.suspended);
+    // An entry has a problem if Kong cannot have it, for example because its route is missing.
+    let (comparison, entry_problems) = set.compare_with(kong, &duty.suspended);
 
-    let mut findings = drift::Findings::new(&set, &live);
-    for (position, problem) in unusable {
+    let mut drift_findings = drift::Findings::new(&set, &in_kong);
+    for (position, problem) in entry_problems {
         let entry = &set.entries[position];
         let id = entry.id.clone().unwrap_or_default();
         let message = format!("{}: {}", entry.scope.subject(&entry.name), problem.message);
-        let is_due = duty.writes_change_of(&id, &set) || duty.repairs_all();
+        let is_due = duty.writes_for_revision(&id, &set) || duty.repairs_all();
         // Kong deletes a plugin entity together with its route, which is no drift.
         let has_lost_scope = problem.code == Code::CONFIG_REFERENCE_UNKNOWN;
         if is_due || duty.refused.contains_key(&id) {
             let failure = Failure::new(problem.code, message);
             writes.refused.insert(id, failure);
         } else if !has_lost_scope {
-            findings.add_unusable(entry, &problem.code, message);
+            drift_findings.add_unusable(entry, &problem.code, message);
         }
     }
 
     for change in comparison.changes {
         let id = &change.id;
-        let reason = duty.find_reason(&change, &set, &live);
+        let reason = duty.find_reason(&change, &set, &in_kong);
         // A recent refusal only delays a retry, so it matters only if there is a reason to write.
         let recent_refusal = reason.and(duty.recently_refused.get(id));
         if let Some(why) = recent_refusal.or(duty.refused.get(id)) {
@@ -138,11 +138,11 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
                 writes.repaired_ids.insert(id.clone());
                 writes.due.push(change);
             }
-            None => findings.add_change(&change),
+            None => drift_findings.add_change(&change),
         }
     }
-    writes.drift = findings.finish();
-    writes.recreated = drift::list_recreated(&set, &live);
+    writes.drift = drift_findings.finish();
+    writes.recreated = drift::list_recreated(&set, &in_kong);
 
     if kong.declarative {
         let usable_ids = comparison.ids.values().collect();
@@ -164,7 +164,7 @@ fn plan_file_edit(
     let mut edit = set.build_edit(kong, &duty.suspended, |entry| {
         let id = entry.id.clone().unwrap_or_default();
         let is_wanted = due_ids.contains(id.as_str())
-            || duty.writes_change_of(&id, set)
+            || duty.writes_for_revision(&id, set)
             || duty.repairs_all()
             || duty.returning.contains(&entry.name);
         is_wanted && usable_ids.contains(&id) && !writes.refused.contains_key(&id)
@@ -183,7 +183,7 @@ fn plan_file_edit(
 /// Such a configuration is not written at all, because its edits were only validated together.
 fn refuse_conflicts(
     set: &mut ConfigSet,
-    deleted_ids: &BTreeSet<String>,
+    ids_to_delete: &BTreeSet<String>,
     kong: &KongSnapshot,
     duty: &Duty,
 ) -> BTreeMap<String, Failure> {
@@ -191,7 +191,7 @@ fn refuse_conflicts(
     // A deletion conflicts too if another tool's entity has the id now: kctl will not delete that.
     let blocked_deletions = set
         .list_pending()
-        .filter(|edit| deleted_ids.contains(edit.id()) && !set.owned.contains(edit.id()));
+        .filter(|edit| ids_to_delete.contains(edit.id()) && !set.owned.contains(edit.id()));
     conflicts.extend(blocked_deletions.map(|edit| Conflict::new(&edit.entry, &[])));
     conflicts
         .into_iter()
@@ -207,7 +207,8 @@ fn refuse_conflicts(
 }
 
 impl Duty {
-    fn writes_change_of(&self, id: &str, set: &ConfigSet) -> bool {
+    /// Whether the revision is still to be written, and changes the configuration with this id.
+    fn writes_for_revision(&self, id: &str, set: &ConfigSet) -> bool {
         self.writes_revision && set.changed.contains(id)
     }
 
@@ -220,25 +221,24 @@ impl Duty {
         &self,
         change: &EntityChange,
         set: &ConfigSet,
-        live: &LiveConfigs<'_>,
+        in_kong: &LiveConfigs<'_>,
     ) -> Option<Reason> {
         let is_in_revision =
             set.changed.contains(&change.id) || Mutant::DriftOverwritten.is_planted();
         if is_in_revision && self.writes_revision {
             return Some(Reason::Requested);
         }
-        let is_missing = change.action == Action::Create && live.by_id(&change.id).is_none();
-        // In these cases, Kong had no chance to get what an earlier revision asked for.
-        if self.repairs == DriftRepairs::CatchUp
+        let is_missing = change.action == Action::Create && in_kong.by_id(&change.id).is_none();
+        let is_owed_from_earlier_revision = self.repairs == DriftRepairs::CatchUp
             || (is_missing && self.returning.contains(&change.plugin))
-            || self.only_sets_new_fields(change)
-        {
+            || self.only_sets_new_fields(change);
+        if is_owed_from_earlier_revision {
             // kctl's tag alone is no reason to write.
             return (!change.only_adds_tag()).then_some(Reason::Requested);
         }
-        let is_own = is_missing && !set.is_adopted(&change.id);
+        let lacks_own_config = is_missing && !set.is_adopted(&change.id);
         let is_repaired = self.repairs == DriftRepairs::All
-            || (self.repairs == DriftRepairs::OwnConfigs && is_own);
+            || (self.repairs == DriftRepairs::OwnConfigs && lacks_own_config);
         is_repaired.then_some(Reason::Repair)
     }
 

@@ -155,16 +155,17 @@ impl<'a> Planner<'a> {
         }
 
         plan.change.undoes = Some(self.undone.number);
-        // The undo is a rescue, which fewer checks may delay, if any of its plugins may be harming
-        // clients.
+        // The suspects are the plugins that may be harming clients. An undo that has any is a
+        // rescue, which fewer checks may delay.
         let suspects = list_suspects(self.sources, self.name, &effects);
         plan.change.is_rescue = !suspects.is_empty();
-        // Older members cannot store the names.
+        // Older members cannot store the suspects' names.
         if self.sources.state.feature_level >= FeatureLevel::SEVEN {
             plan.change.suspects = suspects;
         }
         let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
-        // A rescue must not wait for the user's consent to delete other tools' configurations.
+        // With this flag, a removal fails rather than delete other tools' configurations without
+        // the user's consent. A rescue must not wait for that consent.
         plan.spares_foreign_configs =
             self.request.spare_foreign_configs && removes_plugin && !plan.change.is_rescue;
         plan.warnings.extend(advise_revert_of_commit(self.undone));
@@ -191,6 +192,7 @@ impl<'a> Planner<'a> {
         Ok(effects)
     }
 
+    /// Rejects the undo of a change that has ended harm to clients. Every rescue counts as one.
     fn ensure_no_return_to_harm(&self, effects: &[PartEffect<'_>]) -> Result<(), Fault> {
         let has_ended_harm = effects.iter().any(|effect| {
             matches!(
@@ -245,6 +247,7 @@ impl<'a> Planner<'a> {
         let mut plugins = BTreeSet::new();
         for effect in effects {
             let plugin = effect.plugin;
+            // An earlier step of this undo may bring a removed plugin back.
             let mut earlier_undos = plan.requests.iter().flat_map(|step| &step.undos);
             let is_reinstalled = earlier_undos.any(|undo| undo.plugin == plugin);
             match self.history.judge(effect) {
@@ -254,6 +257,7 @@ impl<'a> Planner<'a> {
                         format!("{plugin} was removed since, so its configurations are left out");
                     plan.warnings.push(warning);
                 }
+                // `ensure_no_return_to_harm` has passed, so the obstacle is a forgotten revision.
                 UndoVerdict::Refused(_) => return Err(self.explain_forgotten("the configurations")),
                 // Restore all others. The step's dry run finds conflicts with Kong's values.
                 _ => drop(plugins.insert(plugin.to_owned())),
@@ -376,12 +380,12 @@ pub fn conflict(
     overwrite: SuggestedCommand,
 ) -> Fault {
     // Suggest only an undo that will be accepted. No `plugins` means the whole change.
-    let undo = |change: &ChangeRecord, plugins: &[String]| {
-        let command = repeat_undo(change.number, plugins).group(history.name);
-        history.is_certain(change, plugins).then_some(command)
+    let suggest_undo = |change: &ChangeRecord, plugins: &[String]| {
+        let will_be_accepted = history.is_certain(change, plugins);
+        will_be_accepted.then(|| repeat_undo(change.number, plugins).group(history.name))
     };
     let mut hints = Vec::new();
-    if let Some(command) = later.and_then(|later| undo(later, &[])) {
+    if let Some(command) = later.and_then(|later| suggest_undo(later, &[])) {
         hints.push(format!("undo that first: {command}"));
     }
     let others: BTreeSet<_> = history
@@ -390,7 +394,7 @@ pub fn conflict(
         .map(|effect| effect.plugin.to_owned())
         .collect();
     if !others.is_empty()
-        && let Some(command) = undo(undone, &Vec::from_iter(others))
+        && let Some(command) = suggest_undo(undone, &Vec::from_iter(others))
     {
         hints.push(format!("to undo only the rest: {command}"));
     }

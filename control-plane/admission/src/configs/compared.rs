@@ -35,7 +35,7 @@ pub struct ComparedRequest {
     /// The result of the rehearsal, if there was one. The fingerprints leave it out.
     pub rehearsal: Option<RehearsalResult>,
     /// A warning for each harmful change that this request would repeat, and who took that change
-    /// back. If a person did, and not kctl's rollback, the view also has it as the error `harm`.
+    /// back: a person (a rescue), or kctl's rollback.
     pub former_harm: Vec<(String, TakenBack)>,
 }
 
@@ -53,7 +53,8 @@ impl ComparedRequest {
     fn masked_fingerprint(&self) -> String {
         let changes = &self.answer.comparison.changes;
         let mut masked_changes = serde_json::json!(Vec::from_iter(changes.iter().map(change_view)));
-        // Older versions of kctl lack this field, and their saved plans must keep matching.
+        // Leave out the field `overwrites`: older versions of kctl lack it, and the fingerprints of
+        // their saved plans must keep matching.
         let list = masked_changes.as_array_mut().into_iter().flatten();
         for fields in list.filter_map(serde_json::Value::as_object_mut) {
             fields.shift_remove("overwrites");
@@ -130,6 +131,7 @@ impl ComparedRequest {
                 .iter()
                 .map(|(text, _)| text.clone())
                 .collect(),
+            // Repeating a change that a person has undone is also an error.
             harm: undone_by_person.map(|(text, _)| v1::ErrorView {
                 code: Code::RETURNS_TO_HARM.into(),
                 message: text.clone(),
@@ -138,7 +140,8 @@ impl ComparedRequest {
     }
 }
 
-/// Adds the warnings that depend on the group. `check` will watch its traffic after the change.
+/// Adds the warnings that depend on the group, and says whether its Kongs lack a database. `check`
+/// says whether the traffic will be watched after the change.
 pub fn add_warnings(
     sources: ViewSources<'_>,
     group: &GroupName,
@@ -161,20 +164,19 @@ pub fn add_warnings(
 
     // Without a database, kctl either may not write the configuration, or writes it into files.
     let is_dbless = is_read_only(sources, group) || sources.state.has_configs_in_files(group);
+    // Data planes have no database either, but follow a control plane, and no declarative file.
     view.declarative = is_dbless && ensure_not_data_planes(sources, group).is_ok();
 }
 
 /// Warns of the running changes that have yet to write configurations of these plugins.
 fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for change in group
-        .changes
-        .iter()
-        .filter(|change| change.next_step().is_some())
-    {
-        let coming = change.steps[change.started..].iter();
+    let changes = group.changes.iter();
+    for change in changes.filter(|change| change.next_step().is_some()) {
+        let (_started, coming_steps) = change.steps.split_at(change.started);
         // Skip the steps that have made their revision already (`has_parts`).
-        let shared: Vec<_> = coming
+        let shared: Vec<_> = coming_steps
+            .iter()
             .filter(|step| step.kind == ChangeStepKind::Configure && !step.has_parts())
             .flat_map(|step| &step.plugins)
             .filter(|plugin| plugins.contains(plugin.as_str()))

@@ -56,9 +56,9 @@ pub fn list_watches<'a>(
     node: &NodeId,
     now: Timestamp,
 ) -> Vec<WatchedChange<'a>> {
-    // The keys of the watches with a route that the agent finds worse than before. It lists them
-    // only then, beside the route's recent traffic (its trail).
-    let suspected: BTreeSet<&str> = find_report(fleet, node)
+    // A trail is the recent traffic of one route. It names the keys of its watches only while the
+    // agent finds the route worse than before.
+    let still_worse: BTreeSet<&str> = find_report(fleet, node)
         .into_iter()
         .flat_map(|report| report.trails.values())
         .flat_map(|trail| &trail.watches)
@@ -66,7 +66,7 @@ pub fn list_watches<'a>(
         .collect();
     // Begin with the oldest part that has passed its check, because only such a part can be blamed
     // later. Watch all newer parts too, so that it is not blamed for harm that they cause.
-    let parts = list_parts(state, fleet, node, &suspected, now)
+    let parts = list_parts(state, fleet, node, &still_worse, now)
         .into_iter()
         .skip_while(|recent| !recent.has_passed());
     let watches = parts.filter_map(|recent| {
@@ -77,7 +77,7 @@ pub fn list_watches<'a>(
             ChangePart::Release(operation) => Subject::Release(operation),
             ChangePart::Configs(revision) => Subject::Revision(&revision.watch.as_ref()?.scopes),
         };
-        // Skip a part in progress, because the parent module watches those.
+        // A part in progress has no `watched_until`. Skip it: the parent module lists its watch.
         let remaining_ms = recent.watched_until?.since(now);
         Some(WatchedChange {
             key: part_key(recent.group, recent.part),
@@ -89,12 +89,12 @@ pub fn list_watches<'a>(
 }
 
 /// Lists the parts that are in progress or ended lately, oldest first. A part stays for up to
-/// [`MAX_OVERTIME_MS`] longer if its key is in `suspected`, because its routes are still worse.
+/// [`MAX_OVERTIME_MS`] longer if its key is among the watches that are `still_worse`.
 pub(crate) fn list_parts<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
     node: &NodeId,
-    suspected: &BTreeSet<&str>,
+    still_worse: &BTreeSet<&str>,
     now: Timestamp,
 ) -> Vec<RecentPart<'a>> {
     if state.feature_level < FeatureLevel::SIX {
@@ -116,8 +116,8 @@ pub(crate) fn list_parts<'a>(
                     .is_some_and(|writer| may_be_in_cluster(fleet, writer, hybrid_cluster));
             let is_extended = |until: Timestamp| {
                 now.since(until) < MAX_OVERTIME_MS
-                    && !suspected.is_empty()
-                    && suspected.contains(part_key(name, part).as_str())
+                    && !still_worse.is_empty()
+                    && still_worse.contains(part_key(name, part).as_str())
             };
             if reaches_node && watched_until.is_none_or(|until| now < until || is_extended(until)) {
                 parts.push(RecentPart {
@@ -144,27 +144,28 @@ fn list_parts_with_ends<'a>(
             ends.push((ChangePart::Release(operation), operation.finished_at));
         }
     }
-    let open: Vec<_> = group
+    let still_watched: Vec<_> = group
         .configs
         .open_watches()
         .map(|revision| revision.number)
         .collect();
-    // `scopes` says which routes, services and so on a revision affects.
+    // A revision without `scopes`, the routes or services that it affects, has nothing to watch.
     for revision in &group.configs.revisions {
         if let Some(watch) = &revision.watch
             && !watch.scopes.is_empty()
         {
-            // The state does not say when a watch ended, so allow for a long one.
+            // The state does not say when a watch ended, so assume that it ran to its limit.
             let limit_ms = choose_limit_ms(watch.max_watch_ms, Some(group));
             let ended_at = watch.written_at.unwrap_or(revision.at).plus_ms(limit_ms);
-            let has_ended = !open.contains(&revision.number);
+            let has_ended = !still_watched.contains(&revision.number);
             ends.push((ChangePart::Configs(revision), has_ended.then_some(ended_at)));
         }
     }
     ends
 }
 
-/// The node through which the part changes configurations, if it does.
+/// The node through which the part writes configurations to Kong: its applier. Among operations,
+/// only a removal counts. While it has no applier, another of its nodes stands in.
 fn find_writer<'a>(group: &'a Group, part: ChangePart<'a>) -> Option<&'a NodeId> {
     match part {
         ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {

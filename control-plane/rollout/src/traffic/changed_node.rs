@@ -27,6 +27,7 @@ pub struct ChangedNode<'a> {
     pub(super) key: String,
     /// `None` unless the agent reports on those routes.
     pub(super) routes: Option<NodeRoutes<'a>>,
+    /// From this time on, some of Kong's workers may have the change.
     pub changed_at: Timestamp,
     /// From this time on, all of Kong's workers have the change.
     pub(super) served_at: Timestamp,
@@ -98,21 +99,23 @@ impl<'a> ChangedNode<'a> {
     /// Whether a busy node's agent has yet to find the routes of the change.
     pub(super) fn is_looking_up_routes(&self, now: Timestamp) -> bool {
         // Older agents report no routes at all.
-        self.routes.is_none() && self.traffic.report.routes.is_some() && self.is_busy(now)
+        let agent_reports_routes = self.traffic.report.routes.is_some();
+        agent_reports_routes && self.routes.is_none() && self.is_busy(now)
     }
 
     /// Whether the watch must go on because the counts have a gap since the change, as after a
-    /// restart of the agent. The node may have lost the earlier counts that tell which requests to
-    /// expect, and its clients may take time to return.
+    /// restart of the agent. The node may then only seem idle, because its counts are lost or its
+    /// clients have yet to return. So it is watched for the whole [`WATCH_MS`], and, if it is known
+    /// to have clients, until one of their requests succeeds.
     pub(super) fn needs_requests_after_gap(&self, watched_ms: u64) -> bool {
         let history = self.traffic.history;
         let gap_end = self.traffic.complete_since();
         if gap_end <= self.changed_at || Mutant::RestartForgetsChange.is_planted() {
             return false;
         }
-        let has_had_requests = history.since(Timestamp(0)).requests > 0;
-        let has_success = history.since(gap_end.max(self.served_at)).successes > 0;
-        watched_ms < WATCH_MS || (has_had_requests && !has_success)
+        let has_clients = history.since(Timestamp(0)).requests > 0;
+        let has_success_after_gap = history.since(gap_end.max(self.served_at)).successes > 0;
+        watched_ms < WATCH_MS || (has_clients && !has_success_after_gap)
     }
 
     /// The recent periods in which this node ran a change that was then rolled back or undone.

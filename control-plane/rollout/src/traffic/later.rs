@@ -2,8 +2,7 @@
 //! reports it, and it makes an undo urgent.
 //!
 //! Crashes and growing memory count at any time. More 5xx and slower requests count only soon after
-//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back. A
-//! `rehearsal_only` operation is no change.
+//! a change, that is a reload or a revision of configurations. Nothing here rolls a change back.
 //!
 //! This file judges whole nodes, and [`routes`] the routes of the recent changes.
 
@@ -135,9 +134,10 @@ fn find_crashes(
     let how = &traffic.report.last_crash;
     let message =
         format!("{workers} of Kong crashed in the last minutes; the last one exited {how}");
+    let no_baseline = Counts::default();
     Some(LaterHarm {
         failure: Failure::new(Code::WORKERS_CRASH, message),
-        began_at: onset::find(traffic.history, Harm::Crashes, Counts::default(), counts),
+        began_at: onset::find(traffic.history, Harm::Crashes, no_baseline, counts),
     })
 }
 
@@ -152,18 +152,18 @@ fn find_rises(
 ) -> Vec<LaterHarm> {
     let changes = list_recent_changes(revisions, history, now);
     let last_change = changes.iter().copied().max().unwrap_or_default();
-    let from = relevant_from
+    let present_from = relevant_from
         .max(last_change)
         .max(now.minus_ms(MAX_RESPONSE_AGE_MS));
 
-    // Compare the traffic since `from` with the traffic before each change, not only the last: the
+    // Compare the present traffic with the traffic before each change, not only the last: the
     // traffic before the last change may already show the harm of an earlier one.
     let mut rises: Vec<LaterHarm> = Vec::new();
-    for at in changes {
+    for changed_at in changes {
         let change = NodeChangeTraffic {
             node: history,
-            at,
-            from,
+            at: changed_at,
+            from: present_from,
             // Compare the node only with its own past, not with other nodes.
             peers: &[],
         };
@@ -178,10 +178,15 @@ fn find_rises(
             let code = finding.harm.code();
             let is_first_of_its_code = rises.iter().all(|rise| rise.failure.code != code);
             if is_shown && finding.is_clear() && is_first_of_its_code {
-                let baseline = measure_baseline(history, at);
+                let baseline = measure_baseline(history, changed_at);
                 rises.push(LaterHarm {
                     failure: Failure::new(code, finding.figures),
-                    began_at: onset::find(history, finding.harm, baseline, history.since(from)),
+                    began_at: onset::find(
+                        history,
+                        finding.harm,
+                        baseline,
+                        history.since(present_from),
+                    ),
                 });
             }
         }
@@ -203,7 +208,8 @@ fn list_recent_changes(
     reloads.chain(revisions).collect()
 }
 
-/// Whether a recent or running operation of the group has `--accept slower`.
+/// Whether a recent or running operation of the group has `--accept slower`. An operation that only
+/// rehearses does not count, because it changes nothing.
 fn is_slowness_accepted(state: &ClusterState, group: &Group, now: Timestamp) -> bool {
     let recent_operations = group
         .history

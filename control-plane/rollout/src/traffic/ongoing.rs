@@ -101,8 +101,8 @@ pub fn list_configuring_groups<'a>(
     groups
 }
 
-/// From when all of Kong's workers use the revision, if that is known. That follows `revision.at`,
-/// when the cluster recorded it, and `written_at`, when an agent wrote it to Kong.
+/// From when all of Kong's workers use the revision, if that is known. The cluster records a
+/// revision at `revision.at`, an agent writes it at `written_at`, and the workers get it last.
 pub fn find_served_at(revision: &ConfigRevision, config_delay_ms: u64) -> Option<Timestamp> {
     let written_at = revision.watch.as_ref()?.written_at?;
     Some(written_at.plus_ms(config_delay_ms))
@@ -134,17 +134,23 @@ impl<'a> ErrorSeries<'a> {
         let groups = list_configuring_groups(state, fleet, self.node);
         let is_ended_by_revision = groups.iter().any(|(_, group)| {
             let mut revisions = group.configs.revisions.iter();
-            revisions.any(|revision| self.is_ended_by(&group.configs, revision, now))
+            revisions.any(|revision| self.is_ended_by_revision(&group.configs, revision, now))
         });
         is_ended_by_revision || self.is_ended_by_reload(fleet, now) || self.is_rolled_back(state)
     }
 
     /// Whether the errors have stopped, and this revision of configurations explains that.
-    fn is_ended_by(&self, configs: &Configs, revision: &ConfigRevision, now: Timestamp) -> bool {
+    fn is_ended_by_revision(
+        &self,
+        configs: &Configs,
+        revision: &ConfigRevision,
+        now: Timestamp,
+    ) -> bool {
         let served_at = find_served_at(revision, self.config_delay_ms);
-        let surely_served_at = served_at.map_or(revision.at, |at| at.plus_ms(MAX_LATENESS_MS));
-        // A revision cannot end errors before Kong has it, nor errors that began after it.
-        if revision.applied.is_none() || surely_served_at < self.first_at {
+        let served_at_latest = served_at.map_or(revision.at, |at| at.plus_ms(MAX_LATENESS_MS));
+        let is_in_kong = revision.applied.is_some();
+        let began_after_revision = served_at_latest < self.first_at;
+        if !is_in_kong || began_after_revision {
             return false;
         }
         let is_related = self.is_related_to(configs, revision);
@@ -153,17 +159,16 @@ impl<'a> ErrorSeries<'a> {
         // A related undo is expected to end the errors, so it counts as soon as Kong serves it.
         if is_related && revision.is_undo() {
             let has_ended_on_time = served_at.is_some_and(|at| self.latest_at <= at && at <= now);
-            let has_ended_late = has_stayed_quiet && self.latest_at <= surely_served_at;
+            let has_ended_late = has_stayed_quiet && self.latest_at <= served_at_latest;
             if has_ended_on_time || has_ended_late {
                 return true;
             }
         }
 
         // Otherwise the errors must be older than the revision, and must have stayed away. An
-        // unrelated revision explains that only if repeated errors came right up to it.
-        let has_interrupted_series =
-            self.first_at < self.latest_at && revision.at <= self.latest_at;
-        self.first_at < revision.at && has_stayed_quiet && (is_related || has_interrupted_series)
+        // unrelated revision explains that only if they were still repeating when it was recorded.
+        let was_still_repeating = self.first_at < self.latest_at && revision.at <= self.latest_at;
+        self.first_at < revision.at && has_stayed_quiet && (is_related || was_still_repeating)
     }
 
     /// Whether the revision edits the plugin that throws, or replaces a harmful revision that may

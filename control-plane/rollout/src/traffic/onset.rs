@@ -18,7 +18,8 @@ const MIN_EXPECTED_SIGNS: f64 = 5.0;
 const PART_OF_RISE: f64 = 0.25;
 
 /// Walks back from the newest slice, until enough healthy traffic precedes the oldest harmed one.
-/// `baseline` is traffic without the harm, and `harmed` is traffic with it.
+/// `baseline` is traffic without the harm, and `harmed` is traffic with it. If no slice is harmed,
+/// returns the end of the history.
 pub(super) fn find(
     history: History<'_>,
     harm: Harm,
@@ -27,11 +28,12 @@ pub(super) fn find(
 ) -> Timestamp {
     let usual = measure(harm, baseline);
     let rise = measure(harm, harmed) - usual;
+    let harmed_above = usual + PART_OF_RISE * rise;
     let mut onset = None;
     let mut healthy = Counts::default();
     for (span, slice) in history.spans() {
         let is_idle = slice.counts.requests + slice.counts.answers() + slice.counts.crashes == 0;
-        if !is_idle && measure(harm, slice.counts) > usual + PART_OF_RISE * rise {
+        if !is_idle && measure(harm, slice.counts) > harmed_above {
             onset = Some(span.end);
             healthy = Counts::default();
             continue;
@@ -46,10 +48,10 @@ pub(super) fn find(
 
 /// The level of the harm: crashes per millisecond, latency, or the share of 5xx.
 fn measure(harm: Harm, counts: Counts) -> f64 {
-    let long_lived_connections = 0.0;
     match harm {
         Harm::Crashes => counts.crashes as f64 / counts.ms.max(1) as f64,
-        Harm::Slowness => latency_ms(counts, long_lived_connections),
+        // Latency is estimated from the requests in flight. The 0 counts long-lived ones too.
+        Harm::Slowness => latency_ms(counts, 0.0),
         _ => counts.server_errors as f64 / counts.answers().max(1) as f64,
     }
 }
@@ -58,6 +60,7 @@ fn measure(harm: Harm, counts: Counts) -> f64 {
 fn count_expected_signs(harm: Harm, rise: f64, counts: Counts) -> f64 {
     match harm {
         Harm::Crashes => rise * counts.ms as f64,
+        // Every request counts as slowed, whatever the size of the rise.
         Harm::Slowness => counts.requests as f64,
         _ => rise * counts.answers() as f64,
     }

@@ -36,6 +36,7 @@ pub(super) fn build_watch<'a>(
         let candidates = find_peer_candidates(round, wave, &nodes);
         for node in &mut nodes {
             let is_in_wave = wave.nodes.contains_key(node.traffic.node);
+            // The unchanged nodes. If none is left, earlier waves stand in, for this wave only.
             let mut peers = candidates.choose(is_in_wave);
             if Mutant::PeersIgnored.is_planted() {
                 peers = &[];
@@ -43,6 +44,7 @@ pub(super) fn build_watch<'a>(
             if needs_findings {
                 node.findings = judge(round, node, peers, is_in_wave);
             }
+            // A peer lags while its reports end before this node's watch does.
             let watch_end = node.served_at.plus_ms(WATCH_MS);
             node.has_lagging_peer = peers.iter().any(|peer| peer.history.until < watch_end);
         }
@@ -82,7 +84,8 @@ fn find_first_dispatches(operation: &Operation) -> BTreeMap<&NodeId, &NodeStep> 
     dispatches
 }
 
-/// Finds when the node loaded the release, if it has.
+/// Finds two times: when the node began to load the release, and when all its workers served it
+/// (`served_at`). `None` if it has not loaded the release.
 fn find_reload<'a>(
     traffic: NodeTraffic<'a>,
     operation: &Operation,
@@ -94,16 +97,15 @@ fn find_reload<'a>(
     // Reloads come newest first, so this is the first one after the dispatch.
     let reloads = traffic.history.reloads();
     let first_reload = reloads.take_while(|at| *at >= dispatched_at).last();
-    // If the agent has reported no reload, the time of the node's verdict stands in for it.
-    let seen_at = first_reload.or(entry.finished_at)?;
-    // If the agent has seen everything since the dispatch, that one time is both when the node
-    // changed and when all its workers served the release.
+    let verdict_at = entry.finished_at;
+    let reloaded_at = first_reload.or(verdict_at)?;
+    // If the agent's records have no gap since the dispatch, the reload gives both times.
     if traffic.covers(dispatched_at) {
-        return Some(ChangedNode::new(traffic, key, seen_at, seen_at));
+        return Some(ChangedNode::new(traffic, key, reloaded_at, reloaded_at));
     }
     // The agent has missed some time, so Kong may have loaded the release at any time between the
     // dispatch and the verdict.
-    let served_at = entry.finished_at.unwrap_or(seen_at);
+    let served_at = verdict_at.unwrap_or(reloaded_at);
     Some(ChangedNode::new(traffic, key, dispatched_at, served_at))
 }
 

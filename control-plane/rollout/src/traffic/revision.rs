@@ -57,11 +57,11 @@ pub(crate) fn evaluate_watch(
     group: &GroupName,
     revision: &ConfigRevision,
 ) -> Option<Progress> {
-    let record = revision
+    let stored_watch = revision
         .watch
         .as_ref()
         .filter(|watch| watch.outcome.is_none())?;
-    let written_at = record.written_at?;
+    let written_at = stored_watch.written_at?;
     let group_record = state.groups.get(group)?;
     let configs = &group_record.configs;
     let writer = configs.applier_node();
@@ -70,10 +70,10 @@ pub(crate) fn evaluate_watch(
 
     let mut nodes = Vec::new();
     for traffic in NodeTraffic::of_serving_nodes(state, fleet, group) {
-        let key = revision_key(group, revision);
+        let routes_key = revision_key(group, revision);
         let served_at = traffic.find_served_at(written_at, writer);
-        let mut node = ChangedNode::new(traffic, key, changed_at, served_at);
-        if record.check != TrafficCheck::Off {
+        let mut node = ChangedNode::new(traffic, routes_key, changed_at, served_at);
+        if stored_watch.check != TrafficCheck::Off {
             node.findings = judge(state, group, revision, &node, superseded_at);
         }
         nodes.push(node);
@@ -84,8 +84,8 @@ pub(crate) fn evaluate_watch(
         now,
         group,
         part: ChangePart::Configs(revision),
-        is_enforced: record.check == TrafficCheck::Enforce,
-        may_affect_routes: !record.scopes.is_empty(),
+        is_enforced: stored_watch.check == TrafficCheck::Enforce,
+        may_affect_routes: !stored_watch.scopes.is_empty(),
         nodes,
     };
 
@@ -97,7 +97,7 @@ pub(crate) fn evaluate_watch(
             ..WatchOutcome::default()
         }));
     }
-    let denials = find_denials(&watch, record, superseded_at.is_some());
+    let denials = find_denials(&watch, stored_watch, superseded_at.is_some());
     if can_undo
         && configs.undoes_denials
         && let Some(found) = &denials
@@ -121,10 +121,10 @@ pub(crate) fn evaluate_watch(
     let suspects_harm = watch
         .findings()
         .any(|finding| finding.is_suspected() && watch.stops_for(finding.harm));
-    if record.check != TrafficCheck::Off && (needs_traffic || suspects_harm) {
+    if stored_watch.check != TrafficCheck::Off && (needs_traffic || suspects_harm) {
         waiting = waiting.or_else(|| waits::check_traffic(&watch, written_at));
     }
-    // Keep watching while the traffic of every busy node cannot be read.
+    // Keep watching while faults, such as unreadable logs, hide the traffic of every busy node.
     if needs_traffic && can_undo && watch.may_affect_routes {
         waiting = waiting.or_else(|| unseen::check(&watch, changed_at, written_at));
     }
@@ -132,7 +132,7 @@ pub(crate) fn evaluate_watch(
         Some(waiting) => Progress::Open(waiting),
         None => Progress::Over(WatchOutcome {
             denials,
-            ..conclude(&watch, record.check, superseded_at.is_some())
+            ..conclude(&watch, stored_watch.check, superseded_at.is_some())
         }),
     })
 }
@@ -140,11 +140,11 @@ pub(crate) fn evaluate_watch(
 /// Finds the first node on which 4xx have clearly replaced a route's successes.
 fn find_denials(
     watch: &TrafficWatch<'_>,
-    record: &RevisionWatch,
+    stored_watch: &RevisionWatch,
     is_superseded: bool,
 ) -> Option<Denials> {
     let mut nodes = watch.nodes.iter();
-    let mut found = nodes.find_map(|node| denials::find(node, record))?;
+    let mut found = nodes.find_map(|node| denials::find(node, stored_watch))?;
     if is_superseded {
         found.figures += &format!(" ({SUPERSEDED_NOTE})");
     }
@@ -162,17 +162,21 @@ fn judge(
 ) -> Vec<TrafficFinding> {
     // All nodes get a revision at once, so there are no unchanged nodes to compare with.
     let mut findings = changed_node::judge(state, group, node, &[]);
+
+    // The second sample: only the answers since every worker has the revision.
     let baseline_end = find_baseline_end(node);
+    let sample_start = node.served_at.max(baseline_end);
     findings.extend(verdict::judge(NodeChangeTraffic {
         node: node.traffic.history,
         at: baseline_end,
-        from: node.served_at.max(baseline_end),
+        from: sample_start,
         peers: &[],
     }));
     findings.extend(total_failure::find(node, &[]));
 
-    // A lock-out means that 4xx have replaced successes. Drop it if the revision cannot have caused
-    // it, or is exempt. An undo is exempt, because it may close a route on purpose.
+    // A finding's `lockout` marks a drastic rise of 4xx. Keep the mark only if the revision may
+    // have caused the rise, and is checked for denials. An undo, for example, is not: it may close
+    // a route on purpose.
     for finding in &mut findings {
         finding.lockout = finding.lockout.filter(|lockout| {
             revision.checks_denials()

@@ -28,13 +28,14 @@ const MIN_DURATION_MS: u64 = 3_000;
 /// outage that all nodes share.
 const PEER_DELAY_MS: u64 = 1_000;
 
-/// Judges each place (the node, a route or a sum of routes) that has had 5xx and no success since
-/// `served_at`, when all of Kong's workers had the change.
+/// Judges each place that has had 5xx and no success since `served_at`, when all of Kong's workers
+/// had the change. A place is the node, one route of the change, or all these routes together.
+/// `node.key` selects the change's routes in an agent's report.
 pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<TrafficFinding> {
-    let until = node.traffic.history.until;
+    let reported_until = node.traffic.history.until;
     let mut failing = node
         .traffic
-        .count_by_place(&node.key, node.served_at..until);
+        .count_by_place(&node.key, node.served_at..reported_until);
     failing.retain(|_, since| since.successes == 0 && since.server_errors > 0);
     // A mutant is a bug that only tests plant.
     if failing.is_empty() || Mutant::RestartForgetsChange.is_planted() {
@@ -53,8 +54,9 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
     let compared_until = peers
         .iter()
         .map(|peer| peer.history.until)
-        .fold(until, Timestamp::min);
-    let compared_ms = compared_until.since(node.served_at.max(node.traffic.complete_since()));
+        .fold(reported_until, Timestamp::min);
+    // The agent's counts begin anew after a gap, such as its restart.
+    let compared_from = node.served_at.max(node.traffic.complete_since());
 
     // The map sorts single routes before sums. Keep that order: they say where the harm is.
     let findings = failing.into_iter().filter_map(|(tested, since)| {
@@ -63,7 +65,7 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
             past: past.get(&tested).copied().unwrap_or_default(),
             on_peers: on_peers.get(&tested).copied().unwrap_or_default(),
             may_have_lost_past: !node.has_complete_counts(),
-            is_lasting: compared_ms >= MIN_DURATION_MS,
+            is_lasting: compared_until.since(compared_from) >= MIN_DURATION_MS,
         };
         evidence.judge(&name_place(node, tested))
     });
@@ -111,6 +113,7 @@ struct Evidence {
     /// Before the change.
     past: Counts,
     on_peers: Counts,
+    /// The agent's counts have a gap since the change, so an empty `past` may just be lost.
     may_have_lost_past: bool,
     /// The node and all peers have reported on at least [`MIN_DURATION_MS`] of the failure.
     is_lasting: bool,
@@ -119,31 +122,33 @@ struct Evidence {
 impl Evidence {
     /// Returns a finding if the change has caused the failure, or may have.
     fn judge(&self, place: &str) -> Option<TrafficFinding> {
-        let has_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
+        let has_enough_past = self.past.answers() >= MIN_BASELINE_ANSWERS;
         let is_mostly_upstream = 2 * self.since.upstream_errors >= self.since.server_errors;
         // `DRASTIC` is a quarter of the answers.
         let do_peers_fail = error_share(self.on_peers).ratio() >= DRASTIC;
         // The change is not the cause if the peers fail too. And errors of an upstream may be older
         // than the change: if the past is known, the tests for a rise judge them.
-        if do_peers_fail || (is_mostly_upstream && has_past) {
+        if do_peers_fail || (is_mostly_upstream && has_enough_past) {
             return None;
         }
         let do_peers_succeed = self.on_peers.successes >= MIN_BASELINE_ANSWERS;
-        let is_past_lost = self.may_have_lost_past && !has_past;
+        let is_past_lost = self.may_have_lost_past && !has_enough_past;
         let points_at_change = do_peers_succeed || is_past_lost;
         let has_failed_enough = self.is_lasting && self.since.server_errors >= MIN_ERRORS;
         let certainty = if points_at_change && has_failed_enough {
             Certainty::Clear
-        } else if points_at_change || !has_past {
+        } else if points_at_change || !has_enough_past {
+            // The failure is too small so far, or the tests for a rise lack a past to judge it.
             Certainty::Suspected
         } else {
             return None;
         };
         // The past is no part of this verdict, so the figures omit it.
+        let no_past = Share::new(0, 0);
         let rise = describe_rise(
             "5xx",
             error_share(self.since),
-            Share::new(0, 0),
+            no_past,
             error_share(self.on_peers),
         );
         Some(TrafficFinding {
@@ -153,7 +158,7 @@ impl Evidence {
                 Harm::ServerErrors
             },
             certainty,
-            // A suspicion may extend the watch up to its limit, as a route may have few requests.
+            // To settle a suspicion, watch as long as is allowed: a route may have few requests.
             patience: Patience::OfRoute,
             lockout: None,
             figures: format!("{place}{rise}"),

@@ -65,6 +65,7 @@ impl<'a> TrafficWatch<'a> {
         Some(&nodes[index.ok()?])
     }
 
+    /// The nodes that have traffic by which to judge the part.
     pub(super) fn busy_nodes(&self) -> impl Iterator<Item = &ChangedNode<'a>> {
         self.nodes.iter().filter(|node| node.is_busy(self.now))
     }
@@ -101,7 +102,8 @@ impl<'a> TrafficWatch<'a> {
     /// Whether an uncertain sign of this harm on a route extends the watch, to get more requests.
     fn awaits_proof_of(&self, harm: Harm) -> bool {
         match self.part {
-            // New 4xx do not stop a revision here, but it records them if they lock clients out.
+            // `stops_for` ignores a revision's new 4xx. They still need proof, because the leader
+            // records those that lock clients out, and a group may opt to undo the revision then.
             ChangePart::Configs(revision) if harm == Harm::Rejections => revision.checks_denials(),
             // A removal stops only for crashes and Lua errors, which show on the node as a whole.
             ChangePart::Release(operation) if operation.kind == OperationKind::Remove => false,
@@ -175,9 +177,8 @@ impl<'a> TrafficWatch<'a> {
         let time = self.time_since(served_at);
         let nodes = Vec::from_iter(&self.nodes);
         let on_routes = self.find_awaited_on_routes(&nodes, &[], WatchLength::Full, time);
-        // The user sees one reason. The greater is the more specific.
-        let awaited = on_nodes.max(on_routes)?;
-        (!time.is_over()).then(|| time.wait_for(&awaited, None))
+        let most_specific_reason = on_nodes.max(on_routes)?;
+        (!time.is_over()).then(|| time.wait_for(&most_specific_reason, None))
     }
 
     /// Returns what the part still waits for on its routes on `nodes`. Requests on the nodes of
@@ -192,13 +193,15 @@ impl<'a> TrafficWatch<'a> {
         if !self.is_enforced || !self.may_affect_routes || time.is_over() {
             return None;
         }
-        // Wait for an agent that has yet to find the routes, but never extend a brief watch for it.
-        let has_time = length == WatchLength::Full || time.watched_ms() < BRIEF_WATCH_MS;
-        if has_time && nodes.iter().any(|node| node.is_looking_up_routes(time.now)) {
+        // Wait for an agent that has yet to find the routes. Later waves get only a brief watch,
+        // which must not grow for that.
+        let is_brief_watch_over =
+            length == WatchLength::Brief && time.watched_ms() >= BRIEF_WATCH_MS;
+        if !is_brief_watch_over && nodes.iter().any(|node| node.is_looking_up_routes(time.now)) {
             return Some(Awaited::Requests);
         }
-        let mut relevant = Harm::ALL.to_vec();
-        relevant.retain(|harm| self.awaits_proof_of(*harm));
+        let mut harms_to_prove = Harm::ALL.to_vec();
+        harms_to_prove.retain(|harm| self.awaits_proof_of(*harm));
         let current = nodes
             .iter()
             .filter_map(|node| read_routes(node, node.list_reverted_effects(self.state)));
@@ -210,7 +213,7 @@ impl<'a> TrafficWatch<'a> {
             nodes: &Vec::from_iter(current),
             findings: nodes.iter().flat_map(|node| &node.findings).collect(),
             earlier: &Vec::from_iter(earlier),
-            relevant: &relevant,
+            relevant: &harms_to_prove,
             length,
             watched_ms: time.watched_ms(),
             now: time.now,

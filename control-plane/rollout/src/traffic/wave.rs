@@ -75,7 +75,8 @@ fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     })
 }
 
-/// Returns the wait for a node of the wave, or for requests on the plugin's routes.
+/// Returns why the wave waits: for one of its verified nodes, which have proved that they run the
+/// release, or for requests on the plugin's routes.
 fn check_wave(
     round: &PlanningRound<'_>,
     watch: &TrafficWatch<'_>,
@@ -87,27 +88,27 @@ fn check_wave(
     }
     let length = choose_watch_length(round);
     let mut waits = Vec::new();
-    let mut nodes = Vec::new();
+    let mut of_wave = Vec::new();
     let mut last_start = None;
     for (node, entry) in wave.verified_nodes() {
         if unseen::is_down(round, node) {
             continue;
         }
         let started_at = find_watch_start(round, node, entry);
-        let time = measure_time(watch, node, started_at);
+        let time = measure_watched_time(watch, node, started_at);
         if let Some(awaited) = find_awaited_on_node(round, watch, node, entry, length, time) {
             waits.push((awaited, node, time));
         }
-        nodes.extend(watch.node(node));
+        of_wave.extend(watch.node(node));
         last_start = last_start.max(Some((started_at, node)));
     }
 
     // The routes are judged on all nodes together, so their time runs from the latest start.
     let (started_at, last_node) = last_start?;
-    let time = measure_time(watch, last_node, started_at);
-    let mut of_earlier_waves = Vec::from_iter(&watch.nodes);
-    of_earlier_waves.retain(|node| !wave.nodes.contains_key(node.traffic.node));
-    if let Some(awaited) = watch.find_awaited_on_routes(&nodes, &of_earlier_waves, length, time) {
+    let time = measure_watched_time(watch, last_node, started_at);
+    let mut of_earlier = Vec::from_iter(&watch.nodes);
+    of_earlier.retain(|node| !wave.nodes.contains_key(node.traffic.node));
+    if let Some(awaited) = watch.find_awaited_on_routes(&of_wave, &of_earlier, length, time) {
         waits.push((awaited, last_node, time));
     }
     // The user sees one reason. `Awaited` sorts the most specific one last.
@@ -129,8 +130,12 @@ fn find_watch_start(round: &PlanningRound<'_>, node: &NodeId, entry: &NodeStep) 
     NodeTraffic::of(round.fleet, node).map_or(start, |traffic| start.max(traffic.complete_since()))
 }
 
-/// The time in which a node is silent does not count as watched.
-fn measure_time(watch: &TrafficWatch<'_>, node: &NodeId, started_at: Timestamp) -> WatchTime {
+/// The time from `started_at` until the leader last heard from the node, with the watch's limit.
+fn measure_watched_time(
+    watch: &TrafficWatch<'_>,
+    node: &NodeId,
+    started_at: Timestamp,
+) -> WatchTime {
     WatchTime {
         now: watch.now.min(watch.fleet.last_seen(node)),
         ..watch.time_since(started_at)
@@ -140,8 +145,8 @@ fn measure_time(watch: &TrafficWatch<'_>, node: &NodeId, started_at: Timestamp) 
 /// Only the first wave with traffic needs a full watch. Later ones look for faults of single nodes.
 /// The watch is also brief if the policy only reports harm.
 fn choose_watch_length(round: &PlanningRound<'_>) -> WatchLength {
-    // Ignore the nodes whose agents cannot read Kong's logs. `requests` is `None` if an agent
-    // cannot count them. There may have been some then.
+    // A node whose logs a fault hides, such as a full disk, has shown nothing. If an agent merely
+    // cannot count (`requests` is `None`), assume that there were requests.
     let had_traffic = passed_waves(round.operation)
         .flat_map(OperationStep::verified_nodes)
         .filter(|(node, _)| find_log_fault(round.fleet, node).is_none())
@@ -163,7 +168,7 @@ fn find_awaited_on_node(
     length: WatchLength,
     time: WatchTime,
 ) -> Option<Awaited> {
-    // No node holds up the wave for longer than its deadline plus one full watch.
+    // Even a node that never reports its counts holds up the wave only for a limited time.
     if time.watched_ms() > round.operation.policy.node_deadline_ms + WATCH_MS {
         return None;
     }
@@ -174,8 +179,8 @@ fn find_awaited_on_node(
         None => {
             // After a restart of the agent or an election, its report on this wave is still to
             // come. If the report is there but has no counts, waiting would not help.
-            let is_report_pending = round.answer(name, entry.grant?).is_none();
-            (watch.may_affect_routes && is_report_pending).then_some(Awaited::Requests)
+            let report_on_wave = round.answer(name, entry.grant?);
+            (watch.may_affect_routes && report_on_wave.is_none()).then_some(Awaited::Requests)
         }
     }
 }
@@ -203,9 +208,11 @@ fn find_awaited_traffic(
         watched_ms,
         requests: counts.requests,
         is_plugin_in_use: watch.may_affect_routes,
+        // Such a peer, a node that this one is compared with, has yet to report on the whole time.
         has_lagging_peer: node.is_some_and(|node| node.has_lagging_peer),
     };
-    // A suspicion extends the wait only if its proof would stop the release.
+    // A finding is something that may have become worse. It `awaits_node` if it is still unproved
+    // and more time can settle it. Wait for that only if the proof would stop the release.
     let mut findings = node.iter().flat_map(|node| &node.findings);
     let is_harm_suspected =
         findings.any(|finding| finding.awaits_node() && watch.stops_for(finding.harm));

@@ -32,13 +32,15 @@ use crate::api::internal_error;
 /// As many as the preview of a removal lists.
 const MAX_EDITS_OF_OPERATION: usize = 1_000;
 
+/// The label under which the values are encrypted. Decrypting them needs the same label.
 fn sealing_context(group: &GroupName) -> String {
     format!("{group}/edits")
 }
 
 impl RevisionStore {
-    /// Returns `None` below feature level 6, where a revision cannot refer to its edits.
-    /// `completes` has the changes that had stopped halfway, and that this revision makes up for.
+    /// Stores the values of the edits, and returns their record for the log. Returns `None` below
+    /// feature level 6, where a revision has no such record. `completes` has the numbers of earlier
+    /// changes that stopped halfway, and that this revision makes up for.
     pub(super) async fn store_edits(
         &self,
         level: FeatureLevel,
@@ -74,7 +76,7 @@ impl RevisionStore {
         }
     }
 
-    /// The fields whose values came from `DECK_` variables.
+    /// The fields that were filled from `DECK_` environment variables, as of the newest revision.
     fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
         let fields = self.member.with_state(|state| {
             let newest = state.groups.get(group)?.configs.newest()?;
@@ -157,19 +159,19 @@ impl RevisionStore {
         if former.is_none() && number > 1 {
             return Ok(None);
         }
-        // A stored set lists the writes that Kong still needed at that time. Leave that list as it
-        // is, unlike `load_current_set`: these writes may have been unfinished when `revision` was
-        // planned, and then its set lists them too.
+        // Each stored set lists the ids that were still to be created in Kong. Load both sets
+        // with these lists unchanged: an id in both was created by `former`, not by `revision`.
         let mut before = self
             .load_set(group, former.map(|former| former.set))
             .await?;
         self.member.with_state(|state| {
-            // If a plugin was removed and installed again between the two revisions, its former
-            // configurations were already gone before `revision`.
             if let Some((record, former)) = state.groups.get(group).zip(former) {
+                // Forget the configurations of plugins that were removed and installed again
+                // between the two revisions. They were already gone before `revision`.
+                let is_reinstalled_after = |plugin: &str, at| is_outdated(record, plugin, at);
                 before.forget(|entry| {
-                    is_outdated(record, &entry.name, former.at)
-                        && !is_outdated(record, &entry.name, revision.at)
+                    is_reinstalled_after(&entry.name, former.at)
+                        && !is_reinstalled_after(&entry.name, revision.at)
                 });
             }
         });
@@ -243,7 +245,7 @@ impl RevisionStore {
     }
 }
 
-/// Describes the scope of a configuration by the ids of its route, service or consumer.
+/// Describes a `place`: the ids of a configuration's route, service or consumer, in one string.
 fn describe_place(place: &str) -> String {
     let targets: Vec<_> = decode_place(place)
         .map(|(kind, id)| format!("{kind} {id}"))

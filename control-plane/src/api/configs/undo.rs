@@ -40,9 +40,9 @@ impl ConfigApi {
 
         let reverts_newest = request.to == UNSPECIFIED;
         let (target, restore) = if reverts_newest {
-            // If the newest revision has ended harm, undoing it would bring the harm back. Reject
-            // that, unless the revision is itself harmful and due for the automatic undo.
-            if newest.undo_due().is_none() {
+            // Reject the undo of a revision that has cured harm, unless it harms clients itself.
+            let is_due_for_automatic_undo = newest.undo_due().is_some();
+            if !is_due_for_automatic_undo {
                 self.member
                     .with_state(|state| ensure_no_return_to_harm(state, &group, &key))?;
             }
@@ -83,6 +83,7 @@ impl ConfigApi {
         newest: &ConfigRevision,
     ) -> Result<exchange::ConfigRequest, Fault> {
         let mut old_set = self.revisions.load_set(group, Some(target.set)).await?;
+        // Take the ids before any is dropped: they tell which configurations kctl adopted later.
         let ids_at_target = old_set.ids();
         // Do not restore the configurations of a plugin that was removed and installed anew after
         // the target revision. The removal has deleted them.

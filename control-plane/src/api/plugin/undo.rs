@@ -40,6 +40,7 @@ impl PluginApi {
             let (decision, warnings) = self
                 .decide_undo(&v1::UndoRequest { dry_run, ..undo })
                 .await?;
+            // `previous` is the installed release, which the undo replaces.
             match &decision {
                 Decision::Start(operation) if operation.previous.is_some() => {
                     together.push((decision, warnings))
@@ -71,9 +72,10 @@ impl PluginApi {
         request: &v1::UndoRequest,
     ) -> Result<(Decision, Vec<String>), Fault> {
         let mut decision = self.admit_undo(request).await?;
-        let known_migrations = MigrationsByRelease::new();
+        // An undo's request declares no migrations of its own.
+        let declared = MigrationsByRelease::new();
         let warnings = self
-            .plan_migrations(&mut decision, request.force_migrations, known_migrations)
+            .plan_migrations(&mut decision, request.force_migrations, declared)
             .await?;
         Ok((decision, warnings))
     }
@@ -86,7 +88,7 @@ impl PluginApi {
             body: request::body_hash(request),
         };
         // If the abort and the undo are two commands, the abort needs a key of its own.
-        let key_for = |operation: &OperationId| RequestKey {
+        let abort_key_for = |operation: &OperationId| RequestKey {
             id: request::derive_request_id(&key.id, &request.group, operation.as_str()),
             body: key.body.clone(),
         };
@@ -97,21 +99,25 @@ impl PluginApi {
             // under the undo's key, so a retry is recognized and does not undo a second change.
             Some(BlockingOperation::Harmful(operation)) => {
                 abort_for_undo(member, &operation, key, RESCUE_REASON).await?;
+                // `Known` answers with an existing operation, and starts none.
                 return Ok(Decision::Known(operation));
             }
             // The operation does not cause the harm, but locks the plugin.
             Some(BlockingOperation::InTheWay(operation)) => {
-                // Checked first, so that a rejected undo aborts nothing.
-                let candidate = member.with_state(|state| IncomingRelease::of_undo(state, request));
-                if let Some(candidate) = candidate {
-                    self.check_migrations(&candidate, MigrationsByRelease::new())
+                // The database migrations of the release that comes back may forbid the undo. Check
+                // them first, so that such an undo aborts nothing.
+                let restored = member.with_state(|state| IncomingRelease::of_undo(state, request));
+                if let Some(restored) = restored {
+                    self.check_migrations(&restored, MigrationsByRelease::new())
                         .await?;
                 }
-                abort_for_undo(member, &operation, key_for(&operation), RESCUE_REASON).await?;
+                abort_for_undo(member, &operation, abort_key_for(&operation), RESCUE_REASON)
+                    .await?;
                 wait_for_end(member, &operation, OPERATION_END_TIMEOUT).await;
             }
             Some(BlockingOperation::DryRun(operation)) => {
-                self.end_dry_run(&operation, key_for(&operation)).await?;
+                self.end_dry_run(&operation, abort_key_for(&operation))
+                    .await?;
             }
             // The operation is past its last step.
             Some(BlockingOperation::Ending(operation)) => {

@@ -55,7 +55,7 @@ pub fn not_found(group: &GroupName, number: u32) -> Fault {
 }
 
 /// Finds the number of the change that `new` repeats: one with the same request id, or a running
-/// one with the same `intent`, the key of the result that a command asks for.
+/// one with the same `intent`, a key that identifies the state that the command asks for.
 ///
 /// # Errors
 /// `REQUEST_ID_REUSED`, `GROUP_NOT_FOUND`.
@@ -124,10 +124,10 @@ pub(super) fn start(
         .get_mut(group)
         .ok_or_else(|| unknown_group(group))?;
     let number = next_number(&record.changes);
-    if let Some(undone) = change.undoes {
-        let undone = find_mut(record, undone)
+    if let Some(undone_number) = change.undoes {
+        let undone = find_mut(record, undone_number)
             .filter(|undone| undone.count_parts() == undone_parts)
-            .ok_or_else(|| superseded(format!("change {undone} has moved on")))?;
+            .ok_or_else(|| superseded(format!("change {undone_number} has moved on")))?;
         let cause = Fault::new(Code::ABORTED, format!("change {number} undoes it"));
         stop(undone, cause);
     }
@@ -157,7 +157,7 @@ pub(super) fn advance(
         Some(failure) => stop(change, failure),
         None => change.started += 1,
     }
-    // `requests`, the file with the steps' requests, is set only while a step may still start.
+    // Once the last step has started, the file with the steps' `requests` is no longer needed.
     if change.started == change.steps.len() {
         change.requests = None;
     }
@@ -167,7 +167,7 @@ pub(super) fn advance(
     }])
 }
 
-/// Keeps the remaining steps from starting, if there are any.
+/// Keeps any remaining steps from starting, by dropping the file with their `requests`.
 pub(super) fn stop(change: &mut ChangeRecord, failure: Fault) {
     let had_steps_left = change.requests.take().is_some();
     if had_steps_left {

@@ -232,7 +232,7 @@ fn start_watches(configs: &mut Configs, written_at: Timestamp) {
     }
 }
 
-/// Records the outcome of a revision's watch.
+/// Records the outcome of a revision's watch, and frees the data that the watch no longer needs.
 ///
 /// # Errors
 /// `SUPERSEDED` when a newer revision has ended the watch, or it has its final outcome.
@@ -252,26 +252,26 @@ pub(super) fn conclude_watch(
         return Err(not_watched());
     }
 
-    // Only revisions from feature level 6 on have `edits`.
-    let is_from_level_6 = record
+    // From feature level 6 on, the leader judges a revision's routes for a while after the outcome.
+    // Only such revisions have `edits`.
+    let is_judged_after_outcome = record
         .configs
         .revision(revision)
         .is_some_and(|own| own.edits.is_some());
     let watch = record.configs.watch_mut(revision).ok_or_else(not_watched)?;
-    // A second outcome says that the undo has failed. So the 4xx answers (`denials`) that the first
-    // one found are still a problem.
+    // A second outcome only says that the undo has failed. So keep the `denials`, the 4xx answers
+    // that the first one has found.
     let former_denials = watch.outcome.take().and_then(|former| former.denials);
     watch.outcome = Some(WatchOutcome {
         denials: outcome.denials.or(former_denials),
         ..outcome
     });
-    // `scopes` says which routes the revision affects. From level 6 on, the leader still needs it,
-    // because it keeps judging those routes for a while after the outcome.
-    if !is_from_level_6 {
+    // Forget which routes to watch: `separate_scopes` has those of the single edits, which only the
+    // outcome needed, and `scopes` those of the whole revision.
+    watch.separate_scopes.clear();
+    if !is_judged_after_outcome {
         watch.scopes.clear();
     }
-    // The same scopes for each edit, by which the watch tells which edits have caused 4xx answers.
-    watch.separate_scopes.clear();
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),
         revision,

@@ -43,18 +43,19 @@ pub(super) fn assign_applier(
     }
 
     if let Some(operation) = state.operations.get_mut(id) {
-        let mut replaced = retire_applier(operation, at);
-        // The new applier may be a former one, and must not wait for itself.
-        replaced.remove(&node);
+        let mut former_appliers = retire_applier(operation, at);
+        // Before it re-creates entities, an applier waits until the former ones have stopped
+        // deleting. It may be a former one itself, and must not wait for itself.
+        former_appliers.remove(&node);
         if operation.has_ephemeral_nodes() {
             // An ephemeral node that has left the cluster can no longer write, so do not wait for
             // it.
-            replaced.retain(|former, _| state.nodes.contains_key(former));
+            former_appliers.retain(|former, _| state.nodes.contains_key(former));
         }
         operation.applier = Some(Applier {
             node: node.clone(),
             grant: at.grant(),
-            replaced,
+            replaced: former_appliers,
         });
         start_detach_or_attach(operation, at);
     }
@@ -83,7 +84,7 @@ fn can_assign_applier(
 }
 
 /// Takes the applier out of the operation. Returns all former appliers, each with the log position
-/// at which it was replaced. An attach step waits until they have stopped deleting.
+/// at which it was replaced.
 fn retire_applier(operation: &mut Operation, at: LogStamp) -> BTreeMap<NodeId, Grant> {
     let Some(applier) = operation.applier.take() else {
         return BTreeMap::new();
@@ -103,7 +104,8 @@ pub(super) fn renew_applier_grant(operation: &mut Operation, at: LogStamp) {
     start_detach_or_attach(operation, at);
 }
 
-/// These steps dispatch no nodes, so they begin when the applier gets its task.
+/// Other steps begin with their first wave. These have no waves, so they begin when the applier
+/// gets its task.
 fn start_detach_or_attach(operation: &mut Operation, at: LogStamp) {
     if let Some(step) = operation.steps.get_mut(operation.cursor)
         && matches!(step.kind, StepKind::Detach | StepKind::Attach)
@@ -113,22 +115,22 @@ fn start_detach_or_attach(operation: &mut Operation, at: LogStamp) {
     }
 }
 
-/// Requests a new scan if the last node of step `step` has dropped the plugin; returns whether it
-/// did. An earlier scan may have missed entities that were created until then, so only a scan under
-/// a new grant counts.
+/// Requests a new scan once all nodes have dropped the plugin from Kong's `plugins`, in the step
+/// `Disable`. Until then, others can create entities that an earlier scan has missed. Returns
+/// whether it has requested one.
 pub(super) fn request_scan_if_wave_complete(
     operation: &mut Operation,
     at: LogStamp,
     step: usize,
 ) -> bool {
-    let is_wave_complete = operation
+    let is_dropped_everywhere = operation
         .steps
         .get(step)
-        .is_some_and(|wave| wave.kind == StepKind::Disable && !wave.has_open_nodes());
-    if is_wave_complete {
+        .is_some_and(|step| step.kind == StepKind::Disable && !step.has_open_nodes());
+    if is_dropped_everywhere {
         renew_applier_grant(operation, at);
     }
-    is_wave_complete
+    is_dropped_everywhere
 }
 
 /// Allows the applier to delete `entities`, whose copies are in the artifact `saved`. The map has

@@ -1,10 +1,10 @@
-//! Orders the operations that share an *applier*, the node that scans and changes their plugins'
-//! configurations in Kong. It works only for the first of them if its agent or the cluster is below
-//! feature level 6, or if it is leaving. Otherwise it works for all at once.
+//! Orders the operations that share an applier, the node that scans and changes their plugins'
+//! configurations in Kong. An applier normally works for all of them at once. It works only for the
+//! first if its agent or the cluster is below feature level 6, or if it is leaving.
 //!
-//! Within a batch, the operation that is furthest behind comes first. So all removals of a batch
-//! get through their detach steps, and can wait for each other before a wave. All nodes use the
-//! same order, which rules out a deadlock between batches.
+//! The operations of a batch succeed or fail together, and wait for each other before a wave. The
+//! one that is furthest behind comes first, or it would wait for the applier while the others wait
+//! for it. The order is the same for all appliers, which rules out a deadlock between batches.
 
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::time::Timestamp;
@@ -23,8 +23,8 @@ pub fn is_ordered(state: &ClusterState) -> bool {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank<'a> {
     is_paused: bool,
-    /// An abort or undo, which re-creates configurations, never waits for a removal.
-    is_removing: bool,
+    /// An abort or undo, which re-creates configurations, never waits for a deletion.
+    deletes_configs: bool,
     created_at: Timestamp,
     batch: Option<&'a str>,
     waves_begun: u32,
@@ -34,7 +34,7 @@ struct Rank<'a> {
 pub(crate) fn rank(operation: &Operation) -> impl Ord {
     Rank {
         is_paused: operation.phase == Phase::Paused,
-        is_removing: operation.entity_work() == Some(EntityWork::Detach),
+        deletes_configs: operation.entity_work() == Some(EntityWork::Detach),
         created_at: operation.created_at,
         batch: operation.batch.as_deref(),
         // A removal deletes the configurations (`Detach`), then unloads the plugin in waves. Any
@@ -47,7 +47,8 @@ pub(crate) fn rank(operation: &Operation) -> impl Ord {
     }
 }
 
-/// Marks the specs as changed after the events that change ranks, but no other part of a spec.
+/// Marks the nodes' specs as changed if `events` may have reordered the queue. A spec names the
+/// applier's first task, and these events change nothing else in it.
 pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[Event]) {
     let may_reorder = events.iter().any(|event| {
         matches!(

@@ -1,7 +1,7 @@
 //! Defines [`InstalledRelease`]: a release together with the way it gets onto nodes.
 //!
-//! Operations, plugins and revisions each store its three values as separate fields. The accessors
-//! here let the rest of the code pass them on as one value.
+//! [`Operation`], [`Plugin`] and [`HistoryEntry`] each store its three values as separate fields.
+//! The accessors here let the rest of the code pass them on as one value.
 
 use kctl_protocol::digest::Digest;
 use kctl_protocol::method::Method;

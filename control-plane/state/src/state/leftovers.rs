@@ -1,5 +1,5 @@
-//! Leftovers: plugins that an operation removed from the group, but not from a node that it went on
-//! without or that is leaving the cluster.
+//! Leftovers: plugins that an operation removed from the group, but not from every node, because it
+//! skipped or excused some.
 //!
 //! An agent touches only the plugins in its node's desired state (*spec*), and a removed plugin
 //! would drop out of that. So the group remembers these nodes until their agents prove that nothing
@@ -23,18 +23,19 @@ use super::operation::{NodeVerdict, Operation, OperationStep, StepKind};
 use super::rejections::superseded;
 
 /// Records which nodes may still have the plugin that `operation` has just taken out of the group.
-/// `leaving_nodes` are the leaving or silent nodes, for which no step has waited.
+/// No step has waited for the `skipped_nodes`: they are being decommissioned, or are containers
+/// that have stopped reporting.
 pub(super) fn record(
     group: &mut Group,
     at: LogStamp,
     operation: &Operation,
-    leaving_nodes: Vec<NodeId>,
+    skipped_nodes: Vec<NodeId>,
 ) {
-    let mut nodes = leaving_nodes;
+    let mut nodes = skipped_nodes;
     nodes.extend(find_uncleaned_nodes(operation));
 
-    // A container may have arrived with the plugin as a leftover, and failed to remove it while
-    // Kong still had configurations of it. A new grant makes its agent retry.
+    // Renew the grants of earlier leftovers, so that their agents retry. An ephemeral node, such as
+    // a container, may have failed to remove the plugin while Kong still had configurations of it.
     if operation.has_ephemeral_nodes()
         && let Some(earlier_leftovers) = group.leftovers.get(&operation.plugin)
     {
@@ -47,7 +48,7 @@ pub(super) fn record(
     }
 }
 
-/// Finds the nodes on which the operation may have left files, except those that have gone.
+/// Finds the nodes that took part in the operation, and may still have the plugin's files.
 fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = operation.interventions.excused.keys().cloned().collect();
 
@@ -69,6 +70,7 @@ fn find_uncleaned_nodes(operation: &Operation) -> Vec<NodeId> {
         nodes.extend(operation.dispatched_nodes(&[StepKind::Stage]));
     }
 
+    // A container that no longer exists has no files to remove.
     nodes.retain(|node| !operation.has_departed(node));
     nodes
 }
@@ -116,6 +118,7 @@ pub(crate) fn scan_task(
         return None;
     }
 
+    // The report quotes the grant, which lets `count_references` ignore outdated scans.
     let newest_grant = leftover_nodes.values().copied().max()?;
     Some(EntityTask {
         grant: newest_grant,

@@ -243,7 +243,8 @@ pub(super) fn raise(
         changes::record_earlier_changes(state);
     }
     if level >= FeatureLevel::SEVEN {
-        // From this level on, the specs of nodes without a database have `keeps_edits`.
+        // This level changes the specs of nodes without a database: it tells their agents to keep
+        // other tools' edits in the declarative file (`keeps_edits`).
         state.mark_specs_changed(at);
     }
     state.feature_level = level;

@@ -82,7 +82,7 @@ pub(super) fn record(state: &mut ClusterState, operation: &Operation, phase: Pha
     } else if let Some(stored) = state.operations.get_mut(&operation.id)
         && let Some(stored_plan) = &mut stored.migrations
     {
-        // The operation's result says what its rollback has left in the database.
+        // The operation keeps the list of migrations that its rollback has left in the database.
         stored_plan.left = added;
     }
     if !applied.is_empty()
@@ -97,6 +97,7 @@ fn infer_from_rollout(operation: &Operation) -> Evidence {
     let of_nodes = operation
         .steps_of(StepKind::Enable)
         .flat_map(|step| step.entries())
+        // A grant is the leader's permission for the node to act.
         .filter(|(_, entry)| entry.grant.is_some())
         .map(|(_, entry)| match &entry.verdict {
             Some(NodeVerdict::Verified) => Evidence::Run,
@@ -157,18 +158,19 @@ fn list_added(plan: &MigrationPlan, version: &str, evidence: Evidence) -> Vec<Ap
 }
 
 /// Updates the state of a migration's teardown, now that `operation` has installed the release of
-/// `plan`. Only a release that contains the migration can run its teardown.
+/// `plan`. Only a release that contains the migration can run its teardown. The teardown is
+/// `Pending` until such a release is installed, and then `Due`: kctl starts it automatically. It is
+/// `Abandoned` if a release without the migration is installed instead.
 fn update_teardown(entry: &mut AppliedMigration, plan: &MigrationPlan, operation: &OperationId) {
     let is_in_release = plan.find_in_release(entry.name()).is_some();
-    let is_interrupted = plan.interrupted.contains(&entry.migration.name);
+    let was_replaced_before_teardown = plan.interrupted.contains(&entry.migration.name);
     entry.progress = match entry.progress {
         MigrationProgress::Pending | MigrationProgress::Abandoned if is_in_release => {
             MigrationProgress::Due(operation.clone())
         }
         MigrationProgress::Pending => MigrationProgress::Abandoned,
-        // An earlier install made the teardown due, and the new release lacks the migration.
-        // `interrupted` names the teardowns that had not begun by then; the others count as run.
-        MigrationProgress::Due(_) if is_interrupted => MigrationProgress::Pending,
+        MigrationProgress::Due(_) if was_replaced_before_teardown => MigrationProgress::Pending,
+        // Its release is replaced, and the teardown may have begun by then. So it counts as run.
         MigrationProgress::Due(_) if !is_in_release => MigrationProgress::Finished,
         _ => return,
     };

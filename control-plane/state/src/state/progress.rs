@@ -48,7 +48,8 @@ pub(super) fn dispatch(
     grant_step(state, at, id, step, nodes)
 }
 
-/// Checks the conditions of a dispatch that concern no single node.
+/// Checks the conditions of a dispatch that concern no single node. A group, like a node, is held
+/// while a person forbids changes to it.
 pub(super) fn ensure_step_may_run(
     state: &ClusterState,
     operation: &Operation,

@@ -122,13 +122,10 @@ pub fn find_keep_reason(
 /// The release that the next undo would install, if it would install one.
 fn find_release_after_undo(history: &[HistoryEntry]) -> Option<Digest> {
     let target = find_undo_target(history)?;
-    if !target.is_removal() {
-        return Some(target.release);
-    }
     // The history entry of a removal names the removed release. Right after "remove v1", an undo
     // brings v1 back. But after "remove v1, install v2", going back would install nothing.
-    let undoes_the_removal = history.last() == Some(target);
-    undoes_the_removal.then_some(target.release)
+    let is_earlier_removal = target.is_removal() && history.last() != Some(target);
+    (!is_earlier_removal).then_some(target.release)
 }
 
 /// Those of `releases` that are not among the `keep` last used of their plugin, oldest first.
@@ -166,8 +163,8 @@ fn last_use(state: &ClusterState, release: &Release) -> Timestamp {
         .fold(release.registered_at, Timestamp::max)
 }
 
-/// Deletes the releases, given with their versions. Skips already deleted releases, so that two
-/// requests may overlap.
+/// Applies `PruneReleases`, the older form of [`prune_batch`]: it has one plugin and no request id.
+/// `releases` maps digests to versions. Skips already deleted ones, so two requests may overlap.
 pub(super) fn prune(
     state: &mut ClusterState,
     plugin: &PluginName,
@@ -178,8 +175,8 @@ pub(super) fn prune(
     Ok(vec![delete(state, plugin, releases)])
 }
 
-/// Deletes the releases of a request, all or none. A retry deletes nothing, not even a release that
-/// was uploaded again.
+/// Applies `PruneBatch`: deletes the releases of all plugins of a request, all or none. A retry
+/// deletes nothing, not even a release that was uploaded again.
 pub(super) fn prune_batch(
     state: &mut ClusterState,
     record: PruneRecord,

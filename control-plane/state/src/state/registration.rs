@@ -4,7 +4,8 @@
 //! keeps its installation and its group, and an older start never replaces a newer one. A node that
 //! joins takes part in its group's running operations.
 //!
-//! A decommissioned node leaves a tombstone in `state.gone`.
+//! A decommissioned node leaves a tombstone in `state.gone`. If a person approves its return, the
+//! tombstone's `approved_boot` holds the oldest start that may register.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
@@ -121,7 +122,8 @@ fn validate_agent(
 
     // Ephemeral nodes, such as containers, exist since level 3. Only their nonces name a group.
     let is_ephemeral = state.feature_level >= FeatureLevel::THREE && nonce::group(nonce).is_some();
-    // Such a node joins and returns only through the command `EphemeralChange::Arrive`.
+    // Such a node joins only through the command `EphemeralChange::Arrive`. It also needs that to
+    // return once it is silent, that is, has stopped reporting.
     let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());
     if is_ephemeral && is_unknown_or_silent {
         return Err(superseded(format!("the ephemeral node {id} has gone")));
@@ -213,6 +215,7 @@ pub(super) fn new_node(
         .get_key_value(&group)
         .map_or(group, |(existing, _)| existing.clone());
     Node {
+        // This position in the log. What an agent verified before it does not count for this node.
         since: at.grant(),
         ..Node::new(group, nonce, boot, at.proposed_at, facts)
     }
@@ -222,7 +225,7 @@ pub(super) fn new_node(
 pub(super) fn join(state: &mut ClusterState, id: &NodeId, group: &GroupName) {
     state.gone.remove(id);
     state.groups.entry(group.clone()).or_default();
-    // Operations leave out a node that is being decommissioned, or that is ephemeral and silent.
+    // Operations leave out nodes being decommissioned, and containers that stopped reporting.
     if !state.is_staying(id) {
         return;
     }

@@ -4,10 +4,8 @@
 //!
 //! - If it has recorded none of the plugin's configurations (`entities`) for deletion and has
 //!   disabled no node, it just ends.
-//! - Later, the nodes get the plugin back, those with an Admin API last. Then the step `Attach`
-//!   re-creates the recorded entities. Before that, the node that deletes them (the *applier*) must
-//!   confirm that it has stopped. It gets a new *grant*, a number that its next report has to
-//!   quote.
+//! - Later, `Restore` steps give the nodes the plugin back. Then the step `Attach` re-creates the
+//!   recorded configurations in Kong; to attach always means that here.
 //! - Once it has begun to delete files, it cannot be aborted.
 //!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
@@ -64,14 +62,16 @@ pub(super) fn roll_back(
     } else {
         replace_remaining_steps(operation, at, from, steps);
         operation.phase = Phase::RollingBack;
-        // If the operation has an applier, its reports about the former task no longer count.
+        // The applier, the node that deletes configurations, must confirm that it has stopped
+        // before any are re-created. Its reports count only if they quote this new grant number.
         entities::renew_applier_grant(operation, at);
     }
 
-    // The new steps must not wait for leaving or silent nodes.
+    // The leader built the steps from an earlier state. They must not wait for nodes that have
+    // since begun to leave the group, or for containers that have stopped reporting.
     maintenance::drop_non_staying_nodes(state, id);
-    // If a rollback has no steps and waits only for declarative files, the agents must compare
-    // the plugin's configurations with Kong's now. This call does nothing while steps are left.
+    // After an operation's last step, agents compare the plugin's configurations with Kong's. For
+    // a rollback without steps, that time is now. The call does nothing while steps are left.
     configs::begin_finishing(state, at, id);
     state.mark_specs_changed(at);
     Ok(if ends_at_once {
@@ -124,6 +124,7 @@ fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
         let hint = format!("wait until it ends, then install {plugin} again");
         return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint));
     }
+    // An install that undoes a removal attaches too. Those configurations need the plugin to stay.
     if !is_removal && operation.has_begun_to_attach() {
         let message =
             format!("operation {id} has already begun to re-create configurations of {plugin}");
@@ -158,7 +159,7 @@ fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Operatio
         .skip_while(|wave| !has_node_with_admin_api(&state.nodes, wave))
         .all(|wave| !has_node_without_admin_api(&state.nodes, wave));
 
-    let attaches_if_needed = if state.has_to_attach(operation) {
+    let recreates_entities_if_needed = if state.has_to_attach(operation) {
         matches!(final_steps, [step] if step.kind == StepKind::Attach && step.nodes.is_empty())
     } else {
         final_steps.is_empty()
@@ -166,7 +167,7 @@ fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Operatio
 
     restores_each_node_once
         && has_admin_nodes_last
-        && attaches_if_needed
+        && recreates_entities_if_needed
         && !steps.iter().any(OperationStep::is_over)
 }
 

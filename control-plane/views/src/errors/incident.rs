@@ -18,8 +18,8 @@ use crate::ViewSources;
 
 /// A series of errors that follows another within this time continues it.
 const RECURRENCE_MS: u64 = 60_000;
-/// Uncaught errors and 5xx are compared over this time.
-const COMPARED_MS: u64 = 10_000;
+/// The share of uncaught errors among a node's 5xx is measured over this time.
+const RECENT_TRAFFIC_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Problem {
@@ -97,7 +97,7 @@ impl<'a> ViewSources<'a> {
             node,
             plugin: None,
             releases: BTreeSet::new(),
-            // `turn` is when the answers became worse. Its start is known only as a range.
+            // The answers turned worse at some time in the range `began`; take the latest.
             began_at: *harm.turn.began.end(),
             latest_at: harm.turn.latest_at,
             is_recurring: false,
@@ -112,22 +112,22 @@ impl<'a> ViewSources<'a> {
         if *code != Code::ERRORS_ROSE {
             return None;
         }
-        let error = errors.iter().max_by_key(|series| series.error.count)?.error;
+        let most_frequent = errors.iter().max_by_key(|series| series.error.count)?.error;
         let recent: Counts = errors
             .iter()
             .filter_map(|series| NodeTraffic::of(self.fleet, series.node))
-            .map(|traffic| traffic.history.last(COMPARED_MS))
+            .map(|traffic| traffic.history.last(RECENT_TRAFFIC_MS))
             .sum();
         // `recent` may have the 5xx from before an agent's start, but lack their uncaught errors.
-        // So also use each error's own count. Skip errors that have paused before (`earlier`),
-        // because their count includes the old occurrences.
-        let series_total: u64 = errors
+        // So also use each error's own count, unless that includes an earlier series of the error.
+        let reported_errors: u64 = errors
             .iter()
             .filter(|series| series.error.earlier.is_none())
             .map(|series| series.error.count)
             .sum();
-        let explains_most = recent.lua_errors.max(series_total) >= recent.server_errors.div_ceil(2);
-        (error.is_exit || explains_most).then_some(error.plugin.as_str())
+        let uncaught_errors = recent.lua_errors.max(reported_errors);
+        let explains_half = uncaught_errors >= recent.server_errors.div_ceil(2);
+        (most_frequent.is_exit || explains_half).then_some(most_frequent.plugin.as_str())
     }
 
     fn merge_errors(&self, mut errors: Vec<ErrorSeries<'a>>, plugin: &str) -> Option<Incident<'a>> {
@@ -139,7 +139,9 @@ impl<'a> ViewSources<'a> {
         })?;
         let error = first.error;
         let pause_ms = match (error.earlier, error.ongoing) {
-            (Some(former_end), Some((start, _latest))) => Some(start.since(former_end)),
+            (Some(former_series_end), Some((series_start, _latest))) => {
+                Some(series_start.since(former_series_end))
+            }
             _ => None,
         };
         Some(Incident {
@@ -157,6 +159,7 @@ impl<'a> ViewSources<'a> {
         })
     }
 
+    /// Describes the harm with this code by the node on which it began first.
     fn merge_harm(&self, group: &'a GroupName, code: &Code) -> Option<Incident<'a>> {
         let onsets = self.state.nodes_of(group).filter_map(|(node, _)| {
             let harms = later::find_harm(self.state, self.fleet, node, self.now);

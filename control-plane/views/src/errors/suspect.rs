@@ -50,6 +50,7 @@ pub(super) fn find<'a>(
         suspects.extend(effects.map(|effect| Suspect { history, effect }));
     }
     match &incident.clue {
+        // The harm began on the routes of this change (rule 1).
         RouteClue::Blames(key) => {
             return suspects
                 .into_iter()
@@ -65,16 +66,16 @@ pub(super) fn find<'a>(
     let usual = suspects
         .iter()
         .find(|suspect| suspect.is_usual_suspect(incident));
-    let newer = find_newer(&suspects, usual, incident);
-    let last_resort = suspects.iter().find(|suspect| {
+    let just_arrived = find_just_arrived(&suspects, usual, incident);
+    let last_of_plugin = suspects.iter().find(|suspect| {
         Some(suspect.effect.plugin) == incident.plugin && !suspect.effect.is_undo()
     });
-    newer.or(usual).or(last_resort).copied()
+    just_arrived.or(usual).or(last_of_plugin).copied()
 }
 
 /// A suspect that is newer than the `usual` one, and reached the nodes just as the incident began.
 /// `suspects` are newest first.
-fn find_newer<'s, 'a>(
+fn find_just_arrived<'s, 'a>(
     suspects: &'s [Suspect<'a>],
     usual: Option<&Suspect<'a>>,
     incident: &Incident<'_>,
@@ -83,8 +84,8 @@ fn find_newer<'s, 'a>(
     if incident.is_recurring {
         return None;
     }
-    // If the usual suspect is recent itself, prefer a newer change only if the incident began
-    // before that change had reached all nodes. `ms_before` is 0 then.
+    // A usual suspect that is recent itself is a likely cause. It then yields only to a change that
+    // was still on its way to the nodes when the incident began, for which `ms_before` is 0.
     let is_usual_recent = usual.is_some_and(|usual| usual.ms_before(incident) < AFTER_CHANGE_MS);
     let max_ms_before = if is_usual_recent { 0 } else { JUST_BEFORE_MS };
     suspects
@@ -100,12 +101,12 @@ pub(super) fn find_rollback<'a>(
     incident: &Incident<'_>,
 ) -> Option<&'a ChangeRecord> {
     history.changes.iter().rfind(|change| {
-        let is_rolled_back = change.steps.iter().any(|step| {
+        let has_begun_rollback = change.steps.iter().any(|step| {
             let mut operations = progress::operations_of(history.state, step);
             step.rollback.is_some()
                 || operations.any(|operation| operation.phase == Phase::RollingBack)
         });
-        is_rolled_back && change.at <= incident.began_at && is_running(history, change)
+        has_begun_rollback && change.at <= incident.began_at && is_running(history, change)
     })
 }
 
@@ -155,8 +156,9 @@ impl<'a> Suspect<'a> {
     fn may_have_caused(&self, incident: &Incident<'_>) -> bool {
         let UndoPlanner { state, group, .. } = *self.history;
         let effect = &self.effect;
-        let has_ended_harm = effect.is_undo() && effect.has_ended_harm(state, group);
-        if has_ended_harm || effect.part.began_at() > incident.began_at {
+        // A suspect is offered for an undo, which here would bring the earlier harm back.
+        let is_undo_of_harm = effect.is_undo() && effect.has_ended_harm(state, group);
+        if is_undo_of_harm || effect.part.began_at() > incident.began_at {
             return false;
         }
         // An undone change stays a suspect until its undo has had time to work.
@@ -195,7 +197,8 @@ impl<'a> Suspect<'a> {
         let all_revisions = self.history.group.configs.revisions.as_slice();
         let revisions = match self.effect.part {
             ChangePart::Configs(revision) => std::slice::from_ref(revision),
-            // A new plugin is on no route yet.
+            // A new plugin is on no route yet, unless the operation restores configurations
+            // (`entities`), as the undo of a removal does.
             ChangePart::Release(operation)
                 if operation.former_release().is_none() && operation.entities.is_empty() =>
             {
@@ -210,7 +213,8 @@ impl<'a> Suspect<'a> {
     }
 }
 
-/// When all nodes had the part; `None` while its operation runs.
+/// When all nodes had the part; `None` while its operation runs. Configurations reach Kong's
+/// workers some time after they are written, which is `config_delay_ms`.
 fn find_arrival(part: ChangePart<'_>, incident: &Incident<'_>) -> Option<Timestamp> {
     let delay_ms = incident.config_delay_ms;
     match part {
@@ -229,7 +233,8 @@ fn list_routes(revisions: &[ConfigRevision], plugin: &str) -> Vec<RouteScope> {
         .collect();
     // A revision names only its `first` edits, and counts the rest in `more`.
     if edits.is_empty() || edits.iter().any(|edits| edits.more > 0) {
-        return vec![RouteScope::default()];
+        let all_routes = RouteScope::default();
+        return vec![all_routes];
     }
     let named = edits.iter().flat_map(|edits| &edits.first);
     named.map(|edit| edit.routes.clone()).collect()

@@ -43,15 +43,13 @@ pub(super) fn suggest_undo(
                 }
                 format_plugin_undo(planner, &operation.plugin)
             }
-            // `config undo` would overwrite the later change that keeps `kctl undo` from working.
+            // `kctl undo` exists but might be refused, as after a later edit of the same
+            // configurations. `config undo` would overwrite that edit.
             ChangePart::Configs(_) if has_kctl_undo => None,
             ChangePart::Configs(revision) => format_config_undo(&planner.group.configs, revision),
         });
-    fall_back_to_history(
-        planner.name,
-        command,
-        incident.plugin.unwrap_or(suspect.plugin),
-    )
+    let plugin = incident.plugin.unwrap_or(suspect.plugin);
+    fall_back_to_history(planner.name, command, plugin)
 }
 
 /// Suggests a fix when no change in `kctl history` is suspect. The cause may be older than those
@@ -61,13 +59,14 @@ pub(super) fn suggest_undo_of_forgotten(planner: &UndoPlanner<'_>, plugin: &str)
     let name = PluginName::parse(plugin).ok()?;
     let configs = &planner.group.configs;
     let last_release = history_of(planner.group, &name).last();
+    // The plugin's newest revision that came after its last release, and that no change lists.
     let forgotten_revision = configs
         .revisions
         .iter()
         .filter(|revision| last_release.is_none_or(|release| release.at < revision.at))
         .filter(|revision| {
-            let mut kept = planner.changes.iter().flat_map(ChangeRecord::revisions);
-            kept.all(|number| number != revision.number)
+            let mut listed = planner.changes.iter().flat_map(ChangeRecord::revisions);
+            listed.all(|number| number != revision.number)
         })
         .rfind(|revision| configs.list_edited_plugins(revision).contains(plugin));
     if let Some(revision) = forgotten_revision {
@@ -76,8 +75,8 @@ pub(super) fn suggest_undo_of_forgotten(planner: &UndoPlanner<'_>, plugin: &str)
     }
 
     let operation = &last_release?.operation;
-    let mut kept = planner.changes.iter().flat_map(ChangeRecord::operations);
-    let command = if kept.any(|id| id == operation) {
+    let mut listed = planner.changes.iter().flat_map(ChangeRecord::operations);
+    let command = if listed.any(|id| id == operation) {
         None
     } else {
         format_plugin_undo(planner, &name)
@@ -110,7 +109,8 @@ fn select_plugins(
     suspect: &PartEffect<'_>,
     incident: &Incident<'_>,
 ) -> Option<Vec<String>> {
-    if planner.is_certain(suspect.change, &[]) {
+    let would_accept = |plugins: &[String]| planner.is_certain(suspect.change, plugins);
+    if would_accept(&[]) {
         return Some(Vec::new());
     }
     let plugins: BTreeSet<_> = effects
@@ -119,7 +119,7 @@ fn select_plugins(
         .filter(|plugin| {
             *plugin == suspect.plugin || incident.plugin.is_none_or(|faulty| faulty == *plugin)
         })
-        .filter(|plugin| planner.is_certain(suspect.change, &[(*plugin).to_owned()]))
+        .filter(|plugin| would_accept(&[(*plugin).to_owned()]))
         .collect();
     (!plugins.is_empty()).then(|| plugins.into_iter().map(str::to_owned).collect())
 }
@@ -137,16 +137,17 @@ fn format_undo(group: &GroupName, change: &ChangeRecord, plugins: Vec<String>) -
     }
 }
 
-/// The command that takes back the plugin's last revision.
+/// The command that takes back the plugin's last install, upgrade or removal.
 fn format_plugin_undo(planner: &UndoPlanner<'_>, plugin: &PluginName) -> Option<SuggestedCommand> {
-    let revisions = history_of(planner.group, plugin);
-    let last = revisions.last()?;
+    let history = history_of(planner.group, plugin);
+    let last = history.last()?;
     let operation = planner.state.operations.get(&last.operation);
-    // `plugin undo` can take a removal back, but cannot return to one.
-    let former =
-        find_undo_target(revisions).filter(|former| last.is_removal() || !former.is_removal());
-    let subcommand = match former {
-        Some(former) if planner.can_return_to(plugin, former) => "plugin undo",
+    // The target is the entry before the last, which is useless if it is a removal. But if the last
+    // entry is a removal, it is itself the target, because it names the removed release.
+    let target =
+        find_undo_target(history).filter(|target| last.is_removal() || !target.is_removal());
+    let subcommand = match target {
+        Some(entry) if planner.can_return_to(plugin, entry) => "plugin undo",
         // Only a removal takes a first install back. But if the install adopted a copy that was
         // there already, clients relied on the plugin before.
         None if operation.is_none_or(|operation| !operation.adopt) => "plugin remove",

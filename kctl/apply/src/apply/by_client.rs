@@ -82,7 +82,7 @@ impl Runner<'_> {
         mut flow: FlowArgs,
     ) -> CommandOutcome {
         let mut files = step.files.clone();
-        // From level 6 on, the leader runs plans of several steps itself, so they never get here.
+        // Only a leader below level 6 leaves a plan of several steps to this command.
         let is_below_level_six = self.intent.is_none();
         files.has_other_steps = is_below_level_six;
         // A removal must delete its plugin's configurations itself, so that its undo restores them.
@@ -97,21 +97,20 @@ impl Runner<'_> {
         // The fingerprint, a hash of Kong's state, makes the leader write exactly the compared
         // changes. An empty one turns that check off.
         let mut fingerprint = String::new();
-        let review = &step.request;
-        // `only_planned` limits the step to the changes that the plan showed, which are `planned`.
-        // `unplanned` lists the fields that the plan could not compare.
-        if review.only_planned {
+        let shown_changes = &step.request.planned;
+        let uncompared_fields = &step.request.unplanned;
+        if step.request.only_planned {
             // Compare again, because the installs can take hours.
             let comparison = compare(results.ctx, &files.request).await?;
-            if covers(&review.planned, &review.unplanned, &comparison.changes) {
+            if covers(shown_changes, uncompared_fields, &comparison.changes) {
                 fingerprint = comparison.fingerprint;
-                // The user has confirmed these changes, so `write_configs` need not ask again. It
-                // must ask if the plan lacked a plugin's schema, and so compared none of its
-                // fields. An empty path stands for all of them.
+                // The user has confirmed these changes. Ask again only if the plan compared no
+                // field of some plugin, which an empty path stands for.
                 let has_uncompared_plugins =
-                    review.unplanned.iter().any(|field| field.path.is_empty());
+                    uncompared_fields.iter().any(|field| field.path.is_empty());
                 flow.yes |= !has_uncompared_plugins;
             } else if self.args.plan.is_some() {
+                // A saved plan must not write changes that it did not show.
                 return Err(outdated("the configurations in Kong").into());
             }
         }

@@ -82,10 +82,10 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Shows a plan or a comparison. Fails if it has problems.
+    /// Shows a plan, or the result of a step that wrote nothing. Fails if it has problems.
     pub fn show(&mut self, report: DiffOutput) -> CommandOutcome {
         match self.layout {
-            // The step had nothing to write, so the final report leaves it out.
+            // This is one of several steps and has no problem, so the final report is enough.
             Layout::OneReport if report.has_other_steps && report.problems.is_empty() => Ok(()),
             Layout::OneReport | Layout::EachStep => report.print(self.ctx),
             Layout::OneDocument => {
@@ -136,11 +136,10 @@ impl<'a> Results<'a> {
         if report.rehearsal.is_none() {
             report.rehearsal = self.find_rehearsal().cloned();
         }
-        let has_other_steps =
-            report.has_other_steps || self.change.is_some() || !self.operations.is_empty();
+        let is_only_step =
+            !report.has_other_steps && self.change.is_none() && self.operations.is_empty();
         // A single step needs no combined report, so it prints its own result.
-        if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && !has_other_steps)
-        {
+        if self.layout == Layout::EachStep || (self.layout == Layout::OneReport && is_only_step) {
             let printing = wait_and_print(ctx, &self.group, revision, report, flow);
             return until_ctrl_c(ctx, printing).await;
         }
@@ -175,14 +174,14 @@ impl<'a> Results<'a> {
         }
         // Record the operations now, because the document needs them even after Ctrl-C. Their final
         // states replace these below.
-        let earlier = self.operations.len();
+        let earlier_count = self.operations.len();
         self.operations
             .extend(answers.iter().filter_map(|answer| answer.operation.clone()));
         if flow.detach {
             return Ok(());
         }
         let ended = follow_operations(self.ctx, &answers, flow).await?;
-        self.operations.truncate(earlier);
+        self.operations.truncate(earlier_count);
         self.operations.extend_from_slice(&ended);
         summary::add_operations(&mut self.done, &ended, &answers);
         verdict::ensure_all_succeeded(&self.ctx.client, &ended)
@@ -215,7 +214,7 @@ impl<'a> Results<'a> {
         } else {
             LAST_LOOK_TIMEOUT
         };
-        // Without an answer, the output has the last known state.
+        // If the refresh fails or times out, the output has the last known state.
         let _unanswered = tokio::time::timeout(limit, self.refresh()).await;
         if let (Some(change), Some(report)) = (&mut self.change, &self.report) {
             mask_change(change, &report.masked_values);
@@ -284,7 +283,7 @@ impl<'a> Results<'a> {
             // The only step has printed its own result.
             (None, 0) => return Ok(()),
             (Some(_), 0) => return print_folded("✔ Nothing to do.\n"),
-            // The plan has listed them all, so one word replaces that list.
+            // The plan has named every operation and revision, so the title need not repeat them.
             (Some(change), 2..) if change.kind == ChangeKind::Apply => {
                 done.title = Some("Applied".to_owned())
             }

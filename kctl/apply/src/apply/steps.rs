@@ -70,8 +70,8 @@ pub(super) fn list<'a>(
     args: &ApplyArgs,
 ) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
-    if let Some(files) = &plan.before_installs {
-        let step = plan_configs(files, plan, args, |plugin| {
+    if let Some(early_files) = &plan.before_installs {
+        let step = plan_configs(early_files, plan, args, |plugin| {
             let mut installs = plan.report.installs.iter();
             installs.any(|install| install.values_first && install.plugin == *plugin)
         });
@@ -85,6 +85,7 @@ pub(super) fn list<'a>(
             !changes.removals.contains(plugin)
         });
         if !changes.installs.is_empty() {
+            // If this step fails, tell the user that the installs before it are done.
             step.files.failure_note = ONLY_INSTALLED;
         }
         steps.push(Step::Configure(step));
@@ -96,15 +97,17 @@ pub(super) fn list<'a>(
     steps
 }
 
-/// Builds the step that writes `files`. If the user has reviewed the plan, the step may make only
-/// the changes that it showed (`planned`), and those that it could not foresee (`unplanned`): of
-/// schema fields that an install changes, and of plugins whose new schemas were unknown.
+/// Builds the step that writes `files`, with the part of the plan that `includes_plugin` selects.
+///
+/// If the user has reviewed the plan, the step may make only the changes that it showed
+/// (`planned`), and edit the fields that it could not compare with Kong (`unplanned`).
 fn plan_configs(
     files: &MergedDeckFiles,
     plan: &ApplyPlan,
     args: &ApplyArgs,
     includes_plugin: impl Fn(&String) -> bool,
 ) -> Box<ConfigStep> {
+    // `plan.uncompared` names the plugins whose new schemas are known only after the install.
     let uncompared = files
         .request
         .configs
@@ -115,6 +118,7 @@ fn plan_configs(
     planned.retain(|change| includes_plugin(&change.plugin));
 
     let mut unplanned = list_whole_plugins(&plan.uncompared);
+    // Nor could the plan compare the schema fields that an install changes.
     for install in &plan.report.installs {
         unplanned.extend(install.fields.iter().map(|field| UnplannedField {
             plugin: install.plugin.clone(),
@@ -129,6 +133,7 @@ fn plan_configs(
         rollout.accept.push(AcceptArg::Rehearsal);
     }
 
+    // The user has confirmed the plan at the prompt, or has passed a saved one.
     let is_reviewed = !args.flow.yes || args.plan.is_some();
     Box::new(ConfigStep {
         files: MergedDeckFiles {
@@ -144,7 +149,7 @@ fn plan_configs(
     })
 }
 
-/// The request for configurations that were not compared with Kong.
+/// Builds a request to write `files` that no plan restricts.
 pub(super) fn build_unreviewed(
     files: &MergedDeckFiles,
     rollout: &RolloutArgs,

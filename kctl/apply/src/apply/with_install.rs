@@ -50,8 +50,8 @@ pub async fn install_and_apply(
     let checked = Box::pin(CheckedInstall::prepare(ctx, &args, sources)).await?;
     let changed = ChangedReleases::find(ctx, &checked.plugins, &checked.options).await?;
     if changed.has_downgrade() {
-        // No rehearsal may block the way back to an older release. `checked` has copied its options
-        // already, so this affects only the write of the configurations.
+        // No rehearsal may block the way back to an older release. This affects only the write of
+        // the configurations, because the install uses `checked.options`.
         args.rollout.accept.push(AcceptArg::Rehearsal);
     }
     let comparison = changed.rehearse(ctx, &files, &checked.options).await?;
@@ -67,9 +67,9 @@ pub async fn install_and_apply(
     let mut results = Results::new(ctx, Layout::choose(ctx, &args.flow));
     results.group = group_name(&files.request.group).to_owned();
     results.report = Some(report);
-    // After an install on some nodes, the leader would wait in vain for the others to get the
-    // plugin.
-    let outcome = if args.target.nodes.is_empty() && by_leader::is_supported(ctx).await? {
+    // The leader writes the configurations only once the whole group has the plugins.
+    let targets_whole_group = args.target.nodes.is_empty();
+    let outcome = if targets_whole_group && by_leader::is_supported(ctx).await? {
         Box::pin(run_by_leader(&mut results, &args, checked, &files)).await
     } else {
         Box::pin(run_by_client(&mut results, &args, checked, files)).await

@@ -21,10 +21,10 @@ use crate::rehearsal::{ChangeToRehearse, skip};
 
 impl ApplyPlan {
     /// Whether it changes configurations other than by removing their plugins.
-    pub fn edits_configs(&self, changes: &PluginChanges) -> bool {
-        let mut plugins = self.changes.iter().map(|change| &change.plugin);
+    pub fn edits_configs(&self, plugins: &PluginChanges) -> bool {
+        let mut reconfigured = self.changes.iter().map(|config| &config.plugin);
         // `uncompared` plugins have unknown schemas, so assume that their configurations change.
-        !self.uncompared.is_empty() || plugins.any(|plugin| !changes.removals.contains(plugin))
+        !self.uncompared.is_empty() || reconfigured.any(|name| !plugins.removals.contains(name))
     }
 
     /// Rehearses the plan if it writes or deletes a configuration. Otherwise the leader's rehearsal
@@ -32,9 +32,9 @@ impl ApplyPlan {
     pub async fn rehearse(
         &self,
         ctx: &CommandContext,
-        changes: &PluginChanges,
+        plugins: &PluginChanges,
     ) -> ConfigComparison {
-        let edits_configs = self.edits_configs(changes);
+        let edits_configs = self.edits_configs(plugins);
         let mut removals = self.report.removals.iter();
         // The number of a removed plugin's configurations is `None` if it is unknown.
         let may_delete_configs = removals.any(|removal| removal.configurations != Some(0));
@@ -43,15 +43,15 @@ impl ApplyPlan {
         }
         let mut change = ChangeToRehearse {
             request: self.request.clone(),
-            releases: changes.installs.clone(),
-            removals: changes.removals.clone(),
-            accept: changes.options.policy().accept,
+            releases: plugins.installs.clone(),
+            removals: plugins.removals.clone(),
+            accept: plugins.options.policy().accept,
         };
         // A removal is meant to change the answers, so its findings only warn.
         if !edits_configs {
             change.accept_findings();
         }
-        rehearse_if_allowed(ctx, change, &self.report.installs, &changes.options).await
+        rehearse_if_allowed(ctx, change, &self.report.installs, &plugins.options).await
     }
 }
 

@@ -1,5 +1,7 @@
 //! A LuaJIT with limits for instructions and memory. The JIT compiler is off, because the hook that
 //! counts instructions does not run in compiled code.
+//!
+//! It runs untrusted code in a child process, whose memory and processor time the kernel limits.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -38,8 +40,8 @@ impl Budget {
 pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     let lua = Lua::new_with(libraries | StdLib::JIT, LuaOptions::default())?;
     lua.load("jit.off() jit.flush()").exec()?;
-    // A literal such as 1LL makes LuaJIT open its ffi library and put it into the table of loaded
-    // modules. So open it now, before any untrusted code is compiled, and remove it from the table.
+    // Untrusted code must not reach ffi. But the first literal such as 1LL makes LuaJIT open that
+    // library and list it among the loaded modules. So trigger that now, and remove the entry.
     let _opened = lua.load("return 1LL").into_function()?;
     let loaded: Option<mlua::Table> = lua.named_registry_value("_LOADED")?;
     if let Some(loaded) = loaded {
@@ -47,8 +49,8 @@ pub fn new(libraries: StdLib) -> mlua::Result<(Lua, Rc<Budget>)> {
     }
 
     match lua.set_memory_limit(MAX_MEMORY_BYTES) {
-        // On arm64, our allocator's addresses can exceed LuaJIT's 47 bits, so LuaJIT uses its own.
-        // The kernel's limit remains.
+        // The limit needs Rust's allocator. On arm64, its addresses can exceed LuaJIT's 47 bits, so
+        // LuaJIT uses its own allocator, and only the kernel limits the memory.
         Ok(_) | Err(mlua::Error::MemoryControlNotAvailable) => {}
         Err(error) => return Err(error),
     }

@@ -29,7 +29,9 @@ impl FetchedSources {
             return self.follow_lock(file);
         }
         ensure_command_covers_lock(references, &file)?;
-        self.keep_origins_of(&file.lock);
+        // Remember which server each rock came from. The cluster's records may not say that.
+        let locked_origins = file.lock.rocks.iter().map(rocks::origin);
+        self.origins.unrecorded.extend(locked_origins);
         Ok(())
     }
 
@@ -38,14 +40,7 @@ impl FetchedSources {
         self.new_lock.provided.extend(lock.provided.iter().cloned());
     }
 
-    /// Remembers the server (origin) of each locked rock, for an upgrade that chooses new versions.
-    /// They are `unrecorded` because they do not come from the cluster's records.
-    fn keep_origins_of(&mut self, lock: &Lock) {
-        let locked_origins = lock.rocks.iter().map(rocks::origin);
-        self.origins.unrecorded.extend(locked_origins);
-    }
-
-    /// Lets the lock decide the version of every rock. Its file is then not written again.
+    /// Lets the lock decide the version of every rock.
     fn follow_lock(&mut self, file: RockLockFile) -> Result<(), Fault> {
         let locked_rocks = &file.lock.rocks;
         // Unless the user chose servers, use those that the lock was made with.
@@ -58,6 +53,7 @@ impl FetchedSources {
             self.catalog.servers.replace(servers);
         }
         self.catalog.lock = Some(file);
+        // Without a path, the command writes no new lock at its end.
         self.lock_path = None;
         Ok(())
     }

@@ -30,8 +30,11 @@ const SPLIT_THE_EDIT: &str =
     "add to it what was posted to /config, and make other edits after the change of release";
 
 /// Checks that the reload to `wanted` neither drops nor changes an entity, except those of
-/// removed plugins. It may add entities. It may also load the [`Rewrites`], which it returns: the
-/// user's edits of plugin configurations that the running release rejects.
+/// removed plugins. The reload may add entities.
+///
+/// The user may also have edited plugin configurations in the file for the new release. If the
+/// running release rejects such edits, only this reload can load them. So the check allows them,
+/// and returns them as [`Rewrites`].
 ///
 /// # Errors
 /// `DECLARATIVE_CONFIG_DIFFERS`.
@@ -58,7 +61,8 @@ pub(crate) async fn check_reload_keeps_entities(
 
     let api = api.with_extra_time(time_to_load(declared.text.len() as u64));
     let mut losses = find_differences(&api, &declared.place, &declared.text).await?;
-    let rewrites = if losses.iter().any(|difference| difference.plugin.is_some()) {
+    let has_plugin_differences = losses.iter().any(|difference| difference.plugin.is_some());
+    let rewrites = if has_plugin_differences {
         find_rejected_rewrites(node, prepared, wanted, &api).await?
     } else {
         Rewrites::new()
@@ -94,7 +98,8 @@ fn is_unintended_loss(difference: &FileDifference, removed: &BTreeSet<PluginName
     )
 }
 
-/// Checks that loading `edited`, which `edit` made of `file`, changes only what `edit` names.
+/// Checks that loading `edited_text`, the result of applying `edit` to `file`, changes only what
+/// `edit` names.
 ///
 /// # Errors
 /// `DECLARATIVE_CONFIG_DIFFERS`.
@@ -102,7 +107,7 @@ pub(super) async fn check_only_edit_takes_effect(
     node: &KongNode,
     file: &DeclarativeFile,
     edit: &DeclarativeEdit,
-    edited: &str,
+    edited_text: &str,
 ) -> Result<(), Failure> {
     let api = &api_with_load_timeout(node)?;
     let place = &file.place();
@@ -110,23 +115,24 @@ pub(super) async fn check_only_edit_takes_effect(
     if has_loaded(api, &file.text).await? {
         return Ok(());
     }
-    let differences = find_differences(api, place, edited).await?;
-    let mut side_effects = edit.drop_planned_differences(differences.clone());
-    let changes_text = edited != file.text;
+    let all_effects = find_differences(api, place, edited_text).await?;
+    let mut side_effects = edit.drop_planned_differences(all_effects.clone());
+    let changes_text = edited_text != file.text;
     if changes_text && !edit.overwrites_file {
         // The edit was planned for what Kong runs. So it must not replace a row that the file's
         // owner has changed and not loaded yet.
-        let mut owners_edits = find_differences(api, place, &file.text).await?;
-        owners_edits.retain(|owners_edit| {
-            let is_same_row = |other: &FileDifference| other.id == owners_edit.id;
-            // `edit` changes exactly those rows that differ without being a side effect.
-            differences.iter().any(is_same_row) && !side_effects.iter().any(is_same_row)
-        });
-        side_effects.append(&mut owners_edits);
+        let is_changed_by_kctl = |row: &FileDifference| {
+            let is_same_row = |other: &FileDifference| other.id == row.id;
+            all_effects.iter().any(is_same_row) && !side_effects.iter().any(is_same_row)
+        };
+        let mut owners_changes = find_differences(api, place, &file.text).await?;
+        owners_changes.retain(is_changed_by_kctl);
+        side_effects.append(&mut owners_changes);
     }
     ensure_no_differences(place, &side_effects, LOAD_THE_FILE)
 }
 
+/// Compares the entities in `text` with those that Kong runs. `place` names the text in errors.
 async fn find_differences(
     api: &AdminApi,
     place: &str,

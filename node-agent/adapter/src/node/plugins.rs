@@ -1,7 +1,7 @@
 //! Which plugins Kong runs, their schemas, and where it finds their files.
 //!
 //! The plugins come from the proof: the agent's record of the releases that it has verified a set
-//! of workers to run.
+//! of workers to run. `prepared` has the settings that `kong prepare` wrote into Kong's prefix.
 
 use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::entities::schemas::SchemaStore;
@@ -49,8 +49,8 @@ impl KongNode {
 
     /// The whole Lua path of the running Kong, with Lua's default entries.
     pub fn running_lua_path(&self, prepared: &KongEnv) -> String {
-        let rendered = kong_env::rendered_lua_path(self.prefix());
-        let configured = rendered.as_deref().unwrap_or(prepared.lua_path());
+        let in_nginx_conf = kong_env::rendered_lua_path(self.prefix());
+        let configured = in_nginx_conf.as_deref().unwrap_or(prepared.lua_path());
         prepared.dialect.expand_lua_path(configured)
     }
 

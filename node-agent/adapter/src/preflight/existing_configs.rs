@@ -5,6 +5,7 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::{ExistingConfigs, HiddenFields};
 use kctl_kong_config::fit::{find_losses, fit_entity};
+use kctl_kong_config::schema::Schema;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::{ConfigCheck, ConfigChecks};
@@ -71,16 +72,8 @@ fn fit_entities(
         return;
     };
     let running_schema = node.schema_of(plugin, &node.last_proven_plugins());
-
-    // The database keeps the values that an earlier change has dropped, but Kong does not show them
-    // while the running release lacks their fields. `hidden` lists the paths of those fields by
-    // entity id, so that the test does not report them as missing.
     if let Some(running_schema) = &running_schema {
-        configs.hidden = hidden_fields(node, plugin);
-        for paths in configs.hidden.values_mut() {
-            paths.retain(|path| !running_schema.has_field(path));
-        }
-        forget_uncached_fields(node, &mut configs.hidden);
+        configs.hidden = find_hidden_fields(node, plugin, running_schema);
     }
 
     for entity in &mut configs.entities {
@@ -107,18 +100,31 @@ fn fit_entities(
     }
 }
 
-/// On a node that reloads from a cache of its configuration, keeps only the `hidden` fields whose
-/// values are still in that cache. Each new configuration that Kong receives overwrites the cache.
-fn forget_uncached_fields(node: &KongNode, hidden: &mut HiddenFields) {
+/// Lists, by entity id, the fields that have a value which Kong does not show. An earlier change
+/// has dropped them from the schema, but Kong still stores their values. So the test must not
+/// report them as missing if the wanted release requires them again.
+fn find_hidden_fields(
+    node: &KongNode,
+    plugin: &PluginName,
+    running_schema: &Schema,
+) -> HiddenFields {
+    let mut hidden = hidden_fields(node, plugin);
+    for paths in hidden.values_mut() {
+        paths.retain(|path| !running_schema.has_field(path));
+    }
+
+    // Some nodes reload from a cache on disk, which each new configuration overwrites. There, only
+    // the values that are still in the cache count.
     let Some(prepared) = read_prepared_if_cached(node) else {
-        return;
+        return hidden;
     };
     let stored = config_cache::read_stored(node.prefix(), &prepared).unwrap_or_default();
-    for (id, paths) in hidden {
+    for (id, paths) in &mut hidden {
         let row = stored.get(id).unwrap_or(&Value::Null);
         paths.retain(|path| {
             let pointer = format!("/{}", path.replace('.', "/"));
             row.pointer(&pointer).is_some()
         });
     }
+    hidden
 }

@@ -85,9 +85,8 @@ pub(super) async fn merge_partials(
     Ok(())
 }
 
-/// Removes the links that [`merge_partials`] could not resolve. Adds their blocks to `hidden`, the
-/// fields that have a value which kctl cannot see, so that the test does not report them as
-/// missing. Returns whether there were any such links.
+/// Removes the links that [`merge_partials`] could not resolve, and returns whether there were any.
+/// Marks their blocks as `hidden`, so that the test does not report those fields as missing.
 pub(super) fn skip_unmerged(configs: &mut ExistingConfigs) -> bool {
     let mut has_skipped = false;
     for entity in configs
@@ -101,6 +100,7 @@ pub(super) fn skip_unmerged(configs: &mut ExistingConfigs) -> bool {
             continue;
         };
         for link in &links {
+            // A path such as `config.targets[]` links one element. Hide the whole list then.
             let block = link["path"].as_str().unwrap_or("config");
             let hidden = configs.hidden.entry(entity.id.clone()).or_default();
             hidden.insert(block.trim_end_matches("[]").to_owned());

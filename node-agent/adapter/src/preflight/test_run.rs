@@ -35,20 +35,20 @@ use crate::servers::checks::test_servers;
 
 impl ScratchTester {
     /// Tests the plugins of `wanted`, and the configurations that Kong has of them, in a temporary
-    /// prefix. `requested_check` says whether `kong config parse` may be enough, or a Kong must
-    /// start. Returns the check that really ran, which differs if the node lacks memory, say.
+    /// prefix. `level` says whether `kong config parse` may be enough, or a Kong must start.
+    /// Returns the level that the test reached, which is lower if the node lacks memory, say.
     pub(super) async fn test_in_scratch(
         &self,
         wanted: &WantedPlugins,
-        requested_check: Preflight,
+        level: Preflight,
         existing_configs: &[ExistingConfigs],
     ) -> Result<PreflightCheck, Failure> {
         let dialect = self.node.detect_version().await?;
-        let (current, edited) = edit_conf_for(&self.node, wanted)?;
+        let (current_conf, edited_conf) = edit_conf_for(&self.node, wanted)?;
         if dialect.preflight_support == PreflightSupport::None {
             return Ok(PreflightCheck::Skipped);
         }
-        test_servers(&self.node, wanted, &edited).await?;
+        test_servers(&self.node, wanted, &edited_conf).await?;
 
         let tree = ProcessTree::of(self.node.prefix());
         let prepared = self.node.read_prepared().ok();
@@ -58,9 +58,9 @@ impl ScratchTester {
         let cli = self.node.cli(tree.as_ref())?;
         let environment = match &prepared {
             Some(prepared) => {
-                self.check_reload_is_safe(wanted, &current, prepared, tree.as_ref())
+                self.check_reload_is_safe(wanted, &current_conf, prepared, tree.as_ref())
                     .await?;
-                self.infer_checked_environment(&cli, &edited, prepared, wanted, tree.as_ref())
+                self.infer_checked_environment(&cli, &edited_conf, prepared, wanted, tree.as_ref())
                     .await?
             }
             // Kong was never started here, so there are no running settings to preserve.
@@ -68,13 +68,12 @@ impl ScratchTester {
         };
         let scratch = ScratchKong::new(&self.node, KongCommand { cli, environment }).await;
 
-        // Normally Kong is tested with a copy of its declarative file that is adapted to the new
-        // schemas. But if the caller has found a configured value that the new release has no field
-        // for and that must not be lost, the file is tested unchanged, so that Kong rejects it.
-        let must_keep_values = existing_configs
+        // Adapting the declarative file to the new schemas drops the values that have no field
+        // there. If one of them must not be lost, test the unchanged file, which Kong will reject.
+        let would_lose_values = existing_configs
             .iter()
             .any(|configs| configs.has_unknown_fields);
-        let new_declarative_text = if must_keep_values {
+        let new_declarative_text = if would_lose_values {
             None
         } else {
             fit_declarative_file(&self.node, wanted)?.map(|(_, text)| text)
@@ -85,7 +84,7 @@ impl ScratchTester {
             new_declarative_text: new_declarative_text.as_deref(),
             save_schemas: Some((&schemas, wanted)),
             existing_configs,
-            ..scratch.runner(requested_check)
+            ..scratch.runner(level)
         };
 
         // An upgrade that can affect neither configurations nor other plugins needs no test with
@@ -94,15 +93,15 @@ impl ScratchTester {
             && are_known_to_be_unused(existing_configs)
             && is_self_contained_upgrade(&self.node, wanted, prepared)
         {
-            let quick_test = runner.test_without_bundled_plugins(&edited, wanted);
-            // Meanwhile test nginx's configuration, whose result is cached for the reload.
+            let quick_test = runner.test_without_bundled_plugins(&edited_conf, wanted);
+            // Meanwhile test nginx's configuration. The reload reuses that result.
             let (outcome, ()) = join(quick_test, self.renderer.test_nginx_ahead(prepared)).await;
-            // A pass or a hang is final. After any other outcome, the full test below decides.
+            // Only a pass or a hang is `Final`. After any other outcome, the full test decides.
             if let QuickTestOutcome::Final(result) = outcome {
                 return self.conclude(result).await;
             }
         }
-        self.conclude(runner.test_change(&edited, &current.text).await)
+        self.conclude(runner.test_change(&edited_conf, &current_conf.text).await)
             .await
     }
 
@@ -112,7 +111,7 @@ impl ScratchTester {
         result: Result<PreflightDepth, Failure>,
     ) -> Result<PreflightCheck, Failure> {
         match result {
-            Ok(checked) => Ok(self.record_skipped_checks(checked)),
+            Ok(pass) => Ok(self.record_skipped_checks(pass)),
             // If the running Kong reaches its database, the error is about another one that the
             // plugin uses, and so is the fault of the release.
             Err(failure) if failure.code == Code::DATABASE_UNREACHABLE => {
@@ -124,8 +123,8 @@ impl ScratchTester {
         }
     }
 
-    /// Checks that Kong can load `wanted` without losing entities or taking other edits of
-    /// kong.conf.
+    /// Checks that Kong can load `wanted` without losing entities, and without also applying edits
+    /// of kong.conf that its owner has not loaded yet.
     async fn check_reload_is_safe(
         &self,
         wanted: &WantedPlugins,
@@ -139,9 +138,10 @@ impl ScratchTester {
         let entities_check = check_reload_keeps_entities(&self.node, prepared, wanted);
         // The check needs Kong's workers, so it is skipped if they do not answer.
         if let Some(result) = unless_unresponsive(&self.node, prepared, entities_check).await {
-            // The node's status warns if a rollback would revert edits of the declarative file.
-            let reverted_user_edits = result?;
-            self.notices.lock().reverted_file = warn_of_revert(&reverted_user_edits);
+            // The user may have edited the declarative file for the new release. A rollback would
+            // revert the edits that the running release rejects, so the node's status warns of it.
+            let edits_for_new_release = result?;
+            self.notices.lock().reverted_file = warn_of_revert(&edits_for_new_release);
         }
         check_can_restart(&self.node, prepared, tree)?;
         check_conf_is_in_effect(&self.node, conf, prepared, wanted)
@@ -152,7 +152,7 @@ impl ScratchTester {
     async fn infer_checked_environment(
         &self,
         cli: &KongCli,
-        edited: &[u8],
+        edited_conf: &[u8],
         prepared: &KongEnv,
         wanted: &WantedPlugins,
         tree: Option<&ProcessTree>,
@@ -162,7 +162,7 @@ impl ScratchTester {
 
         let environment = self
             .renderer
-            .infer_environment(cli, edited, prepared, wanted, tree)
+            .infer_environment(cli, edited_conf, prepared, wanted, tree)
             .await?;
         if let Some(tree) = tree {
             self.renderer.check_keeps_nginx_conf(cli, tree)?;
@@ -174,12 +174,12 @@ impl ScratchTester {
         Ok(environment)
     }
 
-    /// Splits the result of a passed test: returns the check that ran, and puts the reason why a
-    /// required start of Kong was skipped, if any, into the node's status.
-    pub(crate) fn record_skipped_checks(&self, checked: PreflightDepth) -> PreflightCheck {
-        let check = checked.check;
-        self.notices.lock().skipped_checks = checked.into_warning();
-        check
+    /// Returns the level that a passed test reached. If the test had to skip a required start of
+    /// Kong, puts the reason into the node's status; otherwise clears that warning.
+    pub(crate) fn record_skipped_checks(&self, pass: PreflightDepth) -> PreflightCheck {
+        let reached = pass.check;
+        self.notices.lock().skipped_checks = pass.into_warning();
+        reached
     }
 }
 

@@ -48,13 +48,14 @@ pub(super) fn add_node_settings(
         body_buffer_bytes: proxy::find_body_buffer_bytes(prepared),
         ..plan
     };
-    // A scratch Kong that fails to start may quote values that the node's Kong has not got yet.
-    // So add the values of the plan's configurations to those that the agent masks in messages.
+    // A temporary Kong that fails to start may quote the plan's new configurations. So add their
+    // values to those that the agent masks in all its messages.
     kctl_kong::secrets::learn(|masker| add_documents(masker, &plan));
     plan
 }
 
-/// The releases in Go that are in use, with their files in `lua_dir`.
+/// Describes the plugins written in Go that a temporary Kong must run: those of `plugins` that
+/// are among `plugins_in_use` (see [`list_plugins_in_use`]). Their files are in `lua_dir`.
 pub(super) fn list_go_plugins(
     node: &KongNode,
     plugins: &WantedPlugins,

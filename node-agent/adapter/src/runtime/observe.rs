@@ -153,7 +153,8 @@ impl Observer {
                 .observe(node, tree.as_ref(), installed_version, &mut observation);
         // Report the guess only for a Kong that has no Admin API to tell its version, and not for
         // one that should have answered.
-        let has_api_failed = observation.facts.has_admin_api && observation.loaded.is_none();
+        let knows_loaded_plugins = observation.loaded.is_some();
+        let has_api_failed = observation.facts.has_admin_api && !knows_loaded_plugins;
         if let Some(version) = guessed_version
             && has_observed_apis
             && !has_api_failed
@@ -200,7 +201,8 @@ impl Observer {
     }
 }
 
-/// Records the installed Kong's dialect and libraries. Returns its version, if it is known.
+/// Records how the installed Kong differs from other versions (its dialect), and the Lua libraries
+/// that it ships. Returns its version, if it is known.
 async fn observe_installation(
     node: &KongNode,
     observation: &mut KongObservation,
@@ -220,7 +222,8 @@ async fn observe_installation(
     version
 }
 
-/// Records the settings of kong.conf that kctl edits.
+/// Records the settings of kong.conf that kctl edits: the plugins, nginx directives, the servers of
+/// Go plugins, and the directory of links through which Kong finds the releases' files.
 fn observe_conf(node: &KongNode, observation: &mut KongObservation) -> Result<NodeConf, Failure> {
     let conf = node.read_conf()?.conf;
     observation.conf_plugins = Some(conf.plugins()?);
@@ -254,10 +257,10 @@ fn observe_processes(
     if let Some(tree) = tree {
         observation.facts.master_pid = tree.master.pid.unsigned_abs();
         observation.facts.old_workers = u32::try_from(tree.draining().count()).unwrap_or(u32::MAX);
+        // The plugins that the last edit of kong.conf added or removed, until the workers prove it.
         observation.unproven = state.unproven_names();
-        observation.old_link_dirs = node
-            .state_file
-            .old_link_dirs(tree, &node.config.lua_dir.join("gen"));
+        let links_root = node.config.lua_dir.join("gen");
+        observation.old_link_dirs = node.state_file.old_link_dirs(tree, &links_root);
     }
 }
 

@@ -30,8 +30,8 @@ use super::metrics::Scrape;
 /// to learn the [`IdleLevel`]. The time is long because each reading costs Kong a connection to its
 /// database.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// New workers take this long to open their lasting requests to Kong's event broker. Until then,
-/// the idle level would be too low.
+/// Each Kong worker keeps a request open to Kong's event broker, which is part of the idle level.
+/// New workers take this long to open theirs. Until then, the level would be too low.
 const SETTLING_TIME: Duration = Duration::from_secs(2);
 /// The wait for an unanswered reading is counted only once it has lasted this long. A quick failure
 /// does not show that the workers are slow.
@@ -60,7 +60,9 @@ pub(super) struct Gauges {
     counts: Counts,
     /// The rise of nginx's request counter since the last sample.
     requests: u64,
+    /// The fewest requests of clients in flight at any reading since the last sample.
     least_in_flight: Option<u64>,
+    /// When the latest reading began, even if it has finished.
     reading_began_at: Option<Instant>,
     /// While a reading is in progress: the start of the wait that no sample has counted yet.
     uncounted_wait_since: Option<Instant>,
@@ -92,6 +94,7 @@ impl Gauges {
         }
         self.workers_changed_at = Some(Instant::now());
         self.scrapes.on_workers_changed(Instant::now());
+        // nginx also counts the requests with which new workers connect to the event broker.
         self.request_total.ignore_requests_of(new_workers);
     }
 
@@ -131,12 +134,11 @@ impl Gauges {
 
     /// Records the result of the reading in progress; `None` if Kong did not answer.
     pub fn finish_reading(&mut self, gauges: Option<ServerGauges>) {
-        let threshold = if gauges.is_some() {
-            Duration::ZERO
-        } else {
-            NOTABLE_WAIT
+        let min_wait = match gauges {
+            Some(_) => Duration::ZERO,
+            None => NOTABLE_WAIT,
         };
-        self.count_wait(threshold);
+        self.count_wait(min_wait);
         self.uncounted_wait_since = None;
 
         if let Some(gauges) = gauges {
@@ -146,15 +148,15 @@ impl Gauges {
     }
 
     /// Adds the time that the reading in progress has waited to `waited_ms`, once the reading has
-    /// lasted for `threshold`. Repeated calls add only the time since the previous one. Also
+    /// lasted for `min_wait`. Repeated calls add only the time since the previous one. Also
     /// records a stall.
-    fn count_wait(&mut self, threshold: Duration) {
+    fn count_wait(&mut self, min_wait: Duration) {
         let (Some(reading_began_at), Some(uncounted_wait_since)) =
             (self.reading_began_at, self.uncounted_wait_since)
         else {
             return;
         };
-        if reading_began_at.elapsed() >= threshold {
+        if reading_began_at.elapsed() >= min_wait {
             self.uncounted_wait_since = Some(Instant::now());
             self.counts.waited_ms += millis(uncounted_wait_since.elapsed());
         }

@@ -42,8 +42,8 @@ pub(super) struct AccessLog {
     sharing: Sharing,
     /// The first lines of a request, in a format that has several.
     unfinished: Vec<u8>,
-    /// The read buffer. It and `batch_indices` are fields only to reuse their memory in the next
-    /// sample. The allocator would give it back to the kernel in between.
+    /// The read buffer. It and `batch_indices` are fields only so that the next sample can reuse
+    /// their memory.
     chunk: Vec<u8>,
     batch_indices: FxHashMap<BatchKey, usize>,
 }
@@ -59,7 +59,7 @@ pub(super) struct Lines {
     /// The lines that lack the log's format. They are counted only if the proxy alone writes to the
     /// file, because then each is a request.
     pub unreadable: u64,
-    /// Each line of the proxy is in `responses` or in `unreadable`.
+    /// True if each line of the proxy is counted, either in `responses` or in `unreadable`.
     pub is_complete: bool,
     /// With [`Written::Before`], the `unreadable` lines that have a recent time, by second.
     pub unreadable_by_time: BTreeMap<Timestamp, u64>,
@@ -115,7 +115,7 @@ impl AccessLog {
         read_chunks(&mut self.file, &mut self.chunk, |text| {
             for line in lines(text) {
                 if self.chosen.format.lines_per_request > 1 {
-                    counter.count_part(line, &mut self.unfinished, &mut parse_buffer);
+                    counter.join_lines(line, &mut self.unfinished, &mut parse_buffer);
                 } else {
                     counter.count_line(line, &mut parse_buffer);
                 }
@@ -174,7 +174,7 @@ impl Counter<'_, '_> {
     }
 
     /// Collects the lines of one request in `unfinished`, and counts it with its last line.
-    fn count_part(&mut self, line: &[u8], unfinished: &mut Vec<u8>, parse_buffer: &mut Vec<u8>) {
+    fn join_lines(&mut self, line: &[u8], unfinished: &mut Vec<u8>, parse_buffer: &mut Vec<u8>) {
         unfinished.extend_from_slice(line);
         let line_count = memchr::memchr_iter(b'\n', unfinished).count() + 1;
         if line_count == self.log.format.lines_per_request {
@@ -217,7 +217,9 @@ impl Counter<'_, '_> {
             return;
         }
 
-        let mut counts = RouteCounts::of(1, response.outcome(), response.request_time_ms);
+        // This is the logged status, or for gRPC the HTTP equivalent of its own status.
+        let effective_status = response.outcome();
+        let mut counts = RouteCounts::of(1, effective_status, response.request_time_ms);
         // Blame a server error on the upstream if the upstream sent a 5xx, or if Kong passed its
         // status on unchanged. The latter covers gRPC, whose errors come with HTTP 200.
         let is_passed_on = response.upstream_status == Some(response.status);
@@ -258,6 +260,7 @@ impl Counter<'_, '_> {
     }
 
     fn find_route(&mut self, response: &Response<'_>) -> Option<RouteKey> {
+        // With the server's name or port, `try_count` has already left out requests to the APIs.
         let names_server = response.server_name.is_some() || response.server_port.is_some();
         if self.sharing != Sharing::SameFormat || names_server {
             return (self.attribute)(response, None);

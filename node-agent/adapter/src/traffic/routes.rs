@@ -26,8 +26,8 @@ pub(super) struct Routes {
     table: RouteTable,
     /// The configuration from which `table` was read, on a node without a database.
     version: Option<ConfigVersion>,
-    /// The most urgent reason to read the routes again that requests have given.
-    reason_to_read: ReadingReason,
+    /// The most urgent reason to read the routes that requests have given since the last reading.
+    reason_from_requests: ReadingReason,
     schedule: ReadingSchedule,
     /// Which routes each change in progress affects.
     affected: AffectedRoutes,
@@ -86,7 +86,7 @@ impl Routes {
     }
 
     fn add_reason_to_read(&mut self, reason: ReadingReason) {
-        self.reason_to_read = self.reason_to_read.max(reason);
+        self.reason_from_requests = self.reason_from_requests.max(reason);
     }
 }
 

@@ -4,7 +4,7 @@
 //! [`Sources`] combines them with the access log into counts of requests and responses.
 //!
 //! A reload may change the logs, their format and the plugins' files, so the sampler sets itself up
-//! again whenever the serving workers change.
+//! again whenever the serving workers change. `prepared` has the settings that Kong runs with.
 
 mod attribution;
 mod error_logs;
@@ -64,6 +64,7 @@ pub(super) struct RawErrors {
 }
 
 impl RawErrors {
+    /// Adds `exited` and `past` to the sample, but neither `uncaught` nor `logged`.
     pub fn add_exits_and_past(self, sample: &mut TrafficSample) {
         sample.exits = Vec::from_iter(self.exited.iter().map(|server| ServerExit {
             plugin: server.plugin.clone(),
@@ -72,8 +73,8 @@ impl RawErrors {
         }));
         if let Some(history) = &mut sample.history {
             for (at, error) in self.past {
-                // An old error may quote a secret that Kong no longer has. So mask it without
-                // relying on a reading of Kong's present secrets.
+                // An old error may quote a secret that Kong no longer has. `None` says that the
+                // known secrets may be incomplete, so that more words are masked.
                 let message = error.mask(None);
                 history.errors.push((at, error.with_message(message)));
             }
@@ -82,6 +83,7 @@ impl RawErrors {
 }
 
 impl Sampler {
+    /// The requests that the agent has sent itself.
     pub fn sent_probes(&mut self) -> &mut SentProbes {
         &mut self.logs.probes
     }
@@ -109,10 +111,11 @@ impl Sampler {
 
         // Only the first sample needs the requests from before the agent's start.
         let history_bytes = if self.has_sampled { 0 } else { CHUNK_BYTES };
-        let log = self
+        let master = tree.master.pid;
+        let access_log = self
             .logs
-            .open(node.prefix(), prepared, tree.master.pid, history_bytes);
-        self.sources.log.set(log);
+            .open(node.prefix(), prepared, master, history_bytes);
+        self.sources.log.set(access_log);
         self.server_exits.watch(prepared);
         // Kong loads kctl's plugins through the links in this directory.
         let link_dir = prepared.conf.link_dir(&node.managed_path);
@@ -142,21 +145,23 @@ impl Sampler {
             self.read_past_responses(node, prepared, &tree, routes, &mut sample);
             past = history::read_past_errors(&mut self.logs.errors, prepared);
         }
+        // An unreadable log may become readable without new workers, when nginx reopens its logs.
         if self.logs.has_regained_access_log(master) {
-            let log = self.logs.open(node.prefix(), prepared, master, 0);
-            self.sources.log.set(log);
+            let access_log = self.logs.open(node.prefix(), prepared, master, 0);
+            self.sources.log.set(access_log);
         }
 
+        // The new lines are from after the last sample, unless nginx buffers the access log.
         let time_of_new_lines = self.sources.log.date_new_lines(Timestamp::now());
-        let (mut inputs, entries) =
+        let (mut requests, error_log) =
             self.logs
                 .read(prepared, master, time_of_new_lines, &mut routes.lock());
-        sample.log_fault = self.logs.find_fault(entries.is_unreadable, master);
-        sample.unreadable = entries.problem;
-        sample.crashes = entries.crashes;
+        sample.log_fault = self.logs.find_fault(error_log.is_unreadable, master);
+        sample.unreadable = error_log.problem;
+        sample.crashes = error_log.crashes;
         let raw = RawErrors {
-            uncaught: entries.uncaught,
-            logged: entries.logged,
+            uncaught: error_log.uncaught,
+            logged: error_log.logged,
             past,
             exited: self.server_exits.read_new(prepared),
         };
@@ -172,12 +177,14 @@ impl Sampler {
 
         let mut gauges = gauges.lock();
         gauges.drain_into(&mut sample);
+        // Kong stalls when a request for `/status` waits so long that its workers may hang.
         node.health.lock().stalled_at = gauges.stalled_at;
-        inputs.counted = gauges.take_requests();
-        inputs.scrape = gauges.scrape.take();
+        // Beside the access log's lines, add nginx's own counter and the answer of `/metrics`.
+        requests.counted = gauges.take_requests();
+        requests.scrape = gauges.scrape.take();
         // This adds the requests to `sample`, and returns what to ask the APIs for from now on.
         gauges.needs = self.sources.combine(
-            inputs,
+            requests,
             &mut *routes.lock(),
             |ports| list_clients(master, ports),
             &mut sample,
@@ -191,8 +198,8 @@ impl Sampler {
         // A Kong with neither an HTTP nor a stream proxy has no requests, so its count of zero is
         // complete.
         sample.is_counted |= !has_proxy(prepared);
-        // A blind spot is what the agent cannot see of requests, such as their statuses. Those so
-        // far are about HTTP, so they do not matter without an HTTP proxy.
+        // A blind spot is what the agent cannot see of requests, such as their statuses. The sample
+        // has only those of HTTP at this point, so drop them if Kong has no HTTP proxy.
         if prepared.listener(listen::Server::Proxy) == KongListener::Off {
             sample.blind_spots = BlindSpots::default();
         }

@@ -51,8 +51,9 @@ pub(super) struct Inputs {
     pub lines: Lines,
     /// The access log's disk is full, so `lines` may lack requests.
     pub is_disk_full: bool,
+    /// The log lines of the stream proxy. Each connection counts as a request.
     pub connections: Connections,
-    /// `None` without a complete error log.
+    /// The upstream failures in the error log; `None` if that log is incomplete.
     pub failures: Option<FailureCounts>,
     /// The rise of nginx's counter; `None` if no API shows it.
     pub counted: Option<u64>,
@@ -71,7 +72,8 @@ pub(super) struct Sources {
     /// Chooses the routes that the metrics count, because the log lacks their hosts.
     handover: Handover,
     /// Upstream failures from the error log that are not yet matched with a 5xx response. The
-    /// access log and the metrics each have a copy, because both may show that response.
+    /// access log, the metrics and the stream proxy's log each have a copy, because any of them
+    /// may show that response.
     failures_for_log: UpstreamFailures,
     failures_for_metrics: UpstreamFailures,
     failures_for_connections: UpstreamFailures,
@@ -90,7 +92,8 @@ impl Sources {
     }
 
     /// Adds the requests and responses to `sample`. Returns what to ask Kong's APIs for until the
-    /// next sample. If the log lacks lines, `list_clients` is asked for the clients of some ports.
+    /// next sample. `list_clients` finds who is connected to the given ports. It is called only if
+    /// the log has fewer lines than nginx has counted requests.
     pub fn combine(
         &mut self,
         mut inputs: Inputs,
@@ -169,8 +172,8 @@ impl Sources {
     /// The requests of this sample, from nginx's counter (`counted`) or from the log's lines.
     fn count_requests(&mut self, inputs: &Inputs, missing: Missing, now: Timestamp) -> u64 {
         let lines = inputs.lines.responses + inputs.lines.unreadable;
-        // The caller subtracts the probes that it has just sent. The lines of a buffered log come
-        // too late for that, so their probes are subtracted here.
+        // Probes, the agent's own test requests, must not count. The caller subtracts those that
+        // it has just sent. A buffered log shows them too late for that, so subtract them here.
         let lines_without_probes = lines.saturating_sub(inputs.lines.probes.answers());
         match inputs.counted {
             // The log may lack lines, so only the counter has every request.

@@ -54,8 +54,8 @@ impl StreamProxy {
         self.log.ok().map(|log| log.file)
     }
 
-    /// Counts the new lines. `written` says whether they are all from since the last sample, or may
-    /// be older, so that each needs its own time. `find_route` gets a connection's port.
+    /// Counts the new lines. `written` is `Before` only for lines from before the agent's start.
+    /// `find_route` gets a connection's port.
     pub fn read(
         &mut self,
         written: Written,
@@ -66,9 +66,9 @@ impl StreamProxy {
             return Connections::default();
         };
         let buffering = log.chosen.buffering;
-        // The caller passes `Before` only for the lines from before the agent's start.
         let is_from_before_start = matches!(written, Written::Before(_));
-        // The lines of a buffered log may be older than the last sample.
+        // nginx writes a buffered log late, so its new lines may be older than the last sample.
+        // `Before` makes the reader use the time in each line.
         let written = if buffering == Buffering::None {
             written
         } else {
@@ -86,19 +86,19 @@ impl StreamProxy {
         Connections { lines, buffering }
     }
 
-    /// Says what the log cannot show about connections, and why.
+    /// Sets the reasons why the log cannot show the statuses of connections, or the open ones.
     pub fn add_blind_spots(&self, spots: &mut BlindSpots, now: Timestamp) {
-        let gap = match &self.log {
+        let why_no_statuses = match &self.log {
             Ok(log) => log.chosen.describe_status_gap(),
             Err(problem) => Some(problem.to_string()),
         };
-        // A long connection matters for as long as a change, by default, waits for traffic.
+        // Keep reporting a long connection for the default time that a change waits for traffic.
         let has_long_connections = self
             .long_connection_at
             .is_some_and(|at| now.since(at) < ROUTE_WATCH_MS);
-        spots.connection_statuses = match gap {
+        spots.connection_statuses = match why_no_statuses {
             None if has_long_connections => Some(format!("some last long, and {LOGGED_AT_END}")),
-            gap => gap,
+            reason => reason,
         };
         spots.open_connections = Some(LOGGED_AT_END.to_owned());
     }

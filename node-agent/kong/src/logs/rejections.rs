@@ -36,11 +36,11 @@ pub struct RejectedReload {
 impl RejectedReload {
     /// Whether Kong logged this before it stored a configuration at `stored_at`.
     ///
-    /// `logged_by` comes from the times of two entries, so it can be two seconds late. Within that
-    /// span, the order of the entries decides.
+    /// `logged_by` comes from two times in whole seconds, so it can be two seconds late. Within
+    /// that span, a purge after the rejection shows that the configuration came later.
     pub fn is_older_than(&self, stored_at: SystemTime) -> bool {
-        let may_be_older = self.logged_by < stored_at + 2 * SECOND;
-        self.logged_by < stored_at || (may_be_older && self.precedes_purge)
+        let is_within_error = self.logged_by < stored_at + 2 * SECOND;
+        self.logged_by < stored_at || (is_within_error && self.precedes_purge)
     }
 }
 
@@ -69,7 +69,7 @@ impl RejectionLog {
                 break;
             }
             newest = find_newest(&bytes, &is_current).or(newest);
-            // These two describe the log after the rejection, so earlier chunks do not matter.
+            // From the first chunk with a rejection on, note how the log ends. Later chunks win.
             if newest.is_some() {
                 last_entry_time = find_last_time(&bytes).or(last_entry_time);
                 precedes_purge = is_purge_last(&bytes).unwrap_or(precedes_purge);
@@ -130,10 +130,11 @@ fn find_last_time(bytes: &[u8]) -> Option<DateTime> {
 /// Kong's reason, with values masked, if the entry is a data plane's rejection.
 fn parse_reason(entry: &ErrorLogEntry<'_>) -> Option<String> {
     let message = entry.parse_ngx_log()?;
-    // Skip entries about requests, because a client could forge their text. `is_about_request` is
-    // also true for any entry that nginx has cut off, as it does with a long rejection. Such an
-    // entry has lost its context, the trailing `client: …` or `context: …`, and is kept.
-    let has_client = entry.is_about_request() && !entry.context.is_empty();
+    // nginx cuts a long rejection off, and with it the trailing `client: …` or `context: …`.
+    // `is_about_request` is true for every such entry.
+    let is_cut_off = entry.context.is_empty();
+    // Skip entries about requests, because a client could forge their text.
+    let has_client = entry.is_about_request() && !is_cut_off;
     if has_client || message.file != "data_plane.lua" {
         return None;
     }

@@ -1,5 +1,7 @@
-//! Records which of Kong's workers may use a plugin server, so that it runs as long as one of them.
-//! This cannot be observed: a worker does not show its socket, and connects only when it needs to.
+//! Records which of Kong's workers may use a plugin server, the process that runs a Go plugin.
+//!
+//! Each reload gets a new server, and the old one must run until its last worker has exited. Open
+//! connections do not tell who uses a server, because a worker connects only when it needs to.
 //!
 //! The record is a file in the server's directory, because the agent, the doctor and commands with
 //! `--local` all reload Kong.
@@ -27,8 +29,8 @@ pub enum Clients {
     Except(BTreeSet<ProcessId>),
     /// Only these old workers. Kong forks no more workers with this server.
     Only(BTreeSet<ProcessId>),
-    /// Old and new workers, because a rollback could not start the fresh server that a reload
-    /// normally gets. `why` is the error. The agent warns as long as the nginx `master` runs.
+    /// Old and new workers, because a rollback could not start a new server; `why` is the error.
+    /// Routes may then get each other's configurations, so the agent warns while `master` runs.
     Shared { master: ProcessId, why: String },
 }
 

@@ -102,7 +102,7 @@ pub struct ChangeRehearsal {
     pub kong: KongSnapshot,
     /// The changes to them that affect requests.
     pub configs: Vec<EntityChange>,
-    /// The schemas of the request's releases, by plugin, as far as they are known.
+    /// The schemas of the releases that the change installs, by plugin, as far as they are known.
     pub coming_schemas: BTreeMap<String, Schema>,
 }
 
@@ -110,15 +110,19 @@ impl ChangeRehearsal {
     /// The report if this rehearsal cannot run, with the number of configurations left untested.
     /// `reason` continues "not rehearsed, because".
     pub fn report_obstacle(&self, reason: impl Into<String>) -> RehearsalReport {
-        let plugins = &self.request.list_coming_plugins() | &self.request.removed;
-        let names: BTreeSet<&str> = plugins.iter().map(PluginName::as_str).collect();
+        let installed_or_removed = &self.request.list_coming_plugins() | &self.request.removed;
+        let names: BTreeSet<&str> = installed_or_removed
+            .iter()
+            .map(PluginName::as_str)
+            .collect();
+        // Count all configurations of those plugins, and the edited ones of other plugins.
         let rows = self.kong.rows.iter();
-        let changed_ids: BTreeSet<&String> = rows
+        let untested_ids: BTreeSet<&String> = rows
             .filter(|row| names.contains(row.plugin.as_str()))
             .map(|row| &row.id)
             .chain(self.configs.iter().map(|change| &change.id))
             .collect();
-        let count = u32::try_from(changed_ids.len()).unwrap_or(u32::MAX);
+        let count = u32::try_from(untested_ids.len()).unwrap_or(u32::MAX);
         RehearsalReport::not_rehearsed(count, reason)
     }
 }
@@ -153,7 +157,8 @@ pub trait PluginListChanges: Send + Sync {
         rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure>;
 
-    /// `None` while Kong's configuration names other plugin files than the last proof.
+    /// The plugins that the workers were last proven to run. `None` if Kong's configuration now
+    /// names other plugin files.
     fn proven_plugins(&self) -> Option<ProvenPlugins>;
 
     /// Sends the same requests through the gateway before and after `change`. The side before runs
@@ -198,8 +203,8 @@ pub trait PluginListChanges: Send + Sync {
         progress: ProgressCallback<'_>,
     ) -> Result<(), EnactError>;
 
-    /// Keeps a plugin server running while workers may use it, and removes unused servers. Cheap
-    /// enough to call before every observation.
+    /// Keeps each plugin server, the process of a Go plugin, running while workers may use it.
+    /// Removes unused servers. Cheap enough to call before every observation.
     async fn maintain_servers(&self);
 
     /// Makes an [`Self::enact`] that waits for its proof roll back at once.
@@ -213,8 +218,8 @@ pub trait PluginListChanges: Send + Sync {
         progress: ProgressCallback<'_>,
     ) -> Result<(), Failure>;
 
-    /// Finishes the migrations that this node began. Call it once no node of the database runs a
-    /// former release.
+    /// Finishes the plugins' database migrations that this node began. Call it once no node of the
+    /// database runs a former release.
     ///
     /// # Errors
     /// `MIGRATIONS_FAILED`, `MIGRATIONS_NOT_OURS`.

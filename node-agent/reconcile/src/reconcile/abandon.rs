@@ -21,7 +21,8 @@ pub(super) fn plan(
 ) -> Option<Action> {
     let failure = observed.unattended_harm.clone()?;
     let mut plugins = BTreeMap::new();
-    // Start from the list that Kong runs. The new list gets its own directory of links later.
+    // Start from the plugins that Kong runs now. Kong finds their files through the links in
+    // `link_dir`, which lead to the harmful releases. The changed list gets a new directory later.
     let mut wanted = observed.proven.clone();
     wanted.link_dir = None;
     for (plugin, plugin_spec) in &spec.plugins {
@@ -31,10 +32,9 @@ pub(super) fn plan(
             .staged
             .iter()
             .find(|release| Some(*release) != enabled);
-        if former.is_some()
-            && spec.may_roll_back.contains(plugin)
-            && attempts.may_try(plugin, plugin_spec.grant, now)
-        {
+        let can_roll_back = former.is_some() && spec.may_roll_back.contains(plugin);
+        // The grant identifies the leader's request, and the agent's attempts count under it.
+        if can_roll_back && attempts.may_try(plugin, plugin_spec.grant, now) {
             plugins.insert(plugin.clone(), plugin_spec.grant);
             wanted.change(plugin, former);
         }

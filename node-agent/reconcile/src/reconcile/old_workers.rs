@@ -27,11 +27,11 @@ pub fn find_obstacle(
     // up with its group, and may be a rollback.
     let is_change = !plugin_spec.operation.is_empty()
         && plugin_spec.enabled.as_ref() != observed.proven.listed.get(plugin);
-    // Each list of releases has its own directory of links. If `kong prepare` has rendered another
-    // one than that of the last verified list, the agent may have crashed in the middle of the
-    // change, and Kong may run it already.
-    let has_begun = kong.prepared_link_dir != observed.proven.link_dir;
-    if !is_change || has_begun {
+    // A half-done change does not wait either, because Kong may run it already. `link_dir` is the
+    // directory in Kong's Lua path that selects the releases. A change replaces it first in the
+    // output of `kong prepare`, and in `proven` only after the agent has verified the reload.
+    let is_half_done = kong.prepared_link_dir != observed.proven.link_dir;
+    if !is_change || is_half_done {
         return None;
     }
 
@@ -40,8 +40,9 @@ pub fn find_obstacle(
         // A bug that tests switch on, to show that they would catch it.
         _ if Mutant::RescueWaitsForOldWorkers.is_planted() => usual_limit,
         Purpose::DryRun | Purpose::Change => usual_limit,
+        // A new release that follows a rollback, or replaces a harmful release.
         Purpose::Fix => usual_limit.saturating_add(SETS_OF_A_ROLLBACK),
-        // Both go back to a former release.
+        // An undo, a downgrade or a rollback.
         Purpose::Return | Purpose::Rescue => return None,
     };
     if kong.old_worker_sets < limit && !kong.lacks_memory {

@@ -9,15 +9,17 @@ use super::{NodeObservation, plan_plugin_actions};
 use crate::action::Action;
 use crate::attempts::Attempts;
 
-/// Whether the agent is passive, and the spec has no operation other than a dry run.
+/// Whether the agent is passive and has no operation to finish. A dry run does not count as one,
+/// because it only tests a release in a temporary Kong.
 pub(super) fn must_leave_kong_alone(spec: &NodeSpec, observed: &NodeObservation) -> bool {
-    let has_change = spec.plugins.iter().any(|(name, plugin)| {
+    let must_finish_operation = spec.plugins.iter().any(|(name, plugin)| {
         !plugin.operation.is_empty() && spec.purpose(name) != Purpose::DryRun
     });
-    observed.policy.is_passive && !has_change
+    observed.policy.is_passive && !must_finish_operation
 }
 
-/// Plans only to delete unused files, and to fetch and test the releases of a dry run.
+/// Plans as usual, but keeps only the actions that leave the running Kong alone: deleting unused
+/// files, fetching the releases of a dry run, and the preflights that the spec asks for.
 pub(super) fn plan(
     spec: &NodeSpec,
     observed: &NodeObservation,
@@ -25,7 +27,7 @@ pub(super) fn plan(
     now: Timestamp,
 ) -> Vec<Action> {
     let is_dry_run = |plugin: &PluginName| spec.purpose(plugin) == Purpose::DryRun;
-    let is_under_test = |plugin: &PluginName| {
+    let is_preflight_requested = |plugin: &PluginName| {
         spec.plugins
             .get(plugin)
             .is_some_and(|wanted| wanted.preflight.is_some())
@@ -40,7 +42,7 @@ pub(super) fn plan(
     actions.retain(|action| match action {
         Action::Delete { .. } | Action::DeleteIdleLinkDirs => true,
         Action::Fetch { plugin, .. } => is_dry_run(plugin),
-        Action::Preflight { plugins, .. } => plugins.keys().any(is_under_test),
+        Action::Preflight { plugins, .. } => plugins.keys().any(is_preflight_requested),
         _ => false,
     });
     actions

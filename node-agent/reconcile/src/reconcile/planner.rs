@@ -2,9 +2,8 @@
 //!
 //! 1. Fetch missing or damaged files.
 //! 2. Run the preflight that the spec asks for.
-//! 3. If Kong is down, test the release and put it into kong.conf for the next start. It is then
-//!    arranged.
-//! 4. If Kong runs, reload it, after a preflight of the new list.
+//! 3. If Kong is down, test the release and put it into kong.conf for the next start (`Arrange`).
+//! 4. If Kong runs, reload it (`Enact`), after a preflight of the new list.
 //! 5. Delete files that nothing needs any more.
 //!
 //! A plugin is listed if Kong's `plugins` setting names it: in kong.conf, or in the prepared
@@ -112,14 +111,18 @@ impl<'a> PluginOnNode<'a> {
         if observed.kong.facts.state != KongState::Down || self.is_foreign() {
             return false;
         }
-        let is_arranged = observed.next_start.awaits(self.name);
         if self.spec.enabled.is_none() {
-            // While Kong is down, a plugin is removed only if it was arranged and Kong has never
-            // prepared it. Any other removal waits until a running Kong can confirm it.
-            return is_arranged && !self.is_prepared();
+            // While Kong is down, a plugin is removed only if it has got no further than kong.conf.
+            // Any other removal waits until a running Kong can confirm it.
+            return self.awaits_first_start() && !self.is_prepared();
         }
-        let was_undone_by_others = is_arranged && self.is_dropped_from_conf();
+        let was_undone_by_others = self.awaits_first_start() && self.is_dropped_from_conf();
         !self.proven_list_matches_spec() || (was_undone_by_others && observed.policy.heal)
+    }
+
+    /// Whether a release was put into kong.conf while Kong was down, and no Kong has run it yet.
+    fn awaits_first_start(&self) -> bool {
+        self.observed.next_start.awaits(self.name)
     }
 
     /// Asks for a reload if the running Kong differs from the spec, or first for its preflight.
@@ -155,7 +158,7 @@ impl<'a> PluginOnNode<'a> {
     /// Whether the change still has to be tested before the running Kong gets it.
     fn needs_preflight(&self, attempts: &Attempts) -> bool {
         // An arranged release was tested when it was arranged.
-        if self.observed.next_start.awaits(self.name) && self.is_enabled_release_proven() {
+        if self.awaits_first_start() && self.is_enabled_release_proven() {
             return false;
         }
         // Kong returns to the user's own copy, which it ran before kctl took the plugin over.
@@ -168,9 +171,9 @@ impl<'a> PluginOnNode<'a> {
 
     /// Whether Kong still runs the right files, so that restoring kong.conf repairs the node.
     fn only_conf_differs(&self) -> bool {
-        let observed = self.observed;
-        // `tainted` has the plugins whose files were changed while Kong may have loaded them.
-        observed.proof_holds && observed.tainted.is_empty() && self.is_dropped_from_conf()
+        let runs_proven_list = self.observed.proof_holds;
+        let may_run_changed_files = !self.observed.tainted.is_empty();
+        runs_proven_list && !may_run_changed_files && self.is_dropped_from_conf()
     }
 
     /// Whether Kong has configurations of the plugin, kong.conf lacks it, and it is ready to be
@@ -210,8 +213,7 @@ impl<'a> PluginOnNode<'a> {
             || (may_restore && observed.is_damaged(self.name, release))
     }
 
-    /// The last proven configuration with only this plugin changed, so that a failure is attributed
-    /// to the right plugin.
+    /// The proven list with only this plugin changed, so that a failure is blamed on this plugin.
     fn proven_list_with(&self, release: Option<&ReleaseRef>) -> WantedPlugins {
         let mut wanted = self.observed.proven.clone();
         // The changed list will get a new directory of links to its releases.

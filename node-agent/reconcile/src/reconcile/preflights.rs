@@ -28,21 +28,22 @@ pub(super) fn merge(
     }
 
     let mut merged_actions = Vec::new();
-    let mut by_level: BTreeMap<Preflight, Vec<(Grants, WantedPlugins)>> = BTreeMap::new();
+    let mut by_thoroughness: BTreeMap<Preflight, Vec<(Grants, WantedPlugins)>> = BTreeMap::new();
     for action in actions {
         match action {
             Action::Preflight {
                 plugins,
                 wanted,
                 how,
-            } if may_share(&plugins, attempts) => {
-                by_level.entry(how).or_default().push((plugins, wanted))
-            }
+            } if may_share(&plugins, attempts) => by_thoroughness
+                .entry(how)
+                .or_default()
+                .push((plugins, wanted)),
             action => merged_actions.push(action),
         }
     }
 
-    for (how, group) in by_level {
+    for (how, group) in by_thoroughness {
         merged_actions.push(Action::Preflight {
             wanted: merge_lists(&group, &observed.proven),
             plugins: group.into_iter().flat_map(|(plugins, _)| plugins).collect(),
@@ -52,8 +53,9 @@ pub(super) fn merge(
     merged_actions
 }
 
-/// After a shared preflight or reload has failed, its plugins go alone, to find the faulty one.
-/// That holds for one `grant`: the position in the Raft log that allowed the plugin's change.
+/// Whether these plugins may share a preflight with others. After a shared preflight or reload has
+/// failed, each is tested alone to find the faulty one. That lasts until the leader requests the
+/// plugin's change anew, which gives it a new `grant`.
 fn may_share(plugins: &Grants, attempts: &Attempts) -> bool {
     plugins
         .iter()
@@ -69,7 +71,8 @@ fn merge_lists(group: &[(Grants, WantedPlugins)], proven: &WantedPlugins) -> Wan
     // The changed list will get a new directory of links to its releases.
     merged.link_dir = None;
 
-    // A preflight may also change other plugins that share a module with its own.
+    // Take every difference from `proven`: a preflight may also change other plugins that share a
+    // Lua module with the tested one.
     for (_, wanted) in group {
         for plugin in wanted.listed.keys().chain(&wanted.unlisted) {
             let release = wanted.listed.get(plugin);
@@ -79,8 +82,8 @@ fn merge_lists(group: &[(Grants, WantedPlugins)], proven: &WantedPlugins) -> Wan
         }
     }
     // This comes last, so that a plugin's own preflight decides its release.
-    for (plugins, wanted) in group {
-        for plugin in plugins.keys() {
+    for (tested_plugins, wanted) in group {
+        for plugin in tested_plugins.keys() {
             merged.change(plugin, wanted.listed.get(plugin));
         }
     }

@@ -3,8 +3,7 @@
 //!
 //! The leader moves an operation forward on this status, so doubt always counts against progress. A
 //! release counts as loaded only once it is proven: the agent has checked that Kong runs it. A
-//! plugin counts as removed only once Kong cannot load it any more. An arranged release was put
-//! into kong.conf while Kong was down, and has not run yet.
+//! plugin counts as removed only once Kong cannot load it any more.
 //!
 //! `spec` is the plugin's desired state. Its grant identifies the leader's request, and
 //! `attempts` has the outcomes of the agent's tries for each grant. `spec.staged` has the releases
@@ -39,11 +38,12 @@ impl PluginReport<'_> {
         current_step: Option<StepWord>,
     ) -> PluginStatus {
         let mut status = self.compose_observed();
+        let has_operation = !self.spec.operation.is_empty();
         if let Some(step) = current_step {
             self.show_current_step(step, &mut status);
         } else if self.on_node().is_foreign() {
             self.show_listed_by_others(&mut status);
-        } else if self.spec.operation.is_empty() && self.on_node().is_held_after_restore() {
+        } else if !has_operation && self.on_node().is_held_after_restore() {
             self.show_held_after_restore(&mut status);
         } else if status.failure.is_none() {
             let too_many_old_workers =
@@ -184,25 +184,26 @@ impl PluginReport<'_> {
         self.is_kong_running() && (is_loaded || self.is_removal_incomplete())
     }
 
+    /// Whether the spec enables no release, but kctl's own changes may still let Kong load one.
     fn is_removal_incomplete(&self) -> bool {
         if self.spec.enabled.is_some() {
             return false;
         }
-        // kctl does not remove a plugin that others have listed.
         let is_listed_by_others = self.on_node().is_foreign();
-        let has_nothing_to_remove = is_listed_by_others || self.on_node().is_gone();
+        let is_left_by_kctl = !is_listed_by_others && !self.on_node().is_gone();
         // After a failed reload, the agent restores the former list, which may have the plugin.
-        self.observed.rollback_due || !has_nothing_to_remove
+        let may_be_listed_again = self.observed.rollback_due;
+        is_left_by_kctl || may_be_listed_again
     }
 
     /// The last proven release. It counts as loaded until Kong itself reports something else.
     fn proven_release(&self) -> Option<&ReleaseRef> {
         let observed = self.observed;
         let release = observed.proven.listed.get(self.plugin)?;
-        // `observed.proven` also lists arranged releases, which Kong has not run yet.
-        let is_only_arranged =
+        // `observed.proven` also lists a release that was put into kong.conf while Kong was down.
+        let awaits_kong_start =
             self.spec.enabled.is_some() && observed.next_start.awaits(self.plugin);
-        if self.is_certainly_unloaded() || is_only_arranged {
+        if self.is_certainly_unloaded() || awaits_kong_start {
             None
         } else {
             Some(release)

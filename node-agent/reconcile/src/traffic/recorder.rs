@@ -63,7 +63,8 @@ pub struct TrafficRecorder {
     /// The agent's own test requests (probes) that Kong has not logged yet. They will be subtracted
     /// from the traffic.
     pub uncounted_probes: u64,
-    /// Plugins that have just got a new release. Their watches start with that release's errors.
+    /// Plugins that got another release since the last turn; in the first turn, all plugins. Their
+    /// watches start with the errors that the release has thrown so far.
     newly_loaded: BTreeSet<PluginName>,
     /// The node had traffic before it left its load balancer. It does not count as idle after its
     /// return, because the load balancer may take seconds to send requests again.
@@ -78,7 +79,7 @@ pub struct TrafficRecorder {
     reported_at: Timestamp,
     /// The leader needs the timeline at once.
     is_report_urgent: bool,
-    /// The agent has reloaded Kong since its last turn.
+    /// True from [`Self::announce_reload`] until the next [`Self::on_turn`].
     has_reloaded: bool,
     /// The spec has a running operation.
     has_operation: bool,
@@ -104,7 +105,8 @@ impl TrafficRecorder {
     }
 
     /// Whether the next turn needs a fresh sample: the first turn, and the one after a reload. Also
-    /// if Kong was down, so that the status that shows it running again also shows the gap.
+    /// if Kong was down: when the leader learns that Kong runs again, it must learn too that the
+    /// counts have a gap.
     pub fn needs_sample(&self) -> bool {
         self.is_first_turn() || self.has_reloaded || self.was_kong_down
     }
@@ -167,7 +169,7 @@ impl TrafficRecorder {
         self.next_report.watches_later = !observed.policy.ends_with_command;
 
         let new_watches = self.update_watches(spec, observed, now);
-        // These notes were needed only to start the watches of the last reload.
+        // `update_watches` has used these two to start the watches of the last reload.
         self.newly_loaded.clear();
         if !new_watches.is_empty() {
             self.was_busy_before_reload = false;
@@ -203,8 +205,9 @@ impl TrafficRecorder {
     }
 }
 
-/// The releases that Kong's workers run; empty if that is unknown. The last proven list
-/// counts if Kong still matches it, or if any reload would load that list again.
+/// The releases that Kong's workers run; empty if that is unknown. `observed.proven` is the list of
+/// releases that the agent last verified in the workers. It still counts if Kong matches it, or if
+/// Kong's prepared settings point to it, so that any reload would load it again.
 fn find_running_releases(observed: &NodeObservation) -> Releases {
     let runs_proven_list = observed.proof_holds;
     // Each list has its own directory of links to its releases, so the directory identifies it.

@@ -29,7 +29,7 @@ use later::LaterWatches;
 const RELOAD_OVERLAP_MS: u64 = 300;
 /// A node without a request for this long is idle: it has no earlier traffic to compare with.
 const IDLE_MS: u64 = 10 * 60_000;
-/// If not all routes fit into a report, they are ranked to choose some. That is slow for more
+/// If not all routes fit into a report, the ledger ranks them to choose some. That is slow for more
 /// routes than this.
 const MANY_ROUTES: usize = 1_000;
 /// A sample, one reading of Kong's traffic, waits in the backlog if it has more batches than this.
@@ -58,7 +58,7 @@ pub struct RouteRecorder {
     attribution_obstacle: Option<String>,
 
     report: RouteReport,
-    /// Until then, only an urgent report gets new figures.
+    /// Until then, the caller should skip [`Self::update_report`] unless its report is urgent.
     throttled_until: Timestamp,
 }
 
@@ -92,12 +92,13 @@ impl RouteWatch {
 }
 
 impl RouteRecorder {
-    /// Starts and ends watches, so that they are those in `selectors`.
+    /// Starts and ends watches, so that they are those in `selectors`. A selector with `later_ms`
+    /// belongs to a change that has ended: `later` watches it, and its key stays in `selectors`.
     pub fn watch(&mut self, mut selectors: RouteWatches, now: Timestamp) {
         self.advance(now);
         self.later.take_from(&mut selectors, now);
-        // `later` has taken over the watches of ended changes. Give it their routes at once:
-        // without the watch, the ledger soon drops the counts from before a long change.
+        // Pass the known routes to `later` before their watches are dropped here. Otherwise the
+        // ledger would soon drop their counts from before a long change.
         let found: RouteSets = self
             .watches
             .iter()
@@ -154,7 +155,8 @@ impl RouteRecorder {
             .last_request_at
             .is_none_or(|at| self.now.since(at) > IDLE_MS);
         if is_idle {
-            // Listing thousands of routes takes Kong seconds, so this can wait for a request.
+            // Listing thousands of routes takes Kong seconds. For a change that has ended, put the
+            // first lookup off until a request comes.
             wanted.retain(|key, _| !self.later.lacks_routes(key));
         }
         wanted
@@ -175,7 +177,8 @@ impl RouteRecorder {
         self.attribution_obstacle = cause;
     }
 
-    /// Sets the time; call it before recording.
+    /// Sets the time; call it before recording. If the clock was set back, the recorded times are
+    /// void, so the counts and the watches in progress start over.
     pub fn advance(&mut self, now: Timestamp) {
         let was_clock_set_back = now < self.now;
         if was_clock_set_back {
@@ -208,7 +211,7 @@ impl RouteRecorder {
         }
     }
 
-    /// Notes an outage of the database that may have begun at `start`.
+    /// Notes an outage of the database that may have begun at `start`, and drops the counts since.
     pub fn begin_outage(&mut self, start: Timestamp, now: Timestamp) {
         self.backlog.flush(&mut self.ledger);
         self.ledger.forget_since(start);
@@ -322,12 +325,12 @@ impl RouteRecorder {
     /// Builds the report anew from the counts.
     pub fn update_report(&mut self, now: Timestamp) {
         self.backlog.flush(&mut self.ledger);
-        let changes = self
+        let routes_and_change_times = self
             .watches
             .values()
             .filter_map(|watch| Some((watch.found_routes()?, watch.changed_at())));
-        // The ledger keeps running sums for these changes, which makes their reports cheap.
-        self.ledger.follow(changes);
+        // Have the ledger keep running sums for each watch, which makes its report cheap.
+        self.ledger.follow(routes_and_change_times);
 
         let in_progress = self
             .watches

@@ -1,9 +1,8 @@
 //! Counts Lua errors by plugin, release and source line, in bounded memory.
 //!
-//! Each entry says when the present series of its errors began and had its latest error
-//! (`ongoing`), and when the series before ended (`earlier`). It also has the part of the message
-//! that all its errors share (`pattern`), by which the same error can be recognized in another
-//! release.
+//! Errors in quick succession form a series. An entry has the times of the first and the latest
+//! error of its present series (`ongoing`), and the end of the series before (`earlier`). Its
+//! `pattern` is the part that all its messages share, which identifies the error in other releases.
 
 use kctl_kong_config::secret::{MASK, signs};
 use kctl_protocol::digest::Digest;
@@ -19,7 +18,8 @@ const MAX_ENTRIES: usize = 64;
 const SERIES_GAP_MS: u64 = 5_000;
 /// If no error follows at all, the last series still counts as ongoing for this long.
 const SERIES_TIMEOUT_MS: u64 = 60_000;
-/// A series has paused if Kong has served requests at least this long after its latest error.
+/// An entry gets a `paused_at` if Kong has served requests this long after its latest error. That
+/// tells the leader that the error comes and goes.
 const MIN_PAUSE_MS: u64 = 400;
 
 #[derive(Clone, Debug, Default)]
@@ -27,7 +27,7 @@ pub struct Tally {
     /// The line with the latest error comes last.
     errors: Vec<LuaError>,
     /// When Kong was last seen to serve requests.
-    served_at: Timestamp,
+    last_request_at: Timestamp,
 }
 
 impl Tally {
@@ -65,7 +65,7 @@ impl Tally {
     /// Notes that Kong has served requests. First record the errors that it logged with them, or
     /// their series would seem to have paused.
     pub fn note_requests(&mut self, now: Timestamp) {
-        self.served_at = now;
+        self.last_request_at = now;
     }
 
     /// Merges an error into the entry of its line, which becomes the newest.
@@ -88,11 +88,10 @@ impl Tally {
             error.paused_at = existing.paused_at;
         }
         if let Some(now) = now {
-            // Note if Kong has served requests without this error since its latest occurrence.
             if let Some((_, latest)) = error.ongoing
-                && self.served_at.since(latest) >= MIN_PAUSE_MS
+                && self.last_request_at.since(latest) >= MIN_PAUSE_MS
             {
-                error.paused_at = Some(self.served_at);
+                error.paused_at = Some(self.last_request_at);
             }
             extend_series(&mut error, now);
         }

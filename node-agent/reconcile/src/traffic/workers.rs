@@ -16,9 +16,10 @@ use kctl_protocol::time::Timestamp;
 
 use crate::gateway::TrafficSample;
 
-/// A new worker within this time after a crash or a reload is attributed to that event. An old
-/// worker is also remembered for this long after its exit.
+/// A new worker within this time after a crash or a reload is attributed to that event.
 const SAME_CAUSE_MS: u64 = 3_000;
+/// An old worker is remembered for this long after its exit, to attribute its last log lines.
+const REMEMBER_EXITED_MS: u64 = 3_000;
 
 /// The digest of each plugin's release, by the plugin's name.
 pub type Releases = Arc<BTreeMap<String, Digest>>;
@@ -58,7 +59,7 @@ impl Workers {
         if is_reload {
             self.record_reload(sample, now);
         }
-        // Record crashes only now, because `record_reload` asks about those of earlier samples.
+        // Set `crashed_at` only now: `record_reload` must see just the crashes of earlier samples.
         if !sample.crashes.is_empty() {
             self.crashed_at = Some(now);
         }
@@ -69,14 +70,13 @@ impl Workers {
         is_reload
     }
 
-    /// Forgets old workers, because the system reuses pids. That happens a moment after their
-    /// exit, so that their last log lines can still be attributed.
+    /// Forgets the old workers that have exited, because the system reuses their pids.
     fn forget_exited_workers(&mut self, sample: &TrafficSample, now: Timestamp) {
         self.old.retain(|pid, worker| {
             if sample.draining.contains(pid) || sample.serving.contains(pid) {
                 worker.last_seen = now;
             }
-            now.since(worker.last_seen) < SAME_CAUSE_MS
+            now.since(worker.last_seen) < REMEMBER_EXITED_MS
         });
     }
 

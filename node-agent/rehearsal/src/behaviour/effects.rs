@@ -65,6 +65,7 @@ impl SavedEffect {
     }
 }
 
+/// Splits the details of `exchange` into those from Kong and those from the tried plugins.
 pub(super) fn describe(
     exchange: &Exchange,
     control: &Exchange,
@@ -95,8 +96,9 @@ pub(super) fn describe(
     from_plugins.extend(names::list_outputs(&exchange.outputs, stabilizer));
     SavedEffect {
         status: ending.status,
-        repeats: 0,
         status_without_plugins: (ending != control_ending).then_some(control_ending.status),
+        // Only several sendings of the request can show these two, so they are filled in later.
+        repeats: 0,
         random_statuses: BTreeSet::new(),
         reaches_upstream: ending.reaches_upstream,
         answered_by: exchange.answered_by().map(str::to_owned),
@@ -105,9 +107,11 @@ pub(super) fn describe(
         from_kong,
         // If another plugin answered first, the request was sent again without it: the bypass.
         bypass: exchange.bypass.as_ref().map(|bypass| {
+            // This is the control itself if it needed no bypass.
+            let control_of_bypass = control.bypassed();
             Box::new(SavedBypass {
                 skipped: bypass.skipped.clone(),
-                result: describe(&bypass.exchange, control.bypassed(), stabilizer),
+                result: describe(&bypass.exchange, control_of_bypass, stabilizer),
             })
         }),
     }
@@ -120,7 +124,8 @@ pub(super) fn list_control_details(
     stabilizer: &Stabilizer<'_>,
 ) -> SavedDetails {
     let mut in_control = names::list(control, stabilizer);
-    if exchange.upstream.is_none() && !has_same_sender(exchange, control) {
+    let reaches_upstream = exchange.upstream.is_some();
+    if !reaches_upstream && !has_same_sender(exchange, control) {
         // The answers have different senders, so only their headers can be compared. Plugins such
         // as `cors` add those to any answer.
         in_control.retain(|name, _| name.starts_with(CLIENT_HEADER));

@@ -47,7 +47,7 @@ pub struct Behaviour {
     #[serde(default, skip_serializing_if = "is_default")]
     pub background_outputs: SavedDetails,
     pub groups: Vec<SavedRequestGroup>,
-    /// The last line. YAML that has lost its end is often still valid.
+    /// Written last, to detect a truncated file: YAML that has lost its end is often still valid.
     #[serde(default)]
     pub complete: bool,
 }
@@ -205,8 +205,10 @@ pub struct SavedBypass {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
+    /// The connection closed before the end of the response.
     Incomplete,
     Timeout,
+    /// Kong's worker or a plugin server ended.
     Crash,
     #[serde(untagged)]
     Code(u16),
@@ -217,8 +219,8 @@ pub enum Status {
 pub struct SavedError {
     pub plugin: String,
     pub phase: PluginPhase,
-    /// For the reader. It is compared only as a line of the log, because each Kong has its own
-    /// wording.
+    /// The error's first line, with `…` for paths and numbers. Each Kong has its own wording, so
+    /// only the copy of this text among the logged lines is compared.
     pub message: String,
 }
 

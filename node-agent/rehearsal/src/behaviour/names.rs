@@ -80,6 +80,7 @@ pub(super) fn is_count_of_sending(name: &str) -> bool {
     })
 }
 
+/// Reads a plugin's outputs back from the saved details.
 pub(super) fn build_outputs(details: &SavedDetails) -> Outputs {
     let parsed = details
         .iter()
@@ -101,8 +102,9 @@ fn parse_output(name: &str) -> Option<MessageDetail> {
         ("count", _) => MessagePart::Count,
         ("argument", name) => MessagePart::QueryArgument(name.to_owned()),
         ("header", name) => MessagePart::Header(name.to_owned()),
-        // A line has `N` in place of each word with digits. Each such word is a detail of its own.
+        // A line of text, such as one in the log, with `N` in place of each word with digits.
         ("line", line) => MessagePart::Message(line.to_owned()),
+        // The word behind one such `N`. `place` names its line and the word before it.
         ("number", place) => MessagePart::Number(place.to_owned()),
         _ => return None,
     };
@@ -186,7 +188,8 @@ pub(super) fn build_upstream_request(details: &SavedDetails) -> UpstreamRequest 
     }
 }
 
-/// The body becomes a flat JSON object, which the comparison splits into the same details.
+/// Rebuilds the message that `receiver` got. The body becomes a flat JSON object with each saved
+/// path as a key. It differs from the original, but the comparison splits it into the same details.
 fn build_message(details: &SavedDetails, receiver: &str) -> Message {
     let mut fields = Map::new();
     for (path, text) in list_with_prefix(details, &format!("{receiver} body")) {

@@ -45,6 +45,7 @@ static PADDING: LazyLock<Regex> = LazyLock::new(|| compile("0{40,}|x{40,}"));
 
 /// One way to write a secret.
 pub(super) struct Spelling {
+    /// The inside of its placeholder, such as `my-auth.key|url`.
     pub name: String,
     pub text: String,
 }
@@ -106,7 +107,7 @@ impl BehaviourSecrets {
             .find_iter(text)
             .filter_map(|word| Some((word.range(), self.hide_encoded(word.as_str())?)));
         // Of two replacements with the same range, `replace` applies the first.
-        base64_words.chain(self.find_in(text)).collect()
+        base64_words.chain(self.find_spellings(text)).collect()
     }
 
     /// Undoes [`Self::hide`], with the present values.
@@ -136,7 +137,7 @@ impl BehaviourSecrets {
             } else {
                 let room = MAX_PADDED_BYTES.saturating_sub(filled.len());
                 filled += &self
-                    .look_up(name, room)
+                    .expand_placeholder(name, room)
                     .ok_or_else(|| Missing::Value(name.to_owned()))?;
             }
         }
@@ -146,7 +147,7 @@ impl BehaviourSecrets {
 
     /// The text for a placeholder. `None` if it is unknown, or is padding of more than `room`
     /// bytes.
-    fn look_up(&self, name: &str, room: usize) -> Option<String> {
+    fn expand_placeholder(&self, name: &str, room: usize) -> Option<String> {
         if name == "dollar" {
             return Some("$".into());
         }
@@ -159,18 +160,18 @@ impl BehaviourSecrets {
 
     /// Finds each secret in `text`, with the placeholder for its spelling. The finder also matches
     /// forms that [`list_spellings`] lacks, such as mixed case. Those become [`ENCODED_SECRET`].
-    fn find_in(&self, text: &str) -> Vec<Replacement> {
+    fn find_spellings(&self, text: &str) -> Vec<Replacement> {
         let ranges = self.finder.find_words(text, is_word).into_iter();
         let to_replacement = |range: Range<usize>| {
             // The `=` at the end of Base64 belong to the secret, because they depend on its length.
             let equals_signs = text[range.end..].bytes().take_while(|byte| *byte == b'=');
             let with_equals_signs = range.start..range.end + equals_signs.count();
-            let find_name = |range: &Range<usize>| {
+            let with_placeholder = |range: &Range<usize>| {
                 let mut spellings = self.spellings.iter();
                 let spelling = spellings.find(|spelling| spelling.text == text[range.clone()])?;
                 Some((range.clone(), format!("${{{}}}", spelling.name)))
             };
-            let named = find_name(&with_equals_signs).or_else(|| find_name(&range));
+            let named = with_placeholder(&with_equals_signs).or_else(|| with_placeholder(&range));
             named.unwrap_or((with_equals_signs, ENCODED_SECRET.into()))
         };
         ranges.map(to_replacement).collect()
@@ -180,7 +181,7 @@ impl BehaviourSecrets {
     fn hide_encoded(&self, word: &str) -> Option<String> {
         ENCODINGS.iter().find_map(|(name, engine)| {
             let decoded = String::from_utf8(engine.decode(word).ok()?).ok()?;
-            let secrets = self.find_in(&decoded);
+            let secrets = self.find_spellings(&decoded);
             if secrets.is_empty() {
                 return None;
             }
@@ -190,7 +191,7 @@ impl BehaviourSecrets {
     }
 }
 
-/// Whether a match between these bytes is a whole word. A short secret counts only then.
+/// Whether a match is a whole word, given the text around it. A short secret counts only then.
 ///
 /// It looks past an adjacent `x`, because generated requests add one to a secret to test a near
 /// miss. It also looks past dots after the match: `abc.` ends a word, but `abc.com` does not.
@@ -229,38 +230,42 @@ fn escape(text: &str) -> String {
     text.replace("${", "${dollar}{")
 }
 
-/// Whether one of the sorted `ranges` starts where `rest` does, and reaches at least as far.
-fn is_covered(ranges: &[Range<usize>], rest: Range<usize>) -> bool {
-    let next = ranges.partition_point(|range| range.start < rest.start);
+/// Whether one of `ranges` starts where `part` does, and reaches at least as far. They are sorted
+/// by their start, then longest first.
+fn is_covered(ranges: &[Range<usize>], part: Range<usize>) -> bool {
+    let longest = ranges.partition_point(|range| range.start < part.start);
     ranges
-        .get(next)
-        .is_some_and(|range| range.start == rest.start && range.end >= rest.end)
+        .get(longest)
+        .is_some_and(|range| range.start == part.start && range.end >= part.end)
 }
 
-/// Applies `replacements`, and `convert_rest` to the text between them. Skips a replacement if
+/// Applies `replacements`, and `convert_gap` to the text between them. Skips a replacement if
 /// others cover its text, and writes `${overlap N}` if they cover only its start.
 fn replace(
     text: &str,
     mut replacements: Vec<Replacement>,
-    convert_rest: fn(&str) -> String,
+    convert_gap: fn(&str) -> String,
 ) -> String {
     replacements.sort_by_key(|(range, _)| (range.start, Reverse(range.end)));
     let mut result = String::new();
-    let mut done = 0;
+    let mut replaced_until = 0;
     let ranges = Vec::from_iter(replacements.iter().map(|(range, _)| range.clone()));
     for (range, replacement) in replacements {
         // A secret such as `000000` matches at each byte of a run of zeros. Skip a match that
         // overlaps the replaced text if a later match covers its rest.
-        if range.end <= done || (range.start < done && is_covered(&ranges, done..range.end)) {
+        let overlaps = range.start < replaced_until;
+        if range.end <= replaced_until
+            || (overlaps && is_covered(&ranges, replaced_until..range.end))
+        {
             continue;
         }
-        if range.start < done {
-            result += &format!("${{overlap {}}}", done - range.start);
+        if overlaps {
+            result += &format!("${{overlap {}}}", replaced_until - range.start);
         } else {
-            result += &convert_rest(&text[done..range.start]);
+            result += &convert_gap(&text[replaced_until..range.start]);
         }
         result += &replacement;
-        done = range.end;
+        replaced_until = range.end;
     }
-    result + &convert_rest(&text[done..])
+    result + &convert_gap(&text[replaced_until..])
 }

@@ -1,5 +1,8 @@
 //! Builds the file of `plugin try --save`. It needs three runs of the same requests: one with the
 //! plugins, a rerun that shows which values vary by chance, and a control without the plugins.
+//!
+//! A `position` is an index into the plan's requests. A request that is sent several times in a row
+//! has several results. The [`Stabilizer`] turns each result into a [`SavedEffect`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +37,8 @@ pub fn record(
         let second = list_effects(rerun, recording.control, position, &stabilizer);
         let route_id = find_route_id(recording, position);
         markers.learn(route_id, &first, &second);
-        let repeats = list_repeats(recording, rerun, position, &stabilizer);
-        markers.learn_from_repeats(route_id, &repeats);
+        let results_of_copies = list_results_of_copies(recording, rerun, position, &stabilizer);
+        markers.learn_from_repeats(route_id, &results_of_copies);
         results.push(first);
     }
     let background = list_background_calls(recording.run).chain(list_background_calls(rerun));
@@ -67,9 +70,9 @@ fn list_effects(
         .collect()
 }
 
-/// The results of the copies of request `base` that `add_repeats` appended for the rerun:
-/// [`REPEATS`] for each request, in order. Empty if it has none.
-fn list_repeats(
+/// The results of the copies of the request at `base`, if it has any. The rerun sends them after
+/// the plan's own requests: [`REPEATS`] copies of the first request, then of the second, and so on.
+fn list_results_of_copies(
     recording: &Recording<'_>,
     rerun: &Run,
     base: usize,
@@ -78,8 +81,8 @@ fn list_repeats(
     let Some(control) = recording.control.exchanges_of(base).first() else {
         return Vec::new();
     };
-    let first = recording.plan.requests.len() + base * REPEATS;
-    (first..first + REPEATS)
+    let first_copy = recording.plan.requests.len() + base * REPEATS;
+    (first_copy..first_copy + REPEATS)
         .flat_map(|position| rerun.exchanges_of(position))
         .map(|exchange| effects::describe(exchange, control, stabilizer))
         .collect()
@@ -119,13 +122,13 @@ fn build_groups(
 /// Replaces consecutive equal results with the first, which counts the others in `repeats`.
 fn merge_equal_results(results: &mut Vec<SavedEffect>) {
     results.dedup_by(|next, kept| {
-        let mut uncounted = kept.clone();
-        uncounted.repeats = 0;
-        let is_equal = *next == uncounted;
+        let mut kept_without_count = kept.clone();
+        kept_without_count.repeats = 0;
+        let is_equal = *next == kept_without_count;
         kept.repeats += u16::from(is_equal);
         is_equal
     });
-    // The last result stands for all later times, so it needs no count.
+    // The last result stands for all remaining sendings of the request, so it needs no count.
     if let Some(last) = results.last_mut() {
         last.repeats = 0;
     }
@@ -139,6 +142,7 @@ fn drop_kongs_details(effect: &mut SavedEffect) {
     }
 }
 
+/// The route that the request was planned for, or else the one that Kong chose in the control run.
 fn find_route_id<'a>(recording: &Recording<'a>, position: usize) -> Option<&'a str> {
     if let Some(sample) = recording.plan.requests[position].sample() {
         return Some(&sample.route_id);
@@ -161,6 +165,7 @@ pub(super) fn list_versions(recording: &Recording<'_>) -> BTreeMap<PluginName, S
     recording.plugins.iter().map(with_version).collect()
 }
 
+/// One hash for each plugin, over its distinct `config`s with their secrets masked.
 pub(super) fn digest_configurations(recording: &Recording<'_>) -> BTreeMap<String, String> {
     let mut by_plugin = BTreeMap::<&str, BTreeSet<String>>::new();
     for row in list_rows(&recording.plan.document, "plugins") {

@@ -3,9 +3,13 @@
 //! The file has groups of requests. A group begins with a base request from the planner. The rest
 //! are its variants: the same request with edited inputs.
 //!
-//! `secrets.hide` replaces secrets with placeholders, and `secrets.fill` puts the present values
-//! back. `secrets.fill_request` does so too, but fails for an environment variable that neither the
-//! gateway nor a probe uses. Names are only displayed, so `secrets.mask` writes `****` in them.
+//! Fake servers, the stubs, answer for the upstream and for any other service that a plugin calls.
+//! The file has their answers too. It has no secrets:
+//!
+//! - `hide` replaces them with placeholders. `fill` puts the present values back.
+//! - `fill_request` is `fill` for text that is sent. It fails for an environment variable that
+//!   neither the gateway nor a probe uses.
+//! - `mask` replaces them with `****` for good, in names, which are only displayed.
 
 use kctl_protocol::probe::Probe;
 
@@ -38,6 +42,7 @@ pub struct Restored<'a> {
     pub(super) expectations: Vec<Expectation<'a>>,
 }
 
+/// What the file says about a request: its route, and what the plugins did with it.
 #[derive(Debug)]
 pub(super) struct Expectation<'a> {
     pub route_id: Option<String>,
@@ -87,6 +92,7 @@ pub(super) fn save_request(
 
 fn save_service(answer: &ServiceAnswer, secrets: &BehaviourSecrets) -> Option<ServiceReply> {
     let (meaning, reply) = match answer {
+        // A refused connection is the default, and has no reply to save.
         ServiceAnswer::Refuses => return None,
         ServiceAnswer::Fails(reply) => (Meaning::Fails, reply),
         ServiceAnswer::Denies(reply) => (Meaning::Denies, reply),
@@ -121,14 +127,16 @@ pub fn restore_plan<'a>(
     secrets: &BehaviourSecrets,
 ) -> Result<Restored<'a>, Missing> {
     let mut pairs = Vec::new();
-    for (base, group) in behaviour.groups.iter().enumerate() {
+    // A variant refers to its base request by position. The sort below puts all base requests
+    // first and keeps their order, so that position is the index of the group.
+    for (base_position, group) in behaviour.groups.iter().enumerate() {
         let route_id = find_route(group, present, secrets)?;
         let origin = restore_origin(group, route_id.as_deref(), present);
         for (index, saved) in group.requests.iter().enumerate() {
             let mut request = restore_request(group, origin.clone(), saved, secrets)?;
             let series = saved.series.map(restore_series);
             request.variant =
-                (index > 0).then(|| Variant::restore(base, saved.name.clone(), series));
+                (index > 0).then(|| Variant::restore(base_position, saved.name.clone(), series));
             let expectation = Expectation {
                 route_id: route_id.clone(),
                 results: &saved.results,
@@ -136,8 +144,6 @@ pub fn restore_plan<'a>(
             pairs.push((request, expectation));
         }
     }
-    // Base requests sort before all variants, and keep their order. So a group's index, `base`,
-    // becomes the position of its base request in the plan.
     pairs.sort_by_key(|(request, _)| rank_for_sending(request));
     let (requests, expectations) = pairs.into_iter().unzip();
     let plan = RehearsalPlan {
@@ -153,6 +159,7 @@ pub fn restore_plan<'a>(
     })
 }
 
+/// A series is a sequence of requests, of which one is sent many `times`.
 fn restore_series(saved: SavedSeries) -> RequestSeries {
     RequestSeries {
         id: saved.id.into(),
@@ -191,8 +198,8 @@ fn restore_origin(
         return RequestOrigin::Probe;
     }
     let route_id = route_id.unwrap_or_default();
-    // A sample is the configuration that a request tests, on one route. The file lacks `is_spare`
-    // and `configurations`, so copy them from the same sample in the present plan.
+    // A sample is the configuration that a request tests, on one route. The file has only its route
+    // and consumer, so copy the other fields from the same sample in the present plan.
     let planned = present
         .requests
         .iter()

@@ -61,13 +61,13 @@ impl<'a> RunReader<'a> {
         let Recording {
             plan, run, control, ..
         } = self.recording;
-        let mut former = start_run(&self.behaviour.plugins);
+        let mut former = build_empty_run(&self.behaviour.plugins);
         let mut versions = list_versions(&self.recording);
         versions.retain(|plugin, _| self.behaviour.plugins.contains_key(plugin));
-        let mut new = start_run(&versions);
+        let mut new = build_empty_run(&versions);
         new.background.clone_from(&run.background);
         new.background
-            .retain(|call| !self.is_known_in_background(call));
+            .retain(|call| !self.repeats_saved_background_error(call));
         [former.background_outputs, new.background_outputs] = self.read_background();
 
         for (position, expected) in expectations.iter().enumerate() {
@@ -126,11 +126,16 @@ impl<'a> RunReader<'a> {
             ..exchange.clone()
         };
         new.calls
-            .retain(|call| !(call.is_timer && self.is_known_in_background(call)));
+            .retain(|call| !(call.is_timer && self.repeats_saved_background_error(call)));
         // A bypass repeats the request without the plugins that answered it early, like `key-auth`.
         if let (Some(saved), Some(bypass)) = (&saved.bypass, &exchange.bypass) {
-            let (former_inner, new_inner) =
-                self.read_exchange(request, &saved.result, &bypass.exchange, control.bypassed());
+            let control_bypass_or_self = control.bypassed();
+            let (former_inner, new_inner) = self.read_exchange(
+                request,
+                &saved.result,
+                &bypass.exchange,
+                control_bypass_or_self,
+            );
             former.bypass = Some(Box::new(Bypass {
                 skipped: saved.skipped.clone(),
                 exchange: former_inner,
@@ -150,14 +155,17 @@ impl<'a> RunReader<'a> {
         if !self.recording.plan.omits_outputs {
             let now = names::list_outputs(&self.recording.run.background_outputs, &self.stabilizer);
             for name in BTreeSet::from_iter(saved.keys().chain(now.keys())) {
-                self.apply_change(name, now.get(name).map(String::as_str), false, &mut details);
+                let new = now.get(name).map(String::as_str);
+                let is_kong_message = false;
+                self.apply_change(name, new, is_kong_message, &mut details);
             }
         }
         [saved, &details].map(names::build_outputs)
     }
 
-    /// Whether the call has thrown, and the file has an error for its plugin and phase too.
-    fn is_known_in_background(&self, call: &Call) -> bool {
+    /// Whether the call has thrown, and the file has an error outside of requests for the same
+    /// plugin and phase. Such an error is not new, so the new run leaves it out.
+    fn repeats_saved_background_error(&self, call: &Call) -> bool {
         let mut known = self.behaviour.background_errors.iter();
         call.error.is_some()
             && known.any(|error| error.plugin == call.plugin && error.phase == call.phase)
@@ -228,7 +236,8 @@ impl<'a> RunReader<'a> {
         {
             return;
         }
-        // A plugin's output, such as a log line, may quote Kong. The control cannot show that.
+        // A plugin's output, such as a log line, may quote Kong, which the control cannot show. A
+        // count of sent messages, such as `udp count`, quotes nothing.
         let may_quote_kong = channel.is_some() && !names::is_count_of_sending(name);
         if self.is_other_kong()
             && (is_kong_message || may_quote_kong || self.differs_only_by_version(former, new))
@@ -281,7 +290,7 @@ impl<'a> RunReader<'a> {
 
 /// Creates an empty run, with the plugins sorted by name. Kong may change the priorities of its
 /// bundled plugins, so a new order of execution must not be a difference by itself.
-fn start_run(versions: &BTreeMap<PluginName, String>) -> Run {
+fn build_empty_run(versions: &BTreeMap<PluginName, String>) -> Run {
     let plugins = versions.iter().map(|(name, version)| ObservedPlugin {
         name: name.to_string(),
         version: version.clone(),

@@ -28,7 +28,8 @@ use crate::planner::INVENTED_TAG;
 /// The attributes of a schema's fields, by paths such as `config.targets[].key`.
 pub type SchemaFields = BTreeMap<String, BTreeMap<String, Value>>;
 
-/// Each field that gives an entity a scope, with the table and the name of its target.
+/// The references that give an entity a scope: the referring field, the target's table, and the
+/// field that has the target's name.
 const SCOPES: [(&str, &str, &str); 3] = [
     ("service", "services", "name"),
     ("route", "routes", "name"),
@@ -47,7 +48,7 @@ pub struct BehaviourSecrets {
     pub(super) finder: Finder,
     values_by_name: BTreeMap<String, Vec<String>>,
     /// The values that variants may derive from secrets, such as a number plus 1.
-    derived: BTreeSet<String>,
+    derived_values: BTreeSet<String>,
     /// The names of the secret environment variables that neither the gateway nor a probe uses.
     unused_variables: BTreeSet<String>,
 }
@@ -59,7 +60,8 @@ impl fmt::Debug for BehaviourSecrets {
 }
 
 impl BehaviourSecrets {
-    /// `schemas` has an entry for each tried plugin. Without a schema, all its fields are secret.
+    /// `schemas` has an entry for each plugin that the command tries, with its schema if known.
+    /// `variables` is the environment.
     pub fn collect(
         plan: &RehearsalPlan,
         schemas: &BTreeMap<&str, Option<&SchemaFields>>,
@@ -69,18 +71,19 @@ impl BehaviourSecrets {
         for row in list_rows(&plan.document, "plugins") {
             let plugin = row["name"].as_str().unwrap_or_default();
             let config = match schemas.get(plugin).copied() {
+                // The schema marks its secret fields. The names of the other fields decide.
                 Some(Some(schema)) => SecretPosition {
                     schema,
                     path: "config".into(),
                     secrecy: Secrecy::Public,
                 },
-                // A tried plugin whose schema is unknown.
+                // A tried plugin whose schema is unknown: all its fields are secret.
                 Some(None) => SecretPosition::without_schema(Secrecy::Certain),
                 // Another plugin: the names of its fields decide.
                 None => SecretPosition::without_schema(Secrecy::Public),
             };
             let scope = name_scope(&plan.document, row, variables);
-            // A deeper name may be the key of a map, and so a secret itself.
+            // Name a secret only by its top-level field. A deeper key may be a secret itself.
             for (key, value) in sort_fields(&row["config"]) {
                 secrets.add_value(&format!("{plugin}.{key}{scope}"), &config.enter(key), value);
             }
@@ -97,9 +100,10 @@ impl BehaviourSecrets {
         let invented = list_invented_words(plan);
         let values = secrets.values_by_name.values().flatten();
         let values = values.filter(|value| !invented.contains(*value));
-        // The finder ignores the case of ASCII letters only.
+        // Add both cases, because the finder by itself ignores the case of ASCII letters only.
         let cases = |value: &String| [value.to_lowercase(), value.to_uppercase(), value.clone()];
         secrets.finder = values.flat_map(cases).collect();
+        // Take the variables that the gateway or a probe uses out of `unused_variables`.
         secrets.allow_used_variables(plan);
         secrets
     }
@@ -107,11 +111,10 @@ impl BehaviourSecrets {
     /// Whether the request must stay out of the file: it has a value derived from a secret, for
     /// which there is no placeholder, or the value of an unused environment variable.
     pub(super) fn are_revealed_by(&self, request: &PlannedRequest) -> bool {
-        let mut values = request
-            .variant
-            .iter()
-            .flat_map(|variant| variant.list_secrets());
-        values.any(|value| self.derived.contains(&value)) || self.needs_unused_variable(request)
+        let variant = request.variant.iter();
+        let mut values = variant.flat_map(|variant| variant.list_secrets());
+        values.any(|value| self.derived_values.contains(&value))
+            || self.needs_unused_variable(request)
     }
 
     /// Adds the defaults of the fields that the schema marks as `encrypted` or `referenceable`.
@@ -129,8 +132,8 @@ impl BehaviourSecrets {
         for table in sort_fields(document).into_keys() {
             for row in list_rows(document, table) {
                 let mut scope = name_scope(document, row, variables);
-                // Secrets with one name are numbered: `NAME`, `NAME/2`. So name kctl's invented JWT
-                // credentials by their algorithm, or they would shift the numbers in older files.
+                // kctl invents JWT credentials for further algorithms. Give each its own name. With
+                // a shared one they would be numbered, `NAME/2`, and shift those of older files.
                 if row["tags"][0] == INVENTED_TAG
                     && let Some(algorithm) = row["algorithm"].as_str()
                     && algorithm != "HS256"
@@ -210,7 +213,7 @@ impl BehaviourSecrets {
         }
         values.extend(signs::find_embedded(text));
         if !values.is_empty() {
-            self.derived.extend(list_derived_values(text));
+            self.derived_values.extend(list_derived_values(text));
         }
         for value in values {
             self.add(name, value);
@@ -219,6 +222,7 @@ impl BehaviourSecrets {
 
     /// Records one secret. A second value with the same name becomes `NAME/2`, and so on.
     fn add(&mut self, name: &str, value: String) {
+        // A name may not contain the characters of a placeholder's syntax.
         let name = name.replace(['$', '{', '}', '|'], "");
         let namesakes = self.values_by_name.entry(name.clone()).or_default();
         if value.trim().is_empty() || namesakes.contains(&value) {
@@ -237,13 +241,14 @@ impl BehaviourSecrets {
 /// They get no placeholder even if a consumer's key happens to equal one. Otherwise the file would
 /// depend on that consumer.
 fn list_invented_words(plan: &RehearsalPlan) -> BTreeSet<String> {
-    let mut invented = BTreeSet::new();
-    let mut given = BTreeSet::new();
+    let mut in_variants = BTreeSet::new();
+    let mut in_other_requests = BTreeSet::new();
     for request in &plan.requests {
         let words = match &request.variant {
+            // This variant uses configured values, so its words may be real secrets.
             Some(variant) if variant.list_secrets().next().is_some() => continue,
-            Some(_) => &mut invented,
-            None => &mut given,
+            Some(_) => &mut in_variants,
+            None => &mut in_other_requests,
         };
         let text = request.list_texts().join(" ");
         let parts = text.split(|sign: char| !sign.is_alphanumeric());
@@ -253,7 +258,7 @@ fn list_invented_words(plan: &RehearsalPlan) -> BTreeSet<String> {
                 .map(str::to_owned),
         );
     }
-    &invented - &given
+    &in_variants - &in_other_requests
 }
 
 /// Names the service, route and consumer of `row`, as in ` of pay`, for the end of a secret's name.

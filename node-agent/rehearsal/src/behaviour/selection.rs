@@ -49,10 +49,11 @@ pub fn select_requests(
     let mut chosen = BTreeSet::new();
     let mut fillers = BTreeSet::new();
     for (position, request) in explored.requests.iter().enumerate() {
-        // If another plugin answered first, judge the retry with that plugin turned off.
-        let Some(exchange) = run.exchanges_of(position).first().map(Exchange::bypassed) else {
+        let Some(first_try) = run.exchanges_of(position).first() else {
             continue;
         };
+        // If another plugin answered it, this is the retry without that plugin; else `first_try`.
+        let exchange = first_try.bypassed();
         if !is_worth_replaying(exchange) || secrets.are_revealed_by(request) {
             continue;
         }
@@ -78,7 +79,7 @@ pub fn select_requests(
     keep_variants(explored, &chosen)
 }
 
-/// The plan for the second run of a save. It has repeats of the first requests at its end.
+/// Appends repeats of the first base requests, for the second run of `--save`.
 pub fn add_repeats(selected: &RehearsalPlan) -> RehearsalPlan {
     let mut plan = selected.clone();
     let bases = selected

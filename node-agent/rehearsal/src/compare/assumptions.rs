@@ -1,5 +1,7 @@
 //! Names the invented or missing parts of a rehearsal on which a result may depend. A result
 //! without such an assumption is certain: a client can cause it on the real gateway.
+//!
+//! A rehearsal runs in a temporary Kong, where stubs play the upstream and other services.
 
 use std::collections::BTreeSet;
 
@@ -24,18 +26,18 @@ pub(super) enum Assumption {
     Lacks { plugin: String, need: MissingPart },
     /// Like `Lacks`, but outside of requests. A timer may have failed to fetch keys or rules.
     LacksInBackground { plugin: String, need: MissingPart },
-    /// A plugin of the real route was skipped or left out, or the temporary Kong had neither its
-    /// files nor its plugin server.
+    /// This plugin runs on the real route, but did not run in the rehearsal.
     Without(String),
-    /// A plugin read the consumer of an invented credential.
+    /// A plugin read a consumer that the rehearsal invented in order to log in.
     InventedConsumer,
-    /// The rehearsal authenticated the request itself, which no client can do.
+    /// The rehearsal told Kong to treat the request as a consumer's, which no client can do.
     ForcedConsumer,
-    /// The new release passes a probe that the former one denied, perhaps only because the
-    /// rehearsal lacks its service. That is harm only if the probe's credentials are invalid.
+    /// The credentials in a probe, the user's own test request, are invalid. Only then is it wrong
+    /// that the new release lets the probe pass. The former release may have denied it only because
+    /// the rehearsal lacks a service, such as an identity provider.
     InvalidProbe,
-    /// The rehearsal's declarative file has no configuration of the plugin, but the real gateway
-    /// may have one on another route.
+    /// The temporary Kong has no configuration of this plugin, but the real gateway may have one on
+    /// another route.
     Unconfigured(String),
 }
 
@@ -65,7 +67,7 @@ impl Assumption {
     /// `None` for the assumptions with which a request still counts, such as a stub's answer.
     pub fn describe_gap(&self) -> Option<String> {
         match self {
-            // The rehearsal's Kong has the setting too, only with another value than the node's.
+            // The plugin did get the Kong setting that it read, only not with the node's value.
             Self::Lacks { need, .. } | Self::LacksInBackground { need, .. }
                 if *need == MissingPart::Setting =>
             {
@@ -80,7 +82,8 @@ impl Assumption {
         }
     }
 
-    /// Whether it is about a lookup, whose result a plugin may cache for later requests.
+    /// Whether it may affect later requests too, because a plugin may cache what it got from a
+    /// service, a database or the like.
     pub fn may_be_cached(&self) -> bool {
         match self {
             Self::Service { .. } | Self::LacksInBackground { .. } => true,

@@ -2,6 +2,8 @@
 //! or their timers. Outputs are all that a plugin does besides changing a request and its answer.
 //!
 //! A run is the record of one temporary Kong, before the change (`former`) or after it (`new`).
+//! An [`Upgrade`] has the runs for one plugin, whether its release or its configurations change.
+//! The type [`Change`] is one difference between the runs.
 
 use kctl_router::entities::row::list_rows;
 use serde_json::Value;
@@ -29,7 +31,8 @@ pub(super) fn compare(upgrade: &Upgrade<'_>, findings: &mut Findings) {
         return;
     };
     let mut change = Change::for_background_error(call, list_assumptions(upgrade, call));
-    // Kong's own timers deliver logs and metrics, which fails without the network.
+    // Kong's own timers deliver logs and metrics, which fails without the network. So such an
+    // error is only a warning.
     if upgrade.plan.changes_configs() && call.is_timer && errors::is_in_kong(call) {
         change.demote_failure();
     }
@@ -68,20 +71,20 @@ pub(super) fn compare_other_plugins(
 ///
 /// Normally the former runs must have no error at all, because an error there may have hidden this
 /// one. But before a plugin's first configuration, `configure` may have thrown for lack of one. So
-/// if the change adds that configuration, any error in another line counts as new.
+/// if the change adds that configuration, only a former error in the same line excuses this one.
 fn is_new(upgrade: &Upgrade<'_>, call: &Call) -> bool {
     let plan = upgrade.plan;
     let was_configured = configures(&plan.document, upgrade.plugin);
     let is_first_config = plan.changes_configs() && !was_configured;
-    // A timer's error may be recorded with a request in one run, and outside of any in another. So
-    // also look in `noise`, which has what varies even with the former release.
-    let is_known_timer_error = call.is_timer && upgrade.noise.errors.contains(call);
-    if is_known_timer_error && !is_first_config {
-        return false;
-    }
     let runs = upgrade.all_former_runs.iter();
-    runs.flat_map(|run| list_errors(run, upgrade.plugin))
-        .all(|former| is_first_config && errors::locate(former) != errors::locate(call))
+    let mut former_errors = runs.flat_map(|run| list_errors(run, upgrade.plugin));
+    if is_first_config {
+        return former_errors.all(|former| errors::locate(former) != errors::locate(call));
+    }
+    // `former_errors` lacks those of timers that fired during a request. `noise.errors` has the
+    // former release's errors in requests and timers.
+    let is_known_timer_error = call.is_timer && upgrade.noise.errors.contains(call);
+    !is_known_timer_error && former_errors.next().is_none()
 }
 
 /// What the rehearsal lacks that may explain the error. Without any, the error is certain.

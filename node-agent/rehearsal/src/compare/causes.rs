@@ -20,7 +20,8 @@ pub(super) struct Group {
     example: Finding,
     /// How many other requests show the cause. A request and its edited variants count as one.
     repeats: u32,
-    /// For a change of configurations, the line names the other routes in place of `repeats`.
+    /// The routes with this cause besides the example's. Only a change of configurations has them,
+    /// and `repeats` is then 0.
     other_routes: BTreeSet<String>,
 }
 
@@ -29,6 +30,7 @@ pub(super) struct Group {
 enum Audience {
     Everybody,
     Consumers,
+    /// Only clients whose requests are like a variant, an edited copy of a planned request.
     SpecialRequests,
 }
 
@@ -100,18 +102,19 @@ fn find_audience(plan: &RehearsalPlan, finding: &Finding) -> Audience {
 }
 
 impl Group {
-    /// The example is the most severe finding, then the most certain, then the smallest.
+    /// Chooses the example: the most severe finding, then the one that assumes least about faked
+    /// parts such as services, then the easiest to reproduce, then the smallest request.
     fn of(plan: &RehearsalPlan, findings: Vec<Finding>) -> Option<Self> {
-        // The base of an edited variant is the planner's request that it derives from.
-        let requests: BTreeSet<_> = findings
+        // Count each variant as its base, the request that it was copied from.
+        let distinct_requests: BTreeSet<_> = findings
             .iter()
             .map(|finding| {
                 let base = finding.position.map(|at| plan.find_base(at));
                 (base, &finding.place)
             })
             .collect();
-        let repeats = count(requests.len().saturating_sub(1));
-        let mut routes =
+        let mut repeats = count(distinct_requests.len().saturating_sub(1));
+        let mut other_routes =
             BTreeSet::from_iter(findings.iter().filter_map(|finding| finding.route.clone()));
         let example = findings.into_iter().min_by_key(|finding| {
             let size = finding.find_request(plan).map(explore::measure);
@@ -122,13 +125,13 @@ impl Group {
                 size,
             )
         })?;
-        let (repeats, other_routes) = match &example.route {
-            Some(own) if plan.changes_configs() => {
-                routes.remove(own);
-                (0, routes)
+        match &example.route {
+            Some(own_route) if plan.changes_configs() => {
+                other_routes.remove(own_route);
+                repeats = 0;
             }
-            _ => (repeats, BTreeSet::new()),
-        };
+            _ => other_routes.clear(),
+        }
         Some(Self {
             example,
             repeats,
@@ -203,6 +206,7 @@ fn has_varied_stubs(plan: &RehearsalPlan, finding: &Finding) -> bool {
         .is_some_and(|request| request.stubs != StubAnswers::default())
 }
 
+/// Words the change. `mask` hides the secrets in what it quotes, such as an error or a log line.
 fn describe(finding: &Finding, mask: Mask) -> String {
     let text = finding.change.text.clone();
     let mut parts = match &finding.change.quote {

@@ -4,6 +4,8 @@
 //! error, crash or hang. If the new values have not caused the fault, it is only a warning.
 //!
 //! A variant is one of the plan's ordinary requests with some inputs edited, such as a header.
+//! A [`Case`] is a request with its results on both sides, and a [`Round`] is one sending of it.
+//! The types are those for upgrades, so `case.upgrade` is the comparison of the configurations.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +49,7 @@ pub fn compare_change(
         findings.extend(examine_runs(plugin, intended, plan, &noise, former, new));
     }
     background::compare_other_plugins(plan, former, new, &mut findings);
-    drop_consequences(plan, &mut findings.differences);
+    drop_redundant_variants(plan, &mut findings.differences);
     let suspects = findings.list_suspects(plan);
     let needs_confirmation = findings.needs_confirmation(plan);
     let report = RehearsalReport {
@@ -69,44 +71,47 @@ pub fn report_unrun_change(plan: &RehearsalPlan) -> RehearsalReport {
 
 /// Once a route's ordinary requests end differently, most of its variants differ too. Keeps only
 /// the variants that now fail, hang or get past a denial.
-fn drop_consequences(plan: &RehearsalPlan, findings: &mut Vec<Finding>) {
-    let changed_places: BTreeSet<String> = findings
+fn drop_redundant_variants(plan: &RehearsalPlan, findings: &mut Vec<Finding>) {
+    // A finding's place is a text such as `route pay`. Mere notes do not end a request differently.
+    let differing_places: BTreeSet<String> = findings
         .iter()
         .filter(|finding| !finding.is_of_variant(plan))
         .filter(|finding| !matches!(finding.change.cause, Cause::Note(..)))
         .map(|finding| finding.place.clone())
         .collect();
     findings.retain(|finding| {
-        let is_consequence = finding.is_of_variant(plan) && changed_places.contains(&finding.place);
-        !is_consequence || finding.change.is_alarming()
+        let is_redundant = finding.is_of_variant(plan) && differing_places.contains(&finding.place);
+        !is_redundant || finding.change.is_alarming()
     });
 }
 
-/// Applies the milder rules for configurations to `change`, one request's difference, which the
-/// caller has rated by the rules for an upgrade.
-pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, change: &mut Change) {
+/// Rates one request's `difference` again, by the milder rules for configurations. The caller has
+/// rated it by the rules for an upgrade.
+pub(super) fn reconsider(case: &Case<'_>, round: Round<'_>, difference: &mut Change) {
     let former = case.outcome_of(round.former);
     let new = case.outcome_of(round.new);
-    if change.kind == DifferenceKind::Error && is_deliberate(case, round) {
-        change.kind = DifferenceKind::Status;
-        change.text = rounds::describe_change(former, new);
-        change.quote = None;
+    if difference.kind == DifferenceKind::Error && is_deliberate_5xx(case, round) {
+        difference.kind = DifferenceKind::Status;
+        difference.text = rounds::describe_change(former, new);
+        difference.quote = None;
     }
-    if change.kind == DifferenceKind::Opened && has_migrated_credential(case) {
+    let is_no_longer_denied = difference.kind == DifferenceKind::Opened;
+    if is_no_longer_denied && has_migrated_credential(case) {
         // The request has the credential that the new configuration asks for, so it should pass.
         // The requests with the former credential get the warning, if they are now denied.
-        change.kind = DifferenceKind::Status;
-        change.severity = Severity::Note;
+        difference.kind = DifferenceKind::Status;
+        difference.severity = Severity::Note;
     }
-    if !change.is_fault() {
-        // Differences with the same cause share a line of the report. That line shows the former
-        // and the new status, so the cause must include both.
-        change.cause = Cause::Replaced(former.generalize(), new.generalize());
+    if !difference.is_fault() {
+        // The report groups its lines by `cause`, and each line shows the former and the new
+        // status. So group by both. `generalize` treats all statuses of the upstream as one.
+        difference.cause = Cause::Replaced(former.generalize(), new.generalize());
     }
-    // Only the new values can fail the change. One way is to name a consumer that Kong lacks.
-    let lacks_consumer = change.is_fault() && round.new.find_absent_consumer().is_some();
-    if !lacks_consumer && !is_fault_of_new_values(case, change, new) {
-        change.demote_failure();
+    // A failure becomes a warning unless the new values cause it, for example by naming a consumer
+    // that Kong lacks.
+    let lacks_consumer = difference.is_fault() && round.new.find_absent_consumer().is_some();
+    if !lacks_consumer && !is_fault_of_new_values(case, difference, new) {
+        difference.demote_failure();
     }
 }
 
@@ -116,8 +121,9 @@ fn has_migrated_credential(case: &Case<'_>) -> bool {
     credentials.any(|credential| credential.holder == ClientKind::Migrated)
 }
 
-/// Whether a plugin has chosen the new 5xx, as `request-termination` does.
-fn is_deliberate(case: &Case<'_>, round: Round<'_>) -> bool {
+/// Whether a plugin has chosen the new 5xx, as `request-termination` does: the client got a status,
+/// and neither a missing consumer nor a new uncaught error explains it.
+fn is_deliberate_5xx(case: &Case<'_>, round: Round<'_>) -> bool {
     let former_error = case.find_error(round.former).map(errors::locate);
     let new_error = case.find_error(round.new).map(errors::locate);
     round.new.status().is_some()
@@ -125,9 +131,9 @@ fn is_deliberate(case: &Case<'_>, round: Round<'_>) -> bool {
         && (new_error.is_none() || new_error == former_error)
 }
 
-/// Whether `change` is an error, a crash or a hang that the new values have caused.
-fn is_fault_of_new_values(case: &Case<'_>, change: &Change, new: Outcome) -> bool {
-    if change.is_fault() && matches!(new.end, End::Crashed | End::TimedOut) {
+/// Whether `difference` is an error, a crash or a hang that the new values have caused.
+fn is_fault_of_new_values(case: &Case<'_>, difference: &Change, new: Outcome) -> bool {
+    if difference.is_fault() && matches!(new.end, End::Crashed | End::TimedOut) {
         // A crash or hang may leave no record of which plugin ran, so blame the changed one.
         let plugin = case.upgrade.plugin;
         let runs_only_kongs_code = is_bundled(plugin) && !CODE_RUNNERS.contains(&plugin);
@@ -135,7 +141,8 @@ fn is_fault_of_new_values(case: &Case<'_>, change: &Change, new: Outcome) -> boo
         let is_kongs_own_fault = runs_only_kongs_code && case.request.variant.is_some();
         return !is_kongs_own_fault && !is_unusual_for_added_plugin(case, plugin);
     }
-    matches!(&change.quote, Some(Quote::Error(call)) if is_due_to_change(case, call))
+    // The report quotes an uncaught error, and the quote has the call of the plugin that threw it.
+    matches!(&difference.quote, Some(Quote::Error(call)) if is_due_to_change(case, call))
 }
 
 /// Whether the new values have caused the error in `call`. False if the route had it before, or if

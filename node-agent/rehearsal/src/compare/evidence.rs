@@ -37,7 +37,7 @@ pub(super) fn derive(
         exchange,
         aspect,
     };
-    let mut assumptions = evidence.assume_from_plan();
+    let mut assumptions = evidence.list_plan_assumptions();
     if let Aspect::Error(call) = aspect
         && evidence.changes_configs()
         && blame::is_about_configured_value(run, call)
@@ -45,13 +45,13 @@ pub(super) fn derive(
         // A configured value has caused the error, so the real gateway would throw too. The only
         // doubt: the plugin may have used that value only because a resource was missing.
         for &need in call.needs.iter().filter(|need| is_resource(**need)) {
-            assumptions.extend(evidence.assume_from_need(call, need));
+            assumptions.extend(evidence.list_need_assumptions(call, need));
         }
         return assumptions;
     }
     for call in &exchange.calls {
         if evidence.may_influence_result(call) {
-            assumptions.extend(evidence.assume_from_call(call));
+            assumptions.extend(evidence.list_call_assumptions(call));
         }
     }
     // No data that the plugin failed to fetch could define a misspelt name.
@@ -67,10 +67,10 @@ pub(super) fn derive(
 /// The resources that `plugin` lacked outside of requests.
 pub(super) fn derive_from_background(run: &Run, plugin: &str) -> Assumptions {
     let calls = run.background.iter().filter(|call| call.plugin == plugin);
-    calls.flat_map(assume_from_background_call).collect()
+    calls.flat_map(list_background_assumptions).collect()
 }
 
-fn assume_from_background_call(call: &Call) -> Vec<Assumption> {
+fn list_background_assumptions(call: &Call) -> Vec<Assumption> {
     let needs = call.needs.iter().copied().filter(|need| is_resource(*need));
     needs
         .map(|need| Assumption::LacksInBackground {
@@ -97,16 +97,17 @@ impl Evidence<'_> {
 
     /// The assumptions that need no record of the request's calls, such as plugins that the real
     /// route runs and the rehearsal does not.
-    fn assume_from_plan(&self) -> Assumptions {
+    fn list_plan_assumptions(&self) -> Assumptions {
         let request = self.case.request;
         let is_after_upstream =
             self.exchange.upstream.is_some() && self.last_phase() > PluginPhase::Access;
-        // Plugins are absent if they were turned off for this request, or if this Kong has no code
-        // for them (unserved), or if the planner has left them out of the route.
+        // The plugins that were turned off for this request.
         let mut absent_plugins = self.case.skipped.clone();
         if let Some(route) = self.case.route {
-            absent_plugins.extend(&route.plugins & &self.run.unserved_plugins);
+            let without_code_in_this_kong = &route.plugins & &self.run.unserved_plugins;
+            absent_plugins.extend(without_code_in_this_kong);
             if is_after_upstream {
+                // The planner has left out a plugin that would answer in the upstream's place.
                 let left_out = route.left_out.keys();
                 absent_plugins.extend(left_out.filter(|name| replaces_upstream(name)).cloned());
             }
@@ -135,7 +136,7 @@ impl Evidence<'_> {
     fn last_phase(&self) -> PluginPhase {
         match self.aspect {
             Aspect::Passage => PluginPhase::Access,
-            // The client has its answer by then, but a plugin server may still crash.
+            // A plugin server may crash as late as the log phase, after the client has its answer.
             _ if self.exchange.answer == ClientResponse::Crashed => PluginPhase::Log,
             Aspect::Error(call) => call.phase,
             Aspect::Answer if self.exchange.answered_by().is_some() => PluginPhase::Access,
@@ -148,6 +149,7 @@ impl Evidence<'_> {
         matches!(self.aspect, Aspect::Error(thrower) if std::ptr::eq(thrower, call))
     }
 
+    /// Whether `call` is the one that threw, or came after it.
     fn follows_thrower(&self, call: &Call) -> bool {
         let calls = self.exchange.calls.iter();
         let mut rest = calls.skip_while(|other| !self.is_thrower(other));
@@ -184,9 +186,9 @@ impl Evidence<'_> {
         }
     }
 
-    fn assume_from_call(&self, call: &Call) -> Vec<Assumption> {
+    fn list_call_assumptions(&self, call: &Call) -> Vec<Assumption> {
         if call.is_timer && !self.is_thrower(call) {
-            return assume_from_background_call(call);
+            return list_background_assumptions(call);
         }
         let is_tested = call.plugin == self.case.upgrade.plugin;
         // A plugin that only let the request pass counts only for a missing resource or TLS
@@ -198,13 +200,13 @@ impl Evidence<'_> {
         }
         for &need in &call.needs {
             if !is_bystander || is_resource(need) || need == MissingPart::Handshake {
-                assumptions.extend(self.assume_from_need(call, need));
+                assumptions.extend(self.list_need_assumptions(call, need));
             }
         }
         assumptions
     }
 
-    fn assume_from_need(&self, call: &Call, need: MissingPart) -> Vec<Assumption> {
+    fn list_need_assumptions(&self, call: &Call, need: MissingPart) -> Vec<Assumption> {
         let request = self.case.request;
         let plugin = call.plugin.clone();
         // The rehearsal may give a route another rule, without the capture groups of the real path.
@@ -258,6 +260,7 @@ impl Evidence<'_> {
                 );
         };
         match need {
+            // A bundled plugin has used the invented consumer, but another call threw.
             MissingPart::Consumer if is_bundled(&call.plugin) && !self.is_thrower(call) => true,
             MissingPart::Consumer => !blame::may_come_from_consumer(self.run, thrower),
             MissingPart::UpstreamAnswer => self.throws_for_every_answer(),

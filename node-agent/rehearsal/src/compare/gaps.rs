@@ -17,14 +17,13 @@ use crate::run::{MissingPart, PluginPhase};
 
 const ENDED_EARLY: &str = "a hang, a crash or the time limit ended the rehearsal";
 
-/// The gap of a request, if any. A request with a bypass is judged by that.
+/// The gap of a request, if any. If the request has a bypass, judges that instead of `as_sent`.
 pub(super) fn find(as_sent: &Case<'_>, bypassed: Option<&Case<'_>>) -> Option<RehearsalGap> {
-    let reason = explain(bypassed.unwrap_or(as_sent));
-    // Users know their own probes, but know a generated request only by its route.
+    let reason = explain_gap(bypassed.unwrap_or(as_sent));
+    // A probe is a request that the user wrote, so its gap quotes it. Other gaps name the route.
     if as_sent.request.is_probe() {
-        // A probe tests its whole route, so a doubt about the plugins that the bypass skipped is a
-        // gap too.
-        let reason = reason.or_else(|| explain_doubt(as_sent))?;
+        // A probe tests all plugins of its route, so its result without the bypass must hold too.
+        let reason = reason.or_else(|| explain_unreliable_result(as_sent))?;
         let place = explore::describe(as_sent.request);
         Some(RehearsalGap { place, reason })
     } else {
@@ -64,7 +63,8 @@ pub(super) fn find_unseen_output(case: &Case<'_>) -> Option<RehearsalGap> {
     })
 }
 
-fn explain(case: &Case<'_>) -> Option<String> {
+/// Tells why the request has not tested the plugin; `None` if it has.
+fn explain_gap(case: &Case<'_>) -> Option<String> {
     let Some(&round) = case.rounds.first() else {
         return Some(ENDED_EARLY.into());
     };
@@ -73,7 +73,7 @@ fn explain(case: &Case<'_>) -> Option<String> {
     if !is_bypass && round.lacks_bypass(case.upgrade.plugin) {
         return (!gets_through_with_credentials(case)).then(|| ENDED_EARLY.into());
     }
-    explain_doubt(case).or_else(|| explain_untested_plugin(case, round))
+    explain_unreliable_result(case).or_else(|| explain_untested_plugin(case, round))
 }
 
 /// Whether another planned request for the same route and consumer got past the other plugins. For
@@ -87,8 +87,8 @@ fn gets_through_with_credentials(case: &Case<'_>) -> bool {
         .any(|round| !round.lacks_bypass(upgrade.plugin))
 }
 
-/// Whether another request for the same route and consumer ran the plugin. A changed configuration
-/// may apply to only some of them.
+/// Whether configurations change, and any request for the same route and consumer ran the plugin.
+/// That is enough, because a changed configuration may apply to only some of these requests.
 fn has_sibling_that_ran_plugin(case: &Case<'_>) -> bool {
     let upgrade = case.upgrade;
     upgrade.plan.changes_configs()
@@ -102,7 +102,7 @@ fn has_sibling_that_ran_plugin(case: &Case<'_>) -> bool {
 
 /// Tells why the result proves nothing. Either the answer depends on something that the rehearsal
 /// lacks, such as the network, or the former release hangs or varies its answers.
-fn explain_doubt(case: &Case<'_>) -> Option<String> {
+fn explain_unreliable_result(case: &Case<'_>) -> Option<String> {
     case.rounds.iter().find_map(|&round| {
         let assumptions = evidence::derive(case, case.upgrade.new, round.new, Aspect::Answer);
         let missing_part = assumptions.iter().find_map(Assumption::describe_gap);

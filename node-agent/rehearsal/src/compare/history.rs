@@ -36,9 +36,8 @@ pub(super) struct History {
     breaker_causes: BTreeMap<String, Assumptions>,
     /// By route: the lookups that the new release skipped when a request was repeated.
     cached_by_route: BTreeMap<String, Assumptions>,
-    /// The skipped lookups, by the lines of code that ran instead. If these lines run on another
-    /// route, it shares the cache.
-    cache_hits: BTreeMap<Lines, Assumptions>,
+    /// The same lookups, by the plugin's lines of code that ran during that cache hit.
+    cached_by_lines: BTreeMap<Lines, Assumptions>,
     /// The new release has called an external service in some request so far.
     has_asked_service: bool,
     /// All assumptions under which the former release has denied a request.
@@ -63,16 +62,12 @@ impl History {
             lookups.retain(Assumption::may_be_cached);
             // A lookup that the previous round made and this one did not was served from a cache.
             let skipped = &earlier_lookups - &lookups;
-            if !round.new.lines.is_empty() {
-                keep_first(&mut self.cache_hits, &round.new.lines, &skipped);
-            }
-            let cached = self.cache_hits.get(&round.new.lines).unwrap_or(&skipped);
-            keep_first(&mut self.cached_by_route, &route, cached);
+            self.record_cache_hit(case, &round.new.lines, &skipped);
 
+            // A circuit breaker may trip on a lookup, or on a 5xx of the upstream that it reads.
             keep_first(&mut self.breaker_causes, &route, &lookups);
-            if case.request.stubs.upstream.status >= 500
-                && has_need(round.new, upgrade.plugin, MissingPart::UpstreamStatus)
-            {
+            let reads_status = has_need(round.new, upgrade.plugin, MissingPart::UpstreamStatus);
+            if reads_status && case.request.stubs.upstream.status >= 500 {
                 let failure = Assumptions::from([Assumption::UpstreamFailedBefore]);
                 keep_first(&mut self.breaker_causes, &route, &failure);
             }
@@ -80,14 +75,24 @@ impl History {
         }
     }
 
+    /// Notes which lookups the case's route takes from a cache. If `lines_run` equal an earlier
+    /// cache hit's on any route, this round has hit the same cache, even if `skipped` is empty.
+    fn record_cache_hit(&mut self, case: &Case<'_>, lines_run: &Lines, skipped: &Assumptions) {
+        if !lines_run.is_empty() {
+            keep_first(&mut self.cached_by_lines, lines_run, skipped);
+        }
+        let cached = self.cached_by_lines.get(lines_run).unwrap_or(skipped);
+        keep_first(&mut self.cached_by_route, &case.name_route(), cached);
+    }
+
     /// Returns the assumptions on which the new release's result rests, including the inherited
     /// ones. `aspect` selects the part of the result, such as the client's answer or an uncaught
     /// error. Remembers the lookups for later requests with the same symptom.
     pub fn assume(&mut self, case: &Case<'_>, round: Round<'_>, aspect: Aspect<'_>) -> Assumptions {
         let mut assumptions = evidence::derive(case, case.upgrade.new, round.new, aspect);
+        // The faked service gives the planned answer. The plugin may have cached it, even if this
+        // request did not ask. By default the service refuses to connect, which is no answer.
         let answer = &case.request.stubs.service;
-        // The plugin may have kept the service's answer, even if this request did not ask for it.
-        // A refused connection is the default, and no answer.
         if self.has_asked_service && *answer != ServiceAnswer::Refuses {
             assumptions.insert(Assumption::Service {
                 plugin: case.upgrade.plugin.to_owned(),

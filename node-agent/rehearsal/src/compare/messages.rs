@@ -1,6 +1,6 @@
-//! Compares the headers, bodies and upstreams of a request that ends alike with both releases. Any
-//! value may be secret, so a change never quotes one. It only names the [`MessageDetail`], such as
-//! one header that the client gets.
+//! Compares the headers, bodies and upstreams of a request that has the same outcome, such as a
+//! status, with both releases. Each difference is a [`Change`] in the report. Any value may be
+//! secret, so it only names the [`MessageDetail`], such as one header that the client gets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -43,8 +43,8 @@ impl Edit {
     }
 }
 
-/// Returns the changes that recur. A round is one sending of the request to both releases. Rounds
-/// are grouped by their outcome, and a change counts if it shows in every round of a group.
+/// Returns the changes that recur. A round is one sending of the request to both releases. A change
+/// counts if all rounds with one outcome show it with the same text and name (its `cause`).
 pub(super) fn compare(case: &Case<'_>) -> Vec<Change> {
     let mut by_outcome = BTreeMap::<Outcome, Vec<Change>>::new();
     for round in case.list_rounds_with_equal_outcomes() {
@@ -102,14 +102,15 @@ fn compare_round(upgrade: &Upgrade<'_>, round: Round<'_>) -> Vec<Change> {
     changes
 }
 
-/// Ignores what varies even between the runs of the former release.
+/// Compares one detail. Ignores noise: what varies even between the runs of the former release.
 pub(super) fn find_edit(
     upgrade: &Upgrade<'_>,
     detail: &MessageDetail,
     former: &Details,
     new: &Details,
 ) -> Option<Edit> {
-    if upgrade.noise.details.optional.contains(detail) {
+    let comes_and_goes = upgrade.noise.details.optional.contains(detail);
+    if comes_and_goes {
         return None;
     }
     let Some(former_value) = former.get(detail) else {
@@ -118,9 +119,8 @@ pub(super) fn find_edit(
     let Some(new_value) = new.get(detail) else {
         return Some(Edit::Removed);
     };
-    if upgrade.noise.details.in_value.contains(detail)
-        || is_equivalent(upgrade, &detail.part, former_value, new_value)
-    {
+    let value_varies = upgrade.noise.details.in_value.contains(detail);
+    if value_varies || is_equivalent(upgrade, &detail.part, former_value, new_value) {
         return None;
     }
     Some(Edit::Changed)
@@ -135,7 +135,7 @@ fn is_equivalent(upgrade: &Upgrade<'_>, part: &MessagePart, former: &str, new: &
         MessagePart::Address | MessagePart::Method | MessagePart::Path | MessagePart::Count => {
             updated == new
         }
-        // These may list the fields of a Lua table, whose order differs in each process.
+        // The other parts may list the fields of a Lua table, whose order differs in each process.
         _ => {
             let new_fields = sort_fields(new);
             // Try the original too: text that merely looks like the version stays as it was.
@@ -183,6 +183,7 @@ fn is_from_lua_error(word: &str) -> bool {
     word.contains(".lua:") || word.starts_with("0x")
 }
 
+/// Words the edit for the report. `new` tells whether the receiver still gets a body.
 pub(super) fn describe(detail: &MessageDetail, edit: Edit, new: &Details) -> Change {
     let receiver = match detail.receiver {
         Receiver::Client => "the client",

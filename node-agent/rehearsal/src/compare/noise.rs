@@ -34,8 +34,8 @@ pub(super) struct Noise {
     /// Each set has the outcomes that one request gets by chance.
     random_outcomes: BTreeSet<BTreeSet<Outcome>>,
     /// The same for requests that the plugin's service, such as an identity provider, approves.
-    /// They vary with the age of a cache. They are kept apart, so that they cannot excuse a request
-    /// that passes without an approval.
+    /// They vary with the age of a cache. In `random_outcomes`, a set such as {200, 401} would also
+    /// hide that the new release lets a request pass without an approval.
     random_approved_outcomes: BTreeSet<BTreeSet<Outcome>>,
     /// All outcomes of each variant, by its position in the plan.
     variant_outcomes: BTreeSet<(usize, Outcome)>,
@@ -100,20 +100,24 @@ impl Noise {
 
     /// Whether chance or the timing of a rate limit explains the change from `former` to `new`.
     pub fn explains(&self, case: &Case<'_>, former: Outcome, new: Outcome) -> bool {
+        // `generalize` treats all statuses that come from the upstream as the same.
         let pair = BTreeSet::from([former.generalize(), new.generalize()]);
         let has_pair = |outcomes: &BTreeSet<Outcome>| pair.is_subset(outcomes);
-        let is_random = self.random_outcomes.iter().any(has_pair);
+        let is_chance = self.random_outcomes.iter().any(has_pair);
         let has_429 = pair
             .iter()
             .any(|outcome| outcome.end == End::Status(TOO_MANY_REQUESTS));
         if case.request.series().is_some() {
-            // A series starts with empty counters and a stopped clock, so timing explains no 429.
-            return self.random_series.contains(&case.position) || (is_random && !has_429);
+            // A series starts with empty counters and a stopped clock. So a 429 that comes or goes
+            // is noise only if the former runs disagree on this very series.
+            return self.random_series.contains(&case.position) || (is_chance && !has_429);
         }
-        let new_outcome_of_variant = (case.position, new.generalize());
-        is_random
+        let is_known_for_variant = self
+            .variant_outcomes
+            .contains(&(case.position, new.generalize()));
+        is_chance
             || (is_approved(case.request) && self.random_approved_outcomes.iter().any(has_pair))
-            || self.variant_outcomes.contains(&new_outcome_of_variant)
+            || is_known_for_variant
             || (has_429 && may_depend_on_rate_limit_timing(case))
     }
 
@@ -141,10 +145,10 @@ impl Noise {
             return;
         }
 
-        let has_state = exchanges
+        let plugin_keeps_state = exchanges
             .iter()
             .any(|exchange| exchange.inputs.contains(&PluginInput::State));
-        if is_random(&outcomes, has_state) {
+        if is_random(&outcomes, plugin_keeps_state) {
             let random = if is_approved(request) {
                 &mut self.random_approved_outcomes
             } else {
@@ -155,7 +159,7 @@ impl Noise {
         // A plugin that samples requests uses a channel only by chance.
         for channel in Channel::ALL {
             let uses = map_results(by_run, |exchange| exchange.outputs.uses(channel));
-            if is_random(&uses, has_state) {
+            if is_random(&uses, plugin_keeps_state) {
                 self.details
                     .optional
                     .insert(MessageDetail::count_of(channel));
@@ -163,8 +167,8 @@ impl Noise {
         }
     }
 
-    /// Compares each exchange with the first that has the same outcome and channels. The others
-    /// differ anyway.
+    /// Notes which headers, fields and other details vary. Compares only exchanges with the same
+    /// outcome, because a 200 and a 401 differ anyway, and only on the channels that both use.
     fn learn_details(
         &mut self,
         exchanges: &[&Exchange],
@@ -244,19 +248,20 @@ fn limits_rate(run: &Run) -> bool {
         .any(|exchange| exchange.upstream.is_none() && exchange.status() == Some(TOO_MANY_REQUESTS))
 }
 
-/// Whether the runs disagree on one request, or one run switches back and forth. With `has_state`,
-/// the plugin may count requests.
+/// Whether the runs disagree on one request, or one run switches back and forth.
 ///
-/// Each run has one result for each round in which it sent the request. The first [`ROUNDS`] are
-/// compared between runs. Further rounds only serve to find noise.
-fn is_random<T: Ord>(runs: &[Vec<T>], has_state: bool) -> bool {
+/// A run has one result for each time (round) that it sent the request: [`ROUNDS`] regular ones,
+/// and perhaps extra ones that only serve to find noise.
+fn is_random<T: Ord>(runs: &[Vec<T>], plugin_keeps_state: bool) -> bool {
     let runs_disagree = (0..ROUNDS).any(|round| {
         let results = BTreeSet::from_iter(runs.iter().filter_map(|run| run.get(round)));
         results.len() > 1
     });
-    // A counting plugin starts from zero again after the first `ROUNDS`, which would look like
-    // chance.
-    let start = if has_state { ROUNDS } else { 0 };
-    let mut later_results = runs.iter().map(|run| run.get(start..).unwrap_or_default());
-    runs_disagree || later_results.any(switches_often)
+    // A plugin's counters start from zero again for the extra rounds. That switch back would look
+    // like chance, so skip the regular rounds.
+    let skipped_rounds = if plugin_keeps_state { ROUNDS } else { 0 };
+    let mut results = runs
+        .iter()
+        .map(|run| run.get(skipped_rounds..).unwrap_or_default());
+    runs_disagree || results.any(switches_often)
 }

@@ -12,9 +12,9 @@ use crate::plan::RehearsalPlan;
 
 /// The report is replicated with its operation, so its texts have to stay short.
 const MAX_TEXT_CHARS: usize = 240;
-/// Limits the lines for side effects: harmless differences after a change of configurations, which
-/// show only in requests that the rehearsal has edited. Two lines leave room for a request with the
-/// configuration's former value, and one with its new value. The report only counts the others.
+/// The most lines for side effects; the report only counts further ones. A side effect is a
+/// harmless difference that a changed configuration causes only in requests that the rehearsal has
+/// edited. Two lines allow one request with the former configured value, and one with the new one.
 const MAX_SIDE_EFFECTS: usize = 2;
 
 pub(super) fn condense(
@@ -32,8 +32,9 @@ pub(super) fn condense(
     let differences = write_lines(plan, &groups);
     let omitted = count(groups.len() - differences.len());
 
-    let mut gaps = merge_gaps(findings.gaps.into_values().chain(findings.remarks));
-    // Add the gaps that were already known when the rehearsal was planned.
+    let unseen_outputs = findings.remarks;
+    let mut gaps = merge_gaps(findings.gaps.into_values().chain(unseen_outputs));
+    // Add the configurations and probes for which the plan has no request at all.
     for gap in coverages.clone().flat_map(|coverage| &coverage.gaps) {
         if !gaps.contains(gap) {
             gaps.push(gap.clone());

@@ -34,27 +34,7 @@ const OUT_OF_MEMORY: [&str; 3] = [
 
 pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
     history.record(case);
-    let mut changes = Vec::new();
-    for &round in &case.rounds {
-        // `assume` also updates the history, so call it even if the round is skipped below.
-        let assumptions = history.assume(case, round, case.find_aspect(round.new));
-        if explain_inconclusive(case, round).is_some() {
-            continue;
-        }
-        for kind in list_kinds(case, round, &assumptions) {
-            let assumptions = match kind {
-                DifferenceKind::Opened => assume_for_opening(case, round, history),
-                DifferenceKind::Status => &assumptions | &derive_former_assumptions(case, round),
-                _ => assumptions.clone(),
-            };
-            let mut change = build_change(case, round, kind, assumptions, history);
-            // `build_change` rates a new release. Milder rules apply to new configurations.
-            if case.upgrade.plan.changes_configs() {
-                configs::reconsider(case, round, &mut change);
-            }
-            changes.push(change);
-        }
-    }
+    let mut changes = compare_outcomes(case, history);
 
     // If no outcome has changed, compare the details.
     if changes.is_empty()
@@ -70,6 +50,33 @@ pub(super) fn compare(case: &Case<'_>, history: &mut History) -> Vec<Change> {
 
     for &round in &case.rounds {
         changes.extend(find_timer_error(case, round, history));
+    }
+    changes
+}
+
+/// Lists the changes of the rounds that end differently with the new release.
+fn compare_outcomes(case: &Case<'_>, history: &mut History) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for &round in &case.rounds {
+        // `assume` also updates the history, so call it even if the round is skipped below.
+        let of_new = history.assume(case, round, case.find_aspect(round.new));
+        if explain_inconclusive(case, round).is_some() {
+            continue;
+        }
+        for kind in list_kinds(case, round, &of_new) {
+            let assumptions = match kind {
+                DifferenceKind::Opened => assume_for_opening(case, round, history),
+                // The rehearsal may have caused either of the two statuses.
+                DifferenceKind::Status => &of_new | &derive_former_assumptions(case, round),
+                _ => of_new.clone(),
+            };
+            let mut change = build_change(case, round, kind, assumptions, history);
+            // `build_change` rates a new release. Milder rules apply to new configurations.
+            if case.upgrade.plan.changes_configs() {
+                configs::reconsider(case, round, &mut change);
+            }
+            changes.push(change);
+        }
     }
     changes
 }
@@ -115,8 +122,8 @@ pub(super) fn explain_inconclusive(case: &Case<'_>, round: Round<'_>) -> Option<
     }
 }
 
-/// A denied request can now both pass (`Opened`) and throw. These are two changes, so that an
-/// uncertain error cannot hide that it passes.
+/// Lists how a round's outcome has changed. A request that was denied may now both reach the
+/// upstream (`Opened`) and throw. That gives two kinds, so that each is rated on its own.
 fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> Vec<DifferenceKind> {
     let former = case.outcome_of(round.former);
     let new = case.outcome_of(round.new);
@@ -125,7 +132,7 @@ fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> V
         kinds.push(DifferenceKind::Opened);
     }
     let is_certain = assumptions.is_empty();
-    if new.is_worse_than(former) || (is_certain && replaces_doubtful_error(case, round)) {
+    if new.is_worse_than(former) || (is_certain && throws_where_former_may_work(case, round)) {
         kinds.push(match new.end {
             End::TimedOut if !new.has_thrown => DifferenceKind::Hang,
             _ => DifferenceKind::Error,
@@ -142,7 +149,7 @@ fn list_kinds(case: &Case<'_>, round: Round<'_>, assumptions: &Assumptions) -> V
 
 /// Whether the new release throws an error that the former never threw, while the former's result
 /// depends on assumptions. On a real gateway the former may work, so the new error counts.
-fn replaces_doubtful_error(case: &Case<'_>, round: Round<'_>) -> bool {
+fn throws_where_former_may_work(case: &Case<'_>, round: Round<'_>) -> bool {
     // Not so for new configurations: a corrected value may only uncover the next error.
     if case.upgrade.plan.changes_configs() {
         return false;
@@ -162,18 +169,18 @@ fn assume_for_opening(case: &Case<'_>, round: Round<'_>, history: &mut History) 
     let mut assumptions = history.assume(case, round, Aspect::Passage);
     let should_pass =
         case.request.is_probe() && case.request.head.status.is_none_or(|status| status < 400);
-    // The former release may have denied a user's valid request only because the rehearsal lacks
-    // its service, such as an identity provider. A new release that needs none is right to pass it.
-    // The last condition asks whether any former denial rested on a lookup, as in such a service.
-    if should_pass
-        && !has_need(round.new, case.upgrade.plugin, MissingPart::Service)
-        && history.former_denials.iter().any(Assumption::may_be_cached)
-    {
+    let needs_service = has_need(round.new, case.upgrade.plugin, MissingPart::Service);
+    let was_denied_by_lookup = history.former_denials.iter().any(Assumption::may_be_cached);
+    // The former release may have denied the user's probe only because the rehearsal lacks a
+    // service, such as an identity provider. If the new release needs none, passing the probe is
+    // harm only under the assumption that its credentials are invalid.
+    if should_pass && !needs_service && was_denied_by_lookup {
         assumptions.insert(Assumption::InvalidProbe);
     }
     assumptions
 }
 
+/// Rates and describes one difference of a round.
 pub(super) fn build_change(
     case: &Case<'_>,
     round: Round<'_>,
@@ -187,6 +194,7 @@ pub(super) fn build_change(
         // Such as 401 → 403: the upstream gets the same requests as before.
         Severity::Note
     } else if severity::is_acceptable(case, kind, new) {
+        // The user may want this change, for example by `--accept`.
         Severity::Warning
     } else {
         severity::rate(kind, &assumptions, &history.former_denials)

@@ -15,9 +15,10 @@ const MIN_PART_BYTES: usize = 4;
 
 /// Masks the secrets in the errors and outputs that one request has caused.
 pub(super) struct Mask {
+    /// Knows all values that may be secret: those of the configurations, probes and the request.
     masker: Masker,
-    /// The secrets in the request itself; see [`find_sent_values`].
-    sent: Finder,
+    /// Knows only the secrets in the request itself.
+    request_secrets: Finder,
 }
 
 impl Mask {
@@ -25,11 +26,15 @@ impl Mask {
         let mut masker = Masker::default();
         add_documents(&mut masker, plan);
         add_probes(&mut masker, plan);
-        let sent = request.map_or_else(Finder::default, |request| find_sent_values(plan, request));
-        for secret in sent.values().iter().chain(&plan.secrets) {
+        let request_secrets =
+            request.map_or_else(Finder::default, |request| find_sent_values(plan, request));
+        for secret in request_secrets.values().iter().chain(&plan.secrets) {
             masker.add_secret(secret);
         }
-        Self { masker, sent }
+        Self {
+            masker,
+            request_secrets,
+        }
     }
 
     pub fn apply(&self, text: &KongText) -> String {
@@ -41,7 +46,7 @@ impl Mask {
 
     /// Reports show the names of headers and arguments, unless they repeat a secret of the request.
     pub fn apply_to_names(&self, names: &[String]) -> String {
-        self.sent.mask(&names.join(", "))
+        self.request_secrets.mask(&names.join(", "))
     }
 
     /// Describes the uncaught error of `call` in one line.
@@ -94,14 +99,14 @@ fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
         return Finder::default();
     };
     // The configured values, joined into one text in which to search for each word.
-    let configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();
+    let all_configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();
     let text = request.list_texts().join(" ").to_lowercase();
     let words = text.split(|sign: char| !sign.is_alphanumeric() && !"-_.".contains(sign));
     // Skip the names of the original headers: `host` is part of a value like `localhost` only by
     // chance.
     let base_headers = &plan.requests[variant.base].head.headers;
-    let parts = words
-        .filter(|word| word.len() >= MIN_PART_BYTES && configured.contains(word))
+    let parts_of_configured = words
+        .filter(|word| word.len() >= MIN_PART_BYTES && all_configured.contains(word))
         .filter(|word| {
             !base_headers
                 .iter()
@@ -109,7 +114,7 @@ fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
         });
     variant
         .list_secrets()
-        .chain(parts.map(str::to_owned))
+        .chain(parts_of_configured.map(str::to_owned))
         .collect()
 }
 
@@ -120,14 +125,15 @@ pub fn add_documents(masker: &mut Masker, plan: &RehearsalPlan) {
     let documents = plan.list_documents().into_iter();
     let lists = documents.filter_map(Value::as_object).flatten();
     let entities = lists.filter_map(|(_, list)| list.as_array()).flatten();
+    // The planner tags its own entities. Those without a `config` are consumers and credentials.
     let is_invented_credential =
         |entity: &Value| entity["config"].is_null() && entity["tags"][0] == INVENTED_TAG;
     for entity in entities.filter(|entity| !is_invented_credential(entity)) {
-        // `Secrets::NONE`: no schema says which fields are secret. The masker also masks the other
-        // values, unless they are very short.
+        // No schema is at hand to say which fields are secret, hence `NONE`. The masker still masks
+        // every value that is not very short.
         masker.add_entity(entity, &Secrets::NONE);
-        // A plugin's fields that kctl does not know may be secret too, so mask them like its
-        // `config`.
+        // Beside `config`, a plugin's entity may have fields that kctl does not know. They may be
+        // secret too, so pass them as the `config` of a second entity.
         if entity["config"].is_object() {
             let unknown = entity.as_object().map(unknown_fields::select);
             let entity = json!({ "name": entity["name"], "config": unknown });

@@ -29,6 +29,7 @@ const LOGIN_WORDS: [&str; 6] = [
 pub(super) struct Upgrade<'a> {
     /// The name of the tested plugin.
     pub plugin: &'a str,
+    /// The effects that the user allows with `--accept`.
     pub intended: IntendedEffects,
     pub plan: &'a RehearsalPlan,
     /// What varies even with the former release.
@@ -62,8 +63,8 @@ impl Upgrade<'_> {
         requests.filter(|(_, request)| request.plugin.as_str() == self.plugin)
     }
 
-    /// The rounds that both runs have of the request at this position in the plan. Those beyond
-    /// [`ROUNDS`] only serve to find noise, unless the plan itself repeats the request more often.
+    /// The rounds to compare for the request at this position in the plan: the first [`ROUNDS`],
+    /// or more if the plan repeats it more often. A run's further rounds only serve to find noise.
     pub fn rounds_of(&self, position: usize) -> Vec<Round<'_>> {
         let former = self.former.exchanges_of(position);
         let new = self.new.exchanges_of(position);
@@ -124,6 +125,7 @@ impl<'a> Case<'a> {
         rounds.retain(|round| !round.lacks_bypass(self.upgrade.plugin));
         let Round { former, new } = *rounds.first()?;
         let bypass = new.bypass.as_ref().or(former.bypass.as_ref())?;
+        // Take each side's bypass. A side that needed none keeps the exchange as it was sent.
         for round in &mut rounds {
             round.former = round.former.bypassed();
             round.new = round.new.bypassed();
@@ -162,6 +164,7 @@ impl<'a> Case<'a> {
         rounds.filter(|round| self.outcome_of(round.former) == self.outcome_of(round.new))
     }
 
+    /// Whether the two releases end any round differently.
     pub fn has_other_outcome(&self) -> bool {
         self.rounds
             .iter()

@@ -20,6 +20,8 @@ const MAX_LINES: usize = 200;
 const MAX_LINE_CHARS: usize = 1000;
 /// Kong sets these fields of an entity to the time at which it read its declarative file.
 const LOAD_TIMES: [&str; 2] = [".created_at", ".updated_at"];
+/// A text that is compared in one piece. The parts of a JSON body have a path instead.
+const WHOLE_BODY: MessagePart = MessagePart::Body(String::new());
 
 static WORD: LazyLock<Regex> = LazyLock::new(|| compile(r"[A-Za-z0-9_-]+(?:\.[A-Za-z0-9_-]+)*"));
 /// A word with a digit: a number, an id, a version or an address.
@@ -31,6 +33,7 @@ static NUMBER: LazyLock<Regex> =
 pub(crate) fn split_outputs(outputs: &Outputs) -> Cow<'_, Details> {
     let outputs = match outputs {
         Outputs::Recorded(outputs) => outputs,
+        // A file of `plugin try --save` stores only the details.
         Outputs::Restored(details) => return Cow::Borrowed(details),
     };
     let mut values = BTreeMap::<MessageDetail, BTreeSet<String>>::new();
@@ -71,7 +74,8 @@ fn split_output(output: &PluginOutput) -> Details {
         splitter.add_request(&request);
         splitter.add_text(body);
     } else if output.channel == Channel::Wait {
-        splitter.add(MessagePart::Body(String::new()), text);
+        // The text is only a number: the seconds for which the plugin slept.
+        splitter.add(WHOLE_BODY, text);
     } else {
         if !output.address.is_empty() {
             splitter.add(MessagePart::Address, &output.address);
@@ -86,7 +90,7 @@ fn is_load_time(part: &MessagePart) -> bool {
     matches!(part, MessagePart::Body(path) if LOAD_TIMES.iter().any(|end| path.ends_with(end)))
 }
 
-/// Returns the request without its body, and the body.
+/// If the output is an HTTP request, returns its head and its body.
 fn parse_request(output: &PluginOutput) -> Option<(UpstreamRequest, &str)> {
     let (head, body) = output.text.expose().split_once("\r\n\r\n")?;
     let mut lines = head.lines();
@@ -112,7 +116,7 @@ impl Splitter<'_> {
         if let Ok(json @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(text) {
             self.add_json("$", &json);
         } else if text.contains(is_binary) {
-            self.add(MessagePart::Body(String::new()), text);
+            self.add(WHOLE_BODY, text);
         } else {
             for line in text.lines().take(MAX_LINES) {
                 self.add_line(line);
@@ -132,9 +136,10 @@ impl Splitter<'_> {
         }
     }
 
-    /// Adds the line, and each of its numbers under a name that says where it stands. In the line
-    /// `request took 5`, the 5 follows `took`, so its name is `after took in request took N`.
+    /// Adds the masked line and its numbers. The line itself is the name of its detail, which needs
+    /// no value.
     fn add_words(&mut self, line: &str) {
+        // A chunk is the text between two spaces. Keep a list such as `a, b` in one chunk.
         let line = String::from_iter(line.chars().take(MAX_LINE_CHARS)).replace(", ", ",");
         // Drop positions in Lua files, because any edit of the code moves them.
         let chunks = Vec::from_iter(line.split(' ').filter(|chunk| !chunk.contains(".lua:")));
@@ -144,27 +149,31 @@ impl Splitter<'_> {
         }
         // The numbers in a log are mostly times and ids.
         if self.receiver != Receiver::Output(Channel::Log) {
-            let mut before = Cow::Borrowed("the start");
-            for word in chunks.iter().flat_map(|chunk| list_words(chunk)) {
-                let masked = mask_numbers(word);
-                if masked != word {
-                    // A word with dots is a metric's name, which identifies the number without its
-                    // line.
-                    let place = if before.contains('.') {
-                        format!("after {before}")
-                    } else {
-                        format!("after {before} in {masked_line}")
-                    };
-                    self.add(MessagePart::Number(place), word);
-                }
-                before = masked;
-            }
+            self.add_numbers(&chunks, &masked_line);
         }
-        let detail = MessageDetail {
-            receiver: self.receiver,
-            part: MessagePart::Message(masked_line),
-        };
-        self.details.insert(detail, String::new());
+        let receiver = self.receiver;
+        let part = MessagePart::Message(masked_line);
+        self.details
+            .insert(MessageDetail { receiver, part }, String::new());
+    }
+
+    /// Adds each number under a name that says where it stands. The 5 in `request took 5` gets the
+    /// name `after took in request took N`.
+    fn add_numbers(&mut self, chunks: &[&str], masked_line: &str) {
+        let mut previous = Cow::Borrowed("the start");
+        for word in chunks.iter().flat_map(|chunk| list_words(chunk)) {
+            let masked = mask_numbers(word);
+            if masked != word {
+                // A word with dots is a metric's name, and identifies the number without its line.
+                let place = if previous.contains('.') {
+                    format!("after {previous}")
+                } else {
+                    format!("after {previous} in {masked_line}")
+                };
+                self.add(MessagePart::Number(place), word);
+            }
+            previous = masked;
+        }
     }
 }
 
@@ -175,10 +184,8 @@ fn mask_line(chunks: &[&str]) -> String {
     let mut listed = BTreeSet::new();
     for chunk in chunks {
         let masked = list_words(chunk).map(mask_numbers);
-        if chunk
-            .trim_end_matches(':')
-            .contains([',', ';', '&', '=', ':', '|'])
-        {
+        let separators = [',', ';', '&', '=', ':', '|'];
+        if chunk.trim_end_matches(':').contains(separators) {
             listed.extend(masked);
         } else {
             words.extend(masked);

@@ -95,7 +95,8 @@ impl Choices {
         }
     }
 
-    /// The configured values and the code's constants, in turns.
+    /// The configured values and the code's constants, in turns. [`TextContent::Word`] is none of
+    /// these: it stands for a word that kctl invents.
     pub fn list_words(&self) -> Vec<Text> {
         interleave([self.configured.clone(), self.constants.values.clone()])
     }
@@ -127,7 +128,8 @@ impl Choices {
         RequestEdit::Set(text.with_prefix(scheme.map_or(BEARER, String::as_str)))
     }
 
-    /// Values behind a prefix such as `Bearer `, tokens, and values around a configured length.
+    /// Lists three kinds of value in turns: those behind a prefix such as `Bearer `, invented
+    /// tokens, and those that just meet or exceed a configured length.
     fn list_derived_values(&self, input: &PluginInput) -> Vec<RequestEdit> {
         let scheme = if is_authorization(input) { BEARER } else { "" };
         let mut prefixes = vec![scheme];
@@ -148,7 +150,8 @@ impl Choices {
         ) {
             texts = interleave([texts, list_tokens(scheme)]);
         }
-        // Only configured sizes: `constants` already has the values for sizes in the code.
+        // `source` names a field of the configuration. A size from the code has none, and
+        // `constants` already has its values.
         let configured = self.sizes.iter().filter(|size| size.source.is_some());
         texts = interleave([texts, configured.flat_map(Size::list_values).collect()]);
         texts.into_iter().map(RequestEdit::Set).collect()
@@ -253,7 +256,8 @@ impl Choices {
         ])
     }
 
-    /// A size that makes nginx write the body to a file: it must exceed the buffer by a quarter.
+    /// A size that makes nginx write the body to a file: what it has not read with the headers must
+    /// exceed the buffer by a quarter.
     fn choose_large_body_bytes(&self) -> usize {
         let buffer = self
             .body_buffer_bytes
@@ -277,6 +281,7 @@ fn list_general(input: &PluginInput) -> Vec<RequestEdit> {
         RequestEdit::Set(Text::fixed("0")),
         RequestEdit::Set(Text::fixed(MALFORMED)),
     ];
+    // A header, an argument, a cookie, or a field of the request's body.
     if is_named_by_client(input) {
         edits.push(RequestEdit::Set(Text::of_length(LARGE_VALUE_BYTES)));
         edits.extend(TYPICAL_VALUES.map(|form| RequestEdit::Set(Text::fixed(form))));

@@ -81,9 +81,8 @@ fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     let has_secret = !text.list_secrets(serial).is_empty();
     let placeholder = match &mut text.content {
         TextContent::Secret { source, value } => shell.hide(source, value),
-        // Padding is a run of zeros. Its length is fixed, or follows from a configured number,
-        // which may be secret and so becomes a variable.
         TextContent::Padding(bytes) => shell.generate_zeros(*bytes),
+        // The number of zeros follows from the plugin's configuration, so it may be a secret.
         TextContent::ConfiguredPadding(padding) => shell.generate_configured_zeros(padding),
         TextContent::Login { user, password } if has_secret => {
             mask_text(user, serial, shell);
@@ -95,8 +94,7 @@ fn mask_text(text: &mut Text, serial: Option<usize>, shell: &mut Shell) {
     text.content = TextContent::Fixed(placeholder);
 }
 
-/// Whether a plugin has read this header during the rehearsal.
-fn is_read(plan: &RehearsalPlan, header: &str) -> bool {
+fn is_read_by_plugin(plan: &RehearsalPlan, header: &str) -> bool {
     plan.read_inputs
         .contains(&PluginInput::Header(header.into()))
 }
@@ -107,18 +105,17 @@ fn mask_base(plan: &RehearsalPlan, request: &PlannedRequest, shell: &mut Shell) 
     let mut masked = request.clone();
     let (path, query) = split_target(&request.head.path);
     masked.head.path = join_target(path, &mask_pairs(query, '&', shell).join("&"));
-    for input in request
-        .credentials
-        .iter()
-        .flat_map(|credential| &credential.inputs)
-    {
+    let credentials = request.credentials.iter();
+    for input in credentials.flat_map(|credential| &credential.inputs) {
         if let PluginInput::BodyField(name) = input {
+            // `hide` uses the value only to tell secrets of one name apart, and to recognize a
+            // number. So the field's name can stand in for it.
             let variable = RequestEdit::Set(Text::fixed(&shell.hide(name, name)));
             masked.body = edit_json(&masked.body, name, &variable, None).unwrap_or_default();
         }
     }
     masked.head.headers.retain(|(name, _)| {
-        let is_left_to_curl = has_default_header(request, name) && !is_read(plan, name);
+        let is_left_to_curl = has_default_header(request, name) && !is_read_by_plugin(plan, name);
         let controls_rehearsal = name.starts_with(OWN_HEADERS);
         !is_left_to_curl && !controls_rehearsal
     });
@@ -211,7 +208,7 @@ fn list_headers(plan: &RehearsalPlan, request: &PlannedRequest) -> Vec<String> {
     }
     // curl adds these by itself. Turn off those that matter and that the request lacks.
     let mut added_by_curl = vec![("content-type", !request.body.is_empty())];
-    added_by_curl.extend(DEFAULT_HEADERS.map(|(name, _)| (name, is_read(plan, name))));
+    added_by_curl.extend(DEFAULT_HEADERS.map(|(name, _)| (name, is_read_by_plugin(plan, name))));
     for (name, matters) in added_by_curl {
         if matters && find_header(headers, name).is_none() {
             lines.push(format!("{name}:"));

@@ -23,15 +23,16 @@ const MAX_SIZES: usize = 2;
 const MIN_BODY_LIMIT: usize = 64;
 /// The most values for one request. Its variants (edited copies) cannot try more anyway.
 const MAX_RANKED: usize = 60;
-/// Texts that match a pattern of the code go before most other edits, so they must be few.
+/// The most texts invented to match the code's Lua patterns. They are tried before most other
+/// values, so they must be few.
 const MAX_MATCHES: usize = 4;
 
 /// One constant, with the values that derive from it.
 #[derive(Debug)]
 struct Entry {
     line: CodeLine,
-    /// Higher for a less promising constant: 0 in a changed line, 1 near one, and 2 elsewhere. An
-    /// HTTP status gets 2 more.
+    /// Constants with a lower penalty are tried first: 0 in a changed line, 1 near one, and 2
+    /// elsewhere. An HTTP status gets 2 more.
     penalty: u8,
     values: Vec<Text>,
     /// The constant is a Lua pattern, and the first of `values` matches it.
@@ -53,10 +54,11 @@ pub struct Constants {
 #[derive(Debug, Default)]
 pub struct RankedConstants {
     pub values: Vec<Text>,
-    /// Such as `Token `.
+    /// Words that may precede a value, such as `Token `.
     pub prefixes: Vec<String>,
-    /// A match of each pattern.
+    /// For each Lua pattern, an invented text that matches it.
     pub matches: Vec<Text>,
+    /// Numbers that may limit the length of a body.
     pub sizes: Vec<Size>,
 }
 
@@ -66,7 +68,8 @@ impl Constants {
         let secrets = list_secrets(plan);
         let mut constants = Self::default();
         let [former, new] = runs;
-        for (release, (run, other)) in [(former, new), (new, former)].into_iter().enumerate() {
+        // A `CodeLine` numbers the former release 0, and the new one 1.
+        for (release, run, other) in [(0, former, new), (1, new, former)] {
             let mut changes = find_changed_lines(other, run, plugin);
             let files = run.sources.get(plugin).into_iter().flatten();
             for (file, (name, source)) in files.enumerate() {
@@ -76,11 +79,8 @@ impl Constants {
                     continue;
                 }
                 let changed = changes.remove(name).unwrap_or_default();
-                for constant in source
-                    .constants
-                    .iter()
-                    .filter(|constant| may_be_input(constant))
-                {
+                let in_file = source.constants.iter();
+                for constant in in_file.filter(|constant| may_be_input(constant)) {
                     let line = CodeLine {
                         release,
                         file,
@@ -124,12 +124,14 @@ impl Entry {
         let nearby = line.number.saturating_sub(NEARBY_LINES)..=line.number + NEARBY_LINES;
         let is_changed = changed.contains(&line.number);
         let is_near_change = changed.range(nearby).next().is_some();
-        // Most of these are statuses that the plugin sends.
+        let distance_penalty = u8::from(!is_changed) + u8::from(!is_near_change);
+        // Such a number is usually a status that the plugin sends, and not an input that it tests.
         let is_status = matches!(text.parse::<u16>(), Ok(200..=204 | 400..=504));
+        let may_be_limit = is_changed || !is_status;
         Self {
             line,
-            penalty: u8::from(!is_changed) + u8::from(!is_near_change) + 2 * u8::from(is_status),
-            values: derive_values(text, is_changed || !is_status),
+            penalty: distance_penalty + 2 * u8::from(is_status),
+            values: derive_values(text, may_be_limit),
             is_pattern: invent_match(text).is_some_and(|example| is_printable(&example)),
             prefix: derive_prefix(text),
             size: parse_size(text).filter(|size| !is_status && size.number >= MIN_BODY_LIMIT),

@@ -119,8 +119,8 @@ impl Variant {
             keys_in_code::hide(input, text);
         }
         let mut variant = self.clone();
-        // Edited fields belong to the service's previous answer, and could turn a denial into an
-        // approval.
+        // A new answer of the service drops the edits of the old answer's fields. They could turn a
+        // denial into an approval.
         if *input == PluginInput::Service {
             variant
                 .edits
@@ -145,7 +145,7 @@ impl Variant {
         variant
     }
 
-    /// How the fake external service answers; `None` if it refuses the connection.
+    /// How the fake external service answers. `None` without an edit: it refuses the connection.
     pub(super) fn answer_kind(&self) -> Option<AnswerKind> {
         match self.edits.get(&PluginInput::Service) {
             Some(RequestEdit::Service(answer_kind)) => Some(*answer_kind),
@@ -153,8 +153,8 @@ impl Variant {
         }
     }
 
-    /// The part of the rehearsal in which this variant is sent. Requests that the service refuses
-    /// go first, and those that it approves go last, because plugins cache approvals.
+    /// When this variant is sent: first if the service refuses the connection or returns an error,
+    /// last if it approves. Otherwise a plugin's cached approval could answer in place of a denial.
     pub(super) fn stage(&self) -> Stage {
         self.answer_kind().map_or(Stage::Refusal, AnswerKind::stage)
     }

@@ -1,6 +1,7 @@
-//! Edits one named value among headers, arguments, cookies or the fields of JSON.
+//! Edits one named value of a test request: a header, an argument, a cookie or a field of JSON.
 //!
-//! `serial` is a number that is added to invented values, so that no cache has them yet.
+//! An edit's text may be a word or token that the rehearsal invents. `spell` returns the text to
+//! send, with the number `serial` in such a word, so that no cache has it yet.
 
 use kctl_router::matching::draft::is_same_header;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -8,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::edit::RequestEdit;
 
+/// The characters to percent-encode: all but letters, digits and the five below.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -40,7 +42,8 @@ pub fn set_header(
     );
 }
 
-/// The values that the name has after the edit: none, one, or the same one twice.
+/// The values that `edit` gives a header, argument or cookie: one, or the same one twice. Any other
+/// edit, such as `Absent`, leaves it without a value.
 pub fn list_values(edit: &RequestEdit, serial: Option<usize>) -> Vec<String> {
     match edit {
         RequestEdit::Set(text) => vec![text.spell(serial)],
@@ -80,6 +83,7 @@ pub fn edit_cookies(
     pairs.join("; ")
 }
 
+/// The `NAME=VALUE` pairs of `list`, except those called `name`.
 fn list_other_pairs(list: &str, separator: char, name: &str) -> Vec<String> {
     let pairs = list.split(separator).map(str::trim);
     pairs

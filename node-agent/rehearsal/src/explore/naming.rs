@@ -101,14 +101,14 @@ fn rate_effort(edit: &RequestEdit) -> usize {
     let Some(text) = edit.text() else {
         return 0;
     };
-    let of_value = match text.content {
+    let effort_of_value = match text.content {
         TextContent::Word => 0,
         TextContent::Empty | TextContent::Fixed(_) | TextContent::Constant(_) => 1,
         TextContent::Jwt(_) | TextContent::Padding(_) => 2,
         TextContent::Login { .. } => 2 + text.list_secrets(None).len(),
         TextContent::Secret { .. } | TextContent::ConfiguredPadding(_) => 3,
     };
-    of_value + usize::from(matches!(edit, RequestEdit::Repeated(_)))
+    effort_of_value + usize::from(matches!(edit, RequestEdit::Repeated(_)))
 }
 
 fn describe_credential(credential: &InventedCredential) -> String {
@@ -121,6 +121,8 @@ fn describe_credential(credential: &InventedCredential) -> String {
         "oauth2" => "access token",
         _ => "credential",
     };
+    // "New" refers to the rehearsed change: it may want the credential sent differently, or change
+    // the groups that `acl` allows. `Elsewhere` is a less usual place for the credential.
     let remark = match credential.holder {
         ClientKind::Usual => String::new(),
         ClientKind::Migrated => " (sent the new way)".into(),
@@ -141,6 +143,7 @@ pub(super) fn describe_edit(input: &PluginInput, edit: &RequestEdit) -> String {
             format!("the method {}", text.spell(None))
         }
         RequestEdit::Set(_) if *input == PluginInput::Arguments => "several arguments".into(),
+        // `Set` appends its text to a path, whereas `WholePath` replaces the path.
         RequestEdit::Set(text)
             if *input == PluginInput::Path && text.content == TextContent::Empty =>
         {
@@ -186,8 +189,8 @@ fn describe_text(text: &Text, place: &str) -> String {
         TextContent::Empty => return format!("an empty {place}"),
         TextContent::Padding(LARGE_BYTES..) => return format!("a large {place}"),
         TextContent::Padding(_) => format!("{} characters", text.spell(None).len()),
-        // The filler is `fewer` bytes shorter than a configured limit, to leave room for its
-        // prefix. Without that room, the whole value exceeds the limit.
+        // The filler has the length of a configured limit, minus `fewer` bytes of room for the text
+        // around it. If it leaves no room, that text takes the whole value over the limit.
         TextContent::ConfiguredPadding(padding) if padding.fewer == 0 => {
             format!("more than {} characters", padding.source)
         }

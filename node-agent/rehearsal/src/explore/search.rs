@@ -27,9 +27,9 @@ use crate::plan::{PlannedRequest, RehearsalPlan, Sample};
 use crate::run::{PluginInput, Run};
 use crate::stubs::{Stage, StubAnswers};
 
-/// The cost of the denial and the approval that each sample (a configuration on a route) gets from
-/// a service. It exceeds the lowest cost, `BEST`, by one for each kind of answer. So the first
-/// sample tries all kinds before, which reveals the fields that the plugin reads in an answer.
+/// The cost of the two variants in which a service denies and approves a sample (a configuration on
+/// a route). They wait until one request has tried every kind of answer, at one cost each from
+/// `BEST` upwards. Those tries reveal the fields that the plugin reads in an answer.
 const SERVICE_COST_OF_SAMPLE: Cost = BEST + AnswerKind::ALL.len();
 /// For a route whose configuration is already tested on another route.
 const EXTRA_COST_OF_FURTHER_ROUTE: Cost = 35;
@@ -103,11 +103,12 @@ impl Search {
 
             let unedited = Variant::of(position);
             search.learn(plan, &unedited, &observation);
-            // Bases of one sample count separately if they differ from real traffic in other ways.
-            let is_first_of_sample = request
+            // One base for each sample is enough, unless they have different `doubts`: the ways in
+            // which a base differs from real traffic.
+            let is_first_of_its_kind = request
                 .sample()
                 .is_none_or(|sample| seen_samples.insert((sample, doubts)));
-            if is_first_of_sample {
+            if is_first_of_its_kind {
                 search.queue_filled_inputs(plan, &unedited, &observation);
             }
         }
@@ -189,7 +190,7 @@ impl Search {
         let constants = self.constants.rank(&observation.lines);
         let parent = Parent::new(plan, variant, base, &observation.inputs, constants);
         let extra_cost = match base.request.sample() {
-            // Of the samples with equal configurations, only the first has a count above 0.
+            // `configurations` is 0 if the sample of another route already covers them.
             Some(sample) if sample.configurations == 0 => EXTRA_COST_OF_FURTHER_ROUTE,
             _ => 0,
         };
@@ -246,8 +247,8 @@ impl Search {
         self.series.take(plan, &self.bases, budget)
     }
 
-    /// Takes the cheapest variant that is valid, safe and new. `stage` selects the variants in
-    /// which the service fails, denies or approves.
+    /// Takes the cheapest `eligible` variant that is valid, safe and new. `stage` selects the
+    /// variants in which the service fails, denies or approves.
     pub fn take(
         &mut self,
         plan: &RehearsalPlan,

@@ -35,8 +35,7 @@ pub struct SeriesPlanner {
     /// The samples (a configuration on a route) that have a series, and whether its request reached
     /// the upstream. So a sample gets at most two: one for a passed and one for a blocked request.
     seen: BTreeSet<(Option<Sample>, bool)>,
-    /// The lowest limit and the position in the plan of each request to repeat. Low limits go
-    /// first.
+    /// The requests to repeat, as `(lowest limit, position)`, so that low limits go first.
     waiting: BTreeSet<(usize, usize)>,
 }
 
@@ -68,8 +67,8 @@ impl SeriesPlanner {
             let request = &plan.requests[position];
             let other_routes = list_other_routes(request, bases);
             let limits = &bases[&plan.find_base(position)].configured.limits;
-            let mut counts = limits.iter().map(|limit| limit + BEYOND_LIMIT);
-            if let Some(times) = counts.rfind(|times| times + other_routes.len() <= budget) {
+            let mut highest_first = limits.iter().rev().map(|limit| limit + BEYOND_LIMIT);
+            if let Some(times) = highest_first.find(|times| times + other_routes.len() <= budget) {
                 return build_series(plan, position, times, &other_routes);
             }
         }
@@ -77,13 +76,14 @@ impl SeriesPlanner {
     }
 }
 
-/// The position of one base for each sample other than that of `request`.
+/// The position of the first base of each sample, a configuration on a route, other than that of
+/// `request`.
 fn list_other_routes(request: &PlannedRequest, bases: &BTreeMap<usize, Base>) -> Vec<usize> {
-    // Starting with these two skips the request's own sample, and the requests without a sample.
-    let mut seen = BTreeSet::from([request.sample(), None]);
-    let others = bases
-        .iter()
-        .filter(|(_, base)| seen.insert(base.request.sample()));
+    let mut seen = BTreeSet::new();
+    let others = bases.iter().filter(|(_, base)| {
+        let sample = base.request.sample();
+        sample.is_some() && sample != request.sample() && seen.insert(sample)
+    });
     others
         .map(|(position, _)| *position)
         .take(MAX_OTHER_ROUTES)

@@ -10,8 +10,9 @@ use super::text::{Text, TextContent};
 const BODY_BYTES: RangeInclusive<usize> = 16..=10 << 20;
 /// nginx rejects longer headers.
 const VALUE_BYTES: RangeInclusive<usize> = 2..=4096;
+const BYTES: (usize, &str) = (1, "bytes");
 /// A field's name seldom tells its unit, so a configured number is tried in each of these.
-const UNITS: [(usize, &str); 3] = [(1, "bytes"), (1 << 10, "KiB"), (1 << 20, "MiB")];
+const UNITS: [(usize, &str); 3] = [BYTES, (1 << 10, "KiB"), (1 << 20, "MiB")];
 const BEFORE_PADDING: &str = r#"{"padding":""#;
 const AFTER_PADDING: &str = r#""}"#;
 
@@ -29,6 +30,7 @@ pub struct Size {
 pub struct ConfiguredPadding {
     pub source: String,
     pub number: usize,
+    /// In bytes.
     pub unit: usize,
     /// Leaves room for the text around the zeros.
     pub fewer: usize,
@@ -41,18 +43,20 @@ impl ConfiguredPadding {
 }
 
 impl Size {
-    /// For each possible unit and each of `framings`: a JSON body of one byte more than this size,
-    /// and one of exactly this size.
+    /// JSON bodies of one byte more than this size, and of exactly this size. There is a pair for
+    /// each possible unit, and for each of `framings`, the ways to send a body.
     pub fn list_bodies(&self, framings: &[Framing]) -> Vec<RequestEdit> {
         // A constant of the code is tried only in bytes.
-        let unit_count = self.source.as_ref().map_or(1, |_| UNITS.len());
+        let is_configured = self.source.is_some();
+        let units: &[(usize, &str)] = if is_configured { &UNITS } else { &[BYTES] };
         let json_bytes = BEFORE_PADDING.len() + AFTER_PADDING.len();
         let name = self.source.clone().unwrap_or(self.number.to_string());
         let mut bodies = Vec::new();
-        for (unit, unit_name) in &UNITS[..unit_count] {
+        for (unit, unit_name) in units {
             if !BODY_BYTES.contains(&self.number.saturating_mul(*unit)) {
                 continue;
             }
+            // The JSON around the zeros counts towards the size of the body.
             for (fewer, relation) in [(json_bytes - 1, "just over"), (json_bytes, "exactly")] {
                 let padding = self.zeros(*unit, fewer);
                 bodies.extend(framings.iter().map(|framing| {

@@ -30,28 +30,29 @@ pub async fn choose(
     lookup: &Lookup<'_>,
     gaps: &mut BTreeMap<PluginName, Gaps>,
 ) -> Result<Vec<ChosenSample>, Failure> {
-    let limit = MAX_CANDIDATES.div_ceil(gaps.len().max(1)).min(MAX_ROUTES);
+    let plugin_count = gaps.len().max(1);
+    let limit = MAX_CANDIDATES.div_ceil(plugin_count).min(MAX_ROUTES);
     let mut configs_by_plugin = Vec::new();
     let mut candidates = Vec::new();
     for (plugin, gaps) in gaps.iter_mut() {
         let usable = samples::list_usable(lookup.catalog, plugin, gaps);
         let configs = drop_dangling(lookup, &usable, limit, gaps).await?;
-        let choices = samples::choose(lookup, plugin, &configs, limit, gaps).await?;
-        candidates.extend(choices.into_iter().enumerate());
+        let chosen = samples::choose(lookup, plugin, &configs, limit, gaps).await?;
+        candidates.extend(chosen.into_iter().enumerate());
         configs_by_plugin.push((plugin.clone(), configs));
     }
 
-    // Each distinct configuration gets a route before any gets a second. Among equal
-    // configurations, the first sample counts them all in `configurations`; further ones count 0.
-    let is_further_route = |choice: &ChosenSample| choice.configurations == 0;
+    // Each distinct configuration gets a route before any gets a second. Only its first sample has
+    // a count in `configurations`: the number of equal configurations that it stands for.
+    let is_further_route = |sample: &ChosenSample| sample.configurations == 0;
     // The plugins take turns: `turn` is a sample's position among those of its plugin.
-    candidates.sort_by_key(|(turn, choice)| (is_further_route(choice), *turn));
+    candidates.sort_by_key(|(turn, sample)| (is_further_route(sample), *turn));
     let mut selection = Selection::default();
-    for (_, choice) in candidates {
-        selection.add(choice);
+    for (_, sample) in candidates {
+        selection.add(sample);
     }
     for (plugin, configs) in &configs_by_plugin {
-        selection.fill(lookup, plugin, configs).await?;
+        selection.fill_with_spares(lookup, plugin, configs).await?;
     }
     for plugin in selection.incomplete_plugins {
         let place = format!("{plugin} on further routes");
@@ -59,7 +60,7 @@ pub async fn choose(
             .or_default()
             .add(GapReason::ManyRoutes, place);
     }
-    Ok(selection.choices)
+    Ok(selection.samples)
 }
 
 /// Finds spare samples for an upgrade that has few `samples`. Their routes are useful in two cases:
@@ -78,18 +79,17 @@ pub async fn find_spares(
     let configs = &configs[..configs.len().min(MAX_WITH_SPARES)];
     // Keep one spare for each route without a sample, and none that needs a consumer.
     let mut routes = BTreeSet::from_iter(samples.iter().map(|sample| sample.route.real_id.clone()));
-    let mut choices = list_spare_samples(lookup, plugin, configs).await?;
-    choices.retain(|choice| {
-        choice.consumer_id.is_none() && routes.insert(choice.route.real_id.clone())
-    });
-    choices.truncate(room);
+    let mut spares = list_spare_samples(lookup, plugin, configs).await?;
+    spares
+        .retain(|spare| spare.consumer_id.is_none() && routes.insert(spare.route.real_id.clone()));
+    spares.truncate(room);
     let mut selection = Selection::default();
-    selection.add_usable(lookup, &choices).await?;
-    Ok(selection.choices)
+    selection.add_reachable(lookup, &spares).await?;
+    Ok(selection.samples)
 }
 
-/// Drops those of the first `limit` configurations whose route, service or consumer Kong lacks.
-/// Otherwise, the sample of an equal configuration would count them as rehearsed.
+/// Drops the configurations whose route, service or consumer Kong lacks. Otherwise, the sample of
+/// an equal configuration would count them as rehearsed. Looks up only the first `limit`.
 async fn drop_dangling<'a>(
     lookup: &Lookup<'_>,
     configs: &[&'a RehearsedConfig],
@@ -133,29 +133,29 @@ async fn is_dangling(lookup: &Lookup<'_>, config: &RehearsedConfig) -> Result<bo
 #[derive(Default)]
 struct Selection {
     /// One for each route and consumer. Its requests pass all changed plugins of the route.
-    choices: Vec<ChosenSample>,
-    /// The plugins whose change may affect more routes.
+    samples: Vec<ChosenSample>,
+    /// The plugins whose change may affect more routes than were selected.
     incomplete_plugins: BTreeSet<PluginName>,
 }
 
 impl Selection {
     /// Adds a sample, or merges it with the one of its route and consumer. If there is no room for
     /// it, marks its plugin as incomplete.
-    fn add(&mut self, choice: ChosenSample) {
-        let position = self.choices.iter().position(|other| {
-            other.route.real_id == choice.route.real_id && other.consumer_id == choice.consumer_id
+    fn add(&mut self, sample: ChosenSample) {
+        let position = self.samples.iter().position(|other| {
+            other.route.real_id == sample.route.real_id && other.consumer_id == sample.consumer_id
         });
         match position {
-            Some(position) => merge(&mut self.choices[position], choice),
-            None if self.choices.len() < MAX_ROUTES => self.choices.push(choice),
+            Some(position) => merge(&mut self.samples[position], sample),
+            None if self.samples.len() < MAX_ROUTES => self.samples.push(sample),
             None => {
-                self.incomplete_plugins.insert(choice.plugin);
+                self.incomplete_plugins.insert(sample.plugin);
             }
         }
     }
 
     /// Adds the routes that `configs` affect, until a route does not fit.
-    async fn fill(
+    async fn fill_with_spares(
         &mut self,
         lookup: &Lookup<'_>,
         plugin: &PluginName,
@@ -166,8 +166,8 @@ impl Selection {
             if self.incomplete_plugins.contains(plugin) {
                 return Ok(());
             }
-            let choices = list_spare_samples(lookup, plugin, batch).await?;
-            self.add_usable(lookup, &choices).await?;
+            let samples = list_spare_samples(lookup, plugin, batch).await?;
+            self.add_reachable(lookup, &samples).await?;
         }
         if !unvisited.is_empty() || may_affect_unread_routes(lookup, configs).await? {
             self.incomplete_plugins.insert(plugin.clone());
@@ -175,25 +175,25 @@ impl Selection {
         Ok(())
     }
 
-    /// Adds the `choices` whose route an HTTP request can pass. They all belong to one plugin. Each
+    /// Adds the `samples` whose route an HTTP request can pass. They all belong to one plugin. Each
     /// may cost a lookup of its service, so this stops after a batch that did not fit.
-    async fn add_usable(
+    async fn add_reachable(
         &mut self,
         lookup: &Lookup<'_>,
-        choices: &[ChosenSample],
+        samples: &[ChosenSample],
     ) -> Result<(), Failure> {
-        for batch in choices.chunks(CONCURRENT_LOOKUPS) {
+        for batch in samples.chunks(CONCURRENT_LOOKUPS) {
             if self.incomplete_plugins.contains(&batch[0].plugin) {
                 break;
             }
             let lookups = batch
                 .iter()
-                .map(|choice| route_search::find_obstacle(lookup, &choice.route))
+                .map(|sample| route_search::find_obstacle(lookup, &sample.route))
                 .collect();
             let obstacles = concurrently(lookups).await?;
-            for (choice, obstacle) in batch.iter().zip(obstacles) {
+            for (sample, obstacle) in batch.iter().zip(obstacles) {
                 if obstacle.is_none() {
-                    self.add(choice.clone());
+                    self.add(sample.clone());
                 }
             }
         }
@@ -204,8 +204,8 @@ impl Selection {
 /// Combines two samples that have the same route and consumer.
 fn merge(kept: &mut ChosenSample, other: ChosenSample) {
     kept.configurations += other.configurations;
-    // The planner only makes sure that a request reaches the sample's `plugin`. So prefer a plugin
-    // that runs after the authentication: its requests pass both.
+    // The planner builds requests that get as far as the sample's `plugin`. So replace a plugin
+    // that authenticates: a request that reaches a later plugin has passed that one too.
     if bundled::demands_credentials(kept.plugin.as_str()) {
         kept.plugin = other.plugin;
     }
@@ -222,9 +222,9 @@ async fn list_spare_samples(
         .map(|config| route_search::list_affected(lookup, config))
         .collect();
     let routes_by_config = concurrently(lookups).await?;
-    let mut choices = Vec::new();
+    let mut samples = Vec::new();
     for (config, routes) in configs.iter().zip(routes_by_config) {
-        choices.extend(routes.into_iter().map(|route| ChosenSample {
+        samples.extend(routes.into_iter().map(|route| ChosenSample {
             plugin: plugin.clone(),
             route,
             consumer_id: config.scope.consumer.clone(),
@@ -232,7 +232,7 @@ async fn list_spare_samples(
             is_spare: true,
         }));
     }
-    Ok(choices)
+    Ok(samples)
 }
 
 /// Whether one of `configs` applies to all routes, and Kong may have more than the search has read.

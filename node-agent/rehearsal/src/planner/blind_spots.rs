@@ -33,7 +33,7 @@ pub fn list(catalog: &ConfigCatalog, plugin: &str, samples: &[ChosenSample]) -> 
         });
     }
     if changes_on_sampled_route {
-        gaps.extend(find_inherent(plugin));
+        gaps.extend(find_gap_of_any_change(plugin));
     }
     gaps
 }
@@ -61,8 +61,8 @@ pub fn list_missing_partials(
         .collect()
 }
 
-/// The gap that every change of this plugin has.
-fn find_inherent(plugin: &str) -> Option<RehearsalGap> {
+/// The part of this bundled plugin that no rehearsal can test, whichever field changes.
+fn find_gap_of_any_change(plugin: &str) -> Option<RehearsalGap> {
     let (part, reason) = match plugin {
         "ip-restriction" => ("other clients", "all requests come from 127.0.0.1"),
         "oauth2" => ("new tokens", "Kong needs its database to issue them"),

@@ -66,7 +66,7 @@ pub struct Inventions {
     /// Credentials and ACL groups. A row may repeat.
     pub rows: Vec<InventedRow>,
     /// The auth plugins that [`Self::relax`] may edit, by the ids of their configurations.
-    auth_plugins: BTreeMap<String, Mechanism>,
+    relaxable: BTreeMap<String, Mechanism>,
 }
 
 impl Inventions {
@@ -84,7 +84,7 @@ impl Inventions {
 
     /// Drops the demands of a configuration that an invented credential cannot meet.
     pub fn relax(&self, config_id: &str, plugin_row: &mut Value) {
-        if let Some(mechanism) = self.auth_plugins.get(config_id) {
+        if let Some(mechanism) = self.relaxable.get(config_id) {
             demands::relax(*mechanism, plugin_row);
         }
     }
@@ -97,7 +97,8 @@ pub struct Logins<'a> {
     /// The invented consumers, by their ACL groups. One is not enough: a route may deny the group
     /// that another allows.
     accounts: BTreeMap<Option<String>, ConsumerAccount>,
-    /// For each tested plugin, the mechanisms that [`Self::vary_logins`] has covered on some route.
+    /// For each tested plugin, the kinds of authentication (key, JWT and so on) that
+    /// [`Self::vary_logins`] has covered on some route.
     varied: BTreeSet<(PluginName, Mechanism)>,
     pub inventions: Inventions,
 }
@@ -117,6 +118,7 @@ impl<'a> Logins<'a> {
     /// without credentials, and then with them.
     pub async fn plan_attempts(&mut self, sample: &ChosenSample, drafts: &[Draft]) -> Vec<Attempt> {
         let mut attempts = Vec::from_iter(drafts.iter().map(Attempt::without_credentials));
+        // The route's auth plugins before and after the change.
         let former = self.finder.find(&sample.route, GatewaySide::Former).await;
         let new = self.finder.find(&sample.route, GatewaySide::New).await;
         if former.is_empty() && new.is_empty() {
@@ -142,7 +144,7 @@ impl<'a> Logins<'a> {
                 .any(AuthPlugin::surely_demands_credentials)
         };
         if sample.consumer_id.is_some() && has_bundled_plugin {
-            // Only the credential selects the consumer's configuration.
+            // The configuration is limited to a consumer, so only a login reaches it.
             attempts.clear();
         } else if sides.into_iter().all(demands_credentials) {
             // All requests without credentials get the same denial, so one is enough.
@@ -169,6 +171,7 @@ impl<'a> Logins<'a> {
         self.store_credentials(former, account);
         self.store_credentials(new, account);
 
+        // Drop the new logins with the same method, URL and headers as a former one.
         let former_heads = Vec::from_iter(former_logins.iter().map(|login| login.draft.to_head()));
         new_logins.retain(|login| !former_heads.contains(&login.draft.to_head()));
         // A request that only the new auth plugins accept stands for a client that has migrated.
@@ -267,11 +270,11 @@ impl<'a> Logins<'a> {
         for auth in auth_plugins {
             let rows = account.write_credential(auth, self.lookup.source);
             self.inventions.rows.extend(rows);
-            // Note the configuration for `Inventions::relax`. A custom copy of an auth plugin might
-            // reject the relaxed values, so it qualifies only if it has the field `clock_skew`.
+            // `Inventions::relax` sets fields of Kong's own schemas, which a custom copy of an auth
+            // plugin may lack. For `hmac-auth` that is `clock_skew`, so a copy with it is safe.
             if auth.is_bundled || auth.fields["clock_skew"].is_number() {
                 let id = auth.config_id.clone();
-                self.inventions.auth_plugins.insert(id, auth.mechanism);
+                self.inventions.relaxable.insert(id, auth.mechanism);
             }
         }
     }
@@ -285,15 +288,15 @@ fn list_logins(
     drafts: &[Draft],
 ) -> Vec<Attempt> {
     let are_alternatives = auth_plugins.iter().all(|auth| auth.anonymous().is_some());
-    let plugins_per_request = if are_alternatives {
-        1
+    let ways_in: Vec<&[AuthPlugin]> = if are_alternatives {
+        auth_plugins.iter().map(std::slice::from_ref).collect()
     } else {
-        auth_plugins.len()
+        vec![auth_plugins]
     };
     let mut logins = Vec::new();
-    for auth_plugins in auth_plugins.chunks(plugins_per_request) {
+    for plugins_to_pass in ways_in {
         for draft in drafts {
-            logins.push(present::present_all(auth_plugins, account, draft));
+            logins.push(present::present_all(plugins_to_pass, account, draft));
         }
     }
     logins.retain(|login| !login.credentials.is_empty());

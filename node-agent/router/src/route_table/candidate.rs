@@ -11,6 +11,7 @@ use crate::matching::condition::Match;
 /// One route, or several that a log cannot tell apart.
 #[derive(Clone, Copy, Debug)]
 pub struct Lookalikes {
+    /// Their requests are counted under this key.
     pub key: RouteKey,
     /// The hash of what Kong also tests and the log does not show, such as a header. `None` if one
     /// of the routes has no such test.
@@ -47,11 +48,13 @@ impl RouteCandidate {
         }
         // A request that passes the rival's hidden tests passes equal ones too.
         let has_same_hidden_tests = self.routes.hidden_tests == rival.routes.hidden_tests;
-        // If the rival's plugin has rewritten the request, Kong has not routed the logged values.
-        let log_proves_match = self.routes.hidden_tests.is_none() && !rival.is_rewritten;
-        // The order of the traditional router also depends on whether both match by the same host.
+        // If a plugin of the rival has rewritten the request, the client sent other values than the
+        // logged ones, and this route may not match those.
+        let log_proves_match = self.surely_matches() && !rival.is_rewritten;
+        let matches_if_rival_does = log_proves_match || has_same_hidden_tests;
+        // The order of Kong's traditional router also depends on whether both routes match by the
+        // same item of `hosts`.
         let has_same_host = has_same_hidden_tests && self.host_id == rival.host_id;
-        (log_proves_match || has_same_hidden_tests)
-            && self.rank.surely_exceeds(&rival.rank, router, has_same_host)
+        matches_if_rival_does && self.rank.surely_exceeds(&rival.rank, router, has_same_host)
     }
 }

@@ -8,7 +8,9 @@
 //! two pools have the same routes, they get the same key and are one pool.
 //!
 //! Where a log cannot tell several routes apart, their requests are counted under a shared key.
-//! Such keys are members of pools too.
+//! Such keys are members of pools too, and also form [further pools] with each of their routes.
+//!
+//! [further pools]: Pools::add_to_candidate_pools
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +34,7 @@ pub(super) struct Pools {
     memberships: BTreeMap<RouteKey, Membership>,
     /// The names of the pools that have all routes of a configuration.
     names: BTreeMap<RouteKey, String>,
-    /// The first member of each pool. It waits here, because a pool needs two to be reported.
+    /// The first member of each pool, by the pool's key.
     first_members: BTreeMap<RouteKey, RouteKey>,
 }
 
@@ -123,6 +125,7 @@ impl Pools {
             return;
         };
         for pool_key in BTreeSet::from([membership.by_config, membership.by_plugins]) {
+            // A pool enters `set` only with its second member.
             let first = *self.first_members.entry(pool_key).or_insert(key);
             if first == key {
                 continue;
@@ -146,12 +149,14 @@ impl Pools {
         }
     }
 
-    /// Makes a further pool of the shared `key` with each candidate that may have had its requests.
-    /// The candidates are its `routes`, and the pools of their configurations.
+    /// Gives the requests under the shared `key` a past to be compared with.
     ///
     /// For example, the log tells `orders` from `shop` only for successful requests. Failures count
-    /// under "orders or shop", which has no earlier traffic. Summed with `orders`, they can be
-    /// compared with that route's past.
+    /// under "orders or shop", which has no earlier traffic. So one further pool sums them with
+    /// `orders`, and another with `shop`.
+    ///
+    /// Each candidate for the requests gets such a pool: each of the key's `routes`, and the
+    /// `by_config` pool of each.
     pub fn add_to_candidate_pools(&self, set: &mut RouteSet, key: RouteKey, routes: &[RouteKey]) {
         let config_pool_of = |member: &RouteKey| Some(self.memberships.get(member)?.by_config);
         // `add_member` has already put `key` into the pool of its own configuration.
@@ -161,13 +166,12 @@ impl Pools {
             .filter(|pool| Some(*pool) != config_pool_of(&key))
             .collect();
         for candidate in routes.iter().chain(&other_config_pools) {
-            // The further pool's key is the bitwise complement of the candidate's key.
-            let pool_key = Pool::flip_candidate_key(*candidate);
-            if let Some(pool) = set.pools.get_mut(&pool_key) {
+            let further_pool_key = Pool::flip_candidate_key(*candidate);
+            if let Some(pool) = set.pools.get_mut(&further_pool_key) {
                 pool.members.push(key);
             } else if let Some(mut pool) = start_candidate_pool(set, *candidate) {
                 pool.members.push(key);
-                set.pools.insert(pool_key, pool);
+                set.pools.insert(further_pool_key, pool);
             }
         }
     }
@@ -185,7 +189,8 @@ fn start_candidate_pool(set: &RouteSet, key: RouteKey) -> Option<Pool> {
 }
 
 fn derive_key<'a>(routes: impl IntoIterator<Item = &'a RouteKey>) -> RouteKey {
-    // The plain sum may be taken: it is the shared key if the log cannot tell these routes apart.
+    // The sum itself is the shared key of these routes, if they have one. Rotate it to get a key
+    // that differs from that.
     let sum_of_keys = combine(routes);
     sum_of_keys.rotate_left(1)
 }

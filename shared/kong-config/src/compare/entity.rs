@@ -16,8 +16,8 @@ pub fn has_tag(entity: &Map<String, Value>) -> bool {
     string_set(entity, "tags").is_some_and(|tags| tags.contains(TAG))
 }
 
-/// The body for `PUT /plugins/ID`. PUT replaces the whole entity, so the body also repeats the
-/// fields that kctl does not manage, such as Kong Enterprise's `condition`.
+/// The body for `PUT /plugins/ID`. `live` is the entity that Kong has now. PUT replaces all of it,
+/// so the body repeats the fields that kctl does not manage, such as Kong Enterprise's `condition`.
 pub(super) fn build_body(
     wanted: &ResolvedEntry,
     id: &str,
@@ -46,7 +46,9 @@ pub(super) fn build_body(
         set("ordering", ordering.clone());
     }
 
-    body.extend(entry.choose_unknown_fields(live));
+    let unmanaged_fields = entry.choose_unknown_fields(live);
+    body.extend(unmanaged_fields);
+    // Kong rejects even an empty `config` if the plugin's schema declares none.
     wanted.schema.drop_undeclared_config(&mut body);
     body
 }

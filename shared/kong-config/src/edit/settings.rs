@@ -98,8 +98,8 @@ impl<'a> ConfigSettings<'a> {
         result.enabled = self.values["enabled"] != false;
         result.instance_name = self.values["instance_name"].as_str().map(str::to_owned);
         if is_different("protocols") {
-            result.protocols = read_set("protocols")
-                .filter(|names| self.schema.is_none_or(|schema| schema.protocols != *names));
+            let default = self.schema.map(|schema| &schema.protocols);
+            result.protocols = read_set("protocols").filter(|names| Some(names) != default);
         }
         if is_different("tags") {
             result.tags = read_set("tags").unwrap_or_default();
@@ -123,8 +123,9 @@ impl<'a> ConfigSettings<'a> {
         };
         let mut edited_fields = BTreeSet::new();
         for FieldEdit { path, before, .. } in old.diff(self) {
-            // A value that the entry leaves to Kong to generate must not end up in a file.
-            let is_left_to_kong = !self.is_comparable(&path) && before == Some(Value::Null);
+            // If the entry leaves a value for Kong to generate, do not write Kong's choice into it.
+            let is_generated = !self.is_comparable(&path);
+            let is_left_to_kong = is_generated && before == Some(Value::Null);
             if let [first, name, ..] = &path[..]
                 && first == "config"
                 && !is_left_to_kong
@@ -136,16 +137,17 @@ impl<'a> ConfigSettings<'a> {
             return given;
         }
 
-        let mut minimal = minimize(schema, &wanted);
-        // Replace deprecated names: Kong rejects different values under a field's two names.
+        let mut without_defaults = minimize(schema, &wanted);
+        // Start from `given` with its deprecated field names replaced by the current ones, because
+        // Kong rejects different values under a field's two names.
         let mut config = build_writable(schema, &given, None).unwrap_or_else(|_| given.clone());
         for name in edited_fields {
-            match minimal.shift_remove(&name) {
+            match without_defaults.shift_remove(&name) {
                 Some(value) => config.insert(name, value),
                 None => config.shift_remove(&name),
             };
         }
-        // Keep the values whose fields the schema lacks.
+        // Copy the values whose fields the schema lacks back from `given`.
         carry_over(schema, &given, &mut config);
         config
     }

@@ -43,10 +43,12 @@ impl Question {
     /// Computes the answer from a snapshot of Kong, in the steps that the module describes.
     pub fn answer(mut self, kong: &KongSnapshot) -> ConfigAnswer {
         let index = ScopeIndex::new(&kong.objects);
-        // The ids that earlier revisions still have to write. Read them first, because step 1
-        // disowns those that another tool has taken.
+        // The ids that earlier revisions still have to write.
         let unwritten_ids = &self.stored.changed & &self.stored.owned;
+
+        // Step 1: update the stored entries. This disowns the ids that another tool has taken.
         self.align_with_kong(kong, &index);
+        let is_unwritten_id_taken = !unwritten_ids.is_subset(&self.stored.owned);
         let configs_before_fit = self.fit_to_releases(kong);
 
         // A question that only lists the configurations has no request to compare.
@@ -57,9 +59,8 @@ impl Question {
             };
         }
 
-        // Steps 2 and 3: assume that those writes are done, and expand the request.
+        // Steps 2 and 3: assume that the unwritten changes are in Kong, and expand the request.
         let (unwritten, has_conflict) = self.find_unwritten(kong);
-        let is_unwritten_id_taken = !unwritten_ids.is_subset(&self.stored.owned);
         let kong_after_writes = match &unwritten[..] {
             [] => Cow::Borrowed(kong),
             changes => Cow::Owned(kong.with_changes(changes)),
@@ -102,8 +103,8 @@ impl Question {
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, &live);
         set.record_edits(&comparison.changes, &live);
-        // Kong may still have an entity whose deletion is unwritten. The agent that writes this set
-        // must not take it for the work of another tool.
+        // The set was planned for `kong_after_writes`. The real Kong may still have an entity that
+        // the set creates or deletes, and the writing agent must not blame another tool for that.
         let plans_creations = !set.created.is_empty();
         if !unwritten_ids.is_empty() || plans_creations {
             set.tolerate_existing_entities(kong);
@@ -159,18 +160,19 @@ impl Question {
             return (Vec::new(), false);
         }
         // Replay the pending edits on Kong's present values, as that agent will.
-        let mut rebased = self.stored.clone();
-        let conflicts = rebased.rebase(kong);
-        let (ConfigComparison { mut changes, .. }, problems) =
-            rebased.compare_with(kong, &BTreeSet::new());
+        let mut replayed = self.stored.clone();
+        let conflicts = replayed.rebase(kong);
+        let no_excluded_plugins = BTreeSet::new();
+        let (comparison, problems) = replayed.compare_with(kong, &no_excluded_plugins);
+        let mut changes = comparison.changes;
         let is_scope_taken = problems.iter().any(|(position, problem)| {
-            let id = rebased.entries[*position].id.as_ref();
+            let id = replayed.entries[*position].id.as_ref();
             problem.code == Code::CONFIG_NOT_OURS
-                && id.is_some_and(|id| rebased.changed.contains(id))
+                && id.is_some_and(|id| replayed.changed.contains(id))
         });
         changes.retain(|change| {
             let has_conflict = conflicts.iter().any(|conflict| conflict.id == change.id);
-            rebased.changed.contains(&change.id) && !has_conflict
+            replayed.changed.contains(&change.id) && !has_conflict
         });
         // A set from an older agent has no edits. Record its pending writes as edits now, because
         // the edits of this request build on them.
@@ -217,17 +219,17 @@ impl Question {
     /// Also forgets an entry if another tool has created an entity with its id before kctl could.
     /// That can happen because ids are derived from plugin and scope.
     fn align_with_kong(&mut self, kong: &KongSnapshot, index: &ScopeIndex<'_>) {
-        let current_set = self.stored.align_with_kong(kong);
-        // The aligned set no longer owns the ids that another tool has taken.
-        let taken_ids = &self.stored.owned - &current_set.owned;
-        self.stored = current_set;
+        let aligned = self.stored.align_with_kong(kong);
+        let taken_ids = &self.stored.owned - &aligned.owned;
+        self.stored = aligned;
         self.stored
             .forget(|entry| entry.id.as_ref().is_some_and(|id| taken_ids.contains(id)));
 
-        // A request that restores an earlier revision may use old names too. Its `parents` have the
-        // ids of those objects.
+        // Only a request that restores an earlier revision has `parents`: the ids of its entries'
+        // objects, which may have other names by now.
         if let Some(parents) = &self.request.parents {
             set::follow_renames(&mut self.request.entries, parents, kong, index);
+            // Its entities also get back their fields that kctl does not know, such as `condition`.
             for entry in &mut self.request.entries {
                 self.stored.recall_unknown_fields(entry);
             }

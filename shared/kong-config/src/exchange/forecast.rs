@@ -23,7 +23,7 @@ use crate::secret::Secrets;
 /// What will have changed in Kong before a request is applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Assumptions {
-    /// By plugin, as [`Schema::parse`] reads them.
+    /// The schemas of the coming releases, by plugin, as [`Schema::parse`] reads them.
     pub schemas: BTreeMap<String, Value>,
     pub objects: Vec<DeclaredObject>,
 }
@@ -54,7 +54,8 @@ impl DeclaredObject {
     /// Appends the object, which a decK file declares, to the snapshot. If the file gives no id,
     /// the object gets a placeholder that is derived from `reference`, such as its name.
     ///
-    /// An object that decK will rename is then listed twice, so both names lead to its id.
+    /// If Kong has that id under another name, decK will rename the object. The old entry stays in
+    /// the snapshot, so both names lead to the id.
     fn add_to(&self, objects: &mut ScopeObjects, reference: &str) {
         let id = match &self.id {
             Some(id) => id.to_ascii_lowercase(),
@@ -91,9 +92,8 @@ impl Assumptions {
     /// users have declared secret.
     ///
     /// The returned forecast always masks secrets. `hides_secrets` masks them in `kong` too, for a
-    /// user who may not read them. That user supplies the coming schemas, and could otherwise learn
-    /// a secret: by renaming its field to a plain one, or by making a guess the field's default and
-    /// seeing whether Kong's value differs.
+    /// user who may not read them. That user supplies the coming schemas, and so could test a guess
+    /// by making it the field's default, or reveal a secret by renaming its field to a plain one.
     pub fn apply_to(
         &self,
         kong: &mut KongSnapshot,
@@ -135,8 +135,8 @@ impl Assumptions {
     }
 }
 
-/// Gives the plugin its `coming` schema, and returns its configurations. Removes the values from
-/// them, also in `kong.rows`, for which that schema has no fields.
+/// Gives the plugin its `coming` schema in the snapshot. Rewrites its configurations (`kong.rows`)
+/// without the values for which that schema has no fields, and returns masked copies of them.
 fn replace_schema(
     kong: &mut KongSnapshot,
     plugin: &str,
@@ -157,14 +157,14 @@ fn replace_schema(
     let index = ScopeIndex::new(&kong.objects);
     let mut inherited = Vec::new();
     for row in kong.rows.iter_mut().filter(|row| row.plugin == plugin) {
-        let mut without_defaults = minimize(&running, &read_config(row));
+        let mut non_default_values = minimize(&running, &read_config(row));
         if hides_secrets {
-            without_defaults = running_secrets.masked_config(without_defaults).unpack();
+            non_default_values = running_secrets.masked_config(non_default_values).unpack();
         }
-        let dropped = find_dropped_values(&running, &coming, &without_defaults);
+        let dropped = find_dropped_values(&running, &coming, &non_default_values);
 
-        // Fill in the defaults of the running release, not of the coming one: Kong has stored them.
-        let mut config = canonicalize(&running, &without_defaults);
+        // Put back the running release's defaults. Kong has stored them, so an upgrade keeps them.
+        let mut config = canonicalize(&running, &non_default_values);
         remove_unknown_fields(&coming, &mut config);
         write_config(row, config.clone());
 

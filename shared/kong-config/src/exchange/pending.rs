@@ -64,8 +64,8 @@ impl<'a> LiveConfigs<'a> {
         Some(entry)
     }
 
-    /// The edit that `change` makes. `entry` is kctl's version of the configuration afterwards.
-    /// `None` if the entity or the entry that the action needs is missing.
+    /// Converts a planned write to Kong (`change`) into an edit, which kctl stores and can replay.
+    /// `entry` is the wanted configuration. `None` if the action lacks its entity or its entry.
     pub fn record(&self, change: &EntityChange, entry: Option<&ConfigEntry>) -> Option<ConfigEdit> {
         let row = self.by_id(&change.id);
         let (kind, mut entry) = match change.action {
@@ -99,9 +99,8 @@ impl<'a> LiveConfigs<'a> {
     pub fn follow_renames(&self, edit: &mut ConfigEdit) {
         let entry = &mut edit.entry;
         super::set::follow_rename(entry, Some(&edit.parents), None, &self.index);
-        entry.scope = self
-            .index
-            .to_portable(&self.index.resolve_ids(&entry.scope));
+        let scope_by_ids = self.index.resolve_ids(&entry.scope);
+        entry.scope = self.index.to_portable(&scope_by_ids);
     }
 }
 
@@ -151,17 +150,17 @@ impl ConfigSet {
             conflicts.extend(outcome.conflicts);
             // If Kong lacks the entity, no other writer's values need keeping. The entry stays.
             if in_kong.is_some()
-                && let Some(result) = outcome.result
+                && let Some(rebased) = outcome.result
             {
-                rebased_by_id.insert(*id, (result, schema));
+                rebased_by_id.insert(*id, (rebased, schema));
             }
         }
         // Copy the rebased settings and scope into the stored entries.
         for entry in &mut self.entries {
-            if let Some((result, schema)) = entry.id.as_deref().and_then(|id| rebased_by_id.get(id))
-            {
-                *entry = ConfigSettings::of(result, Some(schema)).write_into(entry);
-                entry.scope.clone_from(&result.scope);
+            let id = entry.id.as_deref();
+            if let Some((rebased, schema)) = id.and_then(|id| rebased_by_id.get(id)) {
+                *entry = ConfigSettings::of(rebased, Some(schema)).write_into(entry);
+                entry.scope.clone_from(&rebased.scope);
             }
         }
         conflicts

@@ -10,9 +10,10 @@ use kctl_protocol::rehearsal::IntendedEffects;
 use kctl_protocol::spec::{ReleaseRef, SignaturePolicy};
 use serde::{Deserialize, Serialize};
 
-/// What the change does besides editing configurations.
+/// What the agent must know about the change, besides its edits of configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RehearsalRequest {
+    /// The effects that the user has accepted with `--accept`. They do not fail the rehearsal.
     pub intended: IntendedEffects,
     /// The plugins that the change removes, with all their configurations.
     pub removed: BTreeSet<PluginName>,
@@ -20,8 +21,8 @@ pub struct RehearsalRequest {
 }
 
 impl RehearsalRequest {
-    /// After this time, the agent answers that it has not rehearsed the change. It covers the wait
-    /// for another rehearsal, the downloads, and the shorter limits on sending requests.
+    /// After this time, the agent answers that it has not rehearsed the change. The time includes
+    /// waiting for another rehearsal, downloading releases, and sending the requests.
     pub const TIME_LIMIT: Duration = Duration::from_secs(90);
 
     pub fn changes_code(&self) -> bool {
@@ -37,11 +38,11 @@ impl RehearsalRequest {
     }
 }
 
-/// A release that the change installs. Members must serve its artifact.
+/// A release that the change installs. The agent downloads its files from a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComingRelease {
     pub plugin: PluginName,
-    /// The agent ignores its method, and unpacks it into a temporary directory.
+    /// The agent unpacks it into a temporary directory, whatever install method it names.
     pub release: ReleaseRef,
     /// The group's keys and the release's signatures, as in the spec of an install.
     pub signed: SignaturePolicy,

@@ -124,10 +124,10 @@ impl ConfigSet {
         }
         // If a release has changed a default since the set was stored, keep the former value by
         // setting it explicitly, in the entries and in those of the edits.
-        let edits = set.earlier_edits.iter_mut();
-        let edits = edits.chain(set.edits.iter_mut().flatten());
-        let entries = set.entries.iter_mut();
-        let entries = entries.chain(edits.map(|edit| &mut edit.entry));
+        let own_edits = set.edits.iter_mut().flatten();
+        let all_edits = set.earlier_edits.iter_mut().chain(own_edits);
+        let edited_entries = all_edits.map(|edit| &mut edit.entry);
+        let entries = set.entries.iter_mut().chain(edited_entries);
         defaults::pin(entries, &self.defaults, &kong.schemas);
         set.disown_ids_taken_by_others(kong);
         if kong.declarative {
@@ -151,6 +151,7 @@ impl ConfigSet {
         suspended: &BTreeSet<String>,
     ) -> (ConfigComparison, BTreeMap<usize, EntryProblem>) {
         let mut entries = self.entries.clone();
+        // Remove the values for which the running release has no field.
         for entry in &mut entries {
             entry.fit(&kong.schemas);
         }
@@ -211,8 +212,9 @@ impl ConfigSet {
         self.adopted.contains_key(id) && !self.created.contains(id)
     }
 
-    /// Builds the edit that writes this set into a declarative file. It takes out the entries of
-    /// `removed_plugins`. If `is_wanted` rejects an entry, the file's version of it stays.
+    /// Lists what to write into a declarative file so that it has this set. Unlike one of `edits`,
+    /// the result covers all entries. It takes out (`withdraw`) those of `removed_plugins`. If
+    /// `is_wanted` rejects an entry, the file's version of it stays.
     pub(crate) fn build_edit(
         &self,
         kong: &KongSnapshot,
@@ -274,7 +276,7 @@ impl ConfigSet {
         }
     }
 
-    /// The entries, and the configurations that pending edits are about.
+    /// Every configuration that the set mentions: in `entries`, `earlier_edits` or `edits`.
     pub fn list_named(&self) -> impl Iterator<Item = &ConfigEntry> {
         let edited = self.list_pending().map(|edit| &edit.entry);
         self.entries.iter().chain(edited)

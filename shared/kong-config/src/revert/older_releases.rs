@@ -4,8 +4,10 @@
 //! - Such a revision has no edits to invert, so [`derive_edits`] reconstructs them.
 //! - Such an agent cannot revert edits, so [`expand_without_agent`] turns them into entries.
 //!
-//! A [`ConfigSet`] has a group's entries at one revision, and lists ids: `owned` are those that
-//! kctl manages, `changed` those that differ from Kong, and `created` those that Kong lacked.
+//! A [`ConfigSet`] has a group's entries at one revision. It lists the ids that kctl manages
+//! (`owned`), has to write (`changed`) and has to create (`created`). `adopted` has the original of
+//! each entity that kctl took over from another tool. Each set starts as a copy of the previous
+//! one, so it may still list the creations and adoptions of earlier revisions.
 
 use std::collections::BTreeMap;
 
@@ -44,9 +46,8 @@ pub fn derive_edits(
                 is_optional: false,
             });
         };
-        // If both sets list the id as created, the creation belongs to the earlier revision.
-        let is_new_to_kong = after.created.contains(id) && !before.created.contains(id);
-        let old = if is_new_to_kong {
+        let is_created_by_revision = after.created.contains(id) && !before.created.contains(id);
+        let old = if is_created_by_revision {
             None
         } else {
             let stored = old_entries.get(id.as_str()).copied();
@@ -87,12 +88,12 @@ fn is_same_scope(
     is_adoption || old.scope == new.scope || before.parents.get(id) == after.parents.get(id)
 }
 
-/// The entity as Kong had it before this revision adopted it. `None` if an earlier revision adopted
-/// it, although `after.adopted` still lists it then.
+/// The entity as Kong had it before this revision adopted it; `None` if this revision did not.
 fn find_adopted<'a>(before: &ConfigSet, after: &'a ConfigSet, id: &str) -> Option<&'a ConfigEntry> {
     let original = after.adopted.get(id)?;
-    let was_managed = before.owned.contains(id) && before.adopted.get(id) == Some(original);
-    (!was_managed && !after.created.contains(id)).then_some(original)
+    let was_adopted_earlier = before.owned.contains(id) && before.adopted.get(id) == Some(original);
+    let was_deleted_since_adoption = after.created.contains(id);
+    (!was_adopted_earlier && !was_deleted_since_adoption).then_some(original)
 }
 
 /// Finds the edited fields. `shown`, the diff that the user saw, says which fields changed.
@@ -194,7 +195,7 @@ pub fn expand_without_agent(
             outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
             outcome.result.clone_from(&in_kong);
         }
-        // If Kong has what kctl has stored, the conflict comes from a later revision of kctl.
+        // Without drift, no other tool has written, so a later revision has caused the conflict.
         let has_drifted = listed.iter().any(|listed| {
             listed.entry.id.as_deref() == Some(id) && listed.state != SyncState::InSync
         });

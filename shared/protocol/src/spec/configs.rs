@@ -38,12 +38,13 @@ pub struct ConfigTask {
     /// Write nothing for now: a person holds the group, or the node that has the declarative file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// Configurations that Kong rejected when the revision was applied. The agent does not try them
-    /// again.
+    /// Configurations that Kong rejected when the revision was applied, by id. The agent does not
+    /// try them again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, Failure>,
-    /// Other tools' edits stay: `heal` only re-creates the configurations that kctl has created and
-    /// that the declarative file lacks. From feature level 7.
+    /// Limits `heal` to re-creating the configurations that kctl has created and the declarative
+    /// file lacks. A node with such a file always gets `heal`, because older agents write the file
+    /// only then, so this says that the group has turned healing off. From feature level 7.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_edits: bool,
 }
@@ -70,6 +71,7 @@ pub struct ConfigReport {
     pub refused: BTreeMap<String, Failure>,
     /// Why the agent cannot compare or write at the moment. It retries.
     pub waiting: Option<Failure>,
+    /// The latest repair of drift.
     #[serde(default)]
     pub healed: Option<HealReport>,
     /// Plugins that the comparison left out.
@@ -229,8 +231,8 @@ impl ConfigReport {
         if self.drift.len() > MAX_DRIFT_CONDITIONS {
             // `drift` lists only the first few, so estimate the total from `differing`.
             let drifted = (self.differing as usize).saturating_sub(self.refused.len());
-            let rest = drifted.max(self.drift.len()) - MAX_DRIFT_CONDITIONS;
-            let rest = plural::count(rest, "more configuration");
+            let not_shown = drifted.max(self.drift.len()) - MAX_DRIFT_CONDITIONS;
+            let rest = plural::count(not_shown, "more configuration");
             let message = format!("changed without kctl: {rest}");
             conditions.push(Failure::new(Code::CONFIG_DRIFT, message));
         }

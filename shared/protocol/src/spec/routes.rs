@@ -86,12 +86,11 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Maps the key of a route or pool to the key of its candidate pool, and back. That pool has
-    /// the route's own requests, plus those that may have been its own.
+    /// Maps the key of a route or pool to the key of its candidate pool, and back.
     ///
-    /// For example, the log shows whether a successful request went to `orders` or to `shop`, but
-    /// not a failed one. The failures then count under "orders or shop", which has no earlier
-    /// traffic to compare with. The candidate pool of `orders` adds them to a route that has.
+    /// A log may show the route of successful requests, but not of failed ones. The failures then
+    /// count under "orders or shop", which has no earlier traffic to compare with. Both routes are
+    /// candidates for them, so each gets a pool of its own requests plus those failures.
     pub fn flip_candidate_key(key: RouteKey) -> RouteKey {
         !key
     }
@@ -105,7 +104,8 @@ pub struct RouteLabel {
     pub protocol: RouteProtocol,
     /// It stands for several routes.
     pub is_ambiguous: bool,
-    /// The change affects each of these requests. Otherwise it may affect any of them, or none.
+    /// The change surely affects every request that is counted under this label. If false, that
+    /// depends on something that the log does not show, such as the consumer.
     pub is_certain: bool,
     /// Other routes have the same configuration and plugins. Requests on any route of their
     /// [`Pool`] test this one too.

@@ -36,8 +36,9 @@ impl Planner<'_> {
                 UndoVerdict::Refused(obstacle) => {
                     self.fail_unless_overwritable(operation, obstacle)?
                 }
-                // Take all others back. The step's dry run checks whether that is possible.
-                _ => {}
+                UndoVerdict::TakeBack => {}
+                // Plan these too. The step's dry run checks whether the undo is possible.
+                UndoVerdict::PluginRemoved | UndoVerdict::MayConflict | UndoVerdict::Hindered => {}
             }
             if let Some(former) = operation.former_release() {
                 former_releases.insert(former.release);
@@ -61,7 +62,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Turns the obstacle into an error, unless it is a later change and `--overwrite` is set.
+    /// Turns the obstacle into an error. `--overwrite` allows two obstacles: a later change has
+    /// replaced the release, or has added configurations that a removal would delete.
     fn fail_unless_overwritable(
         &self,
         operation: &Operation,
@@ -75,9 +77,10 @@ impl Planner<'_> {
             UndoObstacle::Replaced(later) => {
                 // `later` is `None` if an undo or a forgotten change has replaced the release.
                 // Then name the change of the plugin's last operation, if that is still known.
-                let last = history_of(self.group, plugin).last();
-                let last = last.and_then(|last| self.group.change_of_operation(&last.operation));
-                (later.or(last), format!("the release of {plugin}"))
+                let last_change = history_of(self.group, plugin)
+                    .last()
+                    .and_then(|entry| self.group.change_of_operation(&entry.operation));
+                (later.or(last_change), format!("the release of {plugin}"))
             }
             UndoObstacle::Configured(later) => (Some(later), format!("configurations of {plugin}")),
             UndoObstacle::Adopted => {
@@ -106,6 +109,7 @@ impl Planner<'_> {
     }
 
     fn build_return(&self, operation: &Operation) -> Result<v1::UndoRequest, Fault> {
+        // The number of the entry in the plugin's history that has the former release.
         let to = self
             .history
             .find_former_revision(operation)
@@ -140,7 +144,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The nodes that have the plugin now, or had it before its removal.
+    /// The nodes that have the plugin now, or had it before its removal, except those that leave.
     fn build_target(&self, operation: &Operation) -> v1::Target {
         let record = self.group.plugins.get(&operation.plugin);
         match record.map_or(&operation.target, |record| &record.target) {

@@ -1,7 +1,8 @@
 //! Runs the statistics of [`verdict`] on a node as a whole, and on the routes of the change.
 //!
 //! The node gets the change at `changed_at`, and all its workers have it from `served_at` on. The
-//! statistics compare the answers before the time `at` with those since the time `from`.
+//! statistics take two times: the traffic before `at` is the baseline, and the traffic since `from`
+//! is compared with it.
 
 use kctl_protocol::name::GroupName;
 use kctl_state::state::model::ClusterState;
@@ -22,10 +23,9 @@ pub(in crate::traffic) fn judge(
     peers: &[NodeTraffic<'_>],
 ) -> Vec<TrafficFinding> {
     let mut findings = judge_whole_node(node, peers);
-    findings.extend(
-        node.traffic
-            .find_side_effect(state, group, node.changed_at, peers),
-    );
+    let traffic = &node.traffic;
+    let new_lua_error = traffic.find_side_effect(state, group, node.changed_at, peers);
+    findings.extend(new_lua_error);
     if let Some(routes) = node.routes {
         let on_routes = judge_changed_routes(state, node, routes, peers);
         // Both branches keep all findings. The more telling list goes first, so that its findings
@@ -56,14 +56,14 @@ fn judge_whole_node(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tr
     findings
 }
 
-/// Whether the routes' figures tell more than the node's: several changed routes had requests,
-/// or the changed routes gave less than half of the node's answers.
+/// Whether the routes' figures tell more than the node's total. The total blurs harm if it mixes
+/// several changed routes, or if more than half of its answers are from other routes.
 fn do_routes_tell_more(node: &ChangedNode<'_>, routes: NodeRoutes<'_>) -> bool {
     let changed_at = routes.node_time(node.changed_at);
     let answers = routes.all.since(changed_at).answers();
     let on_changed_routes = routes.watched.total.since(changed_at).answers();
-    let routes_with_requests = routes.watched.listed.len();
-    routes_with_requests > 1 || 2 * on_changed_routes < answers
+    let changed_routes_in_use = routes.watched.listed.len();
+    changed_routes_in_use > 1 || 2 * on_changed_routes < answers
 }
 
 fn judge_changed_routes(
@@ -98,8 +98,10 @@ fn judge_changed_routes(
         let early_findings = judge_routes(since_change);
         findings.extend(early_findings.into_iter().filter(TrafficFinding::is_clear));
     }
-    // There are peers, but none has figures by route. An upstream may be failing for them too.
-    if peer_routes.is_empty() && !peers.is_empty() {
+    // A failing or slow upstream would hit the peers too. Without their figures by route, that
+    // cannot be ruled out, so such harm is at most suspected.
+    let peers_lack_route_figures = peer_routes.is_empty() && !peers.is_empty();
+    if peers_lack_route_figures {
         for finding in &mut findings {
             if matches!(finding.harm, Harm::UpstreamErrors | Harm::Slowness) {
                 finding.certainty = finding.certainty.min(Certainty::Suspected);

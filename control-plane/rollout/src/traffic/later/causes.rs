@@ -34,6 +34,7 @@ pub(super) struct Cause<'a> {
     plugins: BTreeSet<&'a str>,
     /// Whether agents report which routes it affects. If not, it may affect any.
     is_watched: bool,
+    /// Since when it may have reached clients. For a release, that is after the part's own start.
     began_at: Timestamp,
     /// Since when all of Kong's workers have it.
     served_at: Option<Timestamp>,
@@ -49,7 +50,7 @@ enum Fate {
     },
     /// It takes an earlier change back.
     Undo {
-        /// When that earlier change began.
+        /// When the oldest part that it takes back began; this also identifies that part.
         undone_start: Timestamp,
         has_ended_harm: bool,
     },
@@ -64,7 +65,7 @@ pub(super) fn list<'a>(
     now: Timestamp,
 ) -> Vec<Cause<'a>> {
     let mut histories = BTreeMap::new();
-    let mut is_watched = false;
+    let mut has_any_passed = false;
     let mut causes = Vec::new();
     for recent in parts {
         let Some(group) = state.groups.get(recent.group) else {
@@ -79,7 +80,7 @@ pub(super) fn list<'a>(
         });
         // Agents report routes for the first part that has passed the traffic check of its own
         // rollout, and for all parts after it.
-        is_watched |= recent.has_passed();
+        has_any_passed |= recent.has_passed();
         let own = history.list_effects_of(recent.part);
         // Taking existing configurations over changes nothing for clients.
         if own.iter().any(PartEffect::only_adopts) {
@@ -90,7 +91,7 @@ pub(super) fn list<'a>(
             recent: *recent,
             key: part_key(recent.group, recent.part),
             plugins: lasting.map(|effect| effect.plugin).collect(),
-            is_watched,
+            is_watched: has_any_passed,
             began_at: find_start(recent.part),
             served_at: history.find_served_since(recent.part),
             fate: history.find_fate(recent.part, &own),
@@ -182,9 +183,9 @@ impl<'a> History<'a> {
 }
 
 impl Cause<'_> {
-    /// Whether it may affect a route that the agents report under the keys in `watches`.
-    pub fn may_touch(&self, watches: &BTreeSet<&str>) -> bool {
-        !self.is_watched || watches.contains(self.key.as_str())
+    /// Whether it may affect a route, given the keys of the watches that include the route.
+    pub fn may_touch(&self, watch_keys: &BTreeSet<&str>) -> bool {
+        !self.is_watched || watch_keys.contains(self.key.as_str())
     }
 
     /// Whether it was reverted, and the responses in `span` are from while it was in effect. They
@@ -236,14 +237,14 @@ impl Cause<'_> {
                 .is_some_and(|at| turn.latest_at <= at.plus_ms(BLUR_MS))
     }
 
-    /// Whether it undoes one of the recent `changes`. It then only restores the route's past.
-    fn undoes_any(&self, changes: &[&Self]) -> bool {
+    /// Whether it undoes one of the `candidates`. It then only restores the route's past.
+    fn undoes_any(&self, candidates: &[&Self]) -> bool {
         let Fate::Undo { undone_start, .. } = self.fate else {
             return false;
         };
-        changes
+        candidates
             .iter()
-            .any(|change| change.recent.part.began_at() == undone_start)
+            .any(|other| other.recent.part.began_at() == undone_start)
     }
 
     /// Whether it is a release that may send a rarely used route to a wrong upstream. On a busier
@@ -253,7 +254,8 @@ impl Cause<'_> {
             return false;
         };
         let is_new_code = operation.kind != OperationKind::Remove && self.fate == Fate::Lasts;
-        let is_rare = turn.began.end().since(*turn.began.start()) >= RARE_PAUSE_MS;
+        let pause_before_harm_ms = turn.began.end().since(*turn.began.start());
+        let is_rare = pause_before_harm_ms >= RARE_PAUSE_MS;
         is_new_code && is_rare && !self.has_served_well(turn)
     }
 
@@ -273,14 +275,14 @@ impl Cause<'_> {
     }
 }
 
-/// Chooses which of a route's `changes` to blame for the turn, normally the last one before it.
-/// Blames none if the turn may be intended, or an outage, or fixed already.
-pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'c Cause<'a>> {
-    let mut suspects = list_in_effect(changes, turn);
+/// Chooses which of a route's `candidates` to blame for the turn, normally the last one before it.
+/// Blames none if the turn may be intended, an upstream's own outage, or fixed already.
+pub(super) fn blame<'c, 'a>(candidates: &[&'c Cause<'a>], turn: &Turn) -> Option<&'c Cause<'a>> {
+    let mut suspects = list_in_effect(candidates, turn);
     let last = *suspects.last()?;
     // An earlier change stays a suspect unless the route worked with it, or it is only an undo.
     suspects.retain(|other| {
-        let is_ruled_out = other.has_served_well(turn) || other.undoes_any(changes);
+        let is_ruled_out = other.has_served_well(turn) || other.undoes_any(candidates);
         other.key == last.key || !is_ruled_out
     });
     if suspects.iter().any(|other| other.may_intend(turn.harm)) {
@@ -294,7 +296,7 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
             .unwrap_or(last),
     };
 
-    let may_be_fixed = changes
+    let may_be_fixed = candidates
         .iter()
         .any(|later| later.may_have_fixed(cause, turn));
     // An undo that has ended harm is never blamed.
@@ -305,11 +307,11 @@ pub(super) fn blame<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Option<&'
     (cause.recent.has_passed() && began_in_time && !is_cure && !may_be_fixed).then_some(cause)
 }
 
-/// If a route's `changes` first configured a plugin and later changed its release, finds when Kong
-/// began to serve that configuration. Denials that began then are intended. So a release that ends
-/// them is no fix: it admits clients that the plugin should deny.
-pub(super) fn find_first_configuration(changes: &[&Cause<'_>]) -> Option<Timestamp> {
-    let mut lasting = changes.to_vec();
+/// If a route's `candidates` first configured a plugin and then changed its release, finds when
+/// Kong began to serve that configuration. Denials that began then are intended. So a release that
+/// ends them is no fix: it admits clients that the plugin should deny.
+pub(super) fn find_first_configuration(candidates: &[&Cause<'_>]) -> Option<Timestamp> {
+    let mut lasting = candidates.to_vec();
     lasting.retain(|cause| cause.is_watched && cause.fate == Fate::Lasts);
     let release = lasting
         .iter()
@@ -323,19 +325,20 @@ pub(super) fn find_first_configuration(changes: &[&Cause<'_>]) -> Option<Timesta
     }
 }
 
-/// Lists the `changes` that began before the turn and are still in effect.
-fn list_in_effect<'c, 'a>(changes: &[&'c Cause<'a>], turn: &Turn) -> Vec<&'c Cause<'a>> {
-    let mut earlier = changes.to_vec();
+/// Lists the `candidates` that began before the turn and are still in effect.
+fn list_in_effect<'c, 'a>(candidates: &[&'c Cause<'a>], turn: &Turn) -> Vec<&'c Cause<'a>> {
+    let mut earlier = candidates.to_vec();
     earlier.retain(|cause| cause.is_watched && cause.began_at <= turn.began.end().plus_ms(BLUR_MS));
-    let last_lasting = earlier
+    let last_lasting_start = earlier
         .iter()
         .rfind(|cause| cause.fate == Fate::Lasts)
         .map(|cause| cause.began_at);
     earlier.retain(|cause| match cause.fate {
         Fate::Lasts => true,
         Fate::Reverted { .. } => false,
-        // A change and its undo cancel out if both came after the last lasting change.
-        Fate::Undo { undone_start, .. } => last_lasting.is_none_or(|at| undone_start <= at),
+        // Drop an undo if it and the undone change both came after the last lasting one: they
+        // cancel out.
+        Fate::Undo { undone_start, .. } => last_lasting_start.is_none_or(|at| undone_start <= at),
     });
     earlier
 }

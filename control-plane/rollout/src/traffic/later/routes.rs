@@ -27,8 +27,8 @@ use crate::traffic::verdict::routes::turn::{OmittedTime, Turn, find_turns};
 
 /// More nodes add nothing to the verdict on a route.
 const MAX_SUMMED_NODES: usize = 16;
-/// One in this many nodes must suspect a route. Healthy nodes do not list it, so the stray errors
-/// of a large group would add up to a total failure.
+/// At least one in this many nodes must suspect a route. Nodes on which it works do not report it.
+/// So without this limit, a few nodes' stray errors would look like the whole group's traffic.
 const SUSPECTING_ONE_IN: usize = 4;
 
 /// One kind of harm that one part of a change does: an operation, or a revision of configurations.
@@ -80,7 +80,7 @@ pub fn find_in_group<'a>(
         .filter(|(report, _)| report.usual.answers() > 0 || !report.trails.is_empty())
         .filter(|(_, traffic)| fleet.is_kong_running(traffic.node, now))
         .collect();
-    let routes = list_suspected(&reports);
+    let routes = list_suspected_routes(&reports);
     // The nodes of a group get the same changes, so any one of them serves to list those.
     let Some((traffic, _)) = routes.iter().flatten().next() else {
         return Vec::new();
@@ -88,10 +88,11 @@ pub fn find_in_group<'a>(
     // A trail's `watches` are the keys of the changes that affect its route.
     let suspected_changes: BTreeSet<&str> = routes
         .iter()
-        .flat_map(|by_node| select_suspected(by_node))
+        .flat_map(|by_node| select_suspected_trails(by_node))
         .flat_map(|trail| &trail.watches)
         .map(String::as_str)
         .collect();
+    // The operations and revisions that are in progress or ended lately.
     let parts = recent::list_parts(state, fleet, traffic.node, &suspected_changes, now);
     let causes = causes::list(state, &parts, traffic.report.config_delay_ms, now);
     // The baseline: the recent responses of all routes that are not suspected.
@@ -120,6 +121,7 @@ pub fn find_in_group<'a>(
 fn merge_routes<'a>(mut found: Vec<RouteHarm<'a>>) -> Vec<RouteHarm<'a>> {
     found.sort_by_key(|harm| *harm.turn.began.end());
     let mut harms: Vec<RouteHarm<'a>> = Vec::new();
+    // For each entry of `harms`, the text of its figures by place.
     let mut figures: Vec<BTreeMap<String, String>> = Vec::new();
     for harm in found {
         let same = harms.iter().position(|first| {
@@ -191,7 +193,9 @@ pub fn find_denials(
 }
 
 /// Collects the trails of each route that enough nodes suspect.
-fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<NodeTrails<'a>> {
+fn list_suspected_routes<'a>(
+    reports: &[(&'a LaterReport, NodeTraffic<'a>)],
+) -> Vec<NodeTrails<'a>> {
     let mut suspicions = BTreeMap::<RouteKey, usize>::new();
     for (key, trail) in reports.iter().flat_map(|(report, _)| &report.trails) {
         if trail.is_suspected() {
@@ -210,7 +214,9 @@ fn list_suspected<'a>(reports: &[(&'a LaterReport, NodeTraffic<'a>)]) -> Vec<Nod
 }
 
 /// The trails in which nodes suspect harm, up to [`MAX_SUMMED_NODES`].
-fn select_suspected<'a>(by_node: &[(NodeTraffic<'_>, &'a RouteTrail)]) -> Vec<&'a RouteTrail> {
+fn select_suspected_trails<'a>(
+    by_node: &[(NodeTraffic<'_>, &'a RouteTrail)],
+) -> Vec<&'a RouteTrail> {
     let trails = by_node.iter().map(|(_, trail)| *trail);
     let suspected = trails.filter(|trail| trail.is_suspected());
     suspected.take(MAX_SUMMED_NODES).collect()
@@ -230,18 +236,18 @@ fn judge<'a>(
     usual: RouteCounts,
     now: Timestamp,
 ) -> Verdict<'a> {
-    let trails = select_suspected(by_node);
-    let watches = list_agreed_changes(&trails);
+    let trails = select_suspected_trails(by_node);
+    let change_keys = list_agreed_changes(&trails);
     let changes: Vec<_> = causes
         .iter()
-        .filter(|cause| cause.may_touch(&watches))
+        .filter(|cause| cause.may_touch(&change_keys))
         .collect();
 
     // A route that denied everybody may now admit clients. That is harm only if the denials were
     // intended, which is likely if other routes of the same changes admitted clients all along.
-    let were_denials_intended = trails.iter().any(|trail| trail.has_open_neighbour);
+    let have_other_routes_admitted = trails.iter().any(|trail| trail.has_open_neighbour);
     let mut turns = list_turns(by_node, &changes, usual, now);
-    turns.retain(|turn| were_denials_intended || !turn.opens_closed_route);
+    turns.retain(|turn| have_other_routes_admitted || !turn.opens_closed_route);
 
     let name = trails.first().map_or("", |trail| trail.name.as_str());
     let mut verdict = Verdict::default();
@@ -272,8 +278,8 @@ fn list_turns(
 ) -> Vec<Turn> {
     let (mut spans, gaps) = collect_spans(by_node, changes);
     let mut turns = find_turns(&spans, &gaps, usual, now);
-    // A route may admit all clients, then get the plugin and deny some, and then admit all again
-    // under a broken release. The first period hides that turn, so search again without it.
+    // A broken release may admit the clients that the plugin denied (`Harm::Admissions`). That
+    // looks normal beside the time before the plugin was configured, so search again without it.
     if let Some(configured_at) = causes::find_first_configuration(changes) {
         spans.retain(|span| span.middle() >= configured_at);
         let end_of_denials = find_turns(&spans, &gaps, usual, now)
@@ -302,7 +308,8 @@ fn collect_spans(
                 last: traffic.uncapped_leader_time(reported.last),
                 counts: reported.counts,
             };
-            if changes.iter().any(|cause| cause.invalidates(&span)) {
+            let is_from_reverted_change = changes.iter().any(|cause| cause.invalidates(&span));
+            if is_from_reverted_change {
                 let covered_ms = span.last.since(previous_end.unwrap_or(span.first));
                 gaps.push(OmittedTime {
                     end: span.last,

@@ -19,8 +19,7 @@ use crate::waiting::WaitingOn;
 /// Returns the wait for a node whose traffic a fault has hidden: a gap in its counts, as after a
 /// restart, unreadable logs, or a downtime. Returns `None` if one busy node was watched in full.
 ///
-/// An agent finished writing the revision to Kong at `written_at`. `changed_at` is the earliest
-/// time at which it is assumed to have begun.
+/// An agent wrote the revision to Kong between `changed_at`, an estimate, and `written_at`.
 pub(super) fn check(
     watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
@@ -54,6 +53,7 @@ pub(super) fn check(
 fn check_after_gap(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Option<WaitingOn> {
     // The time runs from when all workers had the change, or from the end of the gap if later.
     let time = watch.time_since(node.served_at.max(node.traffic.complete_since()));
+    // A route looks harmed, but has had too few requests to be sure.
     let is_route_suspected = node.findings.iter().any(TrafficFinding::awaits_route);
     let needs_more = node.needs_requests_after_gap(time.watched_ms())
         || (is_route_suspected && !node.has_complete_counts());
@@ -71,12 +71,8 @@ fn check_log_fault(node: &ChangedNode<'_>, written_at: Timestamp) -> Option<Wait
     let name = node.traffic.node;
     let fault = node.traffic.report.log_fault.as_ref()?;
     let message = format!("Kong has the change, but kctl cannot check it on {name}: {fault}");
-    Some(WaitingOn::new(
-        Some(name),
-        Code::TRAFFIC_UNSEEN,
-        message,
-        written_at,
-    ))
+    let code = Code::TRAFFIC_UNSEEN;
+    Some(WaitingOn::new(Some(name), code, message, written_at))
 }
 
 /// Waits for a node that may have had traffic, and went down after the change. The wait ends
@@ -94,8 +90,10 @@ fn check_down(
     let group_nodes = watch.state.nodes_of(watch.group).map(|(node, _)| node);
     let mut nodes = group_nodes.chain(watch.nodes.iter().map(|node| node.traffic.node));
     nodes.find_map(|name| {
-        let since = find_downtime_start(watch, name)?;
-        let was_down_before = changed_at.since(since) > MAX_REPORT_AGE_MS;
+        let down_since = find_downtime_start(watch, name)?;
+        // This may be the time of the node's last report, and the node may have run on until its
+        // next report was due.
+        let was_down_before = changed_at.since(down_since) > MAX_REPORT_AGE_MS;
         let was_idle = watch.node(name).is_some_and(|node| {
             node.has_complete_counts() && !node.traffic.had_steady_traffic(changed_at)
         });
@@ -104,12 +102,8 @@ fn check_down(
             return None;
         }
         let message = format!("Kong has the change, but {name} has stopped reporting its traffic");
-        Some(WaitingOn::new(
-            Some(name),
-            Code::NODE_NOT_REPORTED,
-            message,
-            since,
-        ))
+        let code = Code::NODE_NOT_REPORTED;
+        Some(WaitingOn::new(Some(name), code, message, down_since))
     })
 }
 

@@ -35,10 +35,11 @@ pub(super) fn check_served(watch: &TrafficWatch<'_>, written_at: Timestamp) -> O
         let message = "the nodes are about to report";
         return Some(WaitingOn::new(None, Code::IN_PROGRESS, message, written_at));
     }
-    // A node cannot get the revision while its database is down. `MAX_OUTAGE_MS` counts from the
-    // write or from the start of the outage, whichever is earlier.
+    // A node cannot get the revision while its database is down. Both limits apply: an old outage
+    // does not hold up a new revision, and a new outage does not extend the wait for an old one.
     if let Some(outage) = find_outage(watch)
-        && watch.now.since(outage.since.min(written_at)) < MAX_OUTAGE_MS
+        && watch.now.since(outage.since) < MAX_OUTAGE_MS
+        && watch.now.since(written_at) < MAX_OUTAGE_MS
     {
         return Some(outage);
     }
@@ -72,9 +73,8 @@ pub(super) fn check_errors_ended(
     None
 }
 
-/// Waits for enough requests to judge the revision. This function looks at the nodes' total
-/// traffic, for at most [`WATCH_MS`]. `TrafficWatch::check_traffic` then adds the waits for single
-/// routes.
+/// Waits for enough requests to judge the revision: on the nodes as a whole, for at most
+/// [`WATCH_MS`], and on each changed route.
 pub(super) fn check_traffic(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Option<WaitingOn> {
     let served_at = find_served_at(watch, written_at);
     let is_overdue = watch.now >= served_at.plus_ms(WATCH_MS);
@@ -87,13 +87,14 @@ pub(super) fn check_traffic(watch: &TrafficWatch<'_>, written_at: Timestamp) -> 
     } else {
         Some(Awaited::Requests)
     };
+    // The watch adds what it awaits on the routes, and returns the more specific reason.
     watch.check_traffic(served_at, awaited_on_nodes)
 }
 
 /// Whether the busy nodes have had enough requests in sum, or each was watched for long enough.
 fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: Timestamp) -> bool {
-    // If the nodes count requests by route, a brief watch is enough here, because
-    // `TrafficWatch::check_traffic` waits for requests on the changed routes.
+    // If the nodes count requests by route, a brief watch is enough here, because the changed
+    // routes have their own wait.
     let length_ms = if watch.busy_nodes().all(|node| node.counts_by_route()) {
         BRIEF_WATCH_MS
     } else {
@@ -101,8 +102,7 @@ fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: T
         let delay_ms = watch.measure_delay_ms(written_at);
         WATCH_MS.saturating_sub(delay_ms).max(BRIEF_WATCH_MS)
     };
-    // A node was watched for long enough once its reports reach up to this time.
-    let end = served_at.plus_ms(length_ms);
+    let watch_end = served_at.plus_ms(length_ms);
     let requests: u64 = watch
         .busy_nodes()
         .map(|node| node.traffic.history.since(served_at).requests)
@@ -110,7 +110,7 @@ fn has_seen_enough(watch: &TrafficWatch<'_>, written_at: Timestamp, served_at: T
     requests >= WATCH_REQUESTS
         || watch
             .busy_nodes()
-            .all(|node| node.traffic.history.until >= end)
+            .all(|node| node.traffic.history.until >= watch_end)
 }
 
 /// The reason to wait, if the database of a busy node is down.
@@ -120,7 +120,7 @@ pub(super) fn find_outage(watch: &TrafficWatch<'_>) -> Option<WaitingOn> {
 }
 
 /// When all workers of the busy nodes have the revision. The delay starts over after an outage of
-/// the database.
+/// the database, but at most [`MAX_OUTAGE_MS`] after the write.
 fn find_served_at(watch: &TrafficWatch<'_>, written_at: Timestamp) -> Timestamp {
     // The later of the write and the last time that a node lost or regained its database.
     let readable_at = watch

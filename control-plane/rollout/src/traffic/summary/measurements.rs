@@ -20,8 +20,9 @@ use crate::traffic::{later, traffic_report};
 
 const NO_FIGURES: &str = "no figures from the agent";
 
-/// Adds the chart, and then in this order: the findings, any 5xx that no finding reports, growing
-/// memory, and gaps in the measurements. `exposure` says which requests can have run the change.
+/// Adds the chart of answers over time, and then in this order: the findings, any 5xx that no
+/// finding reports, growing memory, and gaps in the measurements. `exposure` says which requests
+/// can have run the change.
 pub(super) fn add_measurements(
     summary: &mut TrafficSummary,
     state: &ClusterState,
@@ -33,10 +34,9 @@ pub(super) fn add_measurements(
     for finding in &findings {
         finding.add_to(summary, exposure);
     }
-    let reports_server_errors = findings
-        .iter()
-        .any(|reported| reported.finding.harm.code() == Harm::ServerErrors.code());
-    if !reports_server_errors
+    let is_5xx = |harm| matches!(harm, Harm::ServerErrors | Harm::UpstreamErrors);
+    let has_5xx_finding = findings.iter().any(|found| is_5xx(found.finding.harm));
+    if !has_5xx_finding
         && exposure.may_cause(Harm::ServerErrors)
         && let Some(clause) = describe_server_errors_without_rise(nodes)
     {
@@ -49,10 +49,11 @@ pub(super) fn add_measurements(
             .find_map(|node| describe_memory_growth(state, node)),
     );
     add_missing_checks(summary, nodes);
-    summary.has_doubtful_answers |= nodes.is_empty()
-        || nodes
-            .iter()
-            .any(|node| node.count_requests() > 0 && !node.has_statuses());
+    let has_unknown_statuses = nodes
+        .iter()
+        .any(|node| node.count_requests() > 0 && !node.has_statuses());
+    // With this flag, the summary claims only "no Lua errors" instead of "no errors".
+    summary.has_doubtful_answers |= nodes.is_empty() || has_unknown_statuses;
 }
 
 fn describe_server_errors_without_rise(nodes: &[ChangedNode<'_>]) -> Option<String> {
@@ -80,8 +81,8 @@ fn add_missing_checks(summary: &mut TrafficSummary, nodes: &[ChangedNode<'_>]) {
             nodes_by_gap.entry(gap).or_default().push(name);
         }
     }
-    for ((effect, cause), nodes) in nodes_by_gap {
-        summary.add_gap_on(effect, &nodes, cause);
+    for ((missing_check, cause), nodes) in nodes_by_gap {
+        summary.add_gap_on(missing_check, &nodes, cause);
     }
 }
 
@@ -97,7 +98,8 @@ fn list_missing_checks<'a>(node: &ChangedNode<'a>) -> Vec<(&'static str, &'a str
     if since_change.outage_ms > 0 {
         gaps.push(("some requests not checked", "the database was unreachable"));
     }
-    if node.traffic.complete_since() > node.changed_at {
+    let has_gap_since_change = node.traffic.complete_since() > node.changed_at;
+    if has_gap_since_change {
         let cause = "a restart or a fault of the logs";
         gaps.push(("some requests not checked", cause));
     }

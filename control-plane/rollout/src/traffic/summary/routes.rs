@@ -37,8 +37,9 @@ pub(super) struct RouteCoverage<'a> {
     has_requests_without_route: bool,
     /// Some agent watches the routes after the change.
     is_watched_later: bool,
+    /// The watch has found something that got worse.
     has_findings: bool,
-    /// Some finding needs more requests.
+    /// Some finding is only suspected, and needs more requests to be confirmed.
     has_suspicion: bool,
     /// The gRPC calls and stream connections whose outcome the logs do not show.
     protocol_gaps: ProtocolGaps<'a>,
@@ -83,7 +84,8 @@ impl<'a> RouteCoverage<'a> {
 
     fn add_node(&mut self, state: &ClusterState, node: &ChangedNode<'a>, routes: NodeRoutes<'a>) {
         let watched = routes.watched;
-        // From `served_at` on, all workers have the change. The series use the node's clock.
+        // The change was made at `changed_at`, and reached all workers at `served_at`. Both are
+        // times of the leader's clock, but the series use the node's.
         let start = routes.node_time(node.served_at);
         self.route_count = self.route_count.max(watched.route_count);
         self.certain_total += watched.total.since(start);
@@ -156,7 +158,8 @@ impl<'a> RouteCoverage<'a> {
         if is_complete || self.has_requests_without_route {
             return;
         }
-        if self.is_watched_later && state.feature_level >= FeatureLevel::SIX {
+        let can_leader_watch_later = state.feature_level >= FeatureLevel::SIX;
+        if self.is_watched_later && can_leader_watch_later {
             summary
                 .clauses
                 .push("still watching the routes for 10 minutes".to_owned());
@@ -241,6 +244,7 @@ impl<'a> RouteCoverage<'a> {
         ))
     }
 
+    /// The name of a route that had steady requests before the change, and no answer since.
     fn find_silent_route(&self) -> Option<&'a str> {
         self.steady_routes
             .iter()
@@ -277,8 +281,11 @@ impl<'a> RouteCoverage<'a> {
         }
     }
 
-    /// Says how the certain requests were served, and adds any doubt to the summary's notes.
-    /// Returns `None` if a finding, a silent route or `protocol_gaps` has its own clause.
+    /// Says how the certain requests were served. Returns `None` if a finding, a silent route or
+    /// `protocol_gaps` has its own clause.
+    ///
+    /// If the answers may be worse, it sets `has_doubtful_answers`, so that the summary does not
+    /// claim "no errors". It adds the reason to `notes`, the summary's structured form.
     fn describe_outcome(&self, summary: &mut TrafficSummary, is_rescue: bool) -> Option<String> {
         if self.has_findings || self.find_silent_route().is_some() {
             return None;
@@ -375,10 +382,12 @@ impl VisitedRoute<'_> {
         // If clients already got 4xx on other routes, a single one here is probably chance.
         let is_stray = self.since.client_errors == 1 && all_before.client_errors > 0;
         let rejections = Share::new(self.since.client_errors.into(), self.since.answers());
-        (self.before.server_errors == 0 && self.since.server_errors > 0)
-            || (self.before.client_errors == 0 && rejections.ratio() >= DRASTIC && !is_stray)
+        let has_new_5xx = self.before.server_errors == 0 && self.since.server_errors > 0;
+        let has_new_4xx = self.before.client_errors == 0 && rejections.ratio() >= DRASTIC;
+        has_new_5xx || (has_new_4xx && !is_stray)
     }
 
+    /// Whether the share of successes has clearly risen, by a quarter (`DRASTIC`) of all answers.
     fn has_improved(&self) -> bool {
         let since = Share::new(self.since.successes.into(), self.since.answers());
         let before = Share::new(self.before.successes.into(), self.before.answers());

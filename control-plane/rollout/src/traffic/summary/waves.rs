@@ -36,7 +36,7 @@ const UNCOUNTED: &str = "requests not counted (no access log or Status API)";
 pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) -> TrafficSummary {
     let policy = &round.operation.policy;
     let mut reports = Vec::new();
-    let mut silent_nodes = Vec::new();
+    let mut without_report = Vec::new();
     let waves = passed_waves(round.operation).chain([wave]);
     for (node, entry) in waves.flat_map(OperationStep::verified_nodes) {
         if round.operation.has_departed(node) {
@@ -45,7 +45,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
         let is_lost = round.fleet.liveness(node, round.now) == Liveness::Lost;
         match find_agent_counts(round, node, entry) {
             Some(report) if !is_lost => reports.push((node, report)),
-            _ => silent_nodes.push(node.as_str()),
+            _ => without_report.push(node.as_str()),
         }
     }
 
@@ -56,6 +56,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
         }
         TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
         TrafficCheck::Report | TrafficCheck::Enforce => {
+            // The summary names the findings, what got worse, even if the policy ignores them.
             let needs_findings = true;
             let watch = release::build_watch(round, wave, needs_findings);
             describe_traffic(round, &watch, &reports)
@@ -67,7 +68,7 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
         summary.clauses.push(probes);
     }
     if policy.is_watched() {
-        summary.add_gap_on("not checked", &silent_nodes, "no report from the agent");
+        summary.add_gap_on("not checked", &without_report, "no report from the agent");
     }
     if policy.bake_ms > 0 && !has_any_node_baked(round.operation, wave) {
         summary.add_gaps(["no bake (there is only one wave)".into()]);
@@ -81,17 +82,15 @@ fn describe_traffic(
     reports: &[(&NodeId, &AgentCounts)],
 ) -> TrafficSummary {
     let names = reports.iter().map(|(node, _)| *node);
-    let nodes: Vec<_> = names
-        .clone()
-        .filter_map(|node| watch.node(node).cloned())
-        .collect();
-    let with_log: Vec<_> = reports
+    let watched = names.clone().filter_map(|node| watch.node(node));
+    let nodes: Vec<_> = watched.cloned().collect();
+    let with_error_log: Vec<_> = reports
         .iter()
         .filter(|(node, _)| explain_unreadable_log(round.fleet, node).is_none())
         .map(|(_, report)| *report)
         .collect();
     // Kong may log the error of a timer without a stack, and so without a plugin.
-    let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = with_log
+    let (plugin_errors, timer_errors): (Vec<_>, Vec<_>) = with_error_log
         .iter()
         .flat_map(|report| &report.errors)
         .partition(|error| lua_errors::has_plugin(error));
@@ -104,9 +103,9 @@ fn describe_traffic(
         let undoes_harmful_change = round.operation.policy.purpose == Purpose::Rescue;
         routes.add_requests(&mut summary, undoes_harmful_change);
     }
-    if !with_log.is_empty() {
+    if !with_error_log.is_empty() {
         let errors = describe_plugin_errors(round, &plugin_errors);
-        add_whole_nodes(&mut summary, round, &with_log, &nodes, errors);
+        add_node_totals(&mut summary, round, &with_error_log, &nodes, errors);
     }
     summary.add_warnings(describe_timer_errors(&timer_errors));
     add_unreadable_logs(&mut summary, round.fleet, names.clone());
@@ -117,6 +116,7 @@ fn describe_traffic(
     } else {
         Exposure::Unused
     };
+    // The findings, then the nodes without figures, then those that cannot count by route.
     add_measurements(&mut summary, round.state, &nodes, exposure);
     add_unmeasured(&mut summary, watch, names);
     if !watch.may_affect_routes {
@@ -142,6 +142,7 @@ fn describe_unvisited(operation: &Operation, routes: &RouteCoverage<'_>) -> Stri
     } else {
         "client's request"
     };
+    // The counts may miss requests, for example those still in the buffer of a log.
     let ran = if routes.may_lack_requests {
         "was seen to run"
     } else {
@@ -164,7 +165,7 @@ fn could_add_probe(round: &PlanningRound<'_>, nodes: &[ChangedNode<'_>]) -> bool
 
 /// Adds all requests of the nodes, and the plugin's `errors`. In the summary, this total follows
 /// the clauses that count only the requests on the plugin's routes.
-fn add_whole_nodes(
+fn add_node_totals(
     summary: &mut TrafficSummary,
     round: &PlanningRound<'_>,
     reports: &[&AgentCounts],
@@ -174,7 +175,8 @@ fn add_whole_nodes(
     // An agent counts only once its node is verified, whereas routes are counted from the reload.
     // After a clause about routes, take the larger count, so that the total is not below theirs.
     let mut requests: u64 = reports.iter().filter_map(|report| report.requests).sum();
-    if !summary.clauses.is_empty() {
+    let follows_route_clause = !summary.clauses.is_empty();
+    if follows_route_clause {
         requests = requests.max(nodes.iter().map(ChangedNode::count_requests).sum());
     }
 
@@ -183,13 +185,14 @@ fn add_whole_nodes(
             Some(errors) => summary.add_warnings([format!("{no_traffic}, {errors}")]),
             // Without traffic, "no Lua errors" would claim a check that did not happen.
             None if summary.notes.gaps.is_empty() => summary.add_gaps([no_traffic.to_owned()]),
-            // The gap about the routes has said enough.
+            // The notes already have a gap about the routes, so this is only a clause.
             None => summary.clauses.push(no_traffic.to_owned()),
         };
     }
 
     // A true count of 0 was handled above. Here, 0 means that some agent could not count.
     let requests = if requests == 0 {
+        // Only a note here, because the text becomes part of a clause below.
         summary.notes.gaps.push(UNCOUNTED.to_owned());
         UNCOUNTED.to_owned()
     } else {

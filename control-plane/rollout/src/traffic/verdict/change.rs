@@ -44,35 +44,35 @@ impl<'a> NodeChangeTraffic<'a> {
 
 /// Sums up the minute before `at`, from its first request on.
 ///
-/// The loop adds the timeline's slices from the newest to the oldest. Once it has enough requests,
-/// it stops early at a reload, or at a period of errors from which the node had recovered. Such
-/// errors would raise the baseline, and so hide a change that causes as many.
+/// The history consists of short slices of time, which the loop adds from the newest to the oldest.
+/// Once it has enough requests, it stops early at a reload, or at trouble from which the node had
+/// recovered. Those old errors would raise the baseline, and so hide a change that causes as many.
 pub fn measure_baseline(node: History<'_>, at: Timestamp) -> Counts {
-    let mut newer_slices = Counts::default();
+    let mut sum_so_far = Counts::default();
     let mut baseline = Counts::default();
-    let mut has_recent_trouble = false;
+    let mut was_troubled_at_change = false;
 
     for (_, slice) in node.up_to(at).spans() {
-        if !has_recent_trouble && was_worse_than_later(slice.counts, newer_slices) {
-            let had_recovered = newer_slices.ms >= RECOVERY_MS;
+        if !was_troubled_at_change && was_worse_than_later(slice.counts, sum_so_far) {
+            let had_recovered = sum_so_far.ms >= RECOVERY_MS;
             if had_recovered {
                 break;
             }
-            // The trouble lasted until shortly before `at`, so all of it belongs to the baseline.
-            has_recent_trouble = true;
+            // The trouble lasted until shortly before `at`, so the change is not to blame for it.
+            // Keep all of it in the baseline, and stop looking for a recovery.
+            was_troubled_at_change = true;
         }
 
-        newer_slices += without_outage(slice.counts);
-        // Idle slices join the baseline only once an older slice has traffic. Idle time before the
-        // first request would lower the rates.
+        sum_so_far += without_outage(slice.counts);
+        // The baseline is the sum up to the oldest slice with traffic. Idle time before the first
+        // request would lower its rates.
         let has_traffic = slice.counts.requests + slice.counts.crashes > 0;
         if has_traffic {
-            baseline = newer_slices;
+            baseline = sum_so_far;
         }
 
-        let ends_at_reload =
-            slice.is_reload && newer_slices.requests >= SUFFICIENT_BASELINE_REQUESTS;
-        if newer_slices.ms >= BASELINE_MS || ends_at_reload {
+        let ends_at_reload = slice.is_reload && sum_so_far.requests >= SUFFICIENT_BASELINE_REQUESTS;
+        if sum_so_far.ms >= BASELINE_MS || ends_at_reload {
             break;
         }
     }

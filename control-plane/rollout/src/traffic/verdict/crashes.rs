@@ -15,16 +15,18 @@ const CRASH_FACTOR: u64 = 4;
 /// Fewer crashes give no rate that could be compared with an earlier one.
 const MIN_CRASHES_FOR_RATE: u64 = 3;
 
-/// Compares the crashes before `change.at`, the time of the change, with those since `change.from`.
-/// That is the same time or a later one, from which the traffic counts as the change's result.
+/// Compares the crashes before the change with those since `judged_from`. That is later than
+/// `changed_at` if the node served the change only later, or if only recent traffic is judged.
 pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFinding> {
-    let baseline = measure_baseline(change.node, change.at);
-    let since = change.node.since(change.from);
+    let changed_at = change.at;
+    let judged_from = change.from;
+    let baseline = measure_baseline(change.node, changed_at);
+    let since = change.node.since(judged_from);
     // Crashes that began seconds before the change hardly show in the rate of a whole minute, so
     // compare with those seconds too.
     if since.crashes == 0
         || !has_higher_crash_rate(since, baseline)
-        || !has_higher_crash_rate(since, measure_just_before(change.node, change.at))
+        || !has_higher_crash_rate(since, measure_just_before(change.node, changed_at))
     {
         return None;
     }
@@ -32,13 +34,13 @@ pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFindi
     let peer_crashes: u64 = change
         .peers
         .iter()
-        .map(|peer| peer.since(change.from).crashes)
+        .map(|peer| peer.since(judged_from).crashes)
         .sum();
     let until_all_peers_reported = change.comparable_history();
     let certainty = if CRASH_FACTOR * peer_crashes >= since.crashes {
         // The peers crash too, so the cause is not the change.
         Certainty::Explained
-    } else if until_all_peers_reported.since(change.from).crashes == 0 {
+    } else if until_all_peers_reported.since(judged_from).crashes == 0 {
         // All crashes are newer than the last report of some peer, which may have crashed too.
         Certainty::Suspected
     } else {
@@ -56,7 +58,7 @@ pub(super) fn find_crashes(change: NodeChangeTraffic<'_>) -> Option<TrafficFindi
     Some(TrafficFinding {
         harm: Harm::Crashes,
         certainty,
-        // A mere suspicion extends the watch only briefly, up to `WATCH_MS`.
+        // Crashes concern the whole node, so a mere suspicion extends the watch only briefly.
         patience: Patience::OfNode,
         // This field is only for a rise of 4xx.
         lockout: None,

@@ -119,12 +119,13 @@ impl TrafficFinding {
         self.certainty == Certainty::Suspected
     }
 
-    /// Whether it is a reason to watch the whole node for longer.
+    /// Whether it gets the brief extension of the node's watch. A suspicion about a route gets that
+    /// too, besides its own longer one.
     pub fn awaits_node(&self) -> bool {
-        self.is_suspected() && self.patience != Patience::None
+        self.is_suspected() && matches!(self.patience, Patience::OfNode | Patience::OfRoute)
     }
 
-    /// Whether it takes more requests on a route to tell.
+    /// Whether it gets the long extension, to wait for more requests on a route.
     pub fn awaits_route(&self) -> bool {
         self.is_suspected() && self.patience == Patience::OfRoute
     }

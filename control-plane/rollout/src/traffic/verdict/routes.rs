@@ -134,14 +134,14 @@ impl<'a> NodeRoutes<'a> {
             TestedRequests::Route(key) => Some(&self.watched.listed.get(&key)?.series),
             TestedRequests::Pool(key) => {
                 let WatchedRoutes { pools, listed, .. } = self.watched;
-                // The log cannot always tell the route of a failed request. Each route or pool that
-                // it may belong to is then also counted with such requests added, under its key
-                // with all bits inverted. A node that had none reports only the original key.
-                let original = Pool::flip_candidate_key(key);
+                // The log cannot always tell the route of a failed request. So `key` may name a
+                // candidate pool: a route or pool, plus the failures that may have been its own.
+                // A node without such failures reports only that route or pool itself.
+                let key_without_failures = Pool::flip_candidate_key(key);
                 let traffic = pools
                     .get(&key)
-                    .or_else(|| pools.get(&original))
-                    .or_else(|| listed.get(&original))?;
+                    .or_else(|| pools.get(&key_without_failures))
+                    .or_else(|| listed.get(&key_without_failures))?;
                 Some(&traffic.series)
             }
             TestedRequests::Total => Some(&self.watched.total),
@@ -159,17 +159,18 @@ impl<'a> NodeRoutes<'a> {
         let Timeline { until, slices } = &self.report.timeline;
         let mut slices = slices.clone();
         let mut spans = self.watched.total.spans.iter().rev().peekable();
-        let mut start = *until;
+        let mut slice_start = *until;
         // Going back in time, each slice takes the spans whose middle lies in it.
         for slice in slices.iter_mut().rev() {
+            // Keep the slice's durations, and count its answers anew.
             let Counts { ms, outage_ms, .. } = slice.counts;
-            start = start.minus_ms(ms);
+            slice_start = slice_start.minus_ms(ms);
             let mut counts = Counts {
                 ms,
                 outage_ms,
                 ..Counts::default()
             };
-            while let Some(span) = spans.next_if(|span| span.middle() > start) {
+            while let Some(span) = spans.next_if(|span| span.middle() > slice_start) {
                 if !past::was_reverted(self, span, reverted) {
                     counts += span.counts.into();
                 }
@@ -312,8 +313,8 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<TrafficFinding> {
         .ending_at(node.measured_at)
         .up_to(node.complete_until());
     let baseline = measure_baseline(history, at);
-    let is_too_quiet = baseline.requests <= baseline.ms / MAX_MEAN_PAUSE_MS;
-    if is_too_quiet {
+    let has_too_few_requests = baseline.requests <= baseline.ms / MAX_MEAN_PAUSE_MS;
+    if has_too_few_requests {
         return Vec::new();
     }
     // After a fix, requests that used to fail early meet other errors, which it has not caused.
@@ -351,7 +352,7 @@ fn judge_as_node(change: RouteChange<'_>) -> Vec<TrafficFinding> {
     {
         findings.push(TrafficFinding {
             // A lockout says where 4xx have replaced a drastic share of the successes. `shares`
-            // names the whole node, but it was given only the change's routes.
+            // says "the whole node", which here means the total of the change's routes.
             lockout: rejections.lockout.and(Some(Lockout::Total)),
             ..rejections
         });

@@ -19,22 +19,22 @@ const OVERDUE_FACTOR: u64 = 3;
 /// The rate and the longest pause are measured over about this many of the latest requests.
 const ENOUGH_REQUESTS: u64 = 30;
 
-/// How many requests to expect on a series of `node` in the `ms` after a change. `changed_at` is
-/// on the leader's clock, and the series on the node's.
+/// How many requests to expect within `horizon_ms` after a change. `series` has the requests of a
+/// route on `node`, by the node's clock. `changed_at` is on the leader's clock.
 pub fn predict_requests(
     node: NodeRoutes<'_>,
     series: &SpanSeries,
     changed_at: Timestamp,
-    ms: u64,
+    horizon_ms: u64,
 ) -> u64 {
     let (past, _) = series.split_at(node.node_time(changed_at));
     // The node may have been drained for the change, and that silence says nothing about the route.
     // So measure only up to the node's last answer on any route.
-    count_expected(past, node.last_answer_before(changed_at), ms)
+    count_expected(past, node.last_answer_before(changed_at), horizon_ms)
 }
 
-/// How many requests to expect within `ms`. `past` has the requests that were seen until `end`.
-pub(super) fn count_expected(past: &[Span], end: Timestamp, ms: u64) -> u64 {
+/// How many requests to expect within `horizon_ms`. `past` has the requests seen until `end`.
+pub(super) fn count_expected(past: &[Span], end: Timestamp, horizon_ms: u64) -> u64 {
     let Some(last_request_at) = past.last().map(|span| span.last) else {
         return 0;
     };
@@ -47,7 +47,7 @@ pub(super) fn count_expected(past: &[Span], end: Timestamp, ms: u64) -> u64 {
 
     // An agent's report may have a request after `end`. The measured time must include it.
     let measured_ms = end.max(last_request_at).since(rhythm.start).max(1);
-    rhythm.requests.saturating_mul(ms) / measured_ms
+    rhythm.requests.saturating_mul(horizon_ms) / measured_ms
 }
 
 /// How the latest requests of a series were spread over time.
@@ -68,19 +68,19 @@ impl Rhythm {
             start: last_request_at,
             ..Self::default()
         };
-        // A span that begins less than `BURST_MS` before the burst that was counted last is part of
-        // that burst. No burst is counted yet, so start with a time that the newest span passes.
-        let mut counted_burst_at = last_request_at.plus_ms(BURST_MS);
+        // The start of the earliest burst so far. The initial value lies `BURST_MS` after all
+        // requests, so that the newest span counts as a separate burst.
+        let mut later_burst_at = last_request_at.plus_ms(BURST_MS);
         for span in past.iter().rev() {
             let has_enough = rhythm.requests >= ENOUGH_REQUESTS && rhythm.bursts >= REGULAR_BURSTS;
             if has_enough || end.since(span.last) >= MAX_AGE_MS {
                 break;
             }
             rhythm.add_earlier_span(span);
-            let is_separate_burst = counted_burst_at.since(span.first) >= BURST_MS;
+            let is_separate_burst = later_burst_at.since(span.first) >= BURST_MS;
             if is_separate_burst {
                 rhythm.bursts += count_bursts(span);
-                counted_burst_at = span.first;
+                later_burst_at = span.first;
             }
         }
         rhythm

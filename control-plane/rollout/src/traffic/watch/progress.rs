@@ -1,8 +1,8 @@
-//! For how long a wave waits for traffic on a node that has loaded a release, and which nodes that
-//! one is compared with (its *peers*).
+//! Decides how long a wave waits for traffic on a node that has loaded a release. Also chooses the
+//! node's peers: the nodes that its traffic is compared with.
 //!
-//! Each node is watched for [`WATCH_REQUESTS`] requests or up to a time limit. If the release seems
-//! to harm requests, that is extended to [`WATCH_MS`].
+//! The watch of a node ends after [`WATCH_REQUESTS`] requests, or at a time limit. If the release
+//! seems to harm requests, it goes on for at least [`WATCH_MS`] in all, to rule out chance.
 
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 
@@ -31,7 +31,7 @@ pub struct WatchProgress {
     pub requests: Option<u64>,
     /// Kong may have configurations of the plugin. Without any, no request would run it.
     pub is_plugin_in_use: bool,
-    /// A peer's reports do not cover a full watch yet.
+    /// A peer has not yet reported its traffic for the whole time of a full watch.
     pub has_lagging_peer: bool,
 }
 
@@ -74,7 +74,8 @@ pub struct PeerCandidates<T> {
 }
 
 impl<T> PeerCandidates<T> {
-    /// Chooses a node's peers. For the last wave, earlier waves stand in for unchanged nodes.
+    /// Chooses a node's peers: the unchanged nodes. If none is left, the current wave is compared
+    /// with earlier waves. Their own nodes then have no peers.
     pub fn choose(&self, is_in_current_wave: bool) -> &[T] {
         if self.unchanged.is_empty() && is_in_current_wave {
             &self.of_earlier_waves

@@ -29,13 +29,12 @@ const SAMPLE_MS: u64 = 2_500;
 /// Rule 3 holds longer on a route where the change may affect only some requests. A success there
 /// may be that of another consumer or route, and so says little about the change.
 const LONGER_SAMPLE_MS: u64 = 6_000;
-/// The watch waits for requests that come at least this often. That includes one request a second,
-/// spread over three nodes.
+/// The watch waits for a route whose requests are at most this far apart on average. That includes
+/// one request a second, spread over three nodes.
 const MAX_PAUSE_MS: u64 = 3_500;
-/// After an unusual answer, the watch also waits for requests that come only this often. Three of
-/// them can still prove harm.
-const UNUSUAL_PAUSE_MS: u64 = 10_000;
-/// The watch gives up on routes that have been silent for this long.
+/// Replaces [`MAX_PAUSE_MS`] after an unusual answer, because three requests can then prove harm.
+const MAX_PAUSE_IF_UNUSUAL_MS: u64 = 10_000;
+/// The watch gives up on a route that stays silent for this long, whatever its average pause.
 const MAX_SILENCE_MS: u64 = 8_000;
 
 /// The watch tests only about this many routes and pools, because it looks up each on every node.
@@ -66,9 +65,9 @@ impl RouteWatch<'_> {
             return None;
         }
         let total = self.collect(TestedRequests::Total);
-        // First test all routes of the change together, and the nodes as a whole.
+        // First test all routes of the change together (`Total`), and all requests of the nodes.
         let mut needs_proof = self.is_harm_suspected() || self.is_unusual(&total, total.before);
-        let mut needs_requests = self.nodes.iter().any(|node| self.awaits_statuses(node))
+        let mut needs_requests = self.nodes.iter().any(|node| self.awaits_buffered_log(node))
             || self.lacks_success(&total)
             || self.lacks_sample(&total, self.choose_total_sample_size())
             || self.lacks_sample(&self.collect(TestedRequests::Node), WATCH_REQUESTS);
@@ -133,8 +132,9 @@ impl RouteWatch<'_> {
         labels
     }
 
-    /// Whether requests were counted whose statuses are still in the buffer of a log.
-    fn awaits_statuses(&self, node: &WatchedNode<'_>) -> bool {
+    /// Whether to wait for the node's first statuses since the change. The agent reads them from
+    /// the access log, so they come late if nginx buffers that log.
+    fn awaits_buffered_log(&self, node: &WatchedNode<'_>) -> bool {
         let report = node.routes.report;
         let served = node.sum_since(TestedRequests::Node, node.served_at);
         let has_statuses = served.answers() > 0;
@@ -143,10 +143,11 @@ impl RouteWatch<'_> {
         }
         // The agent reports a blind spot if it sees statuses too late for a watch, or never.
         let will_come_in_time = report.blind_spots.statuses.is_none();
-        let has_earlier_statuses = !node.routes.all.spans.is_empty();
+        let has_ever_reported_answers = !node.routes.all.spans.is_empty();
         match self.length {
-            // The first wave with traffic has a full watch, which may outlast the usual `WATCH_MS`.
-            WatchLength::Full => will_come_in_time || has_earlier_statuses,
+            // The first wave with traffic has a full watch, which waits even for late statuses.
+            // A brief one waits at most `WATCH_MS`, the usual length of a watch.
+            WatchLength::Full => will_come_in_time || has_ever_reported_answers,
             WatchLength::Brief => will_come_in_time && self.watched_ms < WATCH_MS,
         }
     }
@@ -184,7 +185,8 @@ impl RouteWatch<'_> {
         if served.answers() == 0 {
             return true;
         }
-        // So far, every request has failed.
+        // So far, every request has failed. `server_errors` includes the upstreams' errors, so any
+        // excess is Kong's own.
         let harm = if served.server_errors > served.upstream_errors {
             Harm::ServerErrors
         } else if served.upstream_errors > 0 {
@@ -215,7 +217,7 @@ impl RouteWatch<'_> {
                 let pause_ms = if harm == Harm::Slowness {
                     MAX_PAUSE_MS
                 } else {
-                    UNUSUAL_PAUSE_MS
+                    MAX_PAUSE_IF_UNUSUAL_MS
                 };
                 self.is_undecided(harm) && self.expects_requests(sample, pause_ms)
             })
@@ -223,7 +225,8 @@ impl RouteWatch<'_> {
 
     /// Whether more requests are likely: they came at least every `pause_ms`, and have not stopped.
     fn expects_requests(&self, sample: &Sample, pause_ms: u64) -> bool {
-        sample.comes_every(pause_ms) && sample.silent_ms.min(self.watched_ms) < MAX_SILENCE_MS
+        let silent_in_watch_ms = sample.silent_ms.min(self.watched_ms);
+        sample.comes_every(pause_ms) && silent_in_watch_ms < MAX_SILENCE_MS
     }
 
     /// Whether more requests could lead to a verdict on this harm that matters.

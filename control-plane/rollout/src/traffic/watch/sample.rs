@@ -1,5 +1,8 @@
 //! Sums up what the changed nodes have seen of a route, or of a sum of routes. All these nodes run
 //! the same code, so an answer on one of them counts for all.
+//!
+//! [`TestedRequests`] selects the route or the sum. A node reports its answers as a series of
+//! spans, which are counts for intervals on its own clock; `node_time` converts to that clock.
 
 use std::ops::Range;
 
@@ -14,9 +17,10 @@ use crate::traffic::verdict::routes::{NodeRoutes, TestedRequests};
 /// the forecast of requests.
 const MAX_BASELINE_NODES: usize = 16;
 const MINUTE_MS: u64 = 60_000;
-/// The watch waits for a success or a denial only if those had this share of the answers before the
-/// change, or came this often. A watch is too short to prove that rarer ones have stopped.
+/// The watch waits for a success, or a denial, if those had this share of the answers before the
+/// change.
 const MIN_AWAITED_SHARE: f64 = 0.4;
+/// It also waits if one came this often. A watch is too short to prove that rarer ones have ended.
 const MAX_AWAITED_PAUSE_MS: u64 = 4_500;
 
 /// A node that has the change. Times are on the leader's clock.
@@ -65,7 +69,7 @@ impl WatchedNode<'_> {
         spans.first().map(|span| self.measure_age_ms(span.first))
     }
 
-    /// How long before the end of the node's complete figures `node_time` was.
+    /// The age of `node_time`, measured up to the time for which the node has reported all answers.
     fn measure_age_ms(&self, node_time: Timestamp) -> u64 {
         self.routes
             .node_time(self.routes.complete_until())
@@ -84,7 +88,7 @@ pub(super) struct Sample {
     /// The longest time for which any of the nodes has served the change.
     pub served_ms: u64,
     /// The time since the latest answer, or since a node began to serve the change if that is
-    /// later.
+    /// later. `u64::MAX` if no awaited node has any answer.
     pub silent_ms: u64,
     expected_per_minute: u64,
 }
@@ -112,8 +116,8 @@ impl Sample {
             sample.served += node.sum_since(tested, node.served_at);
             let served_ms = node.measure_served_ms();
             sample.served_ms = sample.served_ms.max(served_ms.unwrap_or_default());
-            let is_earlier = index >= nodes.len();
-            if is_earlier {
+            let has_passed_its_watch = index >= nodes.len();
+            if has_passed_its_watch {
                 continue;
             }
 
@@ -135,17 +139,17 @@ impl Sample {
 
     /// Whether requests come at least once in `pause_ms`.
     pub fn comes_every(&self, pause_ms: u64) -> bool {
-        self.count_expected(pause_ms) >= 1.0
+        self.expect_requests_in(pause_ms) >= 1.0
     }
 
     /// Whether successes, or denials, were frequent enough to wait for one. `count_before` is their
     /// number in `before`.
     pub fn is_worth_awaiting(&self, count_before: u32) -> bool {
         let share = f64::from(count_before) / self.before.answers().max(1) as f64;
-        share >= MIN_AWAITED_SHARE || share * self.count_expected(MAX_AWAITED_PAUSE_MS) >= 1.0
+        share >= MIN_AWAITED_SHARE || share * self.expect_requests_in(MAX_AWAITED_PAUSE_MS) >= 1.0
     }
 
-    fn count_expected(&self, ms: u64) -> f64 {
+    fn expect_requests_in(&self, ms: u64) -> f64 {
         self.expected_per_minute as f64 * ms as f64 / MINUTE_MS as f64
     }
 }

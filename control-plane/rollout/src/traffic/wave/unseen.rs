@@ -33,6 +33,7 @@ pub(crate) fn decide_unseen(round: &PlanningRound<'_>, wave: &OperationStep) -> 
     }
     let mut is_busy_node_down = false;
     let mut first_log_fault = None;
+    // A verified node has proved that it runs the release. Its agent has counted requests since.
     for (node, entry) in wave.verified_nodes() {
         let counts = find_agent_counts(round, node, entry);
         // The agent omits `watched_ms` if it knows that the node is idle.
@@ -72,7 +73,9 @@ pub(super) fn is_down(round: &PlanningRound<'_>, node: &NodeId) -> bool {
     is_kong_down || round.fleet.liveness(node, round.now) == Liveness::Lost
 }
 
-/// Whether `wave` is the first that can show what the release does to clients.
+/// Whether `wave` may pass only once its traffic was seen. Harm must be able to fail the wave, no
+/// person may have promoted it, and it must be the first that can show what the release does to
+/// clients. Only that wave gets a full watch.
 pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &OperationStep) -> bool {
     is_watched_wave(round.operation, wave)
         && is_enforced(round.operation)
@@ -98,7 +101,8 @@ fn pause_for_log_fault(round: &PlanningRound<'_>, node: &NodeId, fault: &str) ->
     }
     // A person has resumed, perhaps after mending the fault. Give the agent time to report that.
     let resumed_at = notes.last().map(|note| note.at).unwrap_or_default();
-    if round.fleet.last_seen(node).since(resumed_at) >= REPORT_DELAY_MS {
+    let is_report_current = round.fleet.last_seen(node).since(resumed_at) >= REPORT_DELAY_MS;
+    if is_report_current {
         return None;
     }
     let message = format!("{node} is about to report whether it sees its logs again");

@@ -61,7 +61,7 @@ fn has_other_installation(state: &ClusterState, node: &NodeId, holder: &Certific
 }
 
 /// Checks what an agent says about itself when it connects, against its certificate and its join
-/// token.
+/// token. An agent's session skips [`check_holder`], so this also sees decommissioned nodes.
 ///
 /// # Errors
 /// `CERTIFICATE_REVOKED`, `WRONG_GROUPING`.
@@ -79,17 +79,17 @@ pub fn check_agent(
         return Err(revoked(node, "it was issued to another installation"));
     }
 
-    // An admission records the group and the installation of the node's last join with a token.
+    // The state keeps the group and the installation of each node's last join with a token.
     let last_join = state.access.admitted.get(node);
-    let has_own_admission = last_join.is_some_and(|last| last.installation == holder.installation);
+    let has_recorded_join = last_join.is_some_and(|last| last.installation == holder.installation);
 
-    // An ephemeral node, such as a container, gets no admission. Instead, its nonce contains the
+    // The join of an ephemeral node, such as a container, is not recorded. Its nonce contains the
     // group that its token was checked against. Other nonces contain no group.
-    if !has_own_admission && let Some(nonce_group) = nonce::group(nonce) {
+    if !has_recorded_join && let Some(nonce_group) = nonce::group(nonce) {
         return ensure_same_group(node, nonce_group, group);
     }
 
-    if !has_own_admission && needs_new_token(state, node, nonce) {
+    if !has_recorded_join && needs_token_to_reuse_id(state, node, nonce) {
         return Err(revoked(node, "the node was decommissioned"));
     }
 
@@ -102,9 +102,9 @@ pub fn check_agent(
     }
 }
 
-/// Whether this installation takes the id of a decommissioned node. No person approves that, so a
-/// join token has to authorize it. Only a cluster that issues its own certificates has such tokens.
-fn needs_new_token(state: &ClusterState, node: &NodeId, nonce: &str) -> bool {
+/// Whether a new installation takes the id of a decommissioned node, and so needs a join token.
+/// False in a cluster that does not issue its own certificates, because it has no such tokens.
+fn needs_token_to_reuse_id(state: &ClusterState, node: &NodeId, nonce: &str) -> bool {
     let Some(decommissioned_node) = state.gone.get(node) else {
         return false;
     };

@@ -159,9 +159,11 @@ fn revision_state(configs: &Configs, step: &ChangeStep) -> Option<ChangeStepStat
     Some(ChangeStepState::Succeeded)
 }
 
-/// Whether revision `number` can skip its own wait for traffic. That holds in an undo whose next
-/// step returns all the revision's plugins to former releases: that step watches the same routes,
-/// and the undo continues whatever the first watch finds.
+/// Whether revision `number` can skip its own wait for traffic.
+///
+/// An undo may restore configurations (`Revert`), and then the former releases of the same plugins
+/// (`Return`). The second step runs whatever the first one's watch finds, and watches the same
+/// routes.
 pub fn is_watched_by_next_step(group: &Group, number: u32) -> bool {
     let Some(change) = group.change_of_revision(number) else {
         return false;
@@ -195,7 +197,8 @@ pub fn find_written(configs: &Configs, number: u32) -> Option<&ConfigRevision> {
         .find(|revision| revision.number >= number && revision.applied.is_some())
 }
 
-/// How many of the revision's configurations Kong has rejected.
+/// How many of the revision's configurations Kong has rejected. `applied` is set once the
+/// revision is written, and holds only the rejected ones.
 pub fn count_refused(revision: &ConfigRevision) -> usize {
     revision.applied.iter().flatten().count()
 }
@@ -214,7 +217,8 @@ pub fn explain_failure(state: &ClusterState, group: &Group, step: &ChangeStep) -
         }
     }
 
-    // Prefer the cause over operations that only followed it back (`BATCH_WENT_BACK` sorts last).
+    // `BATCH_WENT_BACK` only says that an operation rolled back because another one failed. Prefer
+    // any other fault (`false` is less than `true`).
     operations_of(state, step)
         .filter(|operation| operation_state(operation) != ChangeStepState::Succeeded)
         .map(explain_operation)

@@ -39,6 +39,7 @@ pub fn list_open<'a>(
         .revisions
         .iter()
         .rev()
+        // Skips undos, revisions whose watch is not enforced, and denials that a person accepted.
         .filter(|revision| revision.checks_denials())
         .filter_map(|revision| {
             let recorded = revision
@@ -67,7 +68,7 @@ pub fn list_open<'a>(
 struct History<'a> {
     state: &'a ClusterState,
     group: &'a Group,
-    /// The effects that no undo has taken back, newest first.
+    /// What each operation or revision did to each plugin, newest first, unless it was undone.
     lasting: Vec<PartEffect<'a>>,
     live_denials: &'a BTreeMap<u32, Denials>,
 }
@@ -83,7 +84,7 @@ impl<'a> History<'a> {
         let mut was_edited_since = false;
         let is_still_denying = self.live_denials.contains_key(&revision.number);
         for (plugin, edits) in &revision.edits.as_ref()?.by_plugin {
-            // Only the first edits of a plugin are recorded one by one.
+            // To keep the state small, a revision records only the `first` edits of each plugin.
             for edit in &edits.first {
                 if denials.unrelated_scopes.contains(&edit.scope) {
                     continue;

@@ -57,7 +57,8 @@ pub(super) fn decommission(
     Ok(())
 }
 
-/// Whether the operation needs a node, and would have none left without this one.
+/// Whether the operation needs a node, and all its others are leaving, deleted, or containers that
+/// have stopped reporting.
 fn is_indispensable(state: &ClusterState, operation: &Operation, node: &NodeId) -> bool {
     // An operation that rolls back or deletes files may end without nodes, and could not be aborted
     // either.
@@ -195,9 +196,9 @@ pub(in crate::state) fn remove_with_tombstone(
 pub(in crate::state) fn erase_record(state: &mut ClusterState, node: &NodeId) -> Option<Node> {
     let record = state.nodes.remove(node)?;
     for group in state.groups.values_mut() {
-        group.leftovers.retain(|_, nodes| {
-            nodes.remove(node);
-            !nodes.is_empty()
+        group.leftovers.retain(|_plugin, nodes_with_plugin| {
+            nodes_with_plugin.remove(node);
+            !nodes_with_plugin.is_empty()
         });
     }
     Some(record)
@@ -241,15 +242,15 @@ pub(in crate::state) fn remove_from_open_steps(
         }
     }
     if was_in_current_step {
-        // This node may have been the last one that a wave of a removal waited for. Kong is then
-        // scanned again, because people may have configured the plugin meanwhile.
+        // A removal's wave may have waited only for this node. Once it is complete, an agent
+        // scans Kong for the plugin's configurations, because people may have added some meanwhile.
         entities::request_scan_if_wave_complete(operation, at, operation.cursor);
     }
 }
 
-/// Removes nodes that are leaving, silent or gone from the steps that are not over. Newly added
-/// steps may name such nodes, because the leader built them from an earlier state or from earlier
-/// steps.
+/// Removes from the steps that are not over: deleted nodes, leaving nodes, and containers that have
+/// stopped reporting. Newly added steps may name such nodes, because the leader built them from an
+/// earlier state or from earlier steps.
 pub(in crate::state) fn drop_non_staying_nodes(state: &mut ClusterState, operation: &OperationId) {
     if let Some(operation) = state.operations.get_mut(operation) {
         for step in operation.steps.iter_mut().filter(|step| !step.is_over()) {

@@ -3,7 +3,7 @@
 //!
 //! - An install or upgrade has failed, and rolls back.
 //! - A removal starts over, because a configuration of its plugin has appeared in Kong again.
-//! - The operation rolls back as if a person had aborted it; see [`find_abort_like_cause`].
+//! - An operation rolls back with the rest of its batch, or because a removal harms clients.
 //!
 //! The leader computed the new steps while the operation was at step `from`. The command is
 //! rejected as `SUPERSEDED` if they no longer fit.
@@ -44,9 +44,9 @@ pub(in crate::state) fn reroute(
         batch::ensure_batch_can_roll_back(state, operation)?;
     }
 
-    // The leader computed the steps from an earlier state. Fit them to the group's current nodes,
-    // without those that are leaving it.
-    let group_nodes: Vec<_> = state
+    // The leader computed the steps from an earlier state. Fit them to the nodes that operations
+    // include now: those that are neither being decommissioned, nor ephemeral and silent.
+    let staying_nodes: Vec<_> = state
         .staying_nodes_of(&operation.group)
         .map(|(id, _)| id.clone())
         .collect();
@@ -61,7 +61,7 @@ pub(in crate::state) fn reroute(
     let first_new_step = replace_remaining_steps(operation, at, from, steps);
     if operation.kind == OperationKind::Remove {
         // A removal must also reach the nodes that joined after its steps were computed.
-        for node in &group_nodes {
+        for node in &staying_nodes {
             step_nodes::add_joining_node(operation, &state.nodes, node);
         }
     }
@@ -70,7 +70,6 @@ pub(in crate::state) fn reroute(
         operation.error = error;
     }
 
-    // Take nodes that are leaving or have gone out of the new steps.
     maintenance::drop_non_staying_nodes(state, id);
     state.mark_specs_changed(at);
     Ok(vec![Event::Rerouted {
@@ -90,7 +89,8 @@ fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Operation
             operation.phase != Phase::RollingBack && !operation.is_past_point_of_no_return()
         }
         (OperationKind::Install | OperationKind::Upgrade, Phase::RollingBack) => {
-            // Once it re-creates configurations, the plugin that they need must stay.
+            // The undo of a removal ends with a step `Attach`, which re-creates the deleted
+            // configurations. Once that has begun, the plugin that they need must stay.
             operation.phase == Phase::Progressing
                 && !operation.has_begun_to_attach()
                 && operation.is_valid_rollback(steps)

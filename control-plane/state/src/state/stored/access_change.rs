@@ -43,8 +43,8 @@ pub enum AccessChange {
         /// Hash of the request for the certificate, so that a retry counts as no further use.
         key: Digest,
     },
-    /// Like [`Self::Redeem`], for an ephemeral node, such as a container. The id of its
-    /// installation contains `group`, so the cluster need not record which group it may join.
+    /// Like [`Self::Redeem`], for an ephemeral node, such as a container. The token must be
+    /// valid for `group`. The cluster counts the token's use, but keeps no record of the join.
     RedeemEphemeral {
         id: String,
         hash: Digest,
@@ -107,7 +107,7 @@ fn describe_purpose(purpose: &TokenPurpose, level: FeatureLevel) -> String {
         TokenPurpose::Nodes { uses: 1, .. } | TokenPurpose::Members { uses: 1 }
     );
     if level < FeatureLevel::FOUR && is_single_use {
-        // The text ends in "1 time", where older members write "1 times".
+        // Older members write "1 times", so add an "s" to "1 time" to get the same hash.
         return format!("{purpose}s");
     }
     purpose.to_string()

@@ -1,4 +1,4 @@
-//! Records which ephemeral nodes left while an operation ran, and why a node leaves.
+//! Records which ephemeral nodes, such as pods, left while an operation ran, and why a node leaves.
 //!
 //! [`crate::state::churn`] has the rules that change this data.
 
@@ -16,8 +16,8 @@ pub struct Churn {
     /// Nodes that ended unexpectedly after a wave told them to load the release, with the index of
     /// that wave's step. The release may have killed them.
     pub vanished: Vec<(usize, NodeId)>,
-    /// Nodes that had probably ended or not started yet, and so were not reached, when the
-    /// operation succeeded.
+    /// Silent nodes that the operation has missed. Their Kong had probably ended or not started
+    /// yet, so the operation still counts as a complete success.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub absent: BTreeSet<NodeId>,
 }
@@ -31,6 +31,6 @@ pub enum Departure {
     Crashed,
     /// Its agent stopped reporting.
     Silent,
-    /// Another start took its name.
+    /// An agent has registered anew under its name.
     Replaced,
 }

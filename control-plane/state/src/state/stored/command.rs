@@ -157,7 +157,7 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         traffic_notes: Option<Box<TrafficNotes>>,
         /// The grant under which the applier scanned Kong and found no entity of the plugin. If the
-        /// barrier needs a newer scan, the command is rejected. `None` skips that check.
+        /// step needs a newer scan, the command is rejected. `None` skips that check.
         #[serde(default)]
         scanned: Option<Grant>,
     },
@@ -187,8 +187,8 @@ pub enum Command {
         #[serde(default)]
         saved: Option<Digest>,
     },
-    /// Ends the step that re-creates deleted entities. All of them exist again, except those in
-    /// `refused`, which has Kong's error for each id.
+    /// Ends the step `Attach`, which re-creates deleted entities. All of them exist again, except
+    /// those in `refused`, which has Kong's error for each id.
     ConcludeAttach {
         operation: OperationId,
         from: usize,
@@ -201,7 +201,7 @@ pub enum Command {
         plugin: PluginName,
         version: Option<String>,
     },
-    /// Stores the key that seals saved entities if members are not configured with one.
+    /// Stores a generated key that encrypts saved entities if members are not configured with one.
     MintSealingKey { key: SealingKey },
     /// Ends an operation whose steps are all over.
     FinishOperation {
@@ -237,7 +237,8 @@ pub enum Command {
         reason: String,
         what: Intervention,
     },
-    /// Forgets a leftover: the node has removed the plugin after the operation ended without it.
+    /// The node has removed a leftover: a plugin that the group lost in an operation which skipped
+    /// this node.
     ForgetLeftover {
         group: GroupName,
         plugin: PluginName,

@@ -38,11 +38,12 @@ pub struct Configs {
     /// Secret fields that the plugins' schemas do not mark.
     #[serde(default)]
     pub secrets: SecretFields,
-    /// When each node last restored configurations, as far as the audit log has it.
+    /// When each node last undid drift, by its latest report that the audit log has. This
+    /// keeps a repeated report from being logged twice.
     #[serde(default)]
     pub healed: BTreeMap<NodeId, Timestamp>,
-    /// Plugins whose operation has taken its last step and waits for one more comparison with Kong,
-    /// each with the release that it had before.
+    /// Plugins whose operation, such as an upgrade, has taken its last step, each with its former
+    /// release. The operation waits until agents have compared the configurations with Kong again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub finishing: Finishing,
     /// When a plugin that these revisions configure was last installed anew after a removal. It is
@@ -66,7 +67,7 @@ pub struct ConfigRevision {
     pub plugins: BTreeSet<String>,
     /// What changed, such as "2 created, 1 deleted".
     pub summary: String,
-    /// The revision that this one restores.
+    /// For an undo that returns to the whole set of an earlier revision: that revision.
     pub undo_to: Option<u32>,
     pub request: RequestKey,
     pub reason: String,
@@ -80,7 +81,7 @@ pub struct ConfigRevision {
     /// What the revision changes in Kong. This and the next fields are set from feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<RevisionEdits>,
-    /// The revision that this one takes back. Unlike with `undo_to`, later ones stay in effect.
+    /// For an undo that takes back the edits of one revision and keeps later ones: that revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverts: Option<u32>,
     /// A person took configurations back while clients were harmed.
@@ -265,9 +266,9 @@ impl ConfigRevision {
         self.outcome()?.harm.as_ref()
     }
 
-    /// Whether [`Denials`] would count against this revision. They do not against an undo, which
-    /// may close a route that the undone change had opened. So an undo's `check` is never
-    /// `Enforce`.
+    /// Whether [`Denials`] would count against this revision: it has edits, its watch is enforced,
+    /// and no person has accepted denials. The watch of an undo is never enforced, because an undo
+    /// may close a route that the undone change had opened.
     pub fn checks_denials(&self) -> bool {
         // Only a revision of feature level 6 has edits.
         let has_edits = self
@@ -355,8 +356,7 @@ impl Configs {
     /// The revisions whose watch has no outcome yet, newest first.
     ///
     /// A newer revision ends the watch of an older one, unless the older one checks for denials.
-    /// The newer watch could not find those, because it sees them as the normal traffic from
-    /// before.
+    /// The newer watch would miss those: they began before it, so it takes them for normal traffic.
     pub fn open_watches(&self) -> impl Iterator<Item = &ConfigRevision> {
         let superseded = self.revisions.iter().rev().take(MAX_OPEN_WATCHES).skip(1);
         self.newest()

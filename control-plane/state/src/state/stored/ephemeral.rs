@@ -1,4 +1,4 @@
-//! The commands with which an *ephemeral* node, such as a pod, arrives, falls silent and is
+//! The commands with which an ephemeral node, such as a pod, arrives, falls silent and is
 //! forgotten.
 //!
 //! [`crate::state::ephemeral`] has the rules that change this data.
@@ -25,7 +25,8 @@ pub enum EphemeralChange {
     /// Operations go on without the silent node.
     Excuse {
         start: AgentStart,
-        /// The node has probably ended or not started yet, rather than being cut off.
+        /// The node has probably ended or is still starting, so an operation succeeds fully without
+        /// it. Any other silent node makes the success a partial one.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_absent: bool,
     },

@@ -25,15 +25,17 @@ pub struct HistoryEntry {
     /// The release that the operation installed or removed.
     pub release: Digest,
     pub version: String,
+    /// How agents place the release's files, such as with LuaRocks.
     pub method: Method,
-    /// Agents set the nginx directives that the release needs.
+    /// Whether agents set the nginx directives that the release needs.
     pub set_nginx: bool,
+    /// The nodes that the operation was for.
     pub target: Target,
     pub at: Timestamp,
     pub operation: OperationId,
     pub reason: String,
-    /// For a removal: the plugin configurations that it deleted in Kong. Maps each id to a text
-    /// that says what it was attached to. Emptied once a newer entry exists, like `saved`.
+    /// For a removal: the plugin configurations that it deleted in Kong. Maps each id to a
+    /// description of its scope, such as its route. A newer entry empties this and `saved`.
     pub entities: BTreeMap<String, String>,
     /// The encrypted files with complete copies of `entities`, from which an undo re-creates them.
     pub saved: Vec<Digest>,

@@ -327,7 +327,8 @@ impl ClusterState {
             .collect()
     }
 
-    /// The encrypted artifacts, which are those with values of configurations.
+    /// The encrypted artifacts, which are those with values of configurations: saved entities, each
+    /// revision's whole set and its edits, and the requests for the steps of unfinished changes.
     pub fn sealed_artifacts(&self) -> BTreeSet<Digest> {
         let mut digests = self.saved_entities();
         for group in self.groups.values() {
@@ -340,14 +341,14 @@ impl ClusterState {
         digests
     }
 
-    /// Whether aborting the operation has to re-create entities. Without a datastore, kctl cannot
-    /// have deleted any: then the configuration is in files on the nodes.
+    /// Whether taking the operation back needs an `Attach` step, which re-creates the plugin
+    /// configurations that it has deleted. kctl deletes them only from a database.
     pub fn has_to_attach(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
-        let has_datastore = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
-        // If all nodes were ephemeral and have gone, assume that they had a datastore.
+        let has_database = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
+        // If the nodes were containers and have all gone, assume that they had a database.
         let have_all_gone = operation.has_ephemeral_nodes() && nodes().next().is_none();
-        !operation.entities.is_empty() && (has_datastore || have_all_gone)
+        !operation.entities.is_empty() && (has_database || have_all_gone)
     }
 
     /// The running operation that has locked `plugin` in `group`.
@@ -360,7 +361,7 @@ impl ClusterState {
         self.operations.get(plugin.operation.as_ref()?)
     }
 
-    /// Like [`Self::running_operation`], but `None` if that operation is `rehearsal_only`.
+    /// The operation that holds the lock on this plugin, unless it only rehearses.
     pub fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
         self.running_operation(plugin)
             .filter(|operation| !operation.policy.rehearsal_only)

@@ -89,7 +89,7 @@ pub struct Operation {
     pub set_nginx: bool,
     #[serde(default)]
     pub previous_set_nginx: bool,
-    /// Pauses, excuses, an abort and the like.
+    /// Pauses, an abort, the nodes that the operation goes on without (excused), and the like.
     #[serde(default)]
     pub interventions: Interventions,
     /// Artifacts with complete, encrypted copies of `entities`, from which they can be re-created.
@@ -110,7 +110,7 @@ pub struct Operation {
     /// Install the release even if it rejects configurations that the plugin has in Kong.
     #[serde(default)]
     pub force_config: bool,
-    /// Which ephemeral nodes have gone during the operation. `None` if it has met no such node.
+    /// Which ephemeral nodes have gone during the operation. `None` if it has had no such node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub churn: Option<Churn>,
     /// The comparison of both releases on test requests in temporary Kongs, if one is needed.
@@ -231,7 +231,7 @@ impl Operation {
         }
     }
 
-    /// Nodes that were dispatched in any step of these kinds.
+    /// The nodes that were dispatched (got a grant) in any step of these kinds.
     pub fn dispatched_nodes(&self, kinds: &[StepKind]) -> BTreeSet<NodeId> {
         let steps = self.steps.iter().filter(|step| kinds.contains(&step.kind));
         steps
@@ -281,7 +281,7 @@ impl Operation {
         self.applier.is_none() && self.cursor == 0 && self.entities.is_empty()
     }
 
-    /// Whether entities are being re-created. From then on, the plugin that they need must stay.
+    /// Whether the step `Attach` has begun to re-create entities. Their plugin must then stay.
     pub fn has_begun_to_attach(&self) -> bool {
         self.has_begun(StepKind::Attach)
     }

@@ -37,6 +37,7 @@ impl ClusterState {
         Self::check_level(bytes).map_err(std::io::Error::other)?;
         let body = bytes.get(1..).unwrap_or_default();
         let mut state: Self = rmp_serde::from_slice(body).map_err(std::io::Error::other)?;
+        // Save memory: share equal names, and drop the details of operations that ended long ago.
         state.compact();
         Ok(state)
     }

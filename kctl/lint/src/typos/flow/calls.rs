@@ -11,7 +11,7 @@ use crate::typos::pdk::PHASES;
 /// The only module of Kong that is tracked, because it passes the configuration to a callback.
 const QUEUE: &str = "kong.tools.queue";
 
-/// How many parameters [`Flow::call`] skips.
+/// The index of the parameter that gets the first argument in [`Flow::call`].
 const FROM_FIRST_PARAMETER: usize = 0;
 const FROM_SECOND_PARAMETER: usize = 1;
 
@@ -59,24 +59,24 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Passes the arguments to the parameters after the first `skipped`, and returns the result.
+    /// Passes the arguments to the parameters from `first_parameter` on, and returns the result.
     fn call(
         &mut self,
         function: FlowValue<'a>,
-        skipped: usize,
+        first_parameter: usize,
         arguments: &[NodeId],
     ) -> Vec<FlowValue<'a>> {
         let Some((parameters, result)) = self.find_signature(function) else {
             return self.result_of_unknown_code();
         };
-        for (&parameter, &argument) in parameters.iter().skip(skipped).zip(arguments) {
+        for (&parameter, &argument) in parameters.iter().skip(first_parameter).zip(arguments) {
             self.copy(argument, Slot::Node(parameter));
         }
         self.read(Slot::Node(result))
     }
 
-    /// The result of a call that the linter cannot follow. It carries the node of that call, so
-    /// that the results of two calls stay distinct.
+    /// The result of a call that the linter cannot follow. It carries the node of that call, the
+    /// `current` one, so that the results of two calls stay distinct.
     fn result_of_unknown_code(&self) -> Vec<FlowValue<'a>> {
         vec![FlowValue::Foreign(self.current)]
     }
@@ -115,29 +115,32 @@ impl<'a> Flow<'a> {
 
     /// Imitates the functions of Lua and Kong that store their arguments or pass them on.
     fn imitate_side_effects(&mut self, path: &str, arguments: &[NodeId]) {
-        match (path, arguments) {
-            ("rawset", &[table, key, value]) => {
-                if let Some(name) = self.program.text(key) {
-                    self.assign_member(table, name, value);
-                }
-            }
-            // Each of these calls `callback(rest…)`.
-            ("pcall", [callback, rest @ ..])
-            | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _])
-            | ("xpcall", [callback, _, rest @ ..])
-            | ("kong.cache.get", [_, _, _, callback, rest @ ..]) => {
-                self.follow(Slot::Node(*callback), |flow, function| {
-                    flow.call(function, FROM_FIRST_PARAMETER, rest)
-                });
-            }
-            // The first parameter of a timer is `premature`.
-            ("ngx.timer.at" | "ngx.timer.every", [_, callback, rest @ ..]) => {
-                self.follow(Slot::Node(*callback), |flow, function| {
-                    flow.call(function, FROM_SECOND_PARAMETER, rest)
-                });
-            }
-            _ => {}
+        if let ("rawset", &[table, key, value]) = (path, arguments)
+            && let Some(name) = self.program.text(key)
+        {
+            self.assign_member(table, name, value);
         }
+
+        // Each of these functions passes the arguments `rest` on to `callback`.
+        let (callback, rest) = match (path, arguments) {
+            ("pcall", [callback, rest @ ..])
+            | ("xpcall", [callback, _, rest @ ..])
+            | ("ngx.timer.at" | "ngx.timer.every", [_, callback, rest @ ..])
+            // `kong.cache:get(key, options, callback, rest…)`; the cache itself comes first.
+            | ("kong.cache.get", [_, _, _, callback, rest @ ..])
+            // `Queue.enqueue(queue_conf, callback, config, entry)`
+            | ("kong.tools.queue.enqueue", [_, callback, rest @ .., _]) => (callback, rest),
+            _ => return,
+        };
+        // A timer calls `callback(premature, rest…)`.
+        let first_parameter = if path.starts_with("ngx.timer.") {
+            FROM_SECOND_PARAMETER
+        } else {
+            FROM_FIRST_PARAMETER
+        };
+        self.follow(Slot::Node(*callback), |flow, function| {
+            flow.call(function, first_parameter, rest)
+        });
     }
 
     /// The node with the result of the module that the argument `name` of `require` names.

@@ -50,9 +50,11 @@ impl Changer {
         let names = parse_plugin_names(node, &restored_conf)?;
 
         // A configuration from `POST /config`, or in a data plane's cache, survives a reload. So
-        // leave kong.conf alone if the rollback would drop a plugin that such a configuration uses.
-        // A broken Admin API is no obstacle: the reload may repair it.
+        // the rollback must not drop a plugin that it uses. A broken Admin API is no obstacle: the
+        // reload may repair it.
         let check_posted = || check_posted_config_allows(node, &prepared, &names, IfBroken::Reload);
+        // Only a plugin that is known to be in use keeps kong.conf from being restored. Any other
+        // failure of the check stops just the reload, when the check runs again below.
         if is_running
             && let Err(failure) = check_posted().await
             && failure.code == Code::IN_USE_NOT_ENABLED
@@ -70,8 +72,8 @@ impl Changer {
         prepare(node, &command).await?;
         start_servers(node, before).await?;
 
-        // The failed change may have stopped Kong in order to restart it. The rollback starts Kong
-        // only then, and not if others have stopped it.
+        // Start a Kong that is down only if the agent may have stopped it: this node loads changes
+        // by a restart, or a restart by the agent is unfinished.
         let may_have_stopped_kong =
             node.must_restart() || node.state_file.snapshot().stopped_by_us();
         if !is_running && may_have_stopped_kong {
@@ -82,11 +84,12 @@ impl Changer {
         // plugins.
         let tree = node.running_processes()?;
         check_posted().await?;
+        // Workers that hang cannot answer this check. It is then skipped, unless a plugin goes.
         let check = check_used_plugins_are_listed(node, &prepared, &tree, &names);
         check_if_responsive(node, &prepared, &names, check).await?;
 
-        // A rollback adds no release whose plugin server would have to be watched.
-        self.reload(before, &[], Purpose::Rescue, &command, progress)
+        let new_releases = [];
+        self.reload(before, &new_releases, Purpose::Rescue, &command, progress)
             .await
             .map_err(ReloadFailure::into_failure)
     }

@@ -1,7 +1,8 @@
 //! Verifies that a reload has worked, by comparing Kong with its state before the signal.
 //!
 //! It polls until new workers have replaced the old ones, and pass all checks. It gives up at once
-//! on an error that waiting cannot fix, and otherwise at the time limit.
+//! on an error that waiting cannot fix, and otherwise at the time limit. It verifies a restart in
+//! the same way, if `before.restarts` is set.
 
 use std::time::Duration;
 
@@ -59,15 +60,15 @@ pub(crate) async fn prove_reload(
     let mut database_checked_at = Instant::now();
     loop {
         let tree = node.running_processes();
-        let master = tree.as_ref().unwrap_or(&before.tree).master.pid;
-        let is_loading = tree
+        let master_pid = tree.as_ref().unwrap_or(&before.tree).master.pid;
+        let is_master_loading = tree
             .as_ref()
             .is_ok_and(|tree| before.is_master_loading(tree));
         if let Ok(tree) = &tree {
             // An old worker that hangs keeps taking connections beside the new ones.
             hung_workers.kill_if_overdue(tree, before);
         }
-        let logged_errors = before.log.poll_of(master);
+        let logged_errors = before.log.poll_of(master_pid);
         if let Some(failure) = find_init_failure(&logged_errors) {
             return Err(failure);
         }
@@ -76,8 +77,8 @@ pub(crate) async fn prove_reload(
         // Ask Kong only when all workers are new. Until then, an old worker could answer.
         let failure = match tree.and_then(|tree| check_workers_replaced(node, before, tree)) {
             Err(not_replaced) => not_replaced,
-            Ok((tree, prepared)) => {
-                match check_new_workers(node, wanted, before, &prepared, &tree).await {
+            Ok((tree, settings)) => {
+                match check_new_workers(node, wanted, before, &settings, &tree).await {
                     Ok(()) => return conclude_proof(node, wanted, before, &tree).await,
                     Err(failure) => {
                         // If a new plugin server has exited, report that at once instead.
@@ -95,7 +96,7 @@ pub(crate) async fn prove_reload(
         }
         let stays_broken = api_broken_since.is_some_and(|since| since.elapsed() > BROKEN_AFTER);
         if is_permanent(&failure.code) || stays_broken || Instant::now() > deadline {
-            let latest_errors = before.log.poll_of(master);
+            let latest_errors = before.log.poll_of(master_pid);
             return Err(prefer_logged_cause(
                 failure,
                 first_lua_error,
@@ -103,7 +104,7 @@ pub(crate) async fn prove_reload(
             ));
         }
 
-        if is_loading {
+        if is_master_loading {
             // No new worker exists yet that could wait for the database.
             database_checked_at = Instant::now();
             tokio::time::sleep(POLL_WHILE_LOADING).await;
@@ -135,8 +136,8 @@ async fn conclude_proof(
     // Kong's control plane, or a tool that uses `POST /config`, may send a configuration as soon as
     // the change has ended. One worker receives it, and tells the others through Kong's event
     // broker. A new worker that is not connected to the broker yet may miss it, so wait for that.
-    if let Ok(prepared) = node.read_prepared_cached()
-        && (prepared.role() == KongRole::DataPlane || is_posted(node, &prepared))
+    if let Ok(settings) = node.read_prepared_cached()
+        && (settings.role() == KongRole::DataPlane || is_posted(node, &settings))
     {
         event_broker::wait_until_connected(tree).await;
     }
@@ -159,13 +160,13 @@ fn check_workers_replaced(
         return Err(Failure::new(Code::KONG_RESTARTED, message));
     }
 
-    // Check the processes first, so that polls during the handover read no configuration.
+    // Check the processes first, so that polls read no settings while old workers still serve.
     before.check_handover_finished(&tree)?;
 
-    let prepared = node.read_prepared()?;
-    let expected = prepared.worker_processes().unwrap_or(before.worker_count());
+    let settings = node.read_prepared()?;
+    let expected = settings.worker_processes().unwrap_or(before.worker_count());
     check_worker_set(&tree, expected, |worker| before.is_new(worker))?;
-    Ok((tree, prepared))
+    Ok((tree, settings))
 }
 
 /// Checks the new workers' plugins and files, and that the reload has not made Kong unready.
@@ -173,14 +174,14 @@ async fn check_new_workers(
     node: &KongNode,
     wanted: &WantedPlugins,
     before: &BeforeReload,
-    prepared: &KongEnv,
+    settings: &KongEnv,
     tree: &ProcessTree,
 ) -> Result<(), Failure> {
-    check_loaded_plugins(node, wanted, prepared, tree).await?;
-    check_posted_config_loads(node, prepared, wanted).await?;
-    check_files(node, wanted, prepared, tree)?;
-    let readiness = readiness(node, prepared).await;
-    judge_readiness(node, readiness, before, prepared)
+    check_loaded_plugins(node, wanted, settings, tree).await?;
+    check_posted_config_loads(node, settings, wanted).await?;
+    check_files(node, wanted, settings, tree)?;
+    let readiness = readiness(node, settings).await;
+    judge_readiness(node, readiness, before, settings)
 }
 
 /// Fails if the reload may be why Kong is not ready. `readiness` is `None` without an answer.
@@ -188,7 +189,7 @@ fn judge_readiness(
     node: &KongNode,
     readiness: Option<KongReadiness>,
     before: &BeforeReload,
-    prepared: &KongEnv,
+    settings: &KongEnv,
 ) -> Result<(), Failure> {
     match readiness {
         Some(KongReadiness::NotReady(reason)) => {
@@ -202,7 +203,7 @@ fn judge_readiness(
             Err(not_ready(&reason))
         }
         // No answer is a failure only if this Kong has a Status API.
-        None if node.status_api(prepared).is_some() => {
+        None if node.status_api(settings).is_some() => {
             let no_answer = Failure::new(Code::NOT_READY, "the Status API does not answer");
             Err(node.database_outage.ongoing().unwrap_or(no_answer))
         }

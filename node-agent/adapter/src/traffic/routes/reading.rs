@@ -1,9 +1,13 @@
 //! Reads Kong's routes, and the plugin configurations of the changes in progress, when the
 //! `schedule` says so. The lock on the routes is never held while Kong is asked.
 //!
-//! For each such change, the leader sends a watch. Its selector says which plugin configurations
-//! change. [`Routes`] keeps all routes in `table`, and in `affected` the routes of each watch, or
-//! why they are unknown. `prepared` has Kong's settings, as `kong prepare` wrote them.
+//! A reading has two purposes:
+//!
+//! - Requests need `table`, which has all routes, to be counted by route.
+//! - For each change in progress, the leader sends a watch, whose selector says which plugin
+//!   configurations change. `affected` keeps the routes of each watch, or why they are unknown.
+//!
+//! `prepared` has Kong's settings, as `kong prepare` wrote them to `.kong_env`.
 
 use std::fs;
 use std::time::Duration;
@@ -70,7 +74,7 @@ fn find_age_of_last_request(node: &KongNode) -> Option<Duration> {
 }
 
 pub async fn read_if_due(node: &KongNode, routes: &Mutex<Routes>, watches: &RouteWatches) {
-    let reason = routes.lock().find_reason_to_read(watches);
+    let reason = routes.lock().find_most_urgent_reason(watches);
     if !routes.lock().schedule.is_due(reason, Instant::now()) {
         return;
     }
@@ -100,7 +104,7 @@ pub async fn read_if_due(node: &KongNode, routes: &Mutex<Routes>, watches: &Rout
         routes.affected.note_failure(watches, &cause);
         ReadingOutcome::Failed
     });
-    routes.reason_to_read = ReadingReason::Nothing;
+    routes.reason_from_requests = ReadingReason::Nothing;
     routes.schedule.record(reason, outcome, Instant::now());
 }
 
@@ -159,7 +163,7 @@ async fn read_table(
     watches: &RouteWatches,
 ) -> Result<ReadingOutcome, Failure> {
     let plugins = PluginScopes::read(workspaces, watches).await?;
-    let requests_need_table = routes.lock().reason_to_read != ReadingReason::Nothing;
+    let requests_need_table = routes.lock().reason_from_requests != ReadingReason::Nothing;
     let mut selectors = watches.values();
     if !requests_need_table && selectors.all(|selector| plugins.selects_nothing(selector)) {
         let routes = &mut *routes.lock();
@@ -176,12 +180,12 @@ async fn read_table(
 }
 
 impl Routes {
-    /// The most urgent reason, from requests or from `watches`.
-    fn find_reason_to_read(&self, watches: &RouteWatches) -> ReadingReason {
+    /// Considers the reasons of both the requests and the `watches`.
+    fn find_most_urgent_reason(&self, watches: &RouteWatches) -> ReadingReason {
         let reasons = watches
             .iter()
             .map(|(watch, selector)| self.affected.reason_to_read(watch, selector));
-        reasons.fold(self.reason_to_read, ReadingReason::max)
+        reasons.fold(self.reason_from_requests, ReadingReason::max)
     }
 
     fn replace_table(
@@ -191,8 +195,8 @@ impl Routes {
         plugins: &PluginScopes,
     ) -> ReadingOutcome {
         let mut former = std::mem::replace(&mut self.table, table);
-        // Only the old table knows which requests matched too many routes to be counted. Note the
-        // watches that have missed such a request.
+        // A table remembers the routes of requests that fitted too many of them to be counted.
+        // Before the old table goes, mark the watches of these routes as ambiguous.
         self.affected.collect_ambiguous(&mut former);
         let outcome = if self.table.has_same_routes(&former) {
             ReadingOutcome::SameRoutes

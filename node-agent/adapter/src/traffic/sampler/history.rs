@@ -29,7 +29,8 @@ use crate::traffic::routes::Routes;
 
 impl Sampler {
     /// Reads the access logs of the HTTP proxy and the stream proxy up to their ends. Adds their
-    /// responses and connections to `sample`, both by second and by route.
+    /// responses and connections to `sample`, both by second and by route. `prepared` has the
+    /// settings of the last `kong prepare`.
     pub(super) fn read_past_responses(
         &mut self,
         node: &KongNode,
@@ -54,17 +55,19 @@ impl Sampler {
         // Only the error log could tell whether an upstream caused a gateway error (502 to 504).
         // Past lines are not compared with that log, so blame the upstream for all.
         for batch in &mut lines.batches {
-            batch.blame_upstream(u32::MAX);
+            let no_limit = u32::MAX;
+            batch.blame_upstream(no_limit);
         }
 
         let access_log = self.logs.access.as_ref();
         // A Kong without a proxy listener has no traffic that could be missing.
-        let has_all_requests =
-            !has_proxy(prepared) || access_log.is_some_and(|log| shows_the_past(log, &lines));
+        let has_all_requests = !has_proxy(prepared)
+            || access_log.is_some_and(|log| has_dated_recent_requests(log, &lines));
         self.lacks_history = !(has_all_requests && are_connections_dated);
         let reload_ticks = node.state_file.snapshot().last_reload_ticks(tree);
         sample.history = Some(LogHistory {
             responses: sum_by_second(&lines),
+            // `read_past_errors` reads these separately.
             errors: Vec::new(),
             reloaded_at: reload_ticks.map(process::time_of),
         });
@@ -127,7 +130,7 @@ fn read_errors(
 }
 
 /// Whether the log has every recent request, with its time.
-fn shows_the_past(log: &AccessLog, lines: &Lines) -> bool {
+fn has_dated_recent_requests(log: &AccessLog, lines: &Lines) -> bool {
     let is_idle =
         lines.responses == 0 || Timestamp::now().since(written_at(&log.file)) > MAX_AGE_MS;
     let logs_every_status = log.chosen.describe_status_gap().is_none();

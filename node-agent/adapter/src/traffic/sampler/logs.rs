@@ -45,6 +45,7 @@ impl Logs {
         let mut open_logs = std::mem::take(&mut self.errors.files);
         open_logs.extend(self.access.take().map(|log| log.file));
 
+        // The HTTP proxy's error log and then the stream proxy's, which may be the same file.
         let mut error_paths = Vec::from(name_error_logs(prepared).map(locate));
         error_paths.dedup();
         for path in error_paths {
@@ -106,8 +107,9 @@ impl Logs {
         self.stream_proxy = Some(proxy);
     }
 
-    /// Reads what is new: the responses, and the entries of the error logs. `written` says whether
-    /// all responses came since the last sample, or each must be dated by its own time.
+    /// Reads what is new: HTTP responses, stream connections, and the entries of the error logs.
+    /// `written` says whether all responses came since the last sample, or are older because nginx
+    /// buffers the access log. The stream proxy decides that for its own log.
     pub fn read(
         &mut self,
         prepared: &KongEnv,
@@ -142,6 +144,8 @@ impl Logs {
             return Lines::default();
         };
         let fields = log.chosen.fields;
+        // The Admin API may share this log. `admin_segment` is set if a path looks like one of its
+        // own, such as `/plugins/1`, so that a catch-all route does not get that response.
         log.read(written, &mut self.probes, &mut |response, admin_segment| {
             find_route_of_response(response, fields, admin_segment, routes)
         })
@@ -165,8 +169,10 @@ impl Logs {
         }
         let mut unreadable_logs = Vec::from_iter(&self.unreadable_access);
         if is_error_log_unreadable {
-            unreadable_logs.extend(self.errors.files.first());
+            let http_error_log = self.errors.files.first();
+            unreadable_logs.extend(http_error_log);
         }
+        // A log is lost if nginx still writes to a former file of that name.
         let log = unreadable_logs
             .into_iter()
             .find(|log| !log.is_written_by(master) && log.is_lost_to(master))?;

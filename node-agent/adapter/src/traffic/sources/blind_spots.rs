@@ -10,16 +10,16 @@ use crate::traffic::metrics::Coverage;
 const NO_METRIC_TIMES: &str = "the prometheus plugin has no latency_metrics";
 
 impl Sources {
-    /// Lists the blind spots of the source that the agent counts from. `missing` is what the access
-    /// log does not show; it decides whether the metrics replace the log.
+    /// Lists the blind spots of the source that the agent counts from: the access log, or the
+    /// metrics if they make up for what is `missing_in_log`.
     pub(super) fn list_blind_spots(
         &self,
-        missing: Missing,
+        missing_in_log: Missing,
         routes: &impl RouteLookup,
     ) -> BlindSpots {
         // Why the access log lacks the statuses of some requests, if it does.
         let status_gap = self.log.describe_status_gap();
-        if self.prefers_metrics(missing) {
+        if self.prefers_metrics(missing_in_log) {
             return self.list_blind_spots_of_metrics(status_gap);
         }
         match &self.log.chosen {
@@ -63,15 +63,17 @@ impl Sources {
         if !log.fields.path {
             spots.paths = Some(explain_missing(log, "$request"));
         }
-        // A log without hosts cannot tell apart routes that differ only by host. `handover` tracks
-        // which of them the metrics count instead. Once that is all of them, no blind spot is left.
+        // A log without hosts cannot tell apart routes that differ only by host. The agent hands
+        // such routes over to the metrics, which count by route.
+        let are_all_counted_by_metrics = self.handover.is_complete;
         let lacks_needed_hosts = !log.fields.host && routes.matches_by_host();
-        if lacks_needed_hosts && !self.handover.is_complete {
+        if lacks_needed_hosts && !are_all_counted_by_metrics {
             spots.hosts = Some(explain_missing(log, "$host"));
         }
         if !log.fields.request_time {
             spots.times = Some(explain_missing(log, "$request_time"));
         } else if self.handover.is_active() && !self.metrics.has_times {
+            // The log has times, but the routes that were handed over get theirs from the metrics.
             spots.times = Some(NO_METRIC_TIMES.to_owned());
         }
         spots

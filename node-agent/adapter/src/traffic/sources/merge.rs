@@ -9,7 +9,7 @@
 //! - `Statuses`: usable metrics give both.
 //!
 //! A batch sums responses with the same route and period of time. A scrape is one reading of the
-//! metrics.
+//! metrics. They are usable if they have a status for enough of the node's requests ([`Coverage`]).
 //!
 //! The error log names an upstream's failure at once, but its 5xx may show in a source much later.
 //! So each source remembers such failures in a field `failures_for_*`. There, `explain` marks the
@@ -43,7 +43,8 @@ impl Sources {
         now: Timestamp,
     ) {
         let failures = inputs.failures.as_ref();
-        let scraped_during_change = inputs.scrape.as_ref().map(|scrape| scrape.is_during_change);
+        let has_scraped = inputs.scrape.is_some();
+        let is_during_change = matches!(&inputs.scrape, Some(scrape) if scrape.is_during_change);
 
         let mut logged = inputs.lines.batches;
         estimate_periods(&mut logged, self.log.buffering, &self.reloads);
@@ -55,6 +56,7 @@ impl Sources {
             self.metrics = Metrics::default();
             Vec::new()
         } else {
+            // The metrics' coverage is measured against this number.
             self.metrics.record_requests(sample.counts.requests);
             self.prepare_scrape(inputs.scrape, failures, routes, now)
         };
@@ -67,7 +69,7 @@ impl Sources {
             self.log_used_at = now;
         }
 
-        // The node's totals come from the log whenever it has statuses.
+        // The node's totals come from the metrics only if the log lacks statuses.
         if prefers_metrics && missing == Missing::Statuses {
             sample.counts += self.sum_statuses(&scraped);
         } else {
@@ -80,9 +82,7 @@ impl Sources {
         }
 
         let batches = self.merge_by_route(logged, scraped, missing, routes, now);
-        if missing == Missing::Hosts
-            && let Some(is_during_change) = scraped_during_change
-        {
+        if missing == Missing::Hosts && has_scraped {
             // Choose the source of each group for the next samples. No group moves to the metrics
             // while a plugin is being changed: its routes would lack figures from before.
             self.handover
@@ -123,8 +123,8 @@ impl Sources {
     fn drop_scraped_routes(&self, logged: &mut Vec<ResponseBatch>, routes: &impl RouteLookup) {
         let scraped = &self.metrics.routes;
         logged.retain(|batch| batch.route.is_some_and(|key| !scraped.contains(&key)));
-        // Also drop the lines of each group whose routes all have counters. Listing the groups is
-        // costly, so skip this in the usual case that no line is left.
+        // The log counts routes that it cannot tell apart under the key of a group. Drop that key
+        // too if all its routes have counters. Listing groups is costly, so do it only if needed.
         if !logged.is_empty() {
             let covered = add_whole_groups(scraped.clone(), &routes.list_groups());
             logged.retain(|batch| batch.route.is_some_and(|key| !covered.contains(&key)));
@@ -149,7 +149,8 @@ impl Sources {
             .is_some_and(|period| self.reloads.may_fall_into(period))
     }
 
-    /// Dates the new connections, and marks the 5xx that upstreams have caused.
+    /// Takes the stream proxy's new log lines out of `inputs`, gives a period to those without a
+    /// time, and marks the 5xx that upstreams have caused.
     pub(super) fn take_connections(&mut self, inputs: &mut Inputs, now: Timestamp) -> Lines {
         let Connections {
             mut lines,

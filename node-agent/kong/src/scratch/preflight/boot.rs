@@ -50,10 +50,9 @@ impl PreflightRunner<'_> {
             return Ok(PreflightDepth::by(PreflightCheck::Booted));
         };
         let may_need_database = failure.code == Code::INIT_WORKER_FAILED && settings.lacks_database;
-        // A strict check lets `init_worker` fail only for lack of the database. The other checks
-        // tolerate any cause, unless `kong config parse` rejects the plugins.
-        let does_cause_matter = self.rigor == Rigor::StrictBoot;
-        if !may_need_database || !does_cause_matter {
+        // Only a strict check needs a second start to learn why `init_worker` has failed. For the
+        // others, the caller decides whether to tolerate the failure, whatever its cause.
+        if !may_need_database || self.rigor != Rigor::StrictBoot {
             return Err(failure);
         }
         match self

@@ -39,9 +39,8 @@ pub struct ExistingConfigs {
     pub node_api: Option<AdminApi>,
     /// These fields have a value, so they are not missing if the new release requires them.
     pub hidden: HiddenFields,
-    /// An entity has a value that the new release has no field for. It is not known to be a
-    /// default, and this change may drop only defaults. This module does not read the flag: the
-    /// caller then tests the declarative file unchanged, so that Kong rejects the change.
+    /// The new release has no field for a value that must not be lost. The caller then leaves that
+    /// value in the node's declarative file for the test, so that Kong rejects the release.
     pub has_unknown_fields: bool,
 }
 
@@ -171,9 +170,9 @@ pub(super) fn to_declarative(configs: &[ExistingConfigs]) -> Value {
     let mut plugins = Vec::new();
     let mut targets = BTreeSet::new();
     for body in configs.iter().flat_map(ExistingConfigs::bodies) {
-        // Kong's error may quote any value of the entity, so register them for masking. The masker
-        // also learns values of fields that are not marked as secret, and `NONE` marks no field.
-        secrets::learn(|masker| masker.add_entity(&body, &Secrets::NONE));
+        // Kong's error may quote any value of the entity, secret or not, so have them masked.
+        let no_marked_fields = &Secrets::NONE;
+        secrets::learn(|masker| masker.add_entity(&body, no_marked_fields));
         let fields = ["id", "name", "config", "protocols"].into_iter();
         let mut plugin: Value = fields
             .filter_map(|field| Some((field, body.get(field)?.clone())))

@@ -13,17 +13,19 @@ use crate::scratch::launcher::Launcher;
 /// `conf`, become absolute, because a scratch Kong runs in another directory.
 pub fn collect(launcher: &Launcher<'_>, conf: &[u8]) -> Environment {
     let mut variables = launcher.cli.variables.clone();
-    // In Kong's container, `cli.variables` is Kong's whole environment. Elsewhere it lacks the
-    // `KONG_*` variables, some of which plugins read.
+    // These come from Kong's master process. They include its `KONG_*` variables only if
+    // `kctl node-agent run` supervises Kong. Plugins may read some, so add those otherwise.
     if !supervised::is_supervised() {
-        variables.extend(keep_for_plugins(launcher.cli.identity.likely_variables()));
+        let guessed_kong_environment = launcher.cli.identity.likely_variables();
+        variables.extend(keep_for_plugins(guessed_kong_environment));
     }
+    // The node's settings that are not in kong.conf.
     variables.extend(launcher.environment.clone());
     let grammar = launcher.dialect.grammar;
     resolve::with_absolute_lua_path(&variables, conf, grammar, launcher.working_dir)
 }
 
-/// Drops Kong's own settings, and the variables that belong to its running processes.
+/// Drops Kong's settings, and the variables of its processes, such as `NGINX`. Keeps the licence.
 pub fn keep_for_plugins(mut variables: Environment) -> Environment {
     variables.retain(|name, _| is_for_plugins(name));
     variables

@@ -48,20 +48,21 @@ impl PluginOnNode<'_> {
             return true;
         }
         if self.spec.enabled.is_some() {
-            let has_switched_release = self.is_as_wanted() || self.starts_as_wanted();
-            return !has_switched_release;
+            let runs_enabled_release = self.is_as_wanted();
+            return !(runs_enabled_release || self.starts_as_wanted());
         }
 
-        // The spec enables no release. If the user has listed the plugin, Kong loads the user's
-        // files and not kctl's.
+        // The spec enables no release. A foreign plugin is one that the user has listed, so Kong
+        // loads the user's files and not kctl's.
         if self.is_foreign() {
             return false;
         }
 
+        let are_loaded_plugins_unknown = kong.loaded.is_none();
         let may_be_loaded = kong.facts.state == KongState::Running
-            && (kong.loaded.is_none() || kong.has_loaded(self.name.as_str()));
-        let is_proven = self.observed.proven.listed.contains_key(self.name);
-        self.is_listed() || may_be_loaded || is_proven
+            && (are_loaded_plugins_unknown || kong.has_loaded(self.name.as_str()));
+        let was_last_seen_running = self.observed.proven.listed.contains_key(self.name);
+        self.is_listed() || may_be_loaded || was_last_seen_running
     }
 
     /// Whether Kong is down, and would start with the release that the spec enables. Both kong.conf

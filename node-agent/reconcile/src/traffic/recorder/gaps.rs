@@ -12,8 +12,10 @@ use crate::gateway::TrafficSample;
 impl TrafficRecorder {
     /// Notes that the agent could not read Kong's traffic, because Kong does not run.
     pub fn note_missing_sample(&mut self) {
-        // The agent loads a change into some Kongs by a restart. That short stop is no gap.
-        if !self.has_reloaded {
+        // The agent reloads some Kongs by a restart, and that short stop is no gap. The flag is set
+        // just before the agent's own reload, and cleared by the next call of `on_turn`.
+        let is_own_restart = self.has_reloaded;
+        if !is_own_restart {
             self.was_kong_down = true;
         }
     }

@@ -17,19 +17,19 @@ impl TrafficRecorder {
         let responses = history.responses.iter();
         for (second, counts) in responses.filter(|(second, _)| *second <= now) {
             // The slice lasts one second, but ends neither in the future nor before the last one.
-            let end = second
-                .plus_ms(1_000)
-                .min(now)
-                .max(self.next_report.timeline.until);
+            let timeline = &self.next_report.timeline;
+            let end = second.plus_ms(1_000).min(now).max(timeline.until);
+            // Skip a reload before the first slice: it has no earlier traffic to compare with.
+            let due_reload = pending_reload.take_if(|at| *at < end);
             let mut follows_reload = false;
-            // A reload from before the first slice separates nothing.
-            if let Some(at) = pending_reload.take_if(|at| *at < end)
-                && !self.next_report.timeline.slices.is_empty()
+            if let Some(at) = due_reload
+                && !timeline.slices.is_empty()
             {
-                self.push_slice_until_reload(at);
+                self.record_reload_from_log(at);
                 follows_reload = true;
             }
             self.push_second(*second, end, *counts, follows_reload);
+            // Such requests also count when the agent judges whether the node is busy.
             self.activity.record(end);
         }
 
@@ -38,17 +38,18 @@ impl TrafficRecorder {
         }
     }
 
-    /// Fills the time up to a reload, so that the next slice begins with it.
-    fn push_slice_until_reload(&mut self, at: Timestamp) {
-        let reloaded_at = at.max(self.next_report.timeline.until);
-        self.next_report
-            .timeline
-            .push(Slice::default(), reloaded_at);
-        self.routes.note_reload(reloaded_at, reloaded_at);
+    /// Fills the timeline up to the reload, so that the next slice begins with it. Also tells the
+    /// counts by route, which take a period: only the moment of this reload is known.
+    fn record_reload_from_log(&mut self, at: Timestamp) {
+        let timeline = &mut self.next_report.timeline;
+        let start = at.max(timeline.until);
+        let end = start;
+        timeline.push(Slice::default(), start);
+        self.routes.note_reload(start, end);
     }
 
     /// Appends the responses of one second. An empty slice fills any silence before it. With
-    /// `follows_reload`, the first of the two is marked.
+    /// `follows_reload`, the first slice that this appends gets `is_reload`.
     fn push_second(
         &mut self,
         start: Timestamp,

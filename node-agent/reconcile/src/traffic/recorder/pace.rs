@@ -34,21 +34,22 @@ impl TrafficRecorder {
         if !has_recent_traffic {
             return Pace::Idle;
         }
-        let is_during_change = self.has_operation || self.routes.has_watches();
-        if is_during_change {
+        let reports_routes_of_a_change = self.routes.has_watches();
+        if self.has_operation || reports_routes_of_a_change {
             Pace::Compared
         } else {
             Pace::Serving
         }
     }
 
-    /// Whether a new release is being watched, or the agent has reloaded Kong since its last turn.
+    /// Whether a new release is being watched, or may be about to be.
     fn was_just_changed(&self, now: Timestamp) -> bool {
         // Traffic is counted in slices of time, so allow for the last slice of a watch.
         let is_watching = self
             .watches
             .values()
             .any(|active| now.since(active.started_at) < WATCH_MS + SLICE_MS);
+        // `has_reloaded` holds from the agent's reload until its next `on_turn` starts the watches.
         is_watching || self.has_reloaded
     }
 
@@ -72,14 +73,13 @@ impl TrafficRecorder {
         }
     }
 
-    /// Whether the node has had requests, errors or crashes lately, or seems to hang.
+    /// Whether the node has had requests, errors or crashes within [`QUIET_MS`], or seems to hang.
     pub(super) fn has_recent_traffic(&self, now: Timestamp) -> bool {
         let timeline = &self.next_report.timeline;
-        let recent = timeline
-            .ending_at(timeline.until)
-            .since(now.minus_ms(QUIET_MS));
+        let on_own_clock = timeline.ending_at(timeline.until);
+        let recent = on_own_clock.since(now.minus_ms(QUIET_MS));
         let has_events = recent.requests + recent.crashes + recent.lua_errors > 0;
-        // A Kong that hangs ends no request, but keeps the agent waiting for most of the time.
+        // A Kong that hangs ends no request, but keeps the agent waiting over half of the time.
         let is_hanging = 2 * recent.waited_ms > recent.ms;
         // During an outage of the database, the timeline has no requests, so ask `activity`, which
         // remembers when the last ones came.

@@ -38,7 +38,8 @@ impl TrafficRecorder {
         if !self.is_report_due(&report, now) {
             return false;
         }
-        // Counts for thousands of routes are costly, so a regular report may repeat the last ones.
+        // Counts for thousands of routes are costly to build. After a costly build they are
+        // throttled for a while, and a regular report repeats the last ones.
         if self.is_report_urgent || !self.routes.is_throttled(now) {
             self.routes.update_report(now);
         }
@@ -91,8 +92,8 @@ impl TrafficRecorder {
         have_counts_changed || self.has_recent_traffic(now) || self.routes.is_request_awaited(now)
     }
 
-    /// Whether the next regular report is due. A node that has just been changed reports every
-    /// slice, even without traffic. So does a node that the leader may compare with such nodes.
+    /// Whether the interval between regular reports has passed. It is short on a node that has just
+    /// been changed, and on a node that the leader may compare with changed ones (`Compared`).
     fn has_interval_passed(&self, now: Timestamp) -> bool {
         let interval_ms = match self.pace(now) {
             // New counts by route are too costly for now, so skip a report that would repeat them.

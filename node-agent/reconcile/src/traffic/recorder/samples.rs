@@ -13,7 +13,7 @@ use super::outage::mark_as_outage;
 use super::{QUIET_MS, TrafficRecorder};
 use crate::gateway::{TrafficSample, UncaughtError};
 
-/// Makes a tally count an error without recording its time.
+/// Passed as an error's time. The tally then counts the error without recording when it occurred.
 const COUNT_ONLY: Option<Timestamp> = None;
 
 impl TrafficRecorder {
@@ -39,8 +39,8 @@ impl TrafficRecorder {
         }
         // The exit of a plugin server counts like an uncaught Lua error.
         counts.lua_errors += self.record_errors_and_exits(&sample, now);
-        // Keep this after recording the errors. To detect a pause in a series of errors, the tally
-        // needs the time of the previous sample with requests, which this call overwrites.
+        // The tally sees that an error has paused by the time of the last earlier sample with
+        // requests. This call overwrites that time, so it must follow the recording of the errors.
         if counts.requests > 0 {
             self.errors.note_requests(now);
         }
@@ -51,7 +51,7 @@ impl TrafficRecorder {
             self.is_report_urgent = true;
         }
 
-        // New entities in Kong explain the growth of its memory so far.
+        // Kong has got new entities, so the growth of its memory so far is no leak.
         if sample.is_memory_explained {
             self.forget_memory();
         }
@@ -94,7 +94,7 @@ impl TrafficRecorder {
 
     /// Notes that Kong has reloaded during the newest slice.
     fn note_reload_for_routes(&mut self, slice_start: Timestamp, now: Timestamp) {
-        // The first slice has no length, so it begins now.
+        // `slice_start` is the end of the previous slice. The first slice has none, so use `now`.
         let has_earlier_slice = self.next_report.timeline.slices.len() > 1;
         let reload_start = if has_earlier_slice { slice_start } else { now };
         self.routes.note_reload(reload_start, now);
@@ -102,9 +102,9 @@ impl TrafficRecorder {
 
     /// Keeps what the sample says about Kong's set-up, such as what cannot be measured there.
     fn note_kong_setup(&mut self, sample: TrafficSample) {
-        // If the agent cannot see the paths of requests, it cannot attribute them to routes.
-        self.routes
-            .set_attribution_obstacle(sample.blind_spots.paths.clone());
+        // Without the paths of requests, the agent cannot attribute them to routes.
+        let why_paths_are_unknown = sample.blind_spots.paths.clone();
+        self.routes.set_attribution_obstacle(why_paths_are_unknown);
 
         self.next_report.unreadable = sample.unreadable;
         self.next_report.blind_spots = sample.blind_spots;
@@ -129,7 +129,7 @@ impl TrafficRecorder {
             }
         }
         for line in &sample.logged {
-            // Lines that plugins log themselves are tallied, but do not count for the timeline.
+            // Errors that plugins log themselves have their own tally, and are not in the timeline.
             if self.workers.is_serving(line.pid) {
                 let release = self.workers.current_releases.get(&line.plugin).copied();
                 self.logged.record(line, release, Some(now));

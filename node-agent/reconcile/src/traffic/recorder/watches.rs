@@ -34,7 +34,8 @@ pub(super) struct ActiveWatch {
     /// What the leader gets. [`Self::report`] adds the time and the errors.
     pub watch: Watch,
     pub started_at: Timestamp,
-    /// The node has had traffic, so it does not count as idle any more.
+    /// The node had traffic before or during the watch, or its requests cannot be counted. It then
+    /// never counts as idle.
     pub expects_traffic: bool,
     /// The probes still have to be sent, as soon as Kong has its database.
     pub are_probes_due: bool,
@@ -87,7 +88,7 @@ impl TrafficRecorder {
                 }
             }
         }
-        self.note_observation_in_watches(observed, now);
+        self.note_plugin_use_and_drain(observed, now);
         self.collect_due_probes(due_watches)
     }
 
@@ -116,7 +117,7 @@ impl TrafficRecorder {
         probes_to_send
     }
 
-    fn note_observation_in_watches(&mut self, observed: &NodeObservation, now: Timestamp) {
+    fn note_plugin_use_and_drain(&mut self, observed: &NodeObservation, now: Timestamp) {
         let is_in_load_balancer = observed.drain_state == DrainState::In;
         for (plugin, active) in &mut self.watches {
             // Note whether one of Kong's entities has used the plugin during the watch.
@@ -182,8 +183,8 @@ impl TrafficRecorder {
         }
     }
 
-    /// Subtracts the agent's own probes from `counts`, and marks them as counted. It is unknown
-    /// which statuses the probes got, so their number is subtracted from each class of status.
+    /// Subtracts the probes that the agent has sent from the `counts` of a sample, each only once.
+    /// Their statuses are unknown, so their number is subtracted from each class of status.
     pub(super) fn subtract_probes(&mut self, counts: Counts) -> Counts {
         let probes = self.uncounted_probes.min(counts.requests);
         self.uncounted_probes -= probes;
@@ -199,7 +200,8 @@ impl TrafficRecorder {
 
     /// Stores the outcome of the probes in the plugin's watch.
     pub fn record_probes(&mut self, plugin: &PluginName, outcomes: &[ProbeOutcome]) {
-        // Stop subtracting probes from the traffic, so that no later request is taken for one.
+        // Some probes may still be missing from Kong's log. Stop waiting for them, so that
+        // `subtract_probes` takes no client's request for a probe.
         self.uncounted_probes = 0;
         let Some(active) = self.watches.get_mut(plugin) else {
             return;

@@ -39,9 +39,9 @@ pub struct Handover {
     halved_at: Timestamp,
     /// The keys of the groups that the metrics count.
     handed_over: BTreeSet<RouteKey>,
-    /// Since when the metrics are the source of each route.
+    /// The routes in those groups, each with the time of its handover.
     scraped_since: BTreeMap<RouteKey, Timestamp>,
-    /// The routes and groups whose lines the metrics repeat.
+    /// Those routes, and each group that has no others. The metrics repeat their log lines.
     ignored_in_log: BTreeSet<RouteKey>,
     /// Until then, scrapes should be frequent.
     scrape_often_until: Option<Timestamp>,
@@ -125,14 +125,15 @@ impl Handover {
             .collect()
     }
 
-    /// The `covered` keys that share no route with a group that has to stay with the log. Both
-    /// sources would count such a route.
+    /// The routes and groups that can go to the metrics. A group that the metrics have not fully
+    /// shown stays with the log. So must all groups that share a route with it, or both sources
+    /// would count that route.
     fn list_movable_keys(
         &self,
-        covered: &BTreeSet<RouteKey>,
+        shown_by_metrics: &BTreeSet<RouteKey>,
         groups: &RouteGroups,
     ) -> BTreeSet<RouteKey> {
-        let staying_groups = self.list_logged_groups_except(covered, groups);
+        let staying_groups = self.list_logged_groups_except(shown_by_metrics, groups);
         let staying_routes = resolve_groups(staying_groups, groups);
         let mut movable_routes: BTreeSet<_> = self.scraped_counts.keys().copied().collect();
         movable_routes.retain(|route| !staying_routes.contains(route));
@@ -142,8 +143,9 @@ impl Handover {
     /// Decides anew which groups are handed over.
     fn choose_groups(&mut self, groups: &RouteGroups, is_during_change: bool, now: Timestamp) {
         // The routes that the metrics have shown, and the groups that have only such routes.
-        let covered = add_whole_groups(self.scraped_counts.keys().copied().collect(), groups);
-        let movable = self.list_movable_keys(&covered, groups);
+        let shown_by_metrics =
+            add_whole_groups(self.scraped_counts.keys().copied().collect(), groups);
+        let movable = self.list_movable_keys(&shown_by_metrics, groups);
 
         let handed_over_before = std::mem::take(&mut self.handed_over);
         // A group has no count of its own in the metrics, so sum those of its parts.
@@ -155,7 +157,8 @@ impl Handover {
             // This group may be a part of a later one.
             scraped_by_key.insert(*key, scraped);
 
-            let may_stay_with_metrics = handed_over_before.contains(key) && covered.contains(key);
+            let may_stay_with_metrics =
+                handed_over_before.contains(key) && shown_by_metrics.contains(key);
             let may_move = !is_during_change && movable.contains(key);
             if may_stay_with_metrics {
                 if !metrics_miss_most(scraped, logged) {
@@ -185,7 +188,8 @@ fn metrics_have_most(scraped: u64, logged: u64) -> bool {
     logged > 0 && 4 * scraped >= 3 * logged
 }
 
-/// They have less than a third. That is far less, so that a group does not switch back and forth.
+/// The metrics have less than a third of the logged responses. The gap to three quarters keeps a
+/// group from switching back and forth.
 fn metrics_miss_most(scraped: u64, logged: u64) -> bool {
     logged >= MIN_LINES_TO_TAKE_BACK && 3 * scraped < logged
 }
@@ -212,6 +216,7 @@ fn resolve_groups(mut keys: BTreeSet<RouteKey>, groups: &RouteGroups) -> BTreeSe
 }
 
 fn add_responses(sums: &mut BTreeMap<RouteKey, u64>, batches: &[ResponseBatch]) {
+    // Start over at the limit, or deleted routes would pile up.
     if sums.len() > MAX_KEYS {
         sums.clear();
     }

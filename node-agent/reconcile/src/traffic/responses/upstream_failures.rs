@@ -4,6 +4,9 @@
 //! later, from a buffered access log or from metrics, so it remembers the failures. It counts them
 //! by route, because the extra failures of one route's retries must not excuse a plugin's 503 on
 //! another route. The route `None` stands for all unknown ones.
+//!
+//! A batch's `gateway_errors` are those still unexplained. [`ResponseBatch::blame_upstream`] moves
+//! up to the given number of them to its `upstream_errors`, and returns how many it moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +15,10 @@ use kctl_protocol::time::Timestamp;
 
 use crate::gateway::ResponseBatch;
 
-/// Even an unbuffered response may be one sample behind its failure.
-const MIN_WAIT_MS: u64 = 1_000;
-/// Caps the source's delay. Failures must expire, because one whose retry succeeded never gets a
-/// gateway error.
-const MAX_WAIT_MS: u64 = 300_000;
+/// Added to the source's delay: the agent may read a response one sample later than its failure.
+const SAMPLE_MARGIN_MS: u64 = 1_000;
+/// Failures must expire in time, because one whose retry succeeded never gets a gateway error.
+const MAX_SOURCE_DELAY_MS: u64 = 300_000;
 
 /// The number of failures on each route.
 pub type FailureCounts = BTreeMap<Option<RouteKey>, u32>;
@@ -41,8 +43,8 @@ pub struct UpstreamFailures {
 #[derive(Debug, Default)]
 struct Generation {
     unmatched: FailureCounts,
-    /// The routes that have both failures and responses that blame an upstream. That confirms that
-    /// the error log and the source of the responses mean the same route.
+    /// The routes that have both failures and responses that blame an upstream. The error log and
+    /// the responses name such a route alike, so other known routes cannot claim its failures.
     confirmed: BTreeSet<Option<RouteKey>>,
 }
 
@@ -81,7 +83,8 @@ impl UpstreamFailures {
 
     /// Forgets the failures whose responses should have come from a source with this delay.
     pub fn expire(&mut self, delay_ms: u64, now: Timestamp) {
-        if now.0.abs_diff(self.rotated_at.0) >= delay_ms.min(MAX_WAIT_MS) + MIN_WAIT_MS {
+        let generation_ms = delay_ms.min(MAX_SOURCE_DELAY_MS) + SAMPLE_MARGIN_MS;
+        if now.0.abs_diff(self.rotated_at.0) >= generation_ms {
             self.older = std::mem::take(&mut self.newer);
             self.rotated_at = now;
         }

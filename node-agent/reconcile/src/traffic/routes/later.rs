@@ -37,8 +37,8 @@ pub(super) struct LaterWatches {
 }
 
 impl LaterWatches {
-    /// Replaces the watches with the selectors that have `later_ms`, and clears that field. A
-    /// selector thus looks unchanged when its change ends, so Kong's routes are not read again.
+    /// Starts over with a watch for each selector that has `later_ms`. Clears that field, because
+    /// the agent would read Kong's routes again for a selector that differs from before.
     pub fn take_from(&mut self, selectors: &mut RouteWatches, now: Timestamp) {
         self.ends.clear();
         for (key, selector) in selectors {
@@ -46,8 +46,8 @@ impl LaterWatches {
                 self.ends.insert(key.clone(), now.plus_ms(later_ms));
             }
         }
-        // Report even if the watches are the same, because the leader may be new. It converts the
-        // node's times to its own clock by taking the end of a fresh report as the present.
+        // The selectors may come from a new leader, which needs a fresh report even if the watches
+        // are the same. Without watches, a former report has to be withdrawn.
         self.needs_new_report = !self.ends.is_empty() || self.report.is_some();
     }
 
@@ -78,8 +78,8 @@ impl LaterWatches {
         self.needs_new_report |= self.ends.is_empty() && self.report.is_some();
     }
 
-    /// Adjusts the watches after the clock was set back by `ms`. The ledger of counts by route has
-    /// then started over, so forget the routes: [`Self::set_routes`] will pass them to it again.
+    /// Adjusts the watches after the clock was set back by `ms`. That also empties the
+    /// [`RouteLedger`], so forget the routes: [`Self::set_routes`] then passes them to it again.
     pub fn rewind(&mut self, ms: u64) {
         for end in self.ends.values_mut() {
             *end = end.minus_ms(ms);
@@ -88,8 +88,8 @@ impl LaterWatches {
         self.throttled_until = Timestamp::default();
     }
 
-    /// Stores the routes that were `found` for each watch, and tells the `ledger`, which has the
-    /// counts by route. A watch keeps its former routes if `found` has none for it.
+    /// Stores the routes that were `found` for each watch, and makes the `ledger` keep their counts
+    /// for longer than usual. A watch keeps its former routes if `found` has none for it.
     pub fn set_routes(&mut self, found: &RouteSets, ledger: &mut RouteLedger) {
         let former_count = self.sets.len();
         self.sets.retain(|key, _| self.ends.contains_key(key));
@@ -128,7 +128,7 @@ impl LaterWatches {
     }
 
     /// Returns the report, built anew unless it is throttled; `None` without watches. `in_progress`
-    /// has the routes of the changes that still run.
+    /// has the routes of the changes that still run, because these may cause the harm too.
     pub fn update_report(
         &mut self,
         ledger: &RouteLedger,
@@ -139,16 +139,16 @@ impl LaterWatches {
             self.report = None;
             self.prolonged.clear();
         } else if self.needs_new_report || now >= self.throttled_until {
-            let mut sets = self.list_sets();
-            sets.extend(in_progress);
-            let report = ledger.report_later(&sets);
+            let mut routes_by_change = self.list_sets();
+            routes_by_change.extend(in_progress);
+            let report = ledger.report_later(&routes_by_change);
             let route_histories = report.trails.values();
             let worse_routes = route_histories.filter(|route| route.has_rise());
             let their_watches = worse_routes.flat_map(|route| &route.watches);
             self.prolonged = their_watches.cloned().collect();
             self.report = Some(report);
-            let mut sets = self.sets.values();
-            if sets.any(|set| set.members.len() > MANY_ROUTES) {
+            let mut watched_sets = self.sets.values();
+            if watched_sets.any(|set| set.members.len() > MANY_ROUTES) {
                 self.throttled_until = now.plus_ms(THROTTLE_MS);
             }
         }

@@ -31,16 +31,20 @@ impl BehaviourSecrets {
             if is_used_by_vault {
                 self.add_variable(name, value);
             } else if is_secret(name, value, document) {
-                // It counts as unused until `allow_used_variables` finds its value. `add_variable`
-                // appends to `spellings` a placeholder for each part of the value and each encoding
-                // of it, named `NAME` or `NAME|ENCODING`. Mark the `NAME` of all new ones.
-                let first_new = self.spellings.len();
-                self.add_variable(name, value);
-                for spelling in &self.spellings[first_new..] {
-                    self.unused_variables
-                        .insert(remove_encoding(&spelling.name).to_owned());
-                }
+                self.add_unused_variable(name, value);
             }
+        }
+    }
+
+    /// Registers a variable that counts as unused until `allow_used_variables` finds its value.
+    fn add_unused_variable(&mut self, name: &str, value: &str) {
+        let known_spellings = self.spellings.len();
+        self.add_variable(name, value);
+        // Each part of the value has added a placeholder (`NAME`, `NAME/2`, …), with a spelling for
+        // each of its encodings (`NAME/2|ENCODING`).
+        for added in &self.spellings[known_spellings..] {
+            self.unused_variables
+                .insert(remove_encoding(&added.name).to_owned());
         }
     }
 

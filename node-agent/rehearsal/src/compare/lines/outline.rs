@@ -25,7 +25,7 @@ const BLOCK_CLOSERS: [&str; 4] = ["end", "else", "elseif", "until"];
 /// The assignment of the plugin's version. Its value is ignored, because every release changes it.
 static VERSION: LazyLock<Regex> = LazyLock::new(|| compile(r#"VERSION = (?:"[^"]*"|'[^']*')"#));
 /// The head of a phase that no request of a rehearsal runs.
-static OTHER_PHASE: LazyLock<Regex> = LazyLock::new(|| {
+static UNREHEARSED_PHASE: LazyLock<Regex> = LazyLock::new(|| {
     compile(r"^function [^(]+ (?:init_worker|configure|certificate|preread|ws_[a-z_]+) \(")
 });
 /// A condition with nothing but fields of the configuration and constants.
@@ -36,7 +36,7 @@ static CONFIGURED_CONDITION: LazyLock<Regex> = LazyLock::new(|| {
     )
 });
 
-/// The lines that have tokens.
+/// A Lua file as its lines that have tokens.
 pub(super) struct Outline {
     lines: Vec<Line>,
 }
@@ -45,8 +45,8 @@ struct Line {
     /// Its tokens with spaces between them, without the plugin's version number.
     text: String,
     number: u32,
-    /// The line number that LuaJIT reports when this line runs; `None` if it has no code. It may be
-    /// above `number`, because lines that are joined by a multi-line string count as one.
+    /// The line number that LuaJIT reports when this line runs; `None` if it has no code. It may
+    /// exceed `number`, because lines that are joined by a multi-line string count as one.
     traced_number: Option<u32>,
     begins_with_closer: bool,
     /// The scope before the line's first token.
@@ -140,9 +140,9 @@ impl Outline {
             let Some(head) = find_line(inner.start.block) else {
                 break;
             };
-            let was_not_entered = !inner.traced_number.is_some_and(|code| ran.contains(&code));
-            if OTHER_PHASE.is_match(&head.text)
-                || (was_not_entered && CONFIGURED_CONDITION.is_match(&head.text))
+            let has_run = inner.traced_number.is_some_and(|code| ran.contains(&code));
+            if UNREHEARSED_PHASE.is_match(&head.text)
+                || (!has_run && CONFIGURED_CONDITION.is_match(&head.text))
             {
                 return true;
             }
@@ -152,15 +152,18 @@ impl Outline {
         false
     }
 
+    /// The line of code that shows whether the line at `index` ran: the line itself, or else one of
+    /// its statement, or else one of its block.
     fn find_code_for_line(&self, index: usize) -> Option<u32> {
         let line = &self.lines[index];
-        let in_statement = line
+        let code_in_statement = line
             .traced_number
             .or_else(|| self.find_in_statement(line.start.statement));
-        // An outer block begins earlier, so it has a lower number. A lone `end` needs no test.
-        let ends_in_outer_block = line.end.block < line.start.block;
-        if in_statement.is_some() || (line.begins_with_closer && ends_in_outer_block) {
-            return in_statement;
+        // An outer block begins on an earlier line, so it has a lower number.
+        let leaves_block = line.begins_with_closer && line.end.block < line.start.block;
+        // A line such as a lone `end` needs no test, so no other line of a block stands for it.
+        if code_in_statement.is_some() || leaves_block {
+            return code_in_statement;
         }
         // Use the block in which the line ends. For `else` or a function's head, that is a new one.
         self.find_in_block(line.end.block, index)

@@ -5,21 +5,23 @@
 //! caller builds the request with placeholders such as `v731058294610000`, and [`Shell::quote`]
 //! replaces them with the expansions at the end.
 
+use std::collections::BTreeMap;
+
 use crate::explore::sizes::ConfiguredPadding;
 
 /// The first placeholder. All have the same length, and no real value has these digits.
 const FIRST_PLACEHOLDER: u64 = 731_058_294_610_000;
-/// A shell has set these, and a pasted command must not send their values.
+/// Variables that the user's shell has already. A pasted command must not send their values.
 const TAKEN_NAMES: [&str; 10] = [
     "HOME", "HOST", "HOSTNAME", "LANG", "PATH", "PWD", "TERM", "UID", "USER", "USERNAME",
 ];
 
 #[derive(Debug, Default)]
 pub struct Shell {
-    /// Each placeholder with its expansion.
+    /// Each placeholder with the shell's text that replaces it.
     expansions: Vec<(String, String)>,
-    /// The name and value of each variable. Further values for a name get `NAME_2`, and so on.
-    variables: Vec<(String, String)>,
+    /// For each name of a variable, the value of each of its uses so far.
+    values_by_name: BTreeMap<String, Vec<String>>,
 }
 
 impl Shell {
@@ -32,18 +34,16 @@ impl Shell {
         self.add_placeholder(if is_number { "" } else { "v" }, expansion)
     }
 
-    /// Returns the variable's expansion, such as `${KEY}`. A repeated name and value give the same
-    /// one.
+    /// Returns `${KEY}` for the first value with that name. Another value gets the number of the
+    /// use in which it first occurred, as in `${KEY_2}`.
     fn add_variable(&mut self, source: &str, value: &str) -> String {
         let name = name_variable(source);
-        let same_name = self.variables.iter().filter(|(other, _)| *other == name);
-        let earlier_values = same_name.take_while(|(_, other)| other != value);
-        let expansion = match earlier_values.count() + 1 {
-            1 => format!("${{{name}}}"),
-            number => format!("${{{name}_{number}}}"),
-        };
-        self.variables.push((name, value.to_owned()));
-        expansion
+        let values = self.values_by_name.entry(name.clone()).or_default();
+        values.push(value.to_owned());
+        match values.iter().position(|used| used == value) {
+            None | Some(0) => format!("${{{name}}}"),
+            Some(index) => format!("${{{name}_{}}}", index + 1),
+        }
     }
 
     /// Returns the placeholder for `count` zeros. `printf %05d 0` prints five.
@@ -51,12 +51,12 @@ impl Shell {
         self.add_placeholder("v", format!("$(printf %0{count}d 0)"))
     }
 
-    /// As [`Self::generate_zeros`], if the count follows from a number in the plugin's
-    /// configuration. A variable hides that number, so the shell computes the count, as in
-    /// `$((${MAX_KB}*1024-20))`. The subtraction leaves room for the text around the zeros.
+    /// Returns the placeholder for zeros that fill a value up to a size from the plugin's
+    /// configuration. That size may be secret, so the shell computes the count from a variable:
+    /// `$((${MAX_KB}*1024-20))`, where 20 bytes are left for the text around the zeros.
     pub fn generate_configured_zeros(&mut self, padding: &ConfiguredPadding) -> String {
-        let number = self.add_variable(&padding.source, &padding.number.to_string());
-        let count = format!("$(({number}*{}-{}))", padding.unit, padding.fewer);
+        let size = self.add_variable(&padding.source, &padding.number.to_string());
+        let count = format!("$(({size}*{}-{}))", padding.unit, padding.fewer);
         self.add_placeholder("v", format!("$(printf %0{count}d 0)"))
     }
 

@@ -68,6 +68,7 @@ pub struct AuthPlugin {
     /// Its `config` on this route after the change; the same as `fields` if it is removed.
     pub new_fields: Value,
     pub mechanism: Mechanism,
+    /// It is Kong's own plugin, and not a fork.
     pub is_bundled: bool,
 }
 
@@ -82,10 +83,17 @@ impl AuthPlugin {
     }
 }
 
+/// What the first rows of one of the gateway's tables of credentials show.
+#[derive(Default)]
+struct ScannedTable {
+    row_count: usize,
+    /// Only `jwt` credentials have any.
+    algorithms: BTreeSet<String>,
+}
+
 pub struct AuthFinder<'a> {
     lookup: &'a Lookup<'a>,
-    /// The results of [`Self::scan_algorithms`].
-    scanned_tables: BTreeMap<EntityKind, BTreeSet<String>>,
+    scanned_tables: BTreeMap<EntityKind, ScannedTable>,
 }
 
 impl<'a> AuthFinder<'a> {
@@ -114,6 +122,7 @@ impl<'a> AuthFinder<'a> {
             .into_iter()
             .filter_map(|config| self.recognize(config, route))
             .collect();
+        // Keep one plugin for each mechanism, if possible the bundled one.
         auth_plugins.sort_by_key(|auth| (auth.mechanism, !auth.is_bundled));
         auth_plugins.dedup_by_key(|auth| auth.mechanism);
         auth_plugins.sort_by_key(|auth| !auth.is_bundled);
@@ -138,17 +147,17 @@ impl<'a> AuthFinder<'a> {
     }
 
     /// Whether the gateway stores any such credential. If not, a fork reads something else, and
-    /// Kong may even reject a document with that table.
+    /// Kong may even reject the rehearsal's declarative file if that has such a table.
     async fn has_credentials(&mut self, mechanism: Mechanism) -> bool {
         match mechanism.kind() {
-            Some(kind) => !self.scan_algorithms(kind).await.is_empty(),
+            Some(kind) => self.scan_once(kind).await.row_count > 0,
             None => false,
         }
     }
 
     /// The algorithms of the gateway's stored `jwt` credentials, except the usual HS256.
     pub async fn list_algorithms(&mut self) -> Vec<&'static str> {
-        let in_use = self.scan_algorithms(EntityKind::Jwts).await;
+        let in_use = &self.scan_once(EntityKind::Jwts).await.algorithms;
         let with_key_pairs = signed_tokens::list().map(|token| token.algorithm);
         let known = ["HS384", "HS512"].into_iter().chain(with_key_pairs);
         known
@@ -156,22 +165,19 @@ impl<'a> AuthFinder<'a> {
             .collect()
     }
 
-    /// Reads the first stored credentials of `kind`, once, and returns their algorithms. The set is
-    /// empty only if no credential was read.
-    ///
-    /// Only `jwt` has algorithms. For other kinds, this reads one row and returns `""` for it.
-    async fn scan_algorithms(&mut self, kind: EntityKind) -> &BTreeSet<String> {
+    /// Reads one stored credential of `kind`, or for `jwt` a page of them, and caches the result.
+    async fn scan_once(&mut self, kind: EntityKind) -> &ScannedTable {
         if !self.scanned_tables.contains_key(&kind) {
-            let mut algorithms = BTreeSet::new();
-            let mut count = 0;
+            let mut table = ScannedTable::default();
             let mut notice = |row: Value| {
-                algorithms.insert(row["algorithm"].as_str().unwrap_or_default().to_owned());
-                count += 1;
-                stop_if(kind != EntityKind::Jwts || count == MAX_SCANNED_TOKENS)
+                let algorithm = row["algorithm"].as_str().map(str::to_owned);
+                table.algorithms.extend(algorithm);
+                table.row_count += 1;
+                stop_if(kind != EntityKind::Jwts || table.row_count == MAX_SCANNED_TOKENS)
             };
             // The agent may lack the right to read credentials. The rehearsal then does without.
             let _may_be_denied = self.lookup.source.scan(Query::All(kind), &mut notice).await;
-            self.scanned_tables.insert(kind, algorithms);
+            self.scanned_tables.insert(kind, table);
         }
         &self.scanned_tables[&kind]
     }

@@ -9,16 +9,17 @@ use crate::planner::catalog::{ConfigCatalog, RehearsedConfig};
 
 /// Stands for all groups that a configuration does not name.
 const NEUTRAL_GROUP: &str = "kctl-rehearsal";
-/// Whether the former and the new `acl` admit each kind of client.
+/// Each kind of client, with whether `[the former acl, the new acl]` admits it.
 const ADMISSIONS: [(ClientKind, [bool; 2]); 3] = [
     (ClientKind::Usual, [true, true]),
     (ClientKind::NewlyDenied, [true, false]),
     (ClientKind::NewlyAdmitted, [false, true]),
 ];
 
-/// Returns each kind of client in [`ADMISSIONS`] that some group fits, with the first such group.
-/// On a route without `acl`, the only client has no group, because Kong may not load that plugin
-/// and then knows no `acls`.
+/// Returns one group for each kind of client in [`ADMISSIONS`] that can exist on this route.
+///
+/// Without an `acl`, there is one client, and it has no group: Kong may not load that plugin, and
+/// then cannot store a consumer's groups.
 pub fn choose(
     catalog: &ConfigCatalog,
     route: &MatchableRoute,
@@ -27,6 +28,7 @@ pub fn choose(
     if configs.iter().all(Option::is_none) {
         return vec![(ClientKind::Usual, None)];
     }
+    // A side without an `acl` gets `null`, which admits every group.
     let both_acls = configs.map(|config| {
         config
             .map(RehearsedConfig::parse_fields)
@@ -42,7 +44,7 @@ pub fn choose(
     let mut chosen = Vec::new();
     for (kind, admission) in ADMISSIONS {
         if let Some(&group) = groups.iter().find(|group| admitted_by(group) == admission) {
-            // The first client counts as the usual one, even if the change denies or admits it.
+            // If no group passes both `acl`s, the first client found stands in as the usual one.
             let kind = if chosen.is_empty() {
                 ClientKind::Usual
             } else {

@@ -18,8 +18,8 @@ use crate::route_table::inventory::ParsedRoute;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Weight {
     has_wildcard_with_port: bool,
-    /// The route has the field `hosts`, and no wildcard in it.
-    has_plain_hosts: bool,
+    /// The route has the field `hosts` without a wildcard. An empty list counts too.
+    counts_as_plain_host: bool,
     has_regex: bool,
     header_count: u16,
     /// The length of a prefix, or the priority of a regular expression.
@@ -35,15 +35,14 @@ pub(super) fn surely_exceeds(route: &Matchers, rival: &Matchers, has_same_host: 
         // Without TLS, a route with SNIs matches, but Kong may skip its category.
         return category > rival_category && !route.has(SNIS_BIT);
     }
-    // Kong must not pick a host that shortlists the rival without the route. It may do so if the
-    // route has a wildcard host, or if the rival's host names a port.
-    let is_listed_by_host = has_same_host || (route.has_plain_hosts && !rival.has_port);
-    // Nor must it pick such a path. It may do so if the rival's path ranks higher, unless both are
-    // regular expressions, or if a third route has the rival's path (see `mark_promoted_paths`).
+    // A host can shortlist the rival alone if the route has a wildcard, or the rival names a port.
+    let may_lose_by_host = !has_same_host && (!route.has_plain_hosts || rival.has_port);
+    // A path can do so if it ranks higher, unless both are regular expressions, or if Kong picks
+    // it from a third route (`has_promoted_path`).
     let are_both_regexes = weigh(rival).has_regex && weigh(route).has_regex;
-    let is_listed_by_path =
-        !rival.has_promoted_path && (are_both_regexes || route.path >= rival.path);
-    weigh(route) > weigh(rival) && is_listed_by_host && is_listed_by_path
+    let may_lose_by_path =
+        rival.has_promoted_path || (!are_both_regexes && rival.path > route.path);
+    weigh(route) > weigh(rival) && !may_lose_by_host && !may_lose_by_path
 }
 
 /// A greater category is tried first: by the number of kinds, and then by the kinds in this order.
@@ -61,16 +60,17 @@ fn rank_category(route: &Matchers) -> (u32, [bool; 5]) {
 fn weigh(route: &Matchers) -> Weight {
     Weight {
         has_wildcard_with_port: route.has_wildcard_with_port,
-        has_plain_hosts: route.counts_as_plain_host(),
+        counts_as_plain_host: route.counts_as_plain_host(),
         has_regex: matches!(route.path, PathRank::Regex { .. }),
         header_count: route.header_count,
         path: route.path,
     }
 }
 
-/// Marks the paths that can get on the shortlist through another route. Kong picks the matching
-/// regular expression with the greatest [`Weight`], and shortlists every path with the same text:
-/// the same expression in a route with less weight, or an equal prefix.
+/// Sets `has_promoted_path` on the paths that can get on the shortlist through another route.
+///
+/// Kong picks the matching regular expression with the greatest [`Weight`], and shortlists every
+/// path with the same text: that expression in a route with less weight, or an equal prefix.
 pub(in crate::route_table) fn mark_promoted_paths(routes: &mut [ParsedRoute]) {
     let mut heaviest: BTreeMap<String, Weight> = BTreeMap::new();
     for ranked in routes.iter().flat_map(|route| &route.rules) {

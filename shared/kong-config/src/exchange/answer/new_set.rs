@@ -18,8 +18,8 @@ use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
 /// An entry cannot describe some fields of an entity, such as Kong Enterprise's `condition`. The
-/// set keeps these [`unknown_fields`] after a deletion, so that an undo can restore them. Beyond
-/// this many such leftovers, the next deletion drops them all.
+/// set keeps these [`unknown_fields`] after a deletion, so that an undo can restore them. If it has
+/// them for more deleted entities than this, the next deletion drops those of all deleted ones.
 const MAX_LEFTOVER_UNKNOWN_FIELDS: usize = 1_000;
 /// Limits the history in [`ConfigSet::deleted`], because every revision stores it.
 const MAX_DELETION_HISTORY: usize = 200;
@@ -112,15 +112,16 @@ impl ConfigSet {
         }
     }
 
-    /// The revision was planned as if Kong had the writes of all earlier revisions. `kong` is the
-    /// real one, which may lack them. This adjusts two checks of the writing agent, which would
-    /// otherwise take an entity that is still there for the work of another tool.
+    /// Keeps the agent that writes this set from taking an entity in `kong` for another tool's.
+    ///
+    /// The set was planned as if all earlier revisions were written. But `kong` may still have an
+    /// entity that one of them deletes, and that entity may lack the tag with which kctl marks its
+    /// own.
     pub(super) fn tolerate_existing_entities(&mut self, kong: &KongSnapshot) {
         let live = LiveConfigs::new(kong);
-        // `created` has the ids that kctl plans to create. The agent stops managing such an id if
-        // Kong already has it without kctl's tag.
+        // The agent would stop managing an id that is to be created, but exists without the tag.
         self.created.retain(|id| live.by_id(id).is_none());
-        // The agent refuses a deletion if the edit has kctl's tag and the entity lacks it.
+        // The agent would refuse a deletion if the edit has the tag and the entity lacks it.
         for edit in self.edits.iter_mut().flatten() {
             let row = live.by_id(edit.id());
             if edit.action() == Action::Delete
@@ -131,7 +132,7 @@ impl ConfigSet {
         }
     }
 
-    /// Records which entities have to be written, created and deleted.
+    /// Records the ids that an agent has to write (`changed`), to create (`created`) and to delete.
     fn record_changes(&mut self, changes: &[EntityChange], live: &LiveConfigs<'_>) {
         for change in changes {
             let id = &change.id;
@@ -141,7 +142,7 @@ impl ConfigSet {
             }
             self.changed.insert(id.clone());
             if change.action == Action::Delete {
-                // An agent deletes the ids that are in `owned` but have no entry.
+                // `owned` has the ids that kctl manages. An agent deletes those without an entry.
                 self.owned.insert(id.clone());
             } else if live_fields.is_none() {
                 self.created.insert(id.clone());

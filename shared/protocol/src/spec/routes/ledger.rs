@@ -35,8 +35,8 @@ pub struct RouteLedger {
     /// The present time and the times of changes, which decide which spans merge.
     buckets: Buckets,
     swept_at: Timestamp,
-    /// Speeds up [`Self::report`]. Nothing can be subtracted from its sums, so it is emptied
-    /// whenever `routes` drops answers, and the next [`Self::follow`] fills it again.
+    /// Running sums for [`Self::report`]. Nothing can be subtracted from them, so the cache is
+    /// emptied whenever `routes` drops answers. The next [`Self::follow`] fills it again.
     cache: Vec<CachedChange>,
     /// Longer, coarser series for the routes of changes that have ended.
     trails: Trails,
@@ -165,11 +165,12 @@ impl RouteLedger {
     }
 
     /// Reports which routes of [`Self::follow_later`] may be harmed. `sets` must also have the
-    /// changes in progress, because any of them may be the cause. `spared` lists the changes that
-    /// are not to blame for the node's 5xx, because nearly all of those are on other routes.
+    /// changes in progress, because any of them may be the cause.
     pub fn report_later(&self, sets: &WatchedSets<'_>) -> LaterReport {
+        // These changes are not to blame for the node's 5xx: nearly all are on other routes.
+        let spared = trails::list_spared(sets, &self.routes, self.all(), self.buckets.now);
         LaterReport {
-            spared: trails::list_spared(sets, &self.routes, self.all(), self.buckets.now),
+            spared,
             ..self.trails.report(sets, &self.routes)
         }
     }
@@ -188,6 +189,7 @@ impl RouteLedger {
         // A report has limited room, so it lists the routes whose answers changed most.
         let route_choice = sums.choose_routes();
         let pool_choice = sums.choose_pools();
+        // The rank of the most changed route or pool that found no room.
         let highest_omitted = route_choice
             .highest_omitted
             .max(pool_choice.highest_omitted);
@@ -219,15 +221,15 @@ impl RouteLedger {
 fn label_pool(set: &RouteSet, key: RouteKey) -> Option<RouteLabel> {
     let pool = set.pools.get(&key)?;
     let mut members = pool.members.iter().filter_map(|key| set.members.get(key));
-    // Some pools are one route plus the requests that the log cannot attribute for sure. The key of
-    // such a pool is that of the route with all bits flipped. Other pools have no base route.
-    let base_route = set.members.get(&Pool::flip_candidate_key(key));
+    // The log cannot always tell whether a request went to `orders` or to `shop`. The candidate
+    // pool of `orders` adds such requests to that route's own. Other pools have no such owner.
+    let owner = set.members.get(&Pool::flip_candidate_key(key));
     Some(RouteLabel {
         name: pool.name.clone(),
         // Whether the change surely affects the requests of some member.
         is_certain: members.any(|route| route.is_certain),
-        // Whether other routes have the same configuration and plugins as the base route.
-        is_pooled: base_route.is_some_and(|route| route.is_pooled),
+        // Whether other routes have the same configuration and plugins as the owner.
+        is_pooled: owner.is_some_and(|route| route.is_pooled),
         ..RouteLabel::default()
     })
 }

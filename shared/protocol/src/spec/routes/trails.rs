@@ -4,8 +4,8 @@
 //! changes affect it. So has each pool, the sum of several routes that share a configuration. A
 //! route or pool is a suspect if its trail suggests that its answers have become worse.
 //!
-//! The leader tells the agent which changes to follow. Each is one *watch*: a key that names the
-//! change, and the set of routes that the change affects.
+//! The leader tells the agent which changes to follow. A watch is one such change: a key that
+//! names it, and the set of routes (`members`) and pools that it affects.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ use crate::time::Timestamp;
 
 /// Most trails in a report.
 pub const MAX_LISTED_TRAILS: usize = 24;
-/// A watch goes on for at most this long after its end, while one of its routes may be harmed.
+/// A watch may outlast its planned end by this long, while one of its routes is a suspect.
 pub const MAX_OVERTIME_MS: u64 = 3_600_000;
 
 // The limits of `list_spared`, which finds the changes that are not to blame for the node's 5xx.
@@ -63,6 +63,7 @@ pub struct RouteTrail {
 }
 
 impl RouteTrail {
+    /// Whether the agent suspects harm. Only then does it list the watches.
     pub fn is_suspected(&self) -> bool {
         !self.watches.is_empty()
     }
@@ -81,20 +82,20 @@ pub(super) struct Trails {
 
 impl Trails {
     /// Gives each route and pool of `sets` a trail, and drops all other trails. A new trail begins
-    /// with the answers in `routes`.
-    pub fn follow(&mut self, sets: &WatchedSets<'_>, routes: &Recorders) {
+    /// with the answers in `recorders`.
+    pub fn follow(&mut self, sets: &WatchedSets<'_>, recorders: &Recorders) {
         let mut former = std::mem::take(self).by_key;
-        let mut keep = |key: RouteKey, members: &[RouteKey]| {
+        let mut keep_or_start = |key: RouteKey, members: &[RouteKey]| {
             self.by_key.entry(key).or_insert_with(|| {
                 let kept = former.remove(&key);
-                kept.unwrap_or_else(|| start_trail(members, routes))
+                kept.unwrap_or_else(|| start_trail(members, recorders))
             });
         };
         for key in sets.values().flat_map(|set| set.members.keys()) {
-            keep(*key, &[*key]);
+            keep_or_start(*key, &[*key]);
         }
         for (key, pool) in sets.values().flat_map(|set| &set.pools) {
-            keep(*key, &pool.members);
+            keep_or_start(*key, &pool.members);
             for member in &pool.members {
                 let pools = self.pools_of_routes.entry(*member).or_default();
                 if !pools.contains(key) {
@@ -104,6 +105,7 @@ impl Trails {
         }
     }
 
+    /// Adds a span, the sum of a run of answers, to the trails of the route and of its pools.
     pub fn add(&mut self, route: RouteKey, span: Span) {
         let pools = self.pools_of_routes.get(&route).into_iter().flatten();
         for key in pools.chain([&route]) {
@@ -119,7 +121,7 @@ impl Trails {
         }
     }
 
-    pub fn report(&self, sets: &WatchedSets<'_>, routes: &Recorders) -> LaterReport {
+    pub fn report(&self, sets: &WatchedSets<'_>, recorders: &Recorders) -> LaterReport {
         // Rank by suspicion, then by failed requests; the highest first.
         let mut suspects = BTreeSet::new();
         let mut ranked = Vec::new();
@@ -141,6 +143,7 @@ impl Trails {
             let listed = if suspects.contains(&key) {
                 self.describe_suspect(key, sets, &suspects)
             } else {
+                // It is listed only for the leader's sum over all nodes, so a few spans suffice.
                 RouteTrail {
                     series: self.by_key[&key].summarize(),
                     ..RouteTrail::default()
@@ -148,7 +151,7 @@ impl Trails {
             };
             report.trails.insert(key, listed);
         }
-        for (_, route) in routes.iter().filter(|(key, _)| !suspects.contains(*key)) {
+        for (_, route) in recorders.iter().filter(|(key, _)| !suspects.contains(*key)) {
             report.usual += route.series.since(Timestamp(0));
         }
         report
@@ -164,7 +167,7 @@ impl Trails {
         let trail = &self.by_key[&key];
         let (name, harmed_routes) = identify_suspect(key, sets, suspects);
         let mut blamed = sets.clone();
-        blamed.retain(|_, set| selects_at_least_half(set, &harmed_routes));
+        blamed.retain(|_, set| covers_at_least_half(set, &harmed_routes));
 
         let mut neighbours = blamed
             .values()
@@ -184,9 +187,9 @@ impl Trails {
 }
 
 /// A trail with the answers that these routes have had so far.
-fn start_trail(keys: &[RouteKey], routes: &Recorders) -> Trail {
-    let recorders = keys.iter().filter_map(|key| routes.get(key));
-    let spans = recorders.flat_map(|route| &route.series.spans);
+fn start_trail(keys: &[RouteKey], recorders: &Recorders) -> Trail {
+    let routes = keys.iter().filter_map(|key| recorders.get(key));
+    let spans = routes.flat_map(|route| &route.series.spans);
     Trail::of(spans.copied().collect())
 }
 
@@ -211,16 +214,16 @@ fn identify_suspect(
 }
 
 /// A change that affects only a minority of the harmed routes does not explain the harm.
-fn selects_at_least_half(set: &RouteSet, routes: &[RouteKey]) -> bool {
-    let selected = routes.iter().filter(|key| set.members.contains_key(*key));
-    2 * selected.count() >= routes.len()
+fn covers_at_least_half(set: &RouteSet, routes: &[RouteKey]) -> bool {
+    let covered = routes.iter().filter(|key| set.members.contains_key(*key));
+    2 * covered.count() >= routes.len()
 }
 
 /// Lists the watches whose changes are not to blame for the node's recent 5xx, because nearly all
 /// of these are on other routes. `all` has every answer of the node.
 pub(super) fn list_spared(
     sets: &WatchedSets<'_>,
-    routes: &Recorders,
+    recorders: &Recorders,
     all: &SpanSeries,
     now: Timestamp,
 ) -> BTreeSet<String> {
@@ -230,7 +233,7 @@ pub(super) fn list_spared(
     if errors * NOTABLE_ERRORS_ONE_IN <= all.since(from).answers() {
         return BTreeSet::new();
     }
-    let failing: Vec<_> = routes
+    let failing: Vec<_> = recorders
         .iter()
         .map(|(key, route)| (*key, count_errors(&route.series)))
         .filter(|(_, count)| *count > 0)

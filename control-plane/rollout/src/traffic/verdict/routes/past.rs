@@ -3,9 +3,8 @@
 //! A small route needs a long past, and much may have happened in it: a release that was rolled
 //! back, a new configuration, the start or the end of an outage.
 //!
-//! A `Span` sums a run of answers from the time `first` to `last`. `hits` are the answers with the
-//! symptom in question, such as 5xx. `reverted` has the times of changes that were rolled back or
-//! undone. The G statistic measures how unlikely it is that two shares differ only by chance.
+//! A node reports spans: sums of the answers from the time `first` to `last`. `hits` are the
+//! answers with the symptom in question, such as 5xx.
 
 use std::ops::Range;
 
@@ -20,15 +19,16 @@ use crate::traffic::verdict::change::BASELINE_MS;
 /// A past with fewer answers than this reaches back further than [`BASELINE_MS`].
 const SUFFICIENT_ANSWERS: u64 = 100;
 /// A turn is a moment at which the share of hits rose or fell. The shares before and after it must
-/// differ by at least this much, and by at least this G statistic.
-/// One error after 60 successes is enough, because it may be the start of an outage.
+/// differ by at least this much.
 const MIN_TURN: f64 = 0.1;
-const MIN_TURN_G: f64 = 10.0;
+/// The G statistic of the two shares, which grows as chance becomes less likely, must reach this.
+/// One error after 60 successes is enough, because it may be the start of an outage.
+const MIN_TURN_G_STATISTIC: f64 = 10.0;
 /// A reverted period includes the reloads around it, so it may reach a little into a good span. An
 /// overlap with only the first or last tenth of a span is ignored.
 const EDGE_DIVISOR: u64 = 10;
 
-/// Answers, and the time in which they came.
+/// The answers of one or more spans, and their duration with the idle time up to the next span.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stretch {
     pub counts: RouteCounts,
@@ -50,9 +50,9 @@ impl Stretch {
     }
 }
 
-/// Lists the stretches before the change at `at`, newest first. Skips the `reverted` periods,
-/// unless that leaves too few answers. `tested` is one route or a sum of routes. `at` and
-/// `reverted` are on the leader's clock, and spans are on the node's.
+/// Lists the stretches of `tested`, a route or a sum of routes, before the change at `at`, newest
+/// first. Skips the `reverted` periods, those of changes that were rolled back or undone, unless
+/// that leaves too few answers. The arguments are on the leader's clock, and spans on the node's.
 pub(super) fn collect(
     node: NodeRoutes<'_>,
     tested: TestedRequests,
@@ -60,13 +60,14 @@ pub(super) fn collect(
     reverted: &[Range<Timestamp>],
 ) -> Vec<Stretch> {
     let change_on_node_clock = node.node_time(at);
+    // The past ends with the node's last answer on any route. It may have been drained after that.
     let mut next_span_start = node.last_answer_before(at);
     let mut past = Vec::new();
     let mut total = Stretch::default();
     for span in node.spans(tested).iter().rev() {
-        // A span that contains the change counts as past if most of its time was before the change.
-        // But if the agent has counted without a gap only since a later time, such a span may
-        // include errors that the change caused. Then the whole span must precede the change.
+        // A span counts as past if its middle is before the change. If the agent's counts have a
+        // gap after the change, as from its restart, the whole span must be before it: the rest
+        // may hold errors that the change caused.
         let has_gap_after_change = node.report.complete_since > change_on_node_clock;
         let span_time = if has_gap_after_change {
             span.last
@@ -76,7 +77,6 @@ pub(super) fn collect(
         if span_time > change_on_node_clock {
             continue;
         }
-        // A stretch includes the idle time up to the next span.
         let stretch = Stretch {
             counts: span.counts,
             ms: next_span_start.max(span.last).since(span.first),
@@ -131,7 +131,7 @@ fn find_clearest_turn(past: &[Stretch], symptom: Symptom) -> Option<usize> {
     let whole = symptom.share_in(Stretch::sum(past).counts);
     let mut newer_counts = RouteCounts::default();
     let mut clearest = None;
-    let mut highest_g = MIN_TURN_G;
+    let mut highest_g = MIN_TURN_G_STATISTIC;
     // Try each border between two stretches.
     let (_oldest, others) = past.split_last()?;
     for (index, stretch) in others.iter().enumerate() {

@@ -30,7 +30,7 @@ use crate::traffic::verdict::finding::{Certainty, Lockout, TrafficFinding};
 pub const MIN_ROUTE_ANSWERS: u64 = 3;
 /// A rise is drastic if the share grows by this much, as from 5% to 30%.
 pub const DRASTIC: f64 = 0.25;
-/// It is also drastic if the share without the symptom shrinks to this part, as from 20% to 5%.
+/// It is also drastic if the share without the symptom shrinks by this factor, as from 20% to 5%.
 const DRASTIC_REMAINDER: f64 = 0.25;
 /// A rise is suspected if it is at most this likely by chance, over all routes together.
 const SUSPECT_CHANCE: f64 = 0.1;
@@ -56,12 +56,12 @@ pub(super) fn find_rises(
         return Vec::new();
     }
     // The answers before the change, but not from the time of earlier changes that were reverted.
-    let past = past::collect(change.node, tested, change.at, change.reverted);
+    let whole_past = past::collect(change.node, tested, change.at, change.reverted);
 
-    list_symptoms(tested, since, &past)
+    list_symptoms(tested, since, &whole_past)
         .into_iter()
         .filter(|symptom| symptom.share_in(since).hits > 0)
-        .filter_map(|symptom| Evidence::collect(change, tested, symptom, spans, &past))
+        .filter_map(|symptom| Evidence::collect(change, tested, symptom, spans, &whole_past))
         .filter_map(|evidence| evidence.judge(comparisons as f64))
         .collect()
 }
@@ -111,12 +111,12 @@ fn select_own_past<'a>(
     whole_past: &'a [Stretch],
     symptom: Symptom,
 ) -> &'a [Stretch] {
-    let past = past::cut_at_last_turn(whole_past, symptom);
+    let since_share_moved = past::cut_at_last_turn(whole_past, symptom);
     let serves_route = |peer: &NodeRoutes<'_>| !peer.spans(tested).is_empty();
-    if past::is_stray(past, symptom) && change.peers.iter().any(serves_route) {
+    if past::is_stray(since_share_moved, symptom) && change.peers.iter().any(serves_route) {
         whole_past
     } else {
-        past
+        since_share_moved
     }
 }
 
@@ -141,8 +141,9 @@ struct Evidence<'a> {
     /// The node's answers since the change, and their sum.
     spans: &'a [Span],
     since: RouteCounts,
+    /// All of the node's answers before the change, newest first.
     whole_past: &'a [Stretch],
-    /// The part of `whole_past` that [`select_own_past`] has chosen, and its sum.
+    /// The baseline: the newest part of `whole_past` (see [`select_own_past`]), and its sum.
     past: &'a [Stretch],
     before: Stretch,
     peers_before: RouteCounts,
@@ -260,8 +261,9 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// How many opportunities there were for a false alarm. Usually each judgement is one. But an
-    /// unbroken run of hits must begin right at the change, which can happen only once.
+    /// How many opportunities there were for a false alarm: usually one for each time that the
+    /// leader judges the route. But there is only one if no request since the change was spared,
+    /// because a single spared request ends that for good.
     fn count_tries(&self) -> f64 {
         if self.spares_no_request() {
             1.0

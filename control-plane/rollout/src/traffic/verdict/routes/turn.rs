@@ -1,4 +1,4 @@
-//! Finds a lasting *turn* for the worse in the answers of all nodes on one route.
+//! Finds a lasting turn for the worse in the answers of all nodes on one route.
 //!
 //! The turn is the moment that best splits the answers into usual and harmed ones. It need not be
 //! the moment of a change. The test is repeated for minutes on many routes, so it is stricter than
@@ -42,18 +42,17 @@ const CLEAR_ODDS: f64 = 50.0;
 /// That ratio clamps shares to these limits. With 0 or 1, one answer could make it infinite.
 const MIN_SHARE: f64 = 0.001;
 const MAX_SHARE: f64 = 0.99;
-/// The test is repeated as answers arrive, and each repetition may raise a false alarm. So after
-/// `n` answers, the p-value must be at most this divided by `n²`, which keeps the total risk small.
+/// The test is repeated as answers arrive, and each repetition may raise a false alarm. So with `n`
+/// past answers, the p-value must be at most this divided by `n²`, to keep the total risk small.
 const FALSE_ALARM_BUDGET: f64 = 0.01;
-/// Bounds of that limit for the p-value.
+/// The required p-value stays between these bounds.
 const STRICTEST_P_VALUE: f64 = 1e-9;
 const LOOSEST_P_VALUE: f64 = 1e-4;
-/// A harm that has become milder goes on while its share is this far above the usual one. That is
-/// half of the rise, [`DRASTIC`], with which most harms begin to count.
+/// Most harms begin when the share of hits rises by [`DRASTIC`], and last while it is this far up.
 const MILD_RISE: f64 = DRASTIC / 2.0;
 /// Errors of upstreams count from this share. A wrong target fails every request.
 const TOTAL_FAILURE: f64 = 0.9;
-/// A release may be the fix for a route that denied this share.
+/// A route that denied this share of its requests counts as closed to everybody.
 const DENIES_EVERYBODY: f64 = 0.95;
 
 #[derive(Clone, Debug)]
@@ -150,41 +149,42 @@ impl<'a> Rise<'a> {
         count_hits(self.harm, self.symptom, counts)
     }
 
-    /// Whether the rise is beyond chance. The base is the route's past plus [`BORROWED_ANSWERS`]
-    /// that have the share of `other_routes`, or the route's own if that is higher.
+    /// Whether the rise is beyond chance, by Fisher's test. The baseline is the route's past plus
+    /// [`BORROWED_ANSWERS`] with the share of `other_routes`, or the route's own if that is higher.
     fn is_significant(&self, other_routes: RouteCounts) -> bool {
         let others = self.measure(other_routes);
         // If the other routes have fewer answers than are borrowed, the rest count as no hits.
         let others_share = others.hits as f64 / others.total.max(BORROWED_ANSWERS) as f64;
-        let lent_share = match self.symptom {
+        let borrowed_share = match self.symptom {
             Symptom::ServerErrors => others_share,
             // That other routes admit clients does not make this one do so.
             Symptom::Admissions => 0.0,
             _ => others_share.min(MAX_BORROWED_SHARE),
         };
-        let borrowed_hits = lent_share.max(self.before.ratio()) * BORROWED_ANSWERS as f64;
-        let base = Share::new(
+        let borrowed_hits = borrowed_share.max(self.before.ratio()) * BORROWED_ANSWERS as f64;
+        let baseline = Share::new(
             self.before.hits + borrowed_hits.round() as u64,
             self.before.total + BORROWED_ANSWERS,
         );
         let max_p_value = (FALSE_ALARM_BUDGET / (self.before.total as f64).powi(2))
             .clamp(STRICTEST_P_VALUE, LOOSEST_P_VALUE);
         self.since.hits >= MIN_HARMED_ANSWERS
-            && fisher::find_chance(self.since, base) <= max_p_value
+            && fisher::find_chance(self.since, baseline) <= max_p_value
     }
 
-    /// Whether the newest answers are like the usual ones. After a total failure, one is enough.
+    /// Whether the answers since some later split are usual again. If the harm hit every answer,
+    /// one good answer is enough.
     fn has_ended(&self, splits: &[Split]) -> bool {
-        let usual = self.before.ratio().clamp(MIN_SHARE, MAX_SHARE);
+        let usual_share = self.before.ratio().clamp(MIN_SHARE, MAX_SHARE);
         let mut later_splits = splits.iter().filter(|later| later.at > self.split.at);
         later_splits.any(|later| {
-            // `later` divides the answers since the turn. Were only the `earlier` ones harmed?
+            // `later` divides the answers since the turn into `earlier` and `newest`.
             let newest = self.measure(later.since);
             let earlier = self.since.subtract(newest);
-            let harmed = earlier.ratio().clamp(usual, MAX_SHARE);
+            let harmed_share = earlier.ratio().clamp(usual_share, MAX_SHARE);
             // How much likelier the newest answers are with the usual share than with the harm.
-            let ln_odds = newest.hits as f64 * (usual / harmed).ln()
-                + newest.invert().hits as f64 * ((1.0 - usual) / (1.0 - harmed)).ln();
+            let ln_odds = newest.hits as f64 * (usual_share / harmed_share).ln()
+                + newest.invert().hits as f64 * ((1.0 - usual_share) / (1.0 - harmed_share)).ln();
             let is_usual = !newest.exceeds(self.before, MILD_RISE, Significance::Weak);
             // One or two stray hits, followed by usual answers, are not a harm that has ended.
             let had_begun = earlier.hits >= MIN_HARMED_ANSWERS.div_ceil(2);
@@ -201,10 +201,10 @@ impl<'a> Rise<'a> {
         now: Timestamp,
     ) -> Option<Turn> {
         let Split { at, before, since } = *self.split;
-        let harmed = spans
+        let spans_with_hits = spans
             .iter()
             .filter(|span| self.measure(span.counts).hits > 0);
-        let latest_at = harmed.map(|span| span.last).max()?;
+        let latest_at = spans_with_hits.map(|span| span.last).max()?;
         let duration_ms = latest_at.since(at);
         let mean_interval_ms = duration_ms.checked_div(self.since.total.saturating_sub(1))?;
         let is_silent =
@@ -225,9 +225,10 @@ impl<'a> Rise<'a> {
             return None;
         }
 
-        // Where the symptom is common, its first answers may be chance and precede the cause.
-        // So date the sure start later, by as many answers as it takes to reach `CLEAR_ODDS`.
-        let doubtful_answers = CLEAR_ODDS.ln() / (self.since.ratio() / self.before.ratio()).ln();
+        // Where the symptom is common, its first hits may be chance and precede the cause. So date
+        // the sure start later, by as many hits as it takes to multiply the odds to `CLEAR_ODDS`.
+        let odds_per_hit = self.since.ratio() / self.before.ratio();
+        let doubtful_answers = CLEAR_ODDS.ln() / odds_per_hit.ln();
         let doubt_ms = ((doubtful_answers * mean_interval_ms as f64) as u64).min(duration_ms);
         let earlier = spans.iter().filter(|span| span.first < at);
         let last_usual_at = earlier.map(|span| span.last.min(at)).max()?;

@@ -1,7 +1,8 @@
 //! The policy of an operation: how it proceeds from wave to wave, and what happens when nodes fail.
 //!
-//! A wave is a step that changes a part of the nodes. The leader lets each node act, and later
-//! records its [`NodeVerdict`]. `kctl operation promote` lets the next step begin at once.
+//! A wave is a step that changes a part of the nodes. The leader dispatches each node, which lets
+//! it act. Later it records a [`NodeVerdict`]: verified, failed, or excused, which means that the
+//! operation goes on without it. `kctl operation promote` lets the next step begin at once.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +59,7 @@ pub struct Policy {
     /// has no configuration of the plugin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub configs_gone: bool,
+    /// How urgent the operation is, such as an ordinary change, a fix or a rescue.
     #[serde(default, skip_serializing_if = "Purpose::is_change")]
     pub purpose: Purpose,
     /// `--dry-run --rehearse`: the operation deletes the release's files after the preflight, and
@@ -203,8 +205,8 @@ impl Operation {
         self.nodes().iter().all(|node| missed_nodes.contains(node))
     }
 
-    /// The nodes whose latest verdict is a failure or an excuse. The steps of a rollback do not
-    /// count.
+    /// The nodes whose latest verdict is a failure or an excuse. Steps that bring back the
+    /// former release, files or configurations do not count.
     pub fn missed_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes = BTreeSet::new();
         let forward_steps = self.steps.iter().filter(|step| {

@@ -2,12 +2,12 @@
 //! its answers. A symptom can also rise because the change is a fix, or a bot comes or goes.
 //!
 //! The [`Evidence`] has a route's answers `before` and `since` the change, on this node and on its
-//! *peers*, which did not get the change. `denials` are 401 and 403. The symptom `Rejections` means
+//! peers, the nodes without the change. `denials` are 401 and 403. The symptom `Rejections` means
 //! more 4xx, and `Admissions` means that denials have vanished.
 //!
-//! `whole_past` lists the route's counts before the change, newest first. `past` is its newest
-//! part, back to where the symptom's share last rose or fell; `before` is the sum of `past`.
-//! [`DRASTIC`] is a quarter.
+//! `before` normally reaches back only to the last turn: the moment at which the symptom's share
+//! last rose or fell. `past` lists the same answers in stretches of time, newest first, and
+//! `whole_past` continues that list beyond the turn.
 
 use kctl_protocol::routes::RouteCounts;
 use kctl_protocol::statistics::{Share, Significance};
@@ -20,13 +20,15 @@ use crate::traffic::verdict::shares::BOTS_MIN_SUCCESS_RATE;
 
 /// If requests come at more than this multiple of their former rate, there are new clients.
 const NEW_CLIENTS_RATE: f64 = 2.0;
-/// By how many standard deviations the successes must fall then.
+/// With new clients, the successes must fall by this many standard deviations to show harm.
 const LOSS_DEVIATIONS: f64 = 3.0;
 /// By how many standard deviations the successes must rise, to show that denied clients now pass.
 const GAIN_DEVIATIONS: f64 = 2.0;
 /// Up to one success in this many answers is ignored. It may come from the new release, because new
 /// workers answer a few requests before the agent sees the reload.
 const STRAY_ONE_IN: u64 = 20;
+/// This many answers without a success always suffice to show that the peers admit nobody.
+const SUFFICIENT_PEER_ANSWERS: u64 = 20;
 
 fn success_share(counts: RouteCounts) -> Share {
     Share::new(counts.successes.into(), counts.answers())
@@ -61,16 +63,16 @@ impl Evidence<'_> {
         }
     }
 
-    /// The share of successes before the change. It is measured since the share of 5xx last rose or
-    /// fell, and likewise for 4xx; the lower result counts.
+    /// The share of successes before the change: since the last turn of the 5xx, or since that of
+    /// the 4xx, whichever is lower. So a recent outage of either kind shows in it.
     fn find_lowest_former_success_share(&self) -> Share {
-        let share_in_past_of = |symptom| {
+        let share_since_turn_of = |symptom| {
             let past = select_own_past(self.change, self.tested, self.whole_past, symptom);
             success_share(Stretch::sum(past).counts)
         };
         std::cmp::min_by(
-            share_in_past_of(Symptom::ServerErrors),
-            share_in_past_of(Symptom::Rejections),
+            share_since_turn_of(Symptom::ServerErrors),
+            share_since_turn_of(Symptom::Rejections),
             |one, other| one.ratio().total_cmp(&other.ratio()),
         )
     }
@@ -121,10 +123,12 @@ impl Evidence<'_> {
             .any(|span| span.last <= changed_at && span.counts.successes > 0)
     }
 
-    /// Whether the denials began recently, and left only a few successes, such as CORS preflights.
+    /// Whether the denials began recently, and left only a few successes, such as CORS preflights:
+    /// at most a quarter ([`DRASTIC`]) of the answers, and of the earlier rate of successes.
     fn have_denials_replaced_successes(&self) -> bool {
-        // Both lists are newest first, and `past` ends where the denials began.
-        let before_denials = Stretch::sum(&self.whole_past[self.past.len()..]);
+        // The last turn is where the denials began.
+        let (_, before_turn) = self.whole_past.split_at(self.past.len());
+        let before_denials = Stretch::sum(before_turn);
         // The symptom is `Admissions` here, so its share is that of the answers without a denial.
         let admitted_share = self.share(self.before.counts);
         let were_most_denied = admitted_share.ratio() <= DRASTIC;
@@ -139,11 +143,12 @@ impl Evidence<'_> {
         let RouteChange {
             node, at, reverted, ..
         } = self.change;
-        let whole_past = past::collect(node, tested, at, reverted);
-        let since_denials_changed = past::cut_at_last_turn(&whole_past, Symptom::Admissions);
-        let (latest, _older) = past::split_in_halves(since_denials_changed);
+        // `tested` may be other routes than `self.tested`, so collect their past.
+        let stretches = past::collect(node, tested, at, reverted);
+        let since_turn = past::cut_at_last_turn(&stretches, Symptom::Admissions);
+        let (newer_half, _) = past::split_in_halves(since_turn);
         let are_successes_negligible =
-            u64::from(latest.successes) * STRAY_ONE_IN <= latest.answers();
+            u64::from(newer_half.successes) * STRAY_ONE_IN <= newer_half.answers();
         if are_successes_negligible {
             return false;
         }
@@ -151,8 +156,7 @@ impl Evidence<'_> {
         // If the peers have no success at all, this node's came from the new release after all.
         // Successes of peers prove nothing: in the last wave they have the new release too.
         let on_peers = self.sum_peer_answers_after_change(tested);
-        // The peers need as many answers as this node had, but `STRAY_ONE_IN` are always enough.
-        let min_answers = latest.answers().min(STRAY_ONE_IN);
+        let min_answers = newer_half.answers().min(SUFFICIENT_PEER_ANSWERS);
         let do_peers_deny_all = on_peers.answers() >= min_answers && on_peers.successes == 0;
         !do_peers_deny_all
     }
@@ -227,9 +231,9 @@ impl Evidence<'_> {
     /// For how long the node has served requests since the change.
     fn measure_served_ms(&self) -> u64 {
         let node = self.change.node;
-        // The answers in `since` begin at `from`. That is later than `at`, the time of the change,
-        // if the workers took a while to get it.
+        // The answers in `since` begin at `from`, which may be later than the change itself.
         let counted_from = node.node_time(self.change.from);
+        // Use the answers of all routes: the node also serves while this route is idle.
         let (_, spans_since) = node.all.split_at(counted_from);
         match (spans_since.first(), spans_since.last()) {
             (Some(oldest), Some(newest)) => newest.last.since(oldest.first),

@@ -45,7 +45,7 @@ impl Evidence<'_> {
             // Cold caches explain only slowness.
             return true;
         };
-        // Collect the evidence again, but count only the answers `from` the end of the warm-up.
+        // Collect the evidence again, as if the change had come at the end of the warm-up.
         let change = RouteChange {
             from: self.change.from.plus_ms(COLD_CACHE_MS),
             ..self.change
@@ -56,7 +56,8 @@ impl Evidence<'_> {
             // The later answers show no drastic rise.
             return false;
         };
-        // The node must be slow compared with its peers too, not only with its own past.
+        // The mean time must reach both limits: `limit_ms` comes from the node's own past, and the
+        // other from its peers.
         let peers_mean_ms = warm.peers_since.mean_time_ms().unwrap_or_default();
         let slow_ms = limit_ms.max(find_slow_limit_ms(peers_mean_ms as f64) as u64);
         let is_slow = warm.since.mean_time_ms().is_some_and(|ms| ms >= slow_ms);
@@ -64,10 +65,10 @@ impl Evidence<'_> {
         is_slow && !warm.is_shared_by_peers() && warm.is_lasting(warm.select_comparable_spans())
     }
 
-    /// Whether the rise outlasts the first moments, and is not fading.
+    /// Whether `spans` have enough hits, spread over [`LASTING_MS`], and the rise is not fading.
     pub(super) fn is_lasting(&self, spans: &[Span]) -> bool {
-        let whole = self.share(sum(spans));
-        if whole.hits < MIN_ROUTE_ANSWERS {
+        let overall = self.share(sum(spans));
+        if overall.hits < MIN_ROUTE_ANSWERS {
             return false;
         }
         let mut spans_with_hits = spans.iter().filter(|span| self.share(span.counts).hits > 0);
@@ -79,10 +80,11 @@ impl Evidence<'_> {
             return false;
         }
 
-        // The rise is fading if the latest answers show only a small part of it.
+        // The rise is fading if the latest answers have at most one hit, or if their share of hits
+        // has risen far less than that of all answers.
         let before = self.share(self.before.counts);
         let recent = self.share(sum_latest(spans, newest.last.minus_ms(RECENT_WINDOW_MS)));
-        recent.hits > 1 && recent.rise_over(before) > whole.rise_over(before) / FADING_DIVISOR
+        recent.hits > 1 && recent.rise_over(before) > overall.rise_over(before) / FADING_DIVISOR
     }
 }
 

@@ -8,7 +8,7 @@
 //! their answers `before` and `since` the change, on the node and on its peers.
 //!
 //! "Before" ends at `change.at`, when the change was made. "Since" begins at `change.from`, which
-//! may be later, such as when all of Kong's workers have the change.
+//! is later if the node served the change only later, or if only recent answers are judged.
 
 use kctl_protocol::routes::{RouteCounts, Span};
 use kctl_protocol::statistics::Significance;
@@ -143,11 +143,11 @@ impl<'a> Evidence<'a> {
             return false;
         };
         let node = self.change.node;
-        // Count the peers' answers from the node's first answer since the change. Its age converts
-        // that time from the node's clock to the leader's.
-        let age_ms = node.report.timeline.until.since(oldest.first);
+        // Count the peers' answers from the node's first answer since the change. `timeline.until`
+        // and `measured_at` are both the time of the report, by the node's and the leader's clock.
+        let first_answer_age_ms = node.report.timeline.until.since(oldest.first);
         let meanwhile = RouteChange {
-            from: node.measured_at.minus_ms(age_ms),
+            from: node.measured_at.minus_ms(first_answer_age_ms),
             ..self.change
         };
         let on_peers = self.share(sum_since(meanwhile, self.tested, self.symptom));
@@ -167,9 +167,8 @@ impl<'a> Evidence<'a> {
         let on_peers = self.share(self.peers_since);
         let is_new_on_peers = on_peers.hits > 0 && self.share(self.peers_before).hits == 0;
         // The leader repeats this test about `JUDGEMENTS` times in a watch. Each try may be a false
-        // alarm, so they share the limit (Bonferroni). A symptom that has hit every request counts
-        // as one try, because such a run can only begin at the change. But a symptom that is new on
-        // a peer may be the first sign of a shared outage, so it always gets the strict limit.
+        // alarm, so they share the limit (Bonferroni). `count_tries` lowers that to 1 if no request
+        // was spared. That is too lenient if a peer shows the first sign of a shared outage.
         let tries = if is_new_on_peers {
             JUDGEMENTS
         } else {

@@ -203,7 +203,7 @@ fn add_attach_step(
         ..operation.clone()
     };
     // In a group without a database, the removal deleted nothing that could be restored.
-    if !state.has_to_attach(&restoring_operation) {
+    if !state.must_recreate_entities(&restoring_operation) {
         return Ok(());
     }
     *operation = restoring_operation;

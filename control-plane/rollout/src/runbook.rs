@@ -126,7 +126,7 @@ pub fn compensate_removal(state: &ClusterState, operation: &Operation) -> Vec<Op
     for (wave, nodes) in (1..).zip(list_restore_waves(state, operation)) {
         steps.push(OperationStep::new(StepKind::Restore, wave, nodes));
     }
-    if state.has_to_attach(operation) {
+    if state.must_recreate_entities(operation) {
         steps.push(OperationStep::new(StepKind::Attach, NO_WAVE, []));
     }
     steps

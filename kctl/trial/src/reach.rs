@@ -62,7 +62,7 @@ pub fn check(plugin: &PluginName, plan: &RehearsalPlan, run: &Run) -> ConfigReac
             "add an HTTP route with the plugin to the files",
         );
     }
-    let mut last_tries = exchanges.iter().map(|exchange| exchange.bypassed());
+    let mut last_tries = exchanges.iter().map(|exchange| exchange.bypass_or_self());
     let has_reached_upstream = last_tries.any(|exchange| exchange.upstream.is_some());
     if !has_reached_upstream {
         let reason = match exchanges.iter().find_map(|exchange| exchange.status()) {

@@ -43,7 +43,7 @@ impl Health {
         is_within(self.crashed_at, RECENT_WINDOW)
     }
 
-    pub fn has_broken_workers(&self) -> bool {
+    pub fn has_crash_or_stall(&self) -> bool {
         self.has_crashes() || is_within(self.stalled_at, RECENT_WINDOW)
     }
 }
@@ -85,7 +85,7 @@ pub(crate) async fn unless_unresponsive<T>(
 async fn wait_until_unresponsive(node: &KongNode, prepared: &KongEnv) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let has_crash_or_stall = node.health.lock().has_broken_workers();
+        let has_crash_or_stall = node.health.lock().has_crash_or_stall();
         if has_crash_or_stall && fails_to_answer(node, prepared).await {
             return;
         }

@@ -74,7 +74,7 @@ impl SecretReader {
     pub(crate) async fn read(&self) -> Option<Reading> {
         let paused_until = *self.paused_until.lock();
         let is_paused = paused_until.is_some_and(|until| until > Instant::now());
-        let is_in_trouble = self.node.health.lock().has_broken_workers()
+        let is_in_trouble = self.node.health.lock().has_crash_or_stall()
             || self.node.database_outage.ongoing().is_some();
         if is_paused || is_in_trouble {
             return None;

@@ -112,7 +112,7 @@ fn has_none_passed(
     });
     let mut exchanges = by_request.flat_map(|(_, exchanges)| exchanges).peekable();
     // If another plugin answered, judge the repeat of the request without that plugin.
-    exchanges.peek().is_some() && !exchanges.map(Exchange::bypassed).any(has_passed)
+    exchanges.peek().is_some() && !exchanges.map(Exchange::bypass_or_self).any(has_passed)
 }
 
 /// Whether the request got past the plugins. If a plugin answered it, the status must be a success.

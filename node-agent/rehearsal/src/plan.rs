@@ -97,7 +97,7 @@ impl RehearsalPlan {
         for exchange in runs.iter().flat_map(|run| run.exchanges.values().flatten()) {
             // If another plugin, such as `key-auth`, answered before the tested one could run, the
             // request was sent again with that plugin turned off.
-            let last_attempt = exchange.bypassed();
+            let last_attempt = exchange.bypass_or_self();
             self.read_inputs.extend(last_attempt.inputs.iter().cloned());
         }
     }

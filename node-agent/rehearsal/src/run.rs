@@ -280,7 +280,7 @@ impl Run {
 
 impl Exchange {
     /// The repeat without the plugins that answered first, or this exchange if there was none.
-    pub fn bypassed(&self) -> &Self {
+    pub fn bypass_or_self(&self) -> &Self {
         self.bypass.as_ref().map_or(self, |bypass| &bypass.exchange)
     }
 

@@ -125,7 +125,7 @@ fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
         return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint));
     }
     // An install that undoes a removal attaches too. Those configurations need the plugin to stay.
-    if !is_removal && operation.has_begun_to_attach() {
+    if !is_removal && operation.has_begun_to_recreate_entities() {
         let message =
             format!("operation {id} has already begun to re-create configurations of {plugin}");
         let remove = SuggestedCommand::new("plugin remove")
@@ -159,7 +159,7 @@ fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Operatio
         .skip_while(|wave| !has_node_with_admin_api(&state.nodes, wave))
         .all(|wave| !has_node_without_admin_api(&state.nodes, wave));
 
-    let recreates_entities_if_needed = if state.has_to_attach(operation) {
+    let recreates_entities_if_needed = if state.must_recreate_entities(operation) {
         matches!(final_steps, [step] if step.kind == StepKind::Attach && step.nodes.is_empty())
     } else {
         final_steps.is_empty()

@@ -82,7 +82,9 @@ fn undoing_a_removal_restores_the_plugin_and_then_its_entities() {
 fn an_undo_cannot_be_aborted_once_it_re_creates_entities() {
     let mut world = world_after_removal(3);
     world.undo();
-    world.run_until("attaching", |world| world.operation().has_begun_to_attach());
+    world.run_until("attaching", |world| {
+        world.operation().has_begun_to_recreate_entities()
+    });
     assert_eq!(abort(&mut world).unwrap_err(), "ATTACHING");
 
     // A node that joins now gets the plugin too.

@@ -105,7 +105,7 @@ async fn signal_and_prove(
         restart(node, command, &prepared).await.map_err(Sent)?;
     } else {
         // Broken workers, or the release that is being replaced, may be harming clients.
-        let is_urgent = before.has_broken_workers || unloads_a_release;
+        let is_urgent = before.has_crash_or_stall || unloads_a_release;
         signal_master(node, command, &prepared, &before.tree, is_urgent).await?;
     }
 
@@ -152,7 +152,7 @@ async fn record_state_before(
         .flatten();
     // Clear the cached readiness, so that the next check asks Kong again.
     node.health.lock().ready_at = None;
-    let has_broken_workers = node.health.lock().has_broken_workers();
+    let has_crash_or_stall = node.health.lock().has_crash_or_stall();
 
     node.state_file.record_reload(
         &tree,
@@ -168,7 +168,7 @@ async fn record_state_before(
         log: node.state_file.snapshot().log_of(&tree),
         tree,
         restarts: false,
-        has_broken_workers,
+        has_crash_or_stall,
         new_servers: new_servers
             .iter()
             .map(|server| (server.clone(), server.exits().count))

@@ -80,7 +80,7 @@ pub struct TrafficRecorder {
     /// The leader needs the timeline at once.
     is_report_urgent: bool,
     /// True from [`Self::announce_reload`] until the next [`Self::on_turn`].
-    has_reloaded: bool,
+    is_reloading: bool,
     /// The spec has a running operation.
     has_operation: bool,
 
@@ -108,7 +108,7 @@ impl TrafficRecorder {
     /// if Kong was down: when the leader learns that Kong runs again, it must learn too that the
     /// counts have a gap.
     pub fn needs_sample(&self) -> bool {
-        self.is_first_turn() || self.has_reloaded || self.was_kong_down
+        self.is_first_turn() || self.is_reloading || self.was_kong_down
     }
 
     pub fn is_first_turn(&self) -> bool {
@@ -131,7 +131,7 @@ impl TrafficRecorder {
         }
 
         self.workers.next_releases = Some(next_releases);
-        self.has_reloaded = true;
+        self.is_reloading = true;
         self.was_busy_before_reload = self.activity.is_busy(now);
     }
 
@@ -161,7 +161,7 @@ impl TrafficRecorder {
         }
         self.record_and_switch_releases(observed, sample, now);
 
-        self.is_report_urgent |= std::mem::take(&mut self.has_reloaded);
+        self.is_report_urgent |= std::mem::take(&mut self.is_reloading);
         let mut plugins = spec.into_iter().flat_map(|spec| spec.plugins.values());
         self.has_operation = plugins.any(|plugin| !plugin.operation.is_empty());
         self.drains_for_changes = observed.policy.drains;

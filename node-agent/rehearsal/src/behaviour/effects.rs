@@ -108,7 +108,7 @@ pub(super) fn describe(
         // If another plugin answered first, the request was sent again without it: the bypass.
         bypass: exchange.bypass.as_ref().map(|bypass| {
             // This is the control itself if it needed no bypass.
-            let control_of_bypass = control.bypassed();
+            let control_of_bypass = control.bypass_or_self();
             Box::new(SavedBypass {
                 skipped: bypass.skipped.clone(),
                 result: describe(&bypass.exchange, control_of_bypass, stabilizer),

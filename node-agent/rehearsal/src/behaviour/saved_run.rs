@@ -129,7 +129,7 @@ impl<'a> RunReader<'a> {
             .retain(|call| !(call.is_timer && self.repeats_saved_background_error(call)));
         // A bypass repeats the request without the plugins that answered it early, like `key-auth`.
         if let (Some(saved), Some(bypass)) = (&saved.bypass, &exchange.bypass) {
-            let control_bypass_or_self = control.bypassed();
+            let control_bypass_or_self = control.bypass_or_self();
             let (former_inner, new_inner) = self.read_exchange(
                 request,
                 &saved.result,

@@ -53,7 +53,7 @@ pub fn select_requests(
             continue;
         };
         // If another plugin answered it, this is the retry without that plugin; else `first_try`.
-        let exchange = first_try.bypassed();
+        let exchange = first_try.bypass_or_self();
         if !is_worth_replaying(exchange) || secrets.are_revealed_by(request) {
             continue;
         }

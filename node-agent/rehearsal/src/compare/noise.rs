@@ -209,7 +209,7 @@ fn take_bypasses<'a>(exchanges: &[&'a Exchange], tested_plugin: &str) -> Exchang
     exchanges
         .iter()
         .filter(|exchange| !exchange.lacks_bypass(tested_plugin))
-        .map(|exchange| exchange.bypassed())
+        .map(|exchange| exchange.bypass_or_self())
         .collect()
 }
 

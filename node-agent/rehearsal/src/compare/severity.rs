@@ -105,7 +105,7 @@ fn is_meant_to_pass(case: &Case<'_>) -> bool {
 /// another plugin answered it, the repetition without that plugin (`bypassed`) counts.
 fn passed_former_release(case: &Case<'_>, position: usize) -> bool {
     let mut former = case.upgrade.former.exchanges_of(position).iter();
-    former.any(|exchange| exchange.bypassed().upstream.is_some())
+    former.any(|exchange| exchange.bypass_or_self().upstream.is_some())
 }
 
 /// Whether the user has asked for this change of a probe's answer, with `--probe-status`. The

@@ -127,8 +127,8 @@ impl<'a> Case<'a> {
         let bypass = new.bypass.as_ref().or(former.bypass.as_ref())?;
         // Take each side's bypass. A side that needed none keeps the exchange as it was sent.
         for round in &mut rounds {
-            round.former = round.former.bypassed();
-            round.new = round.new.bypassed();
+            round.former = round.former.bypass_or_self();
+            round.new = round.new.bypass_or_self();
         }
         Some(Self {
             skipped: bypass.skipped.clone(),

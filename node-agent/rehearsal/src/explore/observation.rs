@@ -66,7 +66,7 @@ impl Observation {
         let as_sent = [former.or(new)?, new.or(former)?];
         // If another plugin answered, the request was sent again without that plugin. Prefer this
         // "bypassed" exchange, because it shows what the tested plugin does.
-        let exchanges = as_sent.map(Exchange::bypassed);
+        let exchanges = as_sent.map(Exchange::bypass_or_self);
         let endings = exchanges.map(|exchange| find_ending(request, exchange));
         // Without a former run, pretend that the request passed there. An error is then a mismatch,
         // so the search looks for a simpler request that causes it.
@@ -90,7 +90,11 @@ impl Observation {
                 .all(|exchange| exchange.answered_by().is_some_and(|name| name != plugin)),
         };
         for (release, run) in runs.into_iter().enumerate() {
-            for exchange in run.exchanges_of(position).iter().map(Exchange::bypassed) {
+            for exchange in run
+                .exchanges_of(position)
+                .iter()
+                .map(Exchange::bypass_or_self)
+            {
                 extend_distinct(&mut observation.inputs, exchange.inputs.iter().cloned());
                 observation
                     .lines

@@ -24,7 +24,7 @@ pub(in crate::traffic) fn judge(
 ) -> Vec<TrafficFinding> {
     let mut findings = judge_whole_node(node, peers);
     let traffic = &node.traffic;
-    let new_lua_error = traffic.find_side_effect(state, group, node.changed_at, peers);
+    let new_lua_error = traffic.find_new_lua_error(state, group, node.changed_at, peers);
     findings.extend(new_lua_error);
     if let Some(routes) = node.routes {
         let on_routes = judge_changed_routes(state, node, routes, peers);

@@ -33,7 +33,7 @@ struct ErrorSeries {
 
 impl NodeTraffic<'_> {
     /// Finds the most frequent error that began with the change, and that no peer has.
-    pub(in crate::traffic) fn find_side_effect(
+    pub(in crate::traffic) fn find_new_lua_error(
         &self,
         state: &ClusterState,
         group: &GroupName,

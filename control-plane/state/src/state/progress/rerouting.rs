@@ -92,7 +92,7 @@ fn can_continue_with(operation: &Operation, new_phase: Phase, steps: &[Operation
             // The undo of a removal ends with a step `Attach`, which re-creates the deleted
             // configurations. Once that has begun, the plugin that they need must stay.
             operation.phase == Phase::Progressing
-                && !operation.has_begun_to_attach()
+                && !operation.has_begun_to_recreate_entities()
                 && operation.is_valid_rollback(steps)
         }
         _ => false,

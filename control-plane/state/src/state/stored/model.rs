@@ -343,7 +343,7 @@ impl ClusterState {
 
     /// Whether taking the operation back needs an `Attach` step, which re-creates the plugin
     /// configurations that it has deleted. kctl deletes them only from a database.
-    pub fn has_to_attach(&self, operation: &Operation) -> bool {
+    pub fn must_recreate_entities(&self, operation: &Operation) -> bool {
         let nodes = || self.nodes_of(&operation.group);
         let has_database = nodes().any(|(_, record)| !record.facts.datastore.is_empty());
         // If the nodes were containers and have all gone, assume that they had a database.

@@ -282,7 +282,7 @@ impl Operation {
     }
 
     /// Whether the step `Attach` has begun to re-create entities. Their plugin must then stay.
-    pub fn has_begun_to_attach(&self) -> bool {
+    pub fn has_begun_to_recreate_entities(&self) -> bool {
         self.has_begun(StepKind::Attach)
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct BeforeReload {
     /// Kong is restarted, so a new master is expected.
     pub restarts: bool,
     /// Its workers crash or hang.
-    pub has_broken_workers: bool,
+    pub has_crash_or_stall: bool,
     /// The plugin servers that the reload brings into use, each with its number of exits so far.
     pub new_servers: Vec<(ReleaseServer, u64)>,
 }
@@ -50,7 +50,7 @@ impl BeforeReload {
             readiness: None,
             log,
             restarts: true,
-            has_broken_workers: false,
+            has_crash_or_stall: false,
             new_servers: Vec::new(),
         }
     }
@@ -108,7 +108,7 @@ impl HungWorkerWatch {
             return;
         }
         let waiting_since = self.new_workers_since.get_or_insert_with(Instant::now);
-        let timeout = if before.has_broken_workers {
+        let timeout = if before.has_crash_or_stall {
             HUNG_AFTER_IF_BROKEN
         } else {
             HUNG_AFTER

@@ -48,7 +48,7 @@ pub(super) async fn observe_apis(
         matches!(&root, Err(failure) if failure.code == Code::ADMIN_API_UNREACHABLE);
     // Crashing workers may break the connection before the agent gives up waiting.
     observation.is_unresponsive =
-        gave_up || (is_unreachable && node.health.lock().has_broken_workers());
+        gave_up || (is_unreachable && node.health.lock().has_crash_or_stall());
     observe_loaded_plugins(node, prepared, root, observation);
 
     // A certificate may be why the Status API did not answer.

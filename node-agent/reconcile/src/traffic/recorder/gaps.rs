@@ -14,7 +14,7 @@ impl TrafficRecorder {
     pub fn note_missing_sample(&mut self) {
         // The agent reloads some Kongs by a restart, and that short stop is no gap. The flag is set
         // just before the agent's own reload, and cleared by the next call of `on_turn`.
-        let is_own_restart = self.has_reloaded;
+        let is_own_restart = self.is_reloading;
         if !is_own_restart {
             self.was_kong_down = true;
         }

@@ -49,8 +49,8 @@ impl TrafficRecorder {
             .watches
             .values()
             .any(|active| now.since(active.started_at) < WATCH_MS + SLICE_MS);
-        // `has_reloaded` holds from the agent's reload until its next `on_turn` starts the watches.
-        is_watching || self.has_reloaded
+        // `is_reloading` holds from the agent's reload until its next `on_turn` starts the watches.
+        is_watching || self.is_reloading
     }
 
     /// Whether the node is probably idle only briefly, as after a drain from its load balancer.
@@ -66,7 +66,7 @@ impl TrafficRecorder {
             .values()
             .all(|active| active.watch.requests.unwrap_or(0) >= AMPLE_REQUESTS);
         // Right after a reload, the new release has no watch yet that could count its requests.
-        let may_slow_down = has_ample_requests && !self.has_reloaded;
+        let may_slow_down = has_ample_requests && !self.is_reloading;
         match self.pace(now) {
             Pace::Changed if may_slow_down => Pace::Compared,
             pace => pace,

@@ -3,7 +3,7 @@
 //! does the work.
 //!
 //! The applier also scans Kong: it lists the plugin's configurations again and again. The step ends
-//! when two scans in a row show all that the removal deleted, except those that Kong has refused.
+//! when two scans in a row show every deleted configuration that Kong has not refused.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::FeatureLevel;

@@ -1,7 +1,7 @@
 //! Decides which data planes a change of configurations waits for.
 //!
 //! In Kong's hybrid mode, data planes get their configuration from a Kong control plane. The agent
-//! there reports as `late` those that may still run a former configuration.
+//! there reports as `late` the data planes that may still run a former configuration.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;

@@ -177,7 +177,7 @@ fn wait_for_recreated_entities(round: &PlanningRound<'_>, count: usize) -> Decis
 }
 
 /// Returns the wait for a data plane that still runs an older configuration; `scan.late` lists
-/// them. `until` says when to give up on one that is disconnected from its control plane.
+/// these data planes. `until` says when to give up on a disconnected data plane.
 pub(super) fn check_data_planes(
     round: &PlanningRound<'_>,
     scan: &EntityReport,

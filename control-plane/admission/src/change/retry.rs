@@ -36,7 +36,7 @@ pub fn ensure_valid_retry(
 /// Keeps a retried `apply` from writing configurations a second time. Call it before the write.
 ///
 /// Once its installs are done, a retry sends only the configurations: the id of the earlier change
-/// with another body. This rejects such a request, and accepts the one that created the change.
+/// with another body. This function rejects such a retry, and accepts the original request.
 pub fn ensure_no_second_effect(
     sources: ViewSources<'_>,
     group: &GroupName,

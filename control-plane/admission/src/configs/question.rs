@@ -97,8 +97,8 @@ fn find_required_level(question: &Question) -> Option<(FeatureLevel, &'static st
 ///
 /// - A revert takes the edits of a revision back. This function moves it out of the request, and
 ///   the caller expands it to whole configurations.
-/// - A patch sets fields, and is rejected. One that only restores kctl's stored configuration
-///   passes, because a newer agent plans it as a whole configuration.
+/// - This function rejects a patch that sets fields. It accepts a patch that only restores kctl's
+///   stored configuration, because a newer agent plans that as a whole configuration.
 pub fn take_unsupported_revert(
     sources: ViewSources<'_>,
     group: &GroupName,

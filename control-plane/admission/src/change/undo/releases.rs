@@ -144,7 +144,7 @@ impl Planner<'_> {
         }
     }
 
-    /// The nodes that have the plugin now, or had it before its removal, except those that leave.
+    /// The nodes that have the plugin now, or had it before its removal, without leaving nodes.
     fn build_target(&self, operation: &Operation) -> v1::Target {
         let record = self.group.plugins.get(&operation.plugin);
         match record.map_or(&operation.target, |record| &record.target) {

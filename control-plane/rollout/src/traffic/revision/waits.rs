@@ -2,7 +2,7 @@
 //! of plugin configurations. Each `check_` function returns a reason to wait, if it has one.
 //!
 //! One node writes the revision to Kong at `written_at`. The workers of each node pick it up after
-//! a delay, and all of them use it from `served_at` on. Only busy nodes count here: those that have
+//! a delay, and all of them use it from `served_at` on. Only busy nodes count here. A busy node has
 //! traffic by which to judge the revision.
 
 use kctl_protocol::codes::Code;

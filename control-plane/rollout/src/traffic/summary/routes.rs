@@ -202,7 +202,7 @@ impl<'a> RouteCoverage<'a> {
         }
     }
 
-    /// Describes the requests that have surely met the change, and then those that may have.
+    /// Describes first the requests that surely ran the change, then the requests in doubt.
     /// `is_rescue` says that the change undoes a harmful one.
     pub fn add_requests(&self, summary: &mut TrafficSummary, is_rescue: bool) {
         if self.has_certain_requests() {

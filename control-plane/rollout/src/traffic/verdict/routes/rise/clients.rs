@@ -27,7 +27,7 @@ const GAIN_DEVIATIONS: f64 = 2.0;
 /// Up to one success in this many answers is ignored. It may come from the new release, because new
 /// workers answer a few requests before the agent sees the reload.
 const STRAY_ONE_IN: u64 = 20;
-/// This many answers without a success always suffice to show that the peers admit nobody.
+/// This many answers without a success always suffice to show that the peers deny all clients.
 const SUFFICIENT_PEER_ANSWERS: u64 = 20;
 
 fn success_share(counts: RouteCounts) -> Share {

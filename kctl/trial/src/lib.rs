@@ -15,7 +15,7 @@
 //!
 //! May use: `kctl-apply`, `kctl-client`, `kctl-conf-editor`, `kctl-export`, `kctl-install`,
 //! `kctl-kong`, `kctl-kong-config`, `kctl-lint`, `kctl-net`, `kctl-package`, `kctl-protocol`,
-//! `kctl-rehearsal`, `kctl-source`.
+//! `kctl-rehearsal`, `kctl-router`, `kctl-source`.
 
 pub mod args;
 mod exchange;

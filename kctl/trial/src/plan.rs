@@ -9,12 +9,12 @@ use kctl_protocol::name::PluginName;
 use kctl_protocol::probe::Probe;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::Failure;
-use kctl_rehearsal::entities::{EntityKind, EntitySource as _, EntityStore, Query};
 use kctl_rehearsal::plan::{
     Coverage, PlannedRequest, PlannedRoute, RehearsalPlan, RequestOrigin, Sample,
 };
 use kctl_rehearsal::planner::{self, Tasks};
 use kctl_rehearsal::stubs::StubAnswers;
+use kctl_router::entities::{EntityKind, EntitySource as _, EntityStore, Query};
 use serde_json::{Value, json};
 
 use crate::gateway::{self, NAME, ROUTE_ID};

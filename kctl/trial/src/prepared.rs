@@ -7,8 +7,8 @@ use kctl_kong::scratch::rehearsal::Setup;
 use kctl_kong_config::declarative::DeclaredEntities;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_rehearsal::entities::EntityKind;
 use kctl_rehearsal::plan::RehearsalPlan;
+use kctl_router::entities::EntityKind;
 
 use crate::files::DeckFiles;
 use crate::input::TrialInput;

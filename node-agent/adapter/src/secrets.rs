@@ -17,7 +17,7 @@ use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::UncaughtError;
 use kctl_reconcile::traffic::tally::pattern;
-use kctl_rehearsal::entities::EntityKind;
+use kctl_router::entities::EntityKind;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 

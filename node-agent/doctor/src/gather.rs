@@ -34,7 +34,7 @@ use kctl_kong::scratch::rehearsal::find_seal_failure;
 use kctl_kong::secrets::Reading;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{ConfigHome, Failure};
-use kctl_rehearsal::entities::EntityKind;
+use kctl_router::entities::EntityKind;
 use tokio::time::timeout;
 
 use super::facts::{

@@ -10,7 +10,7 @@
 //! [`discovery`] uses the same facts to find the Kong of a machine that is being set up.
 //!
 //! May use: `kctl-protocol`, `kctl-package`, `kctl-conf-editor`, `kctl-host`, `kctl-reconcile`,
-//! `kctl-kong`, `kctl-kong-adapter`, `kctl-node-agent`, `kctl-rehearsal`.
+//! `kctl-kong`, `kctl-kong-adapter`, `kctl-node-agent`, `kctl-rehearsal`, `kctl-router`.
 
 pub mod bug_report;
 pub mod causes;

@@ -4,7 +4,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`planner`] | Chooses routes and requests from Kong's [`entities`] |
+//! | [`planner`] | Chooses routes and requests from Kong's entities |
 //! | [`plan`] | Its result: a declarative configuration, and the requests |
 //! | [`run`] | What one Kong did with these requests |
 //! | [`outputs`] | The side effects of plugins, such as calls to services and log lines |
@@ -26,6 +26,3 @@ pub mod plan;
 pub mod planner;
 pub mod run;
 pub mod stubs;
-
-// The planner takes these types.
-pub use kctl_router::entities;

@@ -8,9 +8,9 @@ use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_protocol::spec::Failure;
 use kctl_reconcile::gateway::ChangeRehearsal;
-use kctl_rehearsal::entities::{EntityKind, EntitySource, EntityStore, Query, Visitor};
 use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::{self, GatewayChange, Tasks};
+use kctl_router::entities::{EntityKind, EntitySource, EntityStore, Query, Visitor};
 use serde_json::Value;
 
 use super::declared::api_with_load_timeout;

@@ -10,7 +10,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{ConfigHome, Entity, Failure};
 use kctl_reconcile::gateway::POSTED_CONFIG_NAME;
-use kctl_rehearsal::entities::{EntityKind, EntityStore};
+use kctl_router::entities::{EntityKind, EntityStore};
 
 use super::declared::{DeclaredText, read_declared_plugins, read_declared_text};
 use crate::node::KongNode;

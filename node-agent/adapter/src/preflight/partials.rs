@@ -12,7 +12,7 @@ use kctl_kong::entities::config_cache;
 use kctl_kong::scratch::preflight::ExistingConfigs;
 use kctl_protocol::spec::{Entity, Failure};
 use kctl_reconcile::wanted::WantedPlugins;
-use kctl_rehearsal::entities::{EntityKind, Partials};
+use kctl_router::entities::{EntityKind, Partials};
 use serde_json::Value;
 
 use crate::entities::find_edited_configs;
@@ -123,7 +123,7 @@ fn replace_config(body: &str, config: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kctl_rehearsal::entities::EntityStore;
+    use kctl_router::entities::EntityStore;
     use serde_json::json;
 
     use super::*;

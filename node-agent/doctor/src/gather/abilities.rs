@@ -18,9 +18,9 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::RehearsalTask;
 use kctl_protocol::spec::{ConfigHome, Failure};
-use kctl_rehearsal::entities::{EntityKind, EntitySource as _, EntityStore, Query};
 use kctl_rehearsal::plan::RehearsalPlan;
 use kctl_rehearsal::planner::{self, Tasks};
+use kctl_router::entities::{EntityKind, EntitySource as _, EntityStore, Query};
 use serde_json::{Value, json};
 
 use super::trials::{Trials, build_launcher, scratch_tag};

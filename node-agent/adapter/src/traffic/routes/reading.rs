@@ -21,7 +21,7 @@ use kctl_kong::logs::{access_log, log_file};
 use kctl_protocol::codes::Code;
 use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::{ConfigHome, Failure};
-use kctl_rehearsal::entities::{EntityKind, EntitySource};
+use kctl_router::entities::{EntityKind, EntitySource};
 use kctl_router::route_table::{PluginScopes, RouteInventory, RouteTable, Router};
 use parking_lot::Mutex;
 use tokio::time::Instant;

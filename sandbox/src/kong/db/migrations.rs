@@ -45,9 +45,9 @@ impl MigrationState {
         let mut state = Self::default();
         let bundled: BTreeSet<&str> = bundled().collect();
         for (plugin, list_module) in list_modules(conf) {
-            // The stand-in's bundled plugins have no migrations. A user's replacement may, so only
-            // the user's own `lua_package_path` is searched for them.
-            let list_path = if bundled.contains(plugin.as_str()) {
+            // The stand-in and its bundled plugins have no migrations, and must not find those of a
+            // real Kong on this machine. So only the user's own `lua_package_path` is searched.
+            let list_path = if list_module == CORE || bundled.contains(plugin.as_str()) {
                 &search.user_path
             } else {
                 &search.path

@@ -6,10 +6,13 @@
 //!
 //! The loop backs off if the state machine rejects all commands of several rounds in a row.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_inventory::Inventory;
+use kctl_net::timeline::StepSpan;
+use kctl_protocol::codes::Code;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ProposeError};
 use kctl_rollout::RolloutPlan;
@@ -83,6 +86,7 @@ async fn lead(
     let mut agent_reports = inventory.watch();
     let mut pruned_at = Instant::now();
     let mut rejected_rounds: u32 = 0;
+    let mut timed_waits = TimedWaits::default();
     loop {
         if pruned_at.elapsed() > PRUNE_INTERVAL {
             consensus.with_state(|state| inventory.prune(state, Timestamp::now()));
@@ -93,6 +97,7 @@ async fn lead(
 
         let round_start = Instant::now();
         let plan = next_plan();
+        timed_waits.update(&plan);
         publish_if_changed(wait_reasons, plan.report);
 
         let planning_time = round_start.elapsed();
@@ -117,6 +122,27 @@ async fn lead(
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of
         // its nodes.
         tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
+    }
+}
+
+/// The waits in which no agent works, and that the timeline would therefore lack.
+#[derive(Default)]
+struct TimedWaits(BTreeMap<&'static str, StepSpan>);
+
+impl TimedWaits {
+    fn update(&mut self, plan: &RolloutPlan) {
+        for (reason, step) in [
+            (Code::PROPAGATION, "propagation"),
+            (Code::WATCHING_TRAFFIC, "watch"),
+            (Code::OLD_WORKERS, "old workers"),
+        ] {
+            let mut waits = plan.report.values().flatten().chain(&plan.revision_waits);
+            if waits.any(|waiting| waiting.reason == reason) {
+                self.0.entry(step).or_insert_with(|| StepSpan::begin(step));
+            } else {
+                self.0.remove(step);
+            }
+        }
     }
 }
 

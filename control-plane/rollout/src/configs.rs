@@ -25,6 +25,7 @@ use kctl_state::state::command::Command;
 use kctl_state::state::configs::{Configs, suspended_plugins};
 use kctl_state::state::model::{ClusterState, Node};
 
+use super::RolloutPlan;
 use super::applier::{self, Choice, CurrentApplier};
 use super::data_planes::{self, WaitUntil};
 use super::fleet::{self, Fleet, Liveness};
@@ -33,8 +34,13 @@ use super::traffic::revision::{self, Progress};
 pub use self::explain::explain_wait;
 
 /// Plans the next commands for each group whose configurations need some.
-pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<Command> {
-    let mut commands = Vec::new();
+pub(crate) fn extend_plan(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    plan: &mut RolloutPlan,
+) {
+    let commands = &mut plan.commands;
     for (group, record) in &state.groups {
         let configs = &record.configs;
         // The group has no revision that agents must write, or compare Kong with.
@@ -50,18 +56,17 @@ pub(crate) fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> Vec<C
     // Conclude the watches on traffic that are over, even that of an empty revision.
     for (group, record) in &state.groups {
         for watched in record.configs.open_watches() {
-            if let Some(Progress::Over(outcome)) =
-                revision::evaluate_watch(state, fleet, now, group, watched)
-            {
-                commands.push(Command::ConcludeWatch {
+            match revision::evaluate_watch(state, fleet, now, group, watched) {
+                Some(Progress::Over(outcome)) => commands.push(Command::ConcludeWatch {
                     group: group.clone(),
                     revision: watched.number,
                     outcome,
-                });
+                }),
+                Some(Progress::Open(waiting)) => plan.revision_waits.push(waiting),
+                None => {}
             }
         }
     }
-    commands
 }
 
 /// Plans an audit record if the node has again restored configurations that others had changed.

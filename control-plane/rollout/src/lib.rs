@@ -63,7 +63,7 @@ use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 use fleet::Fleet;
 use round::{Decision, PlanningRound};
 use traffic::watch::TrafficWatch;
-use waiting::WaitingReport;
+use waiting::{WaitingOn, WaitingReport};
 
 pub use self::limits::NOTHING_LEFT;
 
@@ -73,6 +73,8 @@ pub use self::limits::NOTHING_LEFT;
 pub struct RolloutPlan {
     pub commands: Vec<Command>,
     pub report: WaitingReport,
+    /// What the watches of revisions wait for.
+    pub revision_waits: Vec<WaitingOn>,
 }
 
 /// Makes one round of decisions: at most one command for each live operation.
@@ -98,7 +100,7 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> RolloutPlan 
         plan.report.insert(operation.id.clone(), decision.waits);
     }
 
-    plan.commands.extend(configs::plan(state, fleet, now));
+    configs::extend_plan(state, fleet, now, &mut plan);
     plan.commands
         .extend(plan_forgetting_leftovers(state, fleet));
     plan.commands

@@ -11,6 +11,7 @@
 //! - [`file`], [`disk`]: limited reads and atomic writes; free space.
 //! - [`blob`]: artifacts in transit, in memory or in a file.
 //! - [`daemon`]: command line, log and signals of a member or an agent.
+//! - [`timeline`]: the times of a change's steps, in that log.
 //!
 //! May use: `kctl-protocol`.
 
@@ -25,4 +26,5 @@ pub mod http;
 pub mod in_process;
 pub mod liveness;
 pub mod network;
+pub mod timeline;
 pub mod tls;

@@ -21,6 +21,7 @@ mod rollback;
 
 use std::sync::Arc;
 
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, Purpose, StepWord};
 use kctl_reconcile::gateway::EnactError::{self, Refused, Waiting};
@@ -97,6 +98,7 @@ impl Changer {
         progress: ProgressCallback<'_>,
         data_planes: &DataPlanes,
     ) -> Result<(), EnactError> {
+        let _span = StepSpan::begin("change");
         self.node.detect_version().await.map_err(Refused)?;
 
         // Read three things while the old release still runs:

@@ -14,6 +14,7 @@ use kctl_kong::logs::kong_messages;
 use kctl_kong::phrases;
 use kctl_kong::process::{self, ProcessTree};
 use kctl_kong::servers::ReleaseServer;
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::spec::{ConfigHome, Failure, Purpose, StepWord};
@@ -98,6 +99,7 @@ async fn signal_and_prove(
         .map_err(NotSent)?;
 
     progress(StepWord::Reloading);
+    let _span = StepSpan::begin("reload");
     if node.must_restart() {
         before.restarts = true;
         // If this agent ends before Kong is up again, the next agent starts Kong.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_host::durable;
 use kctl_kong::conf::kong_env::KongEnv;
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
@@ -27,6 +28,7 @@ pub(crate) async fn prepare(node: &KongNode, command: &KongCommand) -> Result<()
     if !has_prepare_command(node) {
         return Ok(());
     }
+    let _span = StepSpan::begin("kong prepare");
     // Save a copy of `.kong_env`, because Kong deletes it before it writes the new one.
     node.state_file.keep_prepared(&prepared_path(node))?;
     let conf = node.config.conf.to_string_lossy();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kctl_conf_editor::dialect::ReloadMethod;
 use kctl_host::rights::Rights;
 use kctl_host::seal::Seal;
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
@@ -142,6 +143,7 @@ impl<'a> ScratchKong<'a> {
 
     /// Runs `kong COMMAND` for the scratch prefix. The error quotes Kong's message.
     async fn run_command(&self, command: &str) -> Result<(), Failure> {
+        let _span = StepSpan::begin(format!("kong {command}"));
         let conf = self.conf_path.to_string_lossy();
         let prefix = self.scratch.prefix();
         let args = [command, "-c", &conf, "-p", &prefix.to_string_lossy()];

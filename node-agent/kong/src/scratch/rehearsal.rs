@@ -26,6 +26,7 @@ use std::mem;
 use std::path::PathBuf;
 
 use kctl_host::seal::Seal;
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::rehearsal::{RehearsalReport, RehearsalTask};
@@ -138,6 +139,7 @@ impl Rehearser<'_> {
         plan: &RehearsalPlan,
         tasks: &BTreeMap<PluginName, RehearsalTask>,
     ) -> Result<ComparedRuns, (ScratchSide, StartError)> {
+        let _span = StepSpan::begin("rehearsal");
         // The first run sends the plan to both Kongs, invents the variants, and adds them to it.
         let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
         let plan = &first.plan;

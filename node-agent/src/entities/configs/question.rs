@@ -13,6 +13,7 @@ use std::time::Duration;
 use kctl_kong_config::compare::EntityChange;
 use kctl_kong_config::exchange::{ConfigAnswer, KongSnapshot, Question};
 use kctl_kong_config::secret::MASK;
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::rehearsal::RehearsalReport;
 use kctl_protocol::spec::Failure;
@@ -109,6 +110,7 @@ impl Questions {
         mut question: Question,
     ) -> Result<(ConfigAnswer, Option<ChangeRehearsal>), Failure> {
         let _permit = self.permits.acquire().await;
+        let _span = StepSpan::begin("comparison");
         let mut kong = self.gateway.configuration(&question.needs()).await?;
         kong.mark_secret(&question.secrets);
 

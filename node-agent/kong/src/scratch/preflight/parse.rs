@@ -11,6 +11,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use serde_json::json;
@@ -69,6 +70,7 @@ impl PreflightRunner<'_> {
         scratch: &Scratch,
         config: &ScratchConfig,
     ) -> Result<Option<String>, Failure> {
+        let _span = StepSpan::begin("kong config");
         // All nodes of a group run this at the same moment. A low priority keeps it from slowing
         // down the requests of Kong's clients.
         let cli = KongCli {

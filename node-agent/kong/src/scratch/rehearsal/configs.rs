@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::{mem, slice};
 
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::rehearsal::{IntendedEffects, RehearsalReport};
 use kctl_rehearsal::compare::{ROUNDS, compare_change};
 use kctl_rehearsal::plan::RehearsalPlan;
@@ -29,6 +30,7 @@ impl Rehearser<'_> {
         plan: &RehearsalPlan,
         intended: IntendedEffects,
     ) -> Result<RehearsalReport, (ScratchSide, StartError)> {
+        let _span = StepSpan::begin("rehearsal");
         let mut first = Box::pin(Exploration::run(self, former, new, plan)).await?;
         let plan = &first.plan;
         let mut new_runs = vec![mem::take(&mut first.new.run)];

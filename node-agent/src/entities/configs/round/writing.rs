@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::compare::{EntityChange, Row};
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::order::Write;
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
 use kctl_protocol::spec::{Entity, Failure};
@@ -42,6 +43,7 @@ impl ConfigWorker {
             return Ok(RoundOutcome::WroteNothing);
         }
 
+        let _span = StepSpan::begin("write");
         // Start to follow the lease before the confirmation, so that any later lapse stops the
         // writes. The mutex lets concurrent writes share it.
         let lease = Mutex::new(UnbrokenLease::new(&self.lease));

@@ -6,7 +6,7 @@
 //! executable, or say where they cannot. docs/maintainers/benchmarks.md explains the figures.
 //!
 //! May use: `kctl-control-plane`, `kctl-views`, `kctl-admission`, `kctl-raft`, `kctl-state`,
-//! `kctl-rollout`, `kctl-inside-tests`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
+//! `kctl-rollout`, `kctl-inside-tests`, `kctl-kong`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
 //! `kctl-protocol`, `kctl-tests`.
 
 #![allow(

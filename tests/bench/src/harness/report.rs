@@ -42,6 +42,8 @@ pub struct Report {
     pub has_failed: bool,
     pub missed_targets: usize,
     rows: Vec<Row>,
+    /// Markdown that follows the table.
+    pictures: Vec<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -100,6 +102,13 @@ impl Report {
         self.add_row(label, &format!("not measured: {why}"), "");
     }
 
+    /// Records a picture that consists of text.
+    pub fn picture(&mut self, caption: &str, lines: &str) {
+        println!("\n  {caption}\n{lines}");
+        self.pictures
+            .push(format!("\n{caption}:\n\n```text\n{lines}```\n"));
+    }
+
     fn add_row(&mut self, label: &str, value: &str, verdict: &str) {
         println!("  {label:<76} {value:>14}  {}", verdict.replace('*', ""));
         self.rows.push(Row {
@@ -141,7 +150,7 @@ impl Display for Report {
                 "| Remaining figures | not measured: **the part failed** |  |"
             )?;
         }
-        Ok(())
+        f.write_str(&self.pictures.concat())
     }
 }
 

@@ -18,6 +18,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kctl_kong::process::{ProcessTree, event_broker};
 use kctl_net::tls::Authority;
 use kctl_package::{LoadOptions, NoEvaluator, load};
 use kctl_protocol::name::{NodeId, PluginName};
@@ -31,6 +32,7 @@ use self::leader::{EPOCH, ScriptedLeader};
 use self::rounds::{Change, Measurement, Round, record};
 use crate::harness;
 use crate::harness::commands::now;
+use crate::harness::figures::millis;
 use crate::harness::node::{ConfigSource, Node};
 use crate::harness::report::Report;
 use crate::harness::{certificates, plugin};
@@ -64,7 +66,7 @@ pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {
     ] {
         let results = harness::runtime().block_on(compare(kong, config, sources.path(), rounds));
         for (change, rounds) in Change::ALL.into_iter().zip(results) {
-            record(report, label, change, &rounds);
+            record(report, label, config, change, &rounds);
         }
     }
 }
@@ -108,7 +110,11 @@ async fn measure_baseline(baseline_loop: &mut BaselineLoop, change: Change) -> M
 
     let start = now();
     baseline_loop.apply(change, &scratch).await;
-    let measurement = Measurement::new(start, now(), &baseline_loop.node.kong.take_commands());
+    let mut measurement = Measurement::new(start, now(), &baseline_loop.node.kong.take_commands());
+
+    let tree = ProcessTree::of(&baseline_loop.node.prefix()).unwrap();
+    event_broker::wait_until_connected(&tree).await;
+    measurement.broker_wait = millis(now() - start) - measurement.total;
 
     baseline_loop.node.wait_until_drained().await;
     fs::remove_dir_all(scratch).unwrap();

@@ -2,9 +2,11 @@
 //! traffic, without them, and by hand.
 
 mod baseline;
+mod timeline;
 
-use std::time::Instant;
+use std::ops::Range;
 
+use jiff::Timestamp;
 use kctl_tests::everyday::traffic::Traffic;
 use kctl_tests::everyday::{self, CHECKS_KEY, PLUGIN, SERVICES};
 use kctl_tests::{Cluster, plugins};
@@ -26,6 +28,12 @@ pub const HEADLINE: [(&str, &str); 3] = [
 
 const CONFIG_TARGET: Target = Target::AtMost(8.0);
 const UPGRADE_TARGET: Target = Target::AtMost(10.0);
+/// The times of the [`HEADLINE`]'s changes, divided by those by hand.
+const RATIO_TARGETS: [Target; 3] = [
+    Target::AtMost(6.0),
+    Target::AtMost(2.0),
+    Target::AtMost(2.3),
+];
 const BATCH_TARGET: Target = Target::AtMost(1.3);
 const REQUESTS_PER_SECOND: f64 = 10.0;
 /// kctl does not wait for a route without a past, so earlier changes would be too fast.
@@ -46,15 +54,24 @@ enum Checks {
 struct Times {
     unchecked: f64,
     checked: f64,
+    /// When the checked command ran.
+    checked_command: Range<Timestamp>,
 }
 
 impl Times {
-    fn measure(time_change: impl Fn(Checks) -> f64) -> Self {
+    fn measure(time_change: impl Fn(Checks) -> Range<Timestamp>) -> Self {
+        let unchecked = count_seconds(&time_change(Checks::Off));
+        let checked_command = time_change(Checks::On);
         Self {
-            unchecked: time_change(Checks::Off),
-            checked: time_change(Checks::On),
+            unchecked,
+            checked: count_seconds(&checked_command),
+            checked_command,
         }
     }
+}
+
+fn count_seconds(times: &Range<Timestamp>) -> f64 {
+    times.end.duration_since(times.start).as_secs_f64()
 }
 
 /// Measures `rounds` of each change, on a real Kong with its Postgres server or on the stand-in.
@@ -108,13 +125,24 @@ pub fn run(report: &mut Report, real_kong: Option<RealKong<'_>>, rounds: usize) 
         "",
     );
 
+    let mut changes = [(CONFIG, configs), (UPGRADE, upgrades), (REMOVAL, removals)];
+    for (change, rounds) in &mut changes {
+        rounds.sort_by(|a, b| a.checked.total_cmp(&b.checked));
+        let median_command = &rounds[rounds.len() / 2].checked_command;
+        let picture = timeline::draw(&gateway.cluster.dir.join("log"), median_command);
+        report.picture(&label_checked(change), &picture);
+    }
+
     let by_hand = baseline::measure(gateway, rounds);
-    for (change, seconds) in [
-        (CONFIG, median_by(&by_hand, |round| round.config)),
-        (UPGRADE, median_by(&by_hand, |round| round.upgrade)),
-        (REMOVAL, median_by(&by_hand, |round| round.removal)),
-    ] {
+    for (index, (change, rounds)) in changes.iter().enumerate() {
+        let seconds = median_by(&by_hand, |round| round[index]);
         report.figure(&label_by_hand(change), seconds, "s");
+        report.check(
+            &format!("{} ÷ by hand", label_checked(change)),
+            median_by(rounds, |times| times.checked) / seconds,
+            "×",
+            has_targets.then_some(RATIO_TARGETS[index]),
+        );
     }
 }
 
@@ -166,7 +194,7 @@ impl Gateway {
         everyday::apply_unchecked(&self.cluster, &sources, &configs);
     }
 
-    fn time_config(&self, round: usize, checks: Checks) -> f64 {
+    fn time_config(&self, round: usize, checks: Checks) -> Range<Timestamp> {
         let value = format!("header=x-{round}-{}", checks as u8);
         self.time_command(
             &[
@@ -181,21 +209,21 @@ impl Gateway {
         )
     }
 
-    fn time_upgrade(&self, round: usize, checks: Checks) -> f64 {
+    fn time_upgrade(&self, round: usize, checks: Checks) -> Range<Timestamp> {
         let version = format!("1.{round}.{}", checks as u8);
         let source = everyday::write_release(self.cluster.temp(), &version, CHECKS_KEY);
         let install = ["plugin", "install", source.to_str().unwrap(), "--all-nodes"];
-        let seconds = self.time_command(&install, checks);
+        let times = self.time_command(&install, checks);
 
         // A rehearsal that gives up is fast, so its time would mean nothing.
         let listed = self.cluster.newest_operation();
         let operation = self.cluster.operation(listed["id"].as_str().unwrap());
         let rehearsed = operation["rehearsal"]["rehearsed"].as_u64().unwrap_or(0);
         assert_eq!(rehearsed > 0, checks == Checks::On, "{operation}");
-        seconds
+        times
     }
 
-    fn time_removal(&self, count: usize, checks: Checks) -> f64 {
+    fn time_removal(&self, count: usize, checks: Checks) -> Range<Timestamp> {
         let names = name_plugins(count, checks);
         let mut args = vec!["plugin", "remove", "--all-nodes"];
         args.extend(names.iter().map(String::as_str));
@@ -203,19 +231,19 @@ impl Gateway {
     }
 
     /// Also prints the result of a checked command, which says how much traffic kctl saw.
-    fn time_command(&self, args: &[&str], checks: Checks) -> f64 {
+    fn time_command(&self, args: &[&str], checks: Checks) -> Range<Timestamp> {
         let flags: &[&str] = match checks {
             Checks::Off => &["--yes", "--no-traffic-check"],
             Checks::On => &["--yes"],
         };
         self.traffic.wait_for_more_answers(REST_REQUESTS);
-        let started_at = Instant::now();
+        let started_at = Timestamp::now();
         let result = self.cluster.kctl(&[args, flags].concat()).ok();
-        let seconds = started_at.elapsed().as_secs_f64();
+        let times = started_at..Timestamp::now();
         if checks == Checks::On {
-            println!("  {seconds:.1} s: {}", result.trim_end());
+            println!("  {:.1} s: {}", count_seconds(&times), result.trim_end());
         }
-        seconds
+        times
     }
 }
 

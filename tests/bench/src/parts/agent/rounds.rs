@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::harness::commands::{Kind, TimedCommand};
 use crate::harness::figures::{median_by, millis};
+use crate::harness::node::ConfigSource;
 use crate::harness::report::{Report, Target};
 
 /// Median time that the agent may take longer than the baseline, in milliseconds.
@@ -53,6 +54,8 @@ pub struct Round {
 #[derive(Clone, Debug)]
 pub struct Measurement {
     pub total: f64,
+    /// After `total`, the baseline has waited this long for Kong's event broker.
+    pub broker_wait: f64,
     /// The time in each of [`BASELINE_COMMANDS`]; `None` if it did not run.
     commands: [Option<f64>; 2],
     gaps: [f64; 3],
@@ -86,6 +89,7 @@ impl Measurement {
         gaps[BASELINE_COMMANDS.len()] = millis(end.saturating_sub(gap_start));
         Self {
             total: millis(end - start),
+            broker_wait: 0.0,
             commands,
             gaps,
             extra_commands,
@@ -109,7 +113,13 @@ impl Measurement {
 }
 
 /// Prints the times of all rounds of one change. Records what the agent adds.
-pub fn record(report: &mut Report, label: &str, change: Change, rounds: &[Round]) {
+pub fn record(
+    report: &mut Report,
+    label: &str,
+    config: ConfigSource,
+    change: Change,
+    rounds: &[Round],
+) {
     println!(
         "\n{change:?} ({} rounds), medians in ms            agent      bare      more",
         rounds.len()
@@ -151,4 +161,12 @@ pub fn record(report: &mut Report, label: &str, change: Change, rounds: &[Round]
         "ms",
         TARGET,
     );
+    // A correct script waits too, or its new workers could miss a posted configuration.
+    if config == ConfigSource::Posted && change != Change::Remove {
+        let added = median_by(rounds, |Round { agent, baseline }| {
+            agent.overhead_over(baseline) - baseline.broker_wait
+        });
+        let label = format!("{change:?}, {label}: the same if the loop waits for the broker");
+        report.check(&label, added, "ms", TARGET);
+    }
 }

@@ -16,23 +16,19 @@ use crate::parts::rollout::by_hand::{ByHand, poll_until};
 
 const REMOVED_PLUGIN: &str = "by-hand";
 
-/// The seconds that each change of one round took.
-pub(super) struct Round {
-    pub config: f64,
-    pub upgrade: f64,
-    pub removal: f64,
-}
-
-/// Stops the gateway's agents, and measures `rounds` of each change.
-pub(super) fn measure(gateway: Gateway, rounds: usize) -> Vec<Round> {
+/// Stops the gateway's agents. Returns for each round the seconds of a change of a value, an
+/// upgrade and a removal.
+pub(super) fn measure(gateway: Gateway, rounds: usize) -> Vec<[f64; 3]> {
     let mut by_hand = ByHand::new(gateway.cluster);
     let traffic = gateway.traffic;
     // Moves the plugin out of the agents' directories, and does not count.
     time_upgrade(&mut by_hand, &traffic, 0);
-    Vec::from_iter((1..=rounds).map(|round| Round {
-        config: time_config(&by_hand, &traffic, round),
-        upgrade: time_upgrade(&mut by_hand, &traffic, round),
-        removal: time_removal(&mut by_hand, &traffic),
+    Vec::from_iter((1..=rounds).map(|round| {
+        [
+            time_config(&by_hand, &traffic, round),
+            time_upgrade(&mut by_hand, &traffic, round),
+            time_removal(&mut by_hand, &traffic),
+        ]
     }))
 }
 

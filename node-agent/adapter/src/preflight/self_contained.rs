@@ -1,10 +1,11 @@
-//! Tells whether an upgrade can be tested without Kong's bundled plugins.
+//! Tells whether an upgrade or a removal can be tested without Kong's bundled plugins.
 //!
 //! That needs releases that bring no library, no database tables (`daos.lua`) and no Admin API
 //! endpoints (`api.lua`), and name no other plugin's module. These are the usual ways in which one
 //! plugin keeps another from loading.
 //! The check of the workers after each reload still covers all plugins.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use kctl_host::guarded;
@@ -17,12 +18,14 @@ use kctl_reconcile::wanted::WantedPlugins;
 
 use crate::node::KongNode;
 
-/// Whether `wanted` only replaces self-contained releases with others. `prepared` has the
-/// settings from the last `kong prepare`.
-pub(super) fn is_self_contained_upgrade(
+/// Whether `wanted` only drops self-contained releases, or replaces them with others. Only the
+/// releases of plugins that `are_unused` may be replaced. `prepared` has the settings from the last
+/// `kong prepare`.
+pub(super) fn is_self_contained_change(
     node: &KongNode,
     wanted: &WantedPlugins,
     prepared: &KongEnv,
+    are_unused: bool,
 ) -> bool {
     // Only the bundled plugins of the running Kong are known to load.
     let is_kong_replaced = node.installed_at() > prepared.modified;
@@ -33,20 +36,18 @@ pub(super) fn is_self_contained_upgrade(
     }
 
     let running = node.running_plugins();
-    let has_same_plugins = running.listed.keys().eq(wanted.listed.keys());
-    if !has_same_plugins {
-        return false;
-    }
-    let mut upgraded_plugins = wanted
-        .listed
-        .keys()
-        .filter(|plugin| running.listed.get(plugin) != wanted.listed.get(plugin));
-    upgraded_plugins.all(|plugin| {
+    let mut changed_plugins =
+        BTreeSet::from_iter(running.listed.keys().chain(wanted.listed.keys()));
+    changed_plugins.retain(|plugin| running.listed.get(*plugin) != wanted.listed.get(*plugin));
+    let is_contained = |plugin: &&PluginName| {
         let overrides_bundled_plugin = prepared.dialect.bundles(plugin.as_str());
+        let is_dropped = !wanted.listed.contains_key(*plugin);
         !overrides_bundled_plugin
             && has_self_contained_release(&running, plugin)
-            && has_self_contained_release(wanted, plugin)
-    })
+            && (is_dropped || (are_unused && has_self_contained_release(wanted, plugin)))
+    };
+    // A test without a changed plugin is about something else, such as files in a shared tree.
+    !changed_plugins.is_empty() && changed_plugins.iter().all(is_contained)
 }
 
 fn has_self_contained_release(plugins: &WantedPlugins, plugin: &PluginName) -> bool {

@@ -13,13 +13,14 @@ use kctl_kong::process::{ProcessTree, start_environment};
 use kctl_kong::scratch::preflight::{
     ExistingConfigs, PreflightDepth, PreflightRunner, QuickTestOutcome,
 };
+use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Failure, PreflightCheck};
 use kctl_reconcile::gateway::Preflight;
 use kctl_reconcile::wanted::WantedPlugins;
 
 use super::ScratchTester;
-use super::self_contained::is_self_contained_upgrade;
+use super::self_contained::is_self_contained_change;
 use crate::changes::preconditions::check_conf_is_in_effect;
 use crate::changes::restart::check_can_restart;
 use crate::changes::schema_change::fit_declarative_file;
@@ -43,6 +44,7 @@ impl ScratchTester {
         level: Preflight,
         existing_configs: &[ExistingConfigs],
     ) -> Result<PreflightCheck, Failure> {
+        let _span = StepSpan::begin("preflight");
         let dialect = self.node.detect_version().await?;
         let (current_conf, edited_conf) = edit_conf_for(&self.node, wanted)?;
         if dialect.preflight_support == PreflightSupport::None {
@@ -87,11 +89,11 @@ impl ScratchTester {
             ..scratch.runner(level)
         };
 
-        // An upgrade that can affect neither configurations nor other plugins needs no test with
+        // A change that can affect neither configurations nor other plugins needs no test with
         // Kong's bundled plugins, which saves time.
+        let are_unused = are_known_to_be_unused(existing_configs);
         if let Some(prepared) = &prepared
-            && are_known_to_be_unused(existing_configs)
-            && is_self_contained_upgrade(&self.node, wanted, prepared)
+            && is_self_contained_change(&self.node, wanted, prepared, are_unused)
         {
             let quick_test = runner.test_without_bundled_plugins(&edited_conf, wanted);
             // Meanwhile test nginx's configuration. The reload reuses that result.

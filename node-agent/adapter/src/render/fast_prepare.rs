@@ -1,8 +1,9 @@
-//! A fast replacement for `kong prepare`, for a change that alters only one path.
+//! A fast replacement for `kong prepare`, for an upgrade or a removal.
 //!
 //! Kong loads kctl's releases through a directory of links (`gen/N`), and each change gets a new
 //! one. In most upgrades, that path is all that changes in the files that `kong prepare` renders,
-//! so the agent replaces the text itself. If in doubt, the caller runs the command instead.
+//! so the agent replaces the text itself. A removal also shortens one line of `.kong_env`. If in
+//! doubt, the caller runs the command instead.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 use std::io::{self, Write as _};
@@ -22,6 +23,7 @@ use crate::node::KongNode;
 
 /// The name under which tests can inject a fault here.
 const STEP: &str = "kong.repoint";
+const PLUGINS_KEY: &str = "plugins";
 
 /// A directory to replace in the prepared files, and its replacement. Both end with a slash, which
 /// keeps `gen/1` from matching `gen/12`.
@@ -29,11 +31,13 @@ const STEP: &str = "kong.repoint";
 pub(crate) struct PathReplacement {
     from: String,
     to: String,
+    /// The new setting `plugins`, if the change drops some.
+    plugins: Option<Vec<String>>,
 }
 
 impl ConfRenderer {
     /// Plans the shortcut for the change from `conf` to `edited`. Returns `None` if `kong prepare`
-    /// might change more than the link directory, or if nginx rejects the prepared files.
+    /// might change more than the link directory and `plugins`, or if nginx rejects the prepared files.
     pub(crate) async fn plan_fast_prepare(
         &self,
         conf: &ConfFile,
@@ -44,13 +48,22 @@ impl ConfRenderer {
         let edited_conf = NodeConf::parse(edited, prepared.dialect.grammar).ok()?;
         let old_dir = prepared.conf.link_dir(&self.node.managed_path)?;
         let new_dir = edited_conf.link_dir(&self.node.managed_path)?;
-        let PathReplacement { from, to } = PathReplacement::between(&old_dir, &new_dir);
+        let mut replacement = PathReplacement::between(&old_dir, &new_dir);
 
-        let repointed_text = str::from_utf8(&conf.text).ok()?.replace(&from, &to);
-        let changes_only_link_dir = from != to && repointed_text.as_bytes() == edited;
-
-        if !changes_only_link_dir || !is_prefix_up_to_date(&self.node, conf, prepared) {
+        let old_text = str::from_utf8(&conf.text).ok()?;
+        let repointed_text = old_text.replace(&replacement.from, &replacement.to);
+        if old_dir == new_dir || !is_prefix_up_to_date(&self.node, conf, prepared) {
             return None;
+        }
+        if repointed_text.as_bytes() != edited {
+            // A template of the user may render anything from `plugins`.
+            let has_template = self.node.cli(Some(tree)).ok()?.template_path().is_some();
+            let repointed = NodeConf::parse(repointed_text.as_bytes(), prepared.dialect.grammar);
+            if has_template || !only_drops_custom_plugins(&repointed.ok()?, &edited_conf, prepared)
+            {
+                return None;
+            }
+            replacement.plugins = Some(edited_conf.plugins().ok()?);
         }
         // Kong encrypts values from vaults with the hash of `.kong_env`, which an edit would
         // change.
@@ -64,8 +77,24 @@ impl ConfRenderer {
 
         self.nginx_accepts(prepared, tree)
             .await
-            .then_some(PathReplacement { from, to })
+            .then_some(replacement)
     }
+}
+
+/// Whether `new` differs from `old` only by lacking some custom plugins. Kong renders more for a
+/// bundled one, such as the shared memory of `prometheus`.
+fn only_drops_custom_plugins(old: &NodeConf, new: &NodeConf, prepared: &KongEnv) -> bool {
+    let (Ok(old_plugins), Ok(new_plugins)) = (old.plugins(), new.plugins()) else {
+        return false;
+    };
+    let mut kept_plugins = old_plugins;
+    kept_plugins.retain(|name| new_plugins.contains(name) || prepared.dialect.bundles(name));
+
+    let mut old_settings = old.to_map();
+    let mut new_settings = new.to_map();
+    let has_line = old_settings.remove(PLUGINS_KEY).is_some();
+    let keeps_line = new_settings.remove(PLUGINS_KEY).is_some();
+    has_line && keeps_line && kept_plugins == new_plugins && old_settings == new_settings
 }
 
 /// Whether the prepared files come from the current kong.conf and the installed Kong.
@@ -123,6 +152,7 @@ impl PathReplacement {
         Self {
             from: format!("{}/", from.display()),
             to: format!("{}/", to.display()),
+            plugins: None,
         }
     }
 
@@ -140,7 +170,17 @@ impl PathReplacement {
         // `pinned` leads through the open directory, so no link can be swapped in on the way.
         kctl_net::file::replace(&place.pinned(), 0o600, |file| {
             copy_access(&metadata, file)?;
-            file.write_all(text.replace(&self.from, &self.to).as_bytes())
+            let lines = text.split_inclusive('\n').map(|line| self.edit_line(line));
+            file.write_all(String::from_iter(lines).as_bytes())
         })
+    }
+
+    fn edit_line(&self, line: &str) -> String {
+        match (&self.plugins, line.split_once(" = ")) {
+            (Some(plugins), Some((PLUGINS_KEY, _))) => {
+                format!("{PLUGINS_KEY} = {}\n", plugins.join(","))
+            }
+            _ => line.replace(&self.from, &self.to),
+        }
     }
 }

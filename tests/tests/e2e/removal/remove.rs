@@ -4,8 +4,12 @@
 //! 2. `disable` drops the plugin from every node's kong.conf.
 //! 3. `purge` deletes its files.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
 use kctl_tests::cluster::{Cluster, get, request};
-use kctl_tests::kong_nodes::stop_kong;
+use kctl_tests::kong_nodes::{run_kong, stop_kong};
 use kctl_tests::process::{freeze, signal};
 use kctl_tests::{DevNode, exit_code, plugins, until};
 use serde_json::{Value, json};
@@ -97,6 +101,32 @@ fn the_steps_of_a_removal_run_in_order() {
         assert_eq!(cluster.loaded_version(&node, "golden"), None);
     }
     assert_eq!(cluster.remove("golden").code, exit_code::NOT_FOUND);
+}
+
+/// Kong writes the settings of `.kong_env` in any order.
+fn read_prepared_lines(node: &DevNode) -> [BTreeSet<String>; 2] {
+    [".kong_env", "nginx-kong.conf"].map(|name| {
+        let text = fs::read_to_string(Path::new(&node.prefix).join(name)).unwrap();
+        text.lines().map(str::to_owned).collect()
+    })
+}
+
+#[test]
+fn a_removal_leaves_the_prefix_as_kong_would_render_it() {
+    let cluster = Cluster::start(1, 1);
+    for name in ["first", "first-too", "last"] {
+        let source = plugins::working(cluster.temp(), name, "1.0.0");
+        cluster.install(&source).ok();
+    }
+    let node = &cluster.nodes()[0];
+
+    for name in ["first", "last", "first-too"] {
+        cluster.remove(name).ok();
+        assert_eq!(cluster.loaded_version(node, name), None);
+        let after_removal = read_prepared_lines(node);
+        run_kong(node, &["prepare", "-c", &node.conf, "-p", &node.prefix]);
+        assert_eq!(after_removal, read_prepared_lines(node), "{name}");
+    }
 }
 
 #[test]

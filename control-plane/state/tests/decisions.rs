@@ -59,6 +59,8 @@ mod steps;
 mod traffic;
 #[path = "decisions/traffic_protocols.rs"]
 mod traffic_protocols;
+#[path = "decisions/traffic_removal.rs"]
+mod traffic_removal;
 #[path = "decisions/traffic_routes.rs"]
 mod traffic_routes;
 #[path = "decisions/traffic_views.rs"]

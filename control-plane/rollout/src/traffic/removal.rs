@@ -4,9 +4,13 @@
 //! Other plugins may need what the removed one did. So the leader aborts the removal if they begin
 //! to throw errors, or if workers crash.
 //!
+//! The first wave begins after a first look at the traffic without the configurations. The rest of
+//! their watch runs beside the waves, and the last wave waits for its end.
+//!
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_protocol::mutant::Mutant;
+use kctl_protocol::name::NodeId;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{WATCH_MS, WATCH_REQUESTS};
 use kctl_state::state::batch;
@@ -24,6 +28,10 @@ use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
 use crate::runbook;
 use crate::waiting::WaitingOn;
+
+/// Enough to see a plugin throw on a busy route. On a quiet one, few requests meet the error while
+/// an abort reloads the first wave.
+const FIRST_LOOK_MS: u64 = 500;
 
 /// Compares each serving node's traffic before and since the removal. Returns `None` unless the
 /// operation is a watched removal that has begun to take something away, and can still be aborted.
@@ -94,37 +102,107 @@ pub(crate) fn plan_abort(round: &PlanningRound<'_>) -> Option<Command> {
 }
 
 /// Returns the reason to wait after the step `detach`, which finished deleting the plugin's
-/// configurations at `deleted_at`. Busy nodes must first serve enough requests without them.
+/// configurations at `deleted_at`.
 pub(crate) fn check_watch_after_detach(
     round: &PlanningRound<'_>,
     deleted_at: Timestamp,
 ) -> Option<WaitingOn> {
+    // This node has deleted them, so its Kong learns of that sooner than the others.
+    let writer = round.operation.applier_node();
+    let watch = build_deletion_watch(round, deleted_at, writer)?;
+    // Harm during the first wave takes one more reload to end. That is too slow on a node that is
+    // drained or restarted for it.
+    let is_reload_slow = watch
+        .nodes
+        .iter()
+        .any(|node| node.traffic.report.interrupts);
+    if is_wave_next(round.operation) && !is_reload_slow {
+        check_first_look(&watch, deleted_at)
+    } else {
+        check_whole_sample(&watch, deleted_at)
+    }
+}
+
+/// The watch of the deletion of the plugin's configurations; `None` if it had none.
+fn build_deletion_watch<'a>(
+    round: &PlanningRound<'a>,
+    deleted_at: Timestamp,
+    writer: Option<&NodeId>,
+) -> Option<TrafficWatch<'a>> {
     if round.operation.entities.is_empty() {
         return None;
     }
     let mut watch = build_watch(round)?;
-    // This node has deleted them, so its Kong learns of that sooner than the others.
-    let writer = round.operation.applier_node();
     for node in &mut watch.nodes {
-        // Count only the requests since all workers have dropped the last configuration.
-        node.served_at = node.traffic.find_served_at(deleted_at, writer);
+        // Count only the requests since all workers have dropped the last configuration. The
+        // workers of a reload never had it.
+        let waves = round.operation.steps_of(StepKind::Disable);
+        let reloaded_at = waves
+            .flat_map(OperationStep::verified_nodes)
+            .filter(|(name, _)| *name == node.traffic.node)
+            .find_map(|(_, entry)| entry.finished_at.filter(|at| *at > deleted_at));
+        let polled_at = node.traffic.find_served_at(deleted_at, writer);
+        node.served_at = reloaded_at.map_or(polled_at, |at| at.min(polled_at));
     }
+    Some(watch)
+}
+
+/// Whether a wave follows the current step without a pause, so that the watch goes on meanwhile.
+fn is_wave_next(operation: &Operation) -> bool {
+    let next_step = operation.steps.get(operation.cursor + 1);
+    next_step.is_some_and(|step| step.kind == StepKind::Disable)
+        && operation.required_approval(operation.cursor).is_none()
+}
+
+/// Waits until one busy node has reported [`FIRST_LOOK_MS`] without the configurations.
+fn check_first_look(watch: &TrafficWatch<'_>, deleted_at: Timestamp) -> Option<WaitingOn> {
+    let served_at = watch.busy_nodes().map(|node| node.served_at).min()?;
+    if watch.now < served_at {
+        let delay_ms = watch.measure_delay_ms(deleted_at);
+        return Some(wait_for_workers(deleted_at, delay_ms));
+    }
+    let has_looked = watch
+        .busy_nodes()
+        .any(|node| node.traffic.history.until >= node.served_at.plus_ms(FIRST_LOOK_MS));
+    let time = watch.time_since(served_at);
+    (!has_looked && !time.is_over()).then(|| time.wait_for(&Awaited::Requests, None))
+}
+
+/// Waits until all busy nodes have served enough requests without the configurations.
+fn check_whole_sample(watch: &TrafficWatch<'_>, deleted_at: Timestamp) -> Option<WaitingOn> {
     let delay_ms = watch.measure_delay_ms(deleted_at);
     let served_at = deleted_at.plus_ms(delay_ms);
-    if round.now < served_at {
+    if watch.now < served_at {
         return Some(wait_for_workers(deleted_at, delay_ms));
     }
     let mut nodes = watch.nodes.iter();
-    let lacks_requests = nodes.any(|node| needs_requests(node, round.now));
+    let lacks_requests = nodes.any(|node| needs_requests(node, watch.now));
     watch.check_traffic(served_at, lacks_requests.then_some(Awaited::Requests))
 }
 
-/// Returns the reason to wait after a wave. Its busy nodes must first serve enough requests without
-/// the plugin.
+/// Returns the reason to wait after a wave.
 pub(super) fn check_watch_after_wave(
     round: &PlanningRound<'_>,
     wave: &OperationStep,
 ) -> Option<WaitingOn> {
+    check_reloaded_nodes(round, wave).or_else(|| check_rest_of_deletion_watch(round))
+}
+
+/// Completes the watch that `detach` has begun, before the files are deleted or a pause ends it.
+fn check_rest_of_deletion_watch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    let operation = round.operation;
+    if is_wave_next(operation) || operation.is_promoted() {
+        return None;
+    }
+    // The time of the deletion and its writer are no longer known, so assume the latest.
+    let mut detaches = operation.steps_of(StepKind::Detach).rev();
+    let deleted_at = detaches.find_map(|step| step.finished_at)?;
+    let watch = build_deletion_watch(round, deleted_at, None)?;
+    check_whole_sample(&watch, deleted_at)
+}
+
+/// Waits until the wave's busy nodes have served enough requests without the plugin.
+fn check_reloaded_nodes(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<WaitingOn> {
     // Do not wait if there is no watch.
     find_watch_start(round.operation)?;
     let group = round.state.groups.get(&round.operation.group);

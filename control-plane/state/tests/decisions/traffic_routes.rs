@@ -11,7 +11,7 @@ use crate::world::{Route, World};
 
 const NODES: usize = 3;
 
-fn route(name: &str, without_plugin: &[u16], with_plugin: &[u16]) -> Route {
+pub fn route(name: &str, without_plugin: &[u16], with_plugin: &[u16]) -> Route {
     Route {
         label: RouteLabel {
             name: name.into(),

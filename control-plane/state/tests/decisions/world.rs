@@ -77,7 +77,7 @@ pub struct World {
     pub(crate) fleet: Fleet,
     agents: BTreeMap<NodeId, Agent>,
     /// The ids of the entities that Kong has.
-    entities: BTreeSet<String>,
+    pub entities: BTreeSet<String>,
     /// The saved copies of deleted entities.
     vault: Vault,
     /// Entities that people deleted by hand.
@@ -478,6 +478,7 @@ impl World {
     fn report(&mut self, node: &NodeId, agent: &mut Agent) {
         let now = self.now;
         agent.record_traffic(now);
+        agent.route_watch = self.current.to_string();
         let status = agent.status();
 
         let report = self.fleet.reports.entry(node.clone()).or_default();

@@ -152,6 +152,15 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
     attach(cluster, "needy");
     let _clients = start_clients(&cluster.nodes());
 
+    let count_reloads = || {
+        Vec::from_iter(
+            cluster
+                .nodes()
+                .iter()
+                .map(|node| cluster.sighup_count(node)),
+        )
+    };
+    let reloads_before = count_reloads();
     let removal = cluster.remove(PLUGIN);
     assert_eq!(removal.code, exit_code::OPERATION_FAILED, "{removal:?}");
     assert!(
@@ -161,6 +170,7 @@ fn changes_that_make_another_plugin_throw_are_taken_back() {
         "{removal:?}"
     );
     assert_eq!(cluster.newest_operation()["phase"], "Compensated");
+    assert_eq!(count_reloads(), reloads_before);
     assert_eq!(
         cluster.entities(&cluster.nodes()[0], PLUGIN).unwrap().len(),
         1

@@ -52,7 +52,11 @@ pub struct Agent {
     timeline: Timeline,
     /// The routes of the plugin. Without any, the agent does not count by route.
     pub routes: Vec<Route>,
+    /// The key under which the leader asks for the routes.
+    pub route_watch: String,
     pub blind_spots: BlindSpots,
+    /// A change drains or restarts the node.
+    pub interrupts: bool,
     ledger: RouteLedger,
     /// Kong has reloaded since the timeline was last extended.
     has_reloaded: bool,
@@ -312,7 +316,7 @@ impl Agent {
                 .collect(),
             ..RouteSet::default()
         };
-        let key = self.plugin_spec()?.operation.to_string();
+        let key = self.route_watch.clone();
         Some(RouteReport {
             later: None,
             all: self.ledger.all().clone(),
@@ -361,6 +365,7 @@ impl Agent {
             .map(|plugin| (plugin.clone(), watch.clone()));
         TrafficReport {
             watches_later: true,
+            interrupts: self.interrupts,
             watches: watches.collect(),
             timeline: self.timeline.clone(),
             routes: self.route_report(),

@@ -259,6 +259,10 @@ impl World {
         self.agent(n).routes = routes.to_vec();
     }
 
+    pub fn drain_for_changes(&mut self, n: usize) {
+        self.agent(n).interrupts = true;
+    }
+
     pub fn set_blind_spots(&mut self, n: usize, spots: kctl_protocol::traffic::BlindSpots) {
         self.agent(n).blind_spots = spots;
     }

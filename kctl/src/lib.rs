@@ -1,12 +1,11 @@
 //! kctl: one executable for the command line, the daemons and the stand-in Kong for development.
 //!
-//! May use: `kctl-apply`, `kctl-client`, `kctl-conf-editor`, `kctl-control-plane`, `kctl-doctor`,
-//! `kctl-export`, `kctl-host`, `kctl-install`, `kctl-kong`, `kctl-kong-adapter`,
-//! `kctl-kong-config`, `kctl-konnect`, `kctl-lint`, `kctl-net`, `kctl-node-agent`, `kctl-package`,
-//! `kctl-protocol`, `kctl-reconcile`, `kctl-rocks`, `kctl-setup`, `kctl-source`, `kctl-stand-in`,
-//! `kctl-state`, `kctl-storage`, `kctl-trial`.
+//! May use: `kctl-allocator`, `kctl-apply`, `kctl-client`, `kctl-conf-editor`,
+//! `kctl-control-plane`, `kctl-doctor`, `kctl-export`, `kctl-host`, `kctl-install`, `kctl-kong`,
+//! `kctl-kong-adapter`, `kctl-kong-config`, `kctl-konnect`, `kctl-lint`, `kctl-net`,
+//! `kctl-node-agent`, `kctl-package`, `kctl-protocol`, `kctl-reconcile`, `kctl-rocks`,
+//! `kctl-setup`, `kctl-source`, `kctl-stand-in`, `kctl-state`, `kctl-storage`, `kctl-trial`.
 
-mod allocator;
 mod cli;
 mod commands;
 mod local_options;
@@ -46,7 +45,7 @@ pub fn main() -> ExitCode {
         Some(reaper::PROGRAM) => return reaper::main(&args),
         // The keeper supervises the server of one plugin in Go.
         Some(keeper::PROGRAM) => {
-            allocator::tune_for_agent();
+            kctl_allocator::tune_for_agent();
             return keeper::main(&args);
         }
         _ => {}
@@ -60,11 +59,11 @@ pub fn main() -> ExitCode {
 }
 
 fn run_member(args: Vec<OsString>) -> ExitCode {
-    allocator::tune_for_member();
+    kctl_allocator::tune_for_member();
     kctl_control_plane::main(args)
 }
 
 fn run_agent(args: Vec<OsString>) -> ExitCode {
-    allocator::tune_for_agent();
+    kctl_allocator::tune_for_agent();
     kctl_node_agent::main(args)
 }

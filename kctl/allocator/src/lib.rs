@@ -1,4 +1,8 @@
 //! The memory allocator, and its settings for each daemon.
+//!
+//! It is a crate of its own because `cargo install` does not optimise the command line.
+//!
+//! May use: no other crate of this workspace.
 
 /// Members allocate many small objects on several threads, for which this is faster than the C
 /// library's allocator.

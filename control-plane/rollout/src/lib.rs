@@ -215,7 +215,10 @@ fn decide_node_step(
     // Failures come before progress, so that a failing operation ends no step and dispatches no
     // more nodes.
     if let Some(stop) = on_failure::plan_stop(round, step) {
-        return Decision::propose(stop);
+        return match traffic::removal::check_rest_of_deletion_watch(round) {
+            Some(waiting) => Decision::wait([waiting]),
+            None => Decision::propose(stop),
+        };
     }
     // Next, stop if clients suffer, skip a node that holds up the way back, and act on the
     // rehearsal or choose a node for it.

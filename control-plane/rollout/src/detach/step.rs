@@ -2,8 +2,7 @@
 //!
 //! 1. One node, the *applier*, scans Kong and saves the entities that it finds.
 //! 2. The leader records their ids in the log, which allows the applier to delete them.
-//! 3. The step ends after two complete scans that find nothing, once Kong's workers have had time
-//!    to notice.
+//! 3. The step ends after two complete scans that find nothing, and a look at the traffic.
 //!
 //! With `--step`, the user approves each step. The operation then pauses just before this step
 //! ends, not after it: the pause may last days, and only a fresh scan may end the step.

@@ -17,12 +17,13 @@ use kctl_state::state::batch;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::command::Command;
 use kctl_state::state::operation::{
-    Operation, OperationKind, OperationStep, Phase, StepKind, TrafficCheck,
+    NodeVerdict, Operation, OperationKind, OperationStep, Phase, StepKind, TrafficCheck,
 };
 
 use super::changed_node::{self, ChangedNode};
 use super::node_traffic::NodeTraffic;
 use super::watch::{Awaited, BRIEF_WATCH_MS, TrafficWatch, WatchTime, choose_limit_ms};
+use crate::batch::waiting_on_batch;
 use crate::propagation::wait_for_workers;
 use crate::round::PlanningRound;
 use crate::route_watches::operation_key;
@@ -30,7 +31,7 @@ use crate::runbook;
 use crate::waiting::WaitingOn;
 
 /// Enough to see a plugin throw on a busy route. On a quiet one, few requests meet the error while
-/// an abort reloads the first wave.
+/// an abort reloads the changed nodes.
 const FIRST_LOOK_MS: u64 = 500;
 
 /// Compares each serving node's traffic before and since the removal. Returns `None` unless the
@@ -110,7 +111,7 @@ pub(crate) fn check_watch_after_detach(
     // This node has deleted them, so its Kong learns of that sooner than the others.
     let writer = round.operation.applier_node();
     let watch = build_deletion_watch(round, deleted_at, writer)?;
-    // Harm during the first wave takes one more reload to end. That is too slow on a node that is
+    // Harm during a wave ends only after its nodes have reloaded again. That is too slow if they are
     // drained or restarted for it.
     let is_reload_slow = watch
         .nodes
@@ -138,9 +139,9 @@ fn build_deletion_watch<'a>(
         // workers of a reload never had it.
         let waves = round.operation.steps_of(StepKind::Disable);
         let reloaded_at = waves
-            .flat_map(OperationStep::verified_nodes)
-            .filter(|(name, _)| *name == node.traffic.node)
-            .find_map(|(_, entry)| entry.finished_at.filter(|at| *at > deleted_at));
+            .filter_map(|wave| wave.nodes.get(node.traffic.node))
+            .filter(|entry| entry.verdict == Some(NodeVerdict::Verified))
+            .find_map(|entry| entry.finished_at.filter(|at| *at > deleted_at));
         let polled_at = node.traffic.find_served_at(deleted_at, writer);
         node.served_at = reloaded_at.map_or(polled_at, |at| at.min(polled_at));
     }
@@ -185,15 +186,35 @@ pub(super) fn check_watch_after_wave(
     round: &PlanningRound<'_>,
     wave: &OperationStep,
 ) -> Option<WaitingOn> {
-    check_reloaded_nodes(round, wave).or_else(|| check_rest_of_deletion_watch(round))
+    let on_nodes = check_reloaded_nodes(round, wave);
+    if is_wave_next(round.operation) {
+        return on_nodes;
+    }
+    on_nodes
+        .or_else(|| check_rest_of_deletion_watch(round))
+        .or_else(|| check_batch(round))
 }
 
-/// Completes the watch that `detach` has begun, before the files are deleted or a pause ends it.
-fn check_rest_of_deletion_watch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+/// No removal of a batch can be aborted once one deletes files, so each waits for the others.
+fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
+    batch::siblings(round.state, round.operation).find_map(|other| {
+        let other_round = PlanningRound {
+            operation: other,
+            ..*round
+        };
+        // A paused removal decides nothing, so its abort would never come.
+        if other.interventions.pause.is_none() && plan_abort(&other_round).is_some() {
+            let message = format!("{} is removed by the same command and fails", other.plugin);
+            return Some(waiting_on_batch(round.operation, message));
+        }
+        check_rest_of_deletion_watch(&other_round)
+    })
+}
+
+/// Completes the watch that `detach` has begun. That must precede a pause, in which nothing is
+/// aborted, and the deletion of the files.
+pub(crate) fn check_rest_of_deletion_watch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
     let operation = round.operation;
-    if is_wave_next(operation) || operation.is_promoted() {
-        return None;
-    }
     // The time of the deletion and its writer are no longer known, so assume the latest.
     let mut detaches = operation.steps_of(StepKind::Detach).rev();
     let deleted_at = detaches.find_map(|step| step.finished_at)?;

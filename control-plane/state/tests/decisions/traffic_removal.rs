@@ -82,6 +82,14 @@ fn the_sample_is_complete_before_a_pause() {
 }
 
 #[test]
+fn the_sample_is_complete_before_a_failed_node_pauses_the_removal() {
+    let mut world = delete_configuration(2, None);
+    world.fail_once_in(StepKind::Disable);
+    let waited_ms = measure_ms_until(&mut world, |world| world.phase() == Phase::Paused);
+    assert!(waited_ms >= SAMPLE_MS, "{waited_ms} ms");
+}
+
+#[test]
 fn the_sample_is_complete_before_the_files_are_deleted() {
     let mut world = delete_configuration(1, None);
     world.run_until("the wave", |world| has_begun(world, StepKind::Disable));

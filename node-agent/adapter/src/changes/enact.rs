@@ -220,7 +220,7 @@ impl Changer {
         save_reverts(&self.node, edits_to_revert, plan.before, plan.wanted)?;
         self.write_files(&plan.change, plan.wanted)?;
 
-        // `fast_prepare` avoids `kong prepare` by replacing one Lua path in the rendered files.
+        // `fast_prepare` avoids `kong prepare` by editing the rendered files.
         // That is valid only if no other program has edited kong.conf since the plan.
         if let Some(path_replacement) = &plan.replacement
             && self

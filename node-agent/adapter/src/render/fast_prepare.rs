@@ -94,7 +94,13 @@ fn only_drops_custom_plugins(old: &NodeConf, new: &NodeConf, prepared: &KongEnv)
     let mut new_settings = new.to_map();
     let has_line = old_settings.remove(PLUGINS_KEY).is_some();
     let keeps_line = new_settings.remove(PLUGINS_KEY).is_some();
-    has_line && keeps_line && kept_plugins == new_plugins && old_settings == new_settings
+    // Old Kongs have a second list, which `plugins()` includes.
+    let has_second_list = new_settings.contains_key("custom_plugins");
+    has_line
+        && keeps_line
+        && !has_second_list
+        && kept_plugins == new_plugins
+        && old_settings == new_settings
 }
 
 /// Whether the prepared files come from the current kong.conf and the installed Kong.

@@ -43,8 +43,7 @@ pub(super) struct ChangePlan<'a> {
     pub names: Vec<String>,
     /// The settings of the last `kong prepare` before the change.
     pub prepared: KongEnv,
-    /// Set if replacing a path in the prepared files is enough, so that `kong prepare` need not
-    /// run.
+    /// Set if editing the prepared files is enough, so that `kong prepare` need not run.
     pub replacement: Option<PathReplacement>,
     /// The user's edits of the declarative file that the releases of `before` reject. A rollback
     /// has to revert them.

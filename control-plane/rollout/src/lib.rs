@@ -215,6 +215,7 @@ fn decide_node_step(
     // Failures come before progress, so that a failing operation ends no step and dispatches no
     // more nodes.
     if let Some(stop) = on_failure::plan_stop(round, step) {
+        // A paused removal is not aborted, so its watch must end first.
         return match traffic::removal::check_rest_of_deletion_watch(round) {
             Some(waiting) => Decision::wait([waiting]),
             None => Decision::propose(stop),

@@ -11,7 +11,7 @@ use crate::world::World;
 const SAMPLE_MS: u64 = 2_500;
 
 /// Begins the removal of a plugin whose route is busy, and runs until its configuration is deleted.
-fn delete_configuration(nodes: usize, stop_after: Option<StepKind>) -> World {
+fn delete_configuration(nodes: usize, policy: Policy) -> World {
     let mut world = World::new(1, nodes);
     world.install("1.0.0");
     world.finish();
@@ -28,8 +28,7 @@ fn delete_configuration(nodes: usize, stop_after: Option<StepKind>) -> World {
 
     world.policy = Policy {
         traffic: TrafficCheck::Enforce,
-        stop_after,
-        ..Policy::default()
+        ..policy
     };
     world.remove();
     world.run_until("the deletion", |world| world.entities.is_empty());
@@ -48,14 +47,14 @@ fn has_begun(world: &World, kind: StepKind) -> bool {
 
 #[test]
 fn the_first_wave_begins_after_a_first_look() {
-    let mut world = delete_configuration(2, None);
+    let mut world = delete_configuration(2, Policy::default());
     let waited_ms = measure_ms_until(&mut world, |world| has_begun(world, StepKind::Disable));
     assert!((500..1_500).contains(&waited_ms), "{waited_ms} ms");
 }
 
 #[test]
 fn a_node_that_is_drained_for_its_reload_waits_for_the_whole_sample() {
-    let mut world = delete_configuration(2, None);
+    let mut world = delete_configuration(2, Policy::default());
     world.drain_for_changes(1);
     let waited_ms = measure_ms_until(&mut world, |world| has_begun(world, StepKind::Disable));
     assert!(waited_ms >= SAMPLE_MS, "{waited_ms} ms");
@@ -63,7 +62,7 @@ fn a_node_that_is_drained_for_its_reload_waits_for_the_whole_sample() {
 
 #[test]
 fn the_files_stay_until_a_busy_route_has_answered() {
-    let mut world = delete_configuration(1, None);
+    let mut world = delete_configuration(1, Policy::default());
     world.set_routes(0, &[route("orders", &[], &[])]);
     world.run(24);
     assert!(has_begun(&world, StepKind::Disable));
@@ -76,22 +75,31 @@ fn the_files_stay_until_a_busy_route_has_answered() {
 
 #[test]
 fn the_sample_is_complete_before_a_pause() {
-    let mut world = delete_configuration(1, Some(StepKind::Detach));
+    let policy = Policy {
+        stop_after: Some(StepKind::Detach),
+        ..Policy::default()
+    };
+    let mut world = delete_configuration(1, policy);
     let waited_ms = measure_ms_until(&mut world, |world| world.phase() == Phase::Paused);
     assert!(waited_ms >= SAMPLE_MS, "{waited_ms} ms");
 }
 
 #[test]
-fn the_sample_is_complete_before_a_failed_node_pauses_the_removal() {
-    let mut world = delete_configuration(2, None);
-    world.fail_once_in(StepKind::Disable);
+fn the_sample_is_complete_before_a_stuck_node_pauses_the_removal() {
+    let policy = Policy {
+        progress_deadline_ms: 1_500,
+        ..Policy::default()
+    };
+    let mut world = delete_configuration(1, policy);
+    world.run_until("the wave", |world| has_begun(world, StepKind::Disable));
+    world.freeze(0);
     let waited_ms = measure_ms_until(&mut world, |world| world.phase() == Phase::Paused);
     assert!(waited_ms >= SAMPLE_MS, "{waited_ms} ms");
 }
 
 #[test]
 fn the_sample_is_complete_before_the_files_are_deleted() {
-    let mut world = delete_configuration(1, None);
+    let mut world = delete_configuration(1, Policy::default());
     world.run_until("the wave", |world| has_begun(world, StepKind::Disable));
     let waited_ms = measure_ms_until(&mut world, |world| has_begun(world, StepKind::Purge));
     assert!(waited_ms >= SAMPLE_MS, "{waited_ms} ms");

@@ -8,6 +8,7 @@ use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, Grant, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
+use kctl_state::state::batch;
 use kctl_state::state::command::Command;
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::{
@@ -28,6 +29,11 @@ pub(crate) struct PlanningRound<'a> {
 }
 
 impl<'a> PlanningRound<'a> {
+    /// The same round for each other operation of the batch.
+    pub fn siblings(self) -> impl Iterator<Item = Self> {
+        batch::siblings(self.state, self.operation).map(move |operation| Self { operation, ..self })
+    }
+
     /// The node's report, if it came from the agent start that is currently registered. Earlier
     /// ones prove nothing.
     pub fn current_report(&self, node: &NodeId) -> Option<&'a fleet::AgentReport> {

@@ -197,11 +197,8 @@ pub(super) fn check_watch_after_wave(
 
 /// No removal of a batch can be aborted once one deletes files, so each waits for the others.
 fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
-    batch::siblings(round.state, round.operation).find_map(|other| {
-        let other_round = PlanningRound {
-            operation: other,
-            ..*round
-        };
+    round.siblings().find_map(|other_round| {
+        let other = other_round.operation;
         // A paused removal decides nothing, so its abort would never come.
         if other.interventions.pause.is_none() && plan_abort(&other_round).is_some() {
             let message = format!("{} is removed by the same command and fails", other.plugin);

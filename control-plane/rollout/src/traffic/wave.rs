@@ -17,7 +17,6 @@ use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::{WATCH_MS, Watch as AgentCounts};
-use kctl_state::state::batch;
 use kctl_state::state::operation::{
     NodeStep, Operation, OperationStep, Phase, StepKind, StepPhase, TrafficCheck,
 };
@@ -59,11 +58,8 @@ pub(crate) fn check_watches(
 /// The operations of one command, a batch, roll back together. That is impossible once one of them
 /// has ended, so the wave waits while another one still waits for traffic or is about to fail.
 fn check_batch(round: &PlanningRound<'_>) -> Option<WaitingOn> {
-    batch::siblings(round.state, round.operation).find_map(|other| {
-        let other_round = PlanningRound {
-            operation: other,
-            ..*round
-        };
+    round.siblings().find_map(|other_round| {
+        let other = other_round.operation;
         let wave = other.current_step()?;
         let watch = build_watch(&other_round, wave)?;
         if let Some(waiting) = check_wave(&other_round, &watch, wave) {

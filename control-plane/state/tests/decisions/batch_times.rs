@@ -9,10 +9,11 @@ use std::sync::Arc;
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
-use kctl_protocol::routes::RouteCounts;
+use kctl_protocol::routes::{RouteCounts, RouteReport, WatchedRoutes};
 use kctl_protocol::spec::{Entity, EntityReport, EntityTask, KongState, NodeStatus};
 use kctl_protocol::timeline::{Counts, Slice};
 use kctl_rollout::lease::LEASE_MS;
+use kctl_rollout::route_watches::operation_key;
 use kctl_state::desired::node_spec;
 use kctl_state::state::operation::{Operation, Phase, Policy, TrafficCheck};
 use kctl_state::state::target::Target;
@@ -41,6 +42,8 @@ struct Gateway {
     entities: BTreeSet<String>,
     loaded: BTreeSet<PluginName>,
     reloads: usize,
+    /// The agent has found the routes of all plugins but this one.
+    lacks_routes_of: Option<&'static str>,
 }
 
 impl Gateway {
@@ -54,6 +57,7 @@ impl Gateway {
             entities: BTreeSet::new(),
             loaded: BTreeSet::new(),
             reloads: 0,
+            lacks_routes_of: None,
         };
         gateway.status.kong.state = KongState::Running;
         gateway.status.kong.ready = true;
@@ -82,6 +86,13 @@ impl Gateway {
     /// Removes all plugins in one batch, and returns the milliseconds that it took.
     fn remove(&mut self) -> u64 {
         let start = self.world.now;
+        self.start_removal();
+        self.finish();
+        assert!(self.entities.is_empty());
+        self.world.now.since(start)
+    }
+
+    fn start_removal(&mut self) {
         self.reloads = 0;
         let mut operations = Vec::new();
         for &plugin in self.plugins {
@@ -96,9 +107,6 @@ impl Gateway {
             });
         }
         self.propose(Command::StartBatch { operations });
-        self.finish();
-        assert!(self.entities.is_empty());
-        self.world.now.since(start)
     }
 
     /// Brings all plugins back in one change, and returns the milliseconds since its last request.
@@ -246,6 +254,17 @@ impl Gateway {
             ..Slice::default()
         };
         traffic.timeline.push(slice, self.world.now);
+
+        traffic.routes = self.lacks_routes_of.map(|plugin| {
+            let operations = self.world.state.operations.values();
+            let watches = operations
+                .filter(|operation| operation.plugin.as_str() != plugin)
+                .map(|operation| (operation_key(operation), WatchedRoutes::default()));
+            RouteReport {
+                watches: watches.collect(),
+                ..RouteReport::default()
+            }
+        });
     }
 }
 
@@ -256,6 +275,30 @@ fn four_plugins_are_removed_in_about_the_time_of_one() {
     let four_ms = gateway.remove();
     assert!(four_ms * 10 <= one_ms * 13, "{four_ms} ms, {one_ms} ms");
     assert_eq!(gateway.reloads, 1);
+}
+
+#[test]
+fn no_plugin_loses_its_files_while_another_is_watched() {
+    let mut gateway = Gateway::with(FOUR);
+    gateway.lacks_routes_of = Some("quota");
+    gateway.start_removal();
+    while gateway.reloads == 0 {
+        gateway.run_round();
+    }
+    for _ in 0..20 {
+        gateway.run_round();
+    }
+    let mut removals = Vec::from_iter(gateway.world.state.operations.values());
+    removals.retain(|operation| operation.batch.is_some());
+    assert_eq!(removals.len(), FOUR.len());
+    assert!(
+        !removals
+            .into_iter()
+            .any(Operation::is_past_point_of_no_return)
+    );
+
+    gateway.lacks_routes_of = None;
+    gateway.finish();
 }
 
 #[test]

@@ -222,12 +222,12 @@ impl Changer {
 
         // `fast_prepare` avoids `kong prepare` by editing the rendered files.
         // That is valid only if no other program has edited kong.conf since the plan.
-        if let Some(path_replacement) = &plan.replacement
+        if let Some(prefix_edit) = &plan.prefix_edit
             && self
                 .node
                 .read_conf()
                 .is_ok_and(|conf| conf.text == plan.edited)
-            && fast_prepare(&self.node, path_replacement)
+            && fast_prepare(&self.node, prefix_edit)
         {
             return Ok(());
         }

@@ -25,10 +25,10 @@ use crate::node::KongNode;
 const STEP: &str = "kong.repoint";
 const PLUGINS_KEY: &str = "plugins";
 
-/// A directory to replace in the prepared files, and its replacement. Both end with a slash, which
-/// keeps `gen/1` from matching `gen/12`.
+/// What to replace in the prepared files.
 #[derive(Debug)]
-pub(crate) struct PathReplacement {
+pub(crate) struct PrefixEdit {
+    /// Both directories end with a slash, which keeps `gen/1` from matching `gen/12`.
     from: String,
     to: String,
     /// The new setting `plugins`, if the change drops some.
@@ -44,14 +44,14 @@ impl ConfRenderer {
         edited: &[u8],
         prepared: &KongEnv,
         tree: &ProcessTree,
-    ) -> Option<PathReplacement> {
+    ) -> Option<PrefixEdit> {
         let edited_conf = NodeConf::parse(edited, prepared.dialect.grammar).ok()?;
         let old_dir = prepared.conf.link_dir(&self.node.managed_path)?;
         let new_dir = edited_conf.link_dir(&self.node.managed_path)?;
-        let mut replacement = PathReplacement::between(&old_dir, &new_dir);
+        let mut edit = PrefixEdit::between(&old_dir, &new_dir);
 
         let old_text = str::from_utf8(&conf.text).ok()?;
-        let repointed_text = old_text.replace(&replacement.from, &replacement.to);
+        let repointed_text = old_text.replace(&edit.from, &edit.to);
         if old_dir == new_dir || !is_prefix_up_to_date(&self.node, conf, prepared) {
             return None;
         }
@@ -63,7 +63,7 @@ impl ConfRenderer {
             {
                 return None;
             }
-            replacement.plugins = Some(edited_conf.plugins().ok()?);
+            edit.plugins = Some(edited_conf.plugins().ok()?);
         }
         // Kong encrypts values from vaults with the hash of `.kong_env`, which an edit would
         // change.
@@ -75,9 +75,7 @@ impl ConfRenderer {
             return None;
         }
 
-        self.nginx_accepts(prepared, tree)
-            .await
-            .then_some(replacement)
+        self.nginx_accepts(prepared, tree).await.then_some(edit)
     }
 }
 
@@ -121,9 +119,9 @@ fn is_prefix_up_to_date(node: &KongNode, conf: &ConfFile, prepared: &KongEnv) ->
 
 /// Points the prepared files at another link directory. Returns true only if both the nginx
 /// configuration and `.kong_env` name the new directory afterwards.
-pub(crate) fn fast_prepare(node: &KongNode, replacement: &PathReplacement) -> bool {
-    let new_dir = &replacement.to;
-    edit_prepared(node, replacement)
+pub(crate) fn fast_prepare(node: &KongNode, edit: &PrefixEdit) -> bool {
+    let new_dir = &edit.to;
+    edit_prepared(node, edit)
         && kong_env::rendered_lua_path(node.prefix()).is_some_and(|path| path.contains(new_dir))
         && node
             .read_prepared()
@@ -131,29 +129,29 @@ pub(crate) fn fast_prepare(node: &KongNode, replacement: &PathReplacement) -> bo
 }
 
 /// Replaces a directory in the prepared files, and returns whether they could be written.
-pub(crate) fn edit_prepared(node: &KongNode, replacement: &PathReplacement) -> bool {
-    rewrite_prepared_files(node, replacement)
+pub(crate) fn edit_prepared(node: &KongNode, edit: &PrefixEdit) -> bool {
+    rewrite_prepared_files(node, edit)
         .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))
         .is_ok()
 }
 
-fn rewrite_prepared_files(node: &KongNode, replacement: &PathReplacement) -> io::Result<()> {
+fn rewrite_prepared_files(node: &KongNode, edit: &PrefixEdit) -> io::Result<()> {
     for path in sorted_entries(node.prefix()) {
         if path
             .file_name()
             .is_some_and(|name| rendered::is_rendered_by_kong(&name.to_string_lossy()))
         {
-            replacement.apply_to(&path)?;
+            edit.apply_to(&path)?;
         }
     }
     fault_point(STEP, "rendered")?;
 
     // `.kong_env` is last, because it tells what the prefix is prepared for.
-    replacement.apply_to(&prepared_path(node))?;
+    edit.apply_to(&prepared_path(node))?;
     fault_point(STEP, "done")
 }
 
-impl PathReplacement {
+impl PrefixEdit {
     pub(crate) fn between(from: &Path, to: &Path) -> Self {
         Self {
             from: format!("{}/", from.display()),

@@ -27,7 +27,7 @@ use super::{PluginServers, prepared_servers, settings_of};
 use crate::conf_edit::write_conf;
 use crate::node::KongNode;
 use crate::render::KongCommand;
-use crate::render::fast_prepare::{PathReplacement, edit_prepared};
+use crate::render::fast_prepare::{PrefixEdit, edit_prepared};
 use crate::render::prepare::prepare;
 
 /// How long an urgent rollback waits for a new server.
@@ -92,7 +92,7 @@ impl PluginServers {
 /// Returns whether that succeeded.
 fn replace_homes(node: &KongNode, current: &[ReleaseServer], next: &[ReleaseServer]) -> bool {
     let mut pairs = current.iter().zip(next);
-    pairs.all(|(from, to)| edit_prepared(node, &PathReplacement::between(&from.home(), &to.home())))
+    pairs.all(|(from, to)| edit_prepared(node, &PrefixEdit::between(&from.home(), &to.home())))
 }
 
 fn write_servers_to_conf(node: &KongNode, servers: &[ReleaseServer]) -> Result<(), Failure> {

@@ -24,7 +24,7 @@ use crate::entities::rewrites::Rewrites;
 use crate::entities::{check_posted_config_allows, check_reload_keeps_entities};
 use crate::node::KongNode;
 use crate::render::KongCommand;
-use crate::render::fast_prepare::PathReplacement;
+use crate::render::fast_prepare::PrefixEdit;
 
 /// Bytes for the files that one reload writes. Other changes need much more free space, so that
 /// this much is left for their rollback.
@@ -44,7 +44,7 @@ pub(super) struct ChangePlan<'a> {
     /// The settings of the last `kong prepare` before the change.
     pub prepared: KongEnv,
     /// Set if editing the prepared files is enough, so that `kong prepare` need not run.
-    pub replacement: Option<PathReplacement>,
+    pub prefix_edit: Option<PrefixEdit>,
     /// The user's edits of the declarative file that the releases of `before` reject. A rollback
     /// has to revert them.
     pub rewrites: Rewrites,
@@ -105,7 +105,7 @@ impl Changer {
         let shortcut = self
             .renderer
             .plan_fast_prepare(&conf, &edited, &prepared, &tree);
-        let (replacement, preconditions) = tokio::join!(shortcut, preconditions);
+        let (prefix_edit, preconditions) = tokio::join!(shortcut, preconditions);
         preconditions.map_err(Waiting)?;
 
         // A reload reads the declarative file again, which must not change the running entities.
@@ -138,7 +138,7 @@ impl Changer {
             edited,
             names,
             prepared,
-            replacement,
+            prefix_edit,
             rewrites,
             command,
         })

@@ -183,6 +183,7 @@ impl StatusPublisher {
         let mut inventory = self.inventory.watch();
         let mut report = self.report.clone();
         let mut member_reports = self.member_reports.clone();
+        let mut follows_change = true;
         loop {
             applied.mark_unchanged();
             inventory.mark_unchanged();
@@ -191,16 +192,23 @@ impl StatusPublisher {
             let started_at = Instant::now();
             publish_if_changed(views, self.status());
             let pause = DEBOUNCE.max(started_at.elapsed() * PAUSE_FACTOR);
+            let next_tick = Instant::now() + pause + TICK.max(pause);
 
-            // The pause comes first, so that a change after a quiet time shows at once.
-            tokio::time::sleep(pause).await;
-            tokio::select! {
-                changed = applied.changed() => if changed.is_err() { return },
-                changed = inventory.changed() => if changed.is_err() { return },
-                changed = report.changed() => if changed.is_err() { return },
-                changed = member_reports.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(TICK.max(pause)) => {}
+            // The pause only follows a change, so that one after a quiet time shows at once.
+            if follows_change {
+                tokio::time::sleep(pause).await;
             }
+            let change = tokio::select! {
+                changed = applied.changed() => Some(changed),
+                changed = inventory.changed() => Some(changed),
+                changed = report.changed() => Some(changed),
+                changed = member_reports.changed() => Some(changed),
+                () = tokio::time::sleep_until(next_tick) => None,
+            };
+            if let Some(Err(_closed)) = change {
+                return;
+            }
+            follows_change = change.is_some();
         }
     }
 

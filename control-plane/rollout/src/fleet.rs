@@ -96,6 +96,11 @@ impl Fleet {
         }
     }
 
+    /// Whether the node has not reported only because this leader is new.
+    pub(crate) fn is_reconnecting(&self, node: &NodeId, now: Timestamp) -> bool {
+        !self.reports.contains_key(node) && now.since(self.leader_since) < SUSPECT_MS
+    }
+
     /// Whether the agents have had time to report to this leader, so that silence may fail a node.
     pub(crate) fn is_grace_over(&self, now: Timestamp) -> bool {
         now.since(self.leader_since) > GRACE_MS

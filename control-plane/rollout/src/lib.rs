@@ -97,6 +97,7 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> RolloutPlan 
         let mut decision = decide(&round, &mut busy_nodes);
         plan.commands.extend(decision.command);
         database::merge_waits(&mut decision.waits);
+        waiting::explain_election(&mut decision.waits, fleet, now);
         plan.report.insert(operation.id.clone(), decision.waits);
     }
 

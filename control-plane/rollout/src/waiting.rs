@@ -7,6 +7,8 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::time::Timestamp;
 
+use crate::fleet::Fleet;
+
 /// Why an operation does not move at the moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingOn {
@@ -30,6 +32,24 @@ impl WaitingOn {
             reason,
             message: message.into(),
             since,
+        }
+    }
+
+    /// The routine wait for an agent that has yet to find a new leader.
+    pub(crate) fn reconnecting(node: &NodeId, since: Timestamp) -> Self {
+        let message = format!("{node} has yet to report to the new leader");
+        Self::new(Some(node), Code::IN_PROGRESS, message, since)
+    }
+}
+
+/// Keeps an election from naming healthy nodes as unreachable, with the advice to excuse them.
+pub(crate) fn explain_election(waits: &mut [WaitingOn], fleet: &Fleet, now: Timestamp) {
+    for wait in waits {
+        if wait.reason == Code::AGENT_UNREACHABLE
+            && let Some(node) = &wait.node
+            && fleet.is_reconnecting(node, now)
+        {
+            *wait = WaitingOn::reconnecting(node, wait.since);
         }
     }
 }

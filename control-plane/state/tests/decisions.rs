@@ -80,6 +80,7 @@ use crate::world::assertions::{
 };
 use kctl_protocol::codes::Code;
 use kctl_protocol::method::Method;
+use kctl_rollout::fleet::SUSPECT_MS;
 use kctl_state::state::operation::{OperationKind, Phase, StepKind};
 use world::{Fault, World, module_conflict, node};
 
@@ -184,6 +185,23 @@ fn a_removal_waits_for_an_unreachable_node_and_names_it() {
     world.finish();
     assert_eq!(world.phase(), Phase::Succeeded);
     assert_plugin_gone(&world);
+}
+
+#[test]
+fn a_new_leader_names_a_node_as_unreachable_only_after_a_while() {
+    let mut world = World::new(3, 2);
+    world.install("1.0.0");
+    world.finish();
+    world.freeze(1);
+    world.remove();
+    world.run_until("waiting", |world| world.is_waiting_for("AGENT_UNREACHABLE"));
+
+    world.fleet.reports.clear();
+    world.fleet.leader_since = world.now;
+    world.run(1);
+    assert!(world.is_waiting_for("IN_PROGRESS"));
+    world.run_until("waiting", |world| world.is_waiting_for("AGENT_UNREACHABLE"));
+    assert_eq!(world.now.since(world.fleet.leader_since), SUSPECT_MS);
 }
 
 #[test]

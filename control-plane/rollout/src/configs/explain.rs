@@ -62,6 +62,9 @@ pub fn explain_wait(
         let message = "a node is about to write the configurations";
         return Some(WaitingOn::new(None, Code::IN_PROGRESS, message, since));
     }
+    if let Some(node) = nodes().find(|node| fleet.is_reconnecting(node, now)) {
+        return Some(WaitingOn::reconnecting(node, since));
+    }
     let message = format!("no node of group {group} with a running Admin API can be reached");
     Some(WaitingOn::new(
         None,

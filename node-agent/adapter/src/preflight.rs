@@ -16,6 +16,7 @@ mod test_run;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kctl_kong::entities::schemas::SchemaStore;
 use kctl_kong::scratch::preflight::{ExistingConfigs, is_about_configs};
@@ -34,6 +35,9 @@ use crate::health::unless_unresponsive;
 use crate::node::KongNode;
 use crate::notices::Notices;
 use crate::render::ConfRenderer;
+
+/// How much longer the agent waits for the configurations once Kong's workers seem to hang.
+const SLOW_WORKERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs preflights and rehearsals in temporary Kongs.
 #[derive(Debug)]
@@ -146,7 +150,14 @@ impl ScratchTester {
         // The agent's own setting may demand `Boot` although the request does not.
         let stricter_level = level.max(self.node.config.preflight);
         let reading = read_existing_configs(&self.node, &prepared, wanted, checks);
-        let reason_to_skip = match unless_unresponsive(&self.node, &prepared, reading).await {
+        let mut reading = Box::pin(reading);
+        let mut answer = unless_unresponsive(&self.node, &prepared, &mut reading).await;
+        // Workers that lack processor time look like hung ones. Only a rollback cannot wait.
+        if answer.is_none() && !is_rollback(checks) {
+            let late_answer = tokio::time::timeout(SLOW_WORKERS_TIMEOUT, reading).await;
+            answer = late_answer.ok().filter(Result::is_ok);
+        }
+        let reason_to_skip = match answer {
             Some(Ok(configs)) => return self.test_with_partials(wanted, level, configs).await,
             Some(Err(failure)) if can_skip_configs(&failure, stricter_level, checks) => {
                 format!("Kong's Admin API failed ({})", failure.code)
@@ -202,6 +213,9 @@ fn can_skip_configs(failure: &Failure, level: Preflight, checks: &ConfigChecks) 
     if failure.code == Code::DATABASE_UNREACHABLE {
         return false;
     }
-    let is_rollback = checks.values().all(|check| check.goes_back);
-    is_rollback || level == Preflight::Parse
+    is_rollback(checks) || level == Preflight::Parse
+}
+
+fn is_rollback(checks: &ConfigChecks) -> bool {
+    checks.values().all(|check| check.goes_back)
 }

@@ -7,9 +7,11 @@ use std::time::Duration;
 use kctl_inventory::{AgentRequest, Inventory};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::name::NodeId;
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::runtime::Poller;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ProposeError};
+use kctl_rollout::fleet::Liveness;
 use kctl_state::state::command::Event;
 use kctl_state::state::maintenance::unknown_node;
 use kctl_state::state::members::MemberAddress;
@@ -23,6 +25,9 @@ use crate::status_publisher::StatusPublisher;
 
 /// How long a majority may take to confirm the leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a new leader waits for the agents' first reports.
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
+const REPORTS_POLL: Duration = Duration::from_millis(200);
 
 pub struct LocalMember {
     pub consensus: Consensus,
@@ -88,6 +93,21 @@ impl LocalMember {
     pub async fn accept_as_leader<T>(&self, request: Request<T>) -> Result<T, Fault> {
         self.confirm_leadership().await?;
         Ok(request.into_inner())
+    }
+
+    /// After an election, waits for the first reports of the group's agents.
+    pub async fn wait_for_reports(&self, group: &GroupName) {
+        let have_all_reported = || {
+            self.view(|sources| {
+                let mut nodes = sources.state.staying_nodes_of(group);
+                nodes
+                    .all(|(node, _)| sources.fleet.liveness(node, sources.now) != Liveness::Unknown)
+            })
+        };
+        Poller::every(REPORTS_POLL)
+            .for_at_most(REPORTS_TIMEOUT)
+            .until(have_all_reported)
+            .await;
     }
 
     /// Applies `commands` to a copy of the state and reads the result. A dry run is rejected

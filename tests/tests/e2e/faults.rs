@@ -4,6 +4,7 @@
 mod apply_kills;
 mod frozen_leader;
 mod kills;
+mod late_answers;
 mod partitions;
 mod removal_kills;
 mod sequences;

@@ -13,8 +13,6 @@ use futures_util::stream::FuturesUnordered;
 use kctl_admission::change::steps::is_transient;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
-use kctl_protocol::runtime::Poller;
-use kctl_rollout::fleet::Liveness;
 use kctl_state::state::ClusterState;
 use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::progress::{self, Due};
@@ -29,8 +27,6 @@ use crate::api::LocalMember;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A step that cannot start for this long stops its change. An agent or a Kong restarts sooner.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
-/// How long a new leader waits for the agents' first reports before it starts a step.
-const REPORTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A group, and the number of one of its changes.
 type ChangeKey = (GroupName, u32);
@@ -88,7 +84,8 @@ impl StepDriver {
     /// Retries until the change has moved on by one step, or has stopped.
     async fn advance_change(&self, key: &ChangeKey) {
         let (group, change) = key;
-        self.wait_for_reports(group).await;
+        // Without the reports, admission would leave out checks such as the rehearsal.
+        self.member.wait_for_reports(group).await;
         let start = Instant::now();
         while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
             tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
@@ -96,22 +93,6 @@ impl StepDriver {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         self.obstacles.lock().remove(key);
-    }
-
-    /// Waits for the first reports of the group's agents. Without them, admission would leave out
-    /// checks such as the rehearsal.
-    async fn wait_for_reports(&self, group: &GroupName) {
-        let have_all_reported = || {
-            self.member.view(|sources| {
-                let mut nodes = sources.state.staying_nodes_of(group);
-                nodes
-                    .all(|(node, _)| sources.fleet.liveness(node, sources.now) != Liveness::Unknown)
-            })
-        };
-        Poller::every(RETRY_DELAY)
-            .for_at_most(REPORTS_TIMEOUT)
-            .until(have_all_reported)
-            .await;
     }
 
     /// Starts the due step, and commits that. Commits a failure instead, which stops the change,

@@ -122,6 +122,10 @@ impl ConfigApi {
         request: exchange::ConfigRequest,
         assumptions: Assumptions,
     ) -> Result<(Question, u32), Fault> {
+        // Only the reports show that each node loads these plugins.
+        if !request.list_configured_plugins().is_empty() {
+            self.member.wait_for_reports(group).await;
+        }
         let mut question = self.member.view(|sources| {
             question::build(sources, group, request, assumptions, can_read_secrets())
         })?;

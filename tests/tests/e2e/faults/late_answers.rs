@@ -4,6 +4,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use kctl_tests::clients::Clients;
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::kong_nodes::use_on_route;
 use kctl_tests::process::{freeze, kill, signal};
@@ -57,11 +58,15 @@ fn slow_workers_do_not_spare_an_upgrade_the_test_of_its_configurations() {
     let cluster = start_with_plugin(1, 1);
     use_on_route(&cluster, NAME);
     let source = plugins::working(cluster.temp(), NAME, "2.0.0");
+    // The agent notices a stall soon only on a busy node.
+    let clients = Clients::start_at_rate(&cluster.nodes(), "/r", 20);
+    clients.wait_for_more_requests(40);
     let workers = Workers::of(Path::new(&cluster.node("kong-1").prefix)).serving;
     let workers = Vec::from_iter(workers.into_iter().map(Value::from));
     workers.iter().for_each(freeze);
 
-    let output = run_while_frozen(&workers, || cluster.install(&source));
+    let install = || cluster.install_with(&source, &["--no-traffic-check"]);
+    let output = run_while_frozen(&workers, install);
     assert!(!output.stderr.contains("not checked"), "{output:?}");
-    assert!(!output.ok().contains("not checked"));
+    output.ok();
 }

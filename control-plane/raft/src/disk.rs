@@ -29,8 +29,8 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// [`put_large`] splits a value into records of this size, to avoid blobs, which are synced one by
-/// one. A page with several such records can still become a blob.
-const CHUNK_BYTES: usize = 32 * 1024;
+/// one. sled keeps up to 16 records in a page, and a page of half a MiB becomes a blob.
+const CHUNK_BYTES: usize = 8 * 1024;
 
 /// The port through which log and snapshots are written. Tests can replace it with an unreliable
 /// disk.
@@ -189,8 +189,7 @@ impl SledDisk {
             match change {
                 DiskWrite::Delete(key) => batch.remove(key),
                 DiskWrite::Put(key, value) => {
-                    let mut record = crc(&key, &value).to_be_bytes().to_vec();
-                    record.extend_from_slice(&value);
+                    let record = [&crc(&key, &value).to_be_bytes()[..], &value].concat();
                     batch.insert(key, record);
                 }
             }
@@ -249,12 +248,22 @@ fn crc(key: &[u8], value: &[u8]) -> u32 {
 
 /// Splits a large value over several keys below `prefix`.
 pub(super) fn put_large(prefix: &[u8], value: &[u8]) -> Vec<DiskWrite> {
-    let key = |n: usize| [prefix, &(n as u32).to_be_bytes()].concat();
     value
         .chunks(CHUNK_BYTES)
         .enumerate()
-        .map(|(n, chunk)| DiskWrite::Put(key(n), chunk.to_vec()))
+        .map(|(n, chunk)| DiskWrite::Put(chunk_key(prefix, n), chunk.to_vec()))
         .collect()
+}
+
+/// Deletes a split value of this length, without reading it.
+pub(super) fn delete_large(prefix: &[u8], bytes: usize) -> Vec<DiskWrite> {
+    (0..bytes.div_ceil(CHUNK_BYTES))
+        .map(|n| DiskWrite::Delete(chunk_key(prefix, n)))
+        .collect()
+}
+
+fn chunk_key(prefix: &[u8], number: usize) -> Vec<u8> {
+    [prefix, &(number as u32).to_be_bytes()].concat()
 }
 
 /// Joins a split value.
@@ -292,7 +301,9 @@ mod tests {
         let disk = SledDisk::open(store.path()).unwrap();
         let value = vec![7; 1 << 20];
 
-        disk.stage(put_large(b"value/", &value)).unwrap();
+        let halves = (0..).zip(value.chunks(value.len() / 2));
+        let writes = halves.map(|(n, half)| DiskWrite::Put(chunk_key(b"value/", n), half.to_vec()));
+        disk.stage(writes.collect()).unwrap();
         let synced_before_flush = disk.synced_blobs.lock().clone();
         assert!(!synced_before_flush.is_empty(), "sled wrote no blob");
         let cut_before_sync = read_after_power_cut(store.path(), &BTreeSet::new());

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use crate::disk::{Disk, DiskWrite, join_large, put_large};
+use crate::disk::{Disk, DiskWrite, delete_large, join_large, put_large};
 use crate::types::{SnapshotMeta, decode, encode};
 
 const HEAD_KEY: &[u8] = b"head";
@@ -22,10 +22,10 @@ pub(super) struct SnapshotHead {
 
 /// Replaces the stored snapshot, unless that is newer.
 pub(super) fn save(disk: &dyn Disk, meta: &SnapshotMeta, body: &[u8]) -> io::Result<()> {
-    let slot = match load_head(disk)? {
+    let (slot, old_bytes) = match load_head(disk)? {
         Some(old_head) if old_head.meta.last_log_id > meta.last_log_id => return Ok(()),
-        Some(old_head) => other_slot(old_head.slot),
-        None => 0,
+        Some(old_head) => (other_slot(old_head.slot), old_head.bytes as usize),
+        None => (0, 0),
     };
     let head = SnapshotHead {
         slot,
@@ -39,10 +39,10 @@ pub(super) fn save(disk: &dyn Disk, meta: &SnapshotMeta, body: &[u8]) -> io::Res
     changes.extend(put_large(&slot_prefix(slot), body));
     disk.write(changes)?;
     disk.write(vec![DiskWrite::Put(HEAD_KEY.to_vec(), encode(&head)?)])?;
-    disk.write(list_deletions(disk, other_slot(slot))?)
+    disk.write(delete_large(&slot_prefix(other_slot(slot)), old_bytes))
 }
 
-/// Lists the writes that empty a slot.
+/// Lists the writes that empty a slot. After a crash, it may have a part of a body.
 fn list_deletions(disk: &dyn Disk, slot: u8) -> io::Result<Vec<DiskWrite>> {
     let records = disk.scan(&slot_prefix(slot))?;
     Ok(records

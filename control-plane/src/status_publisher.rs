@@ -30,9 +30,11 @@ use crate::access::expiry;
 /// Changes closer together than this are combined.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// A view of thousands of nodes takes long to make. The pause after it is this many times as long.
-const PAUSE_FACTOR: u32 = 10;
-/// Longest wait for a change. The view also changes without any event, when a node has been silent
-/// for too long.
+const PAUSE_FACTOR: u32 = 6;
+/// Without a change, the next view comes after this many times the duration of the last one.
+const TICK_FACTOR: u32 = 20;
+/// The shortest time between views at rest. The view also changes without any event, when a node
+/// has been silent for too long.
 const TICK: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -191,12 +193,12 @@ impl StatusPublisher {
             member_reports.mark_unchanged();
             let started_at = Instant::now();
             publish_if_changed(views, self.status());
-            let pause = DEBOUNCE.max(started_at.elapsed() * PAUSE_FACTOR);
-            let next_tick = Instant::now() + pause + TICK.max(pause);
+            let view_time = started_at.elapsed();
+            let next_tick = Instant::now() + TICK.max(view_time * TICK_FACTOR);
 
             // The pause only follows a change, so that one after a quiet time shows at once.
             if follows_change {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(DEBOUNCE.max(view_time * PAUSE_FACTOR)).await;
             }
             let change = tokio::select! {
                 changed = applied.changed() => Some(changed),

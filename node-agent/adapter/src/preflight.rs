@@ -16,7 +16,6 @@ mod test_run;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kctl_kong::entities::schemas::SchemaStore;
 use kctl_kong::scratch::preflight::{ExistingConfigs, is_about_configs};
@@ -35,9 +34,6 @@ use crate::health::unless_unresponsive;
 use crate::node::KongNode;
 use crate::notices::Notices;
 use crate::render::ConfRenderer;
-
-/// How much longer the agent waits for the configurations once Kong's workers seem to hang.
-const SLOW_WORKERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs preflights and rehearsals in temporary Kongs.
 #[derive(Debug)]
@@ -152,10 +148,9 @@ impl ScratchTester {
         let reading = read_existing_configs(&self.node, &prepared, wanted, checks);
         let mut reading = Box::pin(reading);
         let mut answer = unless_unresponsive(&self.node, &prepared, &mut reading).await;
-        // Workers that lack processor time look like hung ones. Only a rollback cannot wait.
+        // Workers that lack processor time look like hung ones, so wait until a request times out.
         if answer.is_none() && !is_rollback(checks) {
-            let late_answer = tokio::time::timeout(SLOW_WORKERS_TIMEOUT, reading).await;
-            answer = late_answer.ok().filter(Result::is_ok);
+            answer = reading.await.ok().map(Ok);
         }
         let reason_to_skip = match answer {
             Some(Ok(configs)) => return self.test_with_partials(wanted, level, configs).await,

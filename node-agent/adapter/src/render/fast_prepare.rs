@@ -37,7 +37,8 @@ pub(crate) struct PrefixEdit {
 
 impl ConfRenderer {
     /// Plans the shortcut for the change from `conf` to `edited`. Returns `None` if `kong prepare`
-    /// might change more than the link directory and `plugins`, or if nginx rejects the prepared files.
+    /// might change more than the link directory and `plugins`, or if nginx rejects the prepared
+    /// files.
     pub(crate) async fn plan_fast_prepare(
         &self,
         conf: &ConfFile,
@@ -117,8 +118,8 @@ fn is_prefix_up_to_date(node: &KongNode, conf: &ConfFile, prepared: &KongEnv) ->
         && prepared.has_same_files(node.prefix())
 }
 
-/// Points the prepared files at another link directory. Returns true only if both the nginx
-/// configuration and `.kong_env` name the new directory afterwards.
+/// Edits the prepared files. Returns true only if both the nginx configuration and `.kong_env` name
+/// the new link directory afterwards.
 pub(crate) fn fast_prepare(node: &KongNode, edit: &PrefixEdit) -> bool {
     let new_dir = &edit.to;
     edit_prepared(node, edit)
@@ -128,7 +129,7 @@ pub(crate) fn fast_prepare(node: &KongNode, edit: &PrefixEdit) -> bool {
             .is_ok_and(|prepared| prepared.lua_path().contains(new_dir))
 }
 
-/// Replaces a directory in the prepared files, and returns whether they could be written.
+/// Edits the prepared files, and returns whether they could be written.
 pub(crate) fn edit_prepared(node: &KongNode, edit: &PrefixEdit) -> bool {
     rewrite_prepared_files(node, edit)
         .inspect_err(|error| tracing::debug!(%error, "cannot edit the prepared files"))

@@ -37,12 +37,12 @@ impl WaitingOn {
 
     /// The routine wait for an agent that has yet to find a new leader.
     pub(crate) fn reconnecting(node: &NodeId, since: Timestamp) -> Self {
-        let message = format!("{node} has yet to report to the new leader");
+        let message = format!("{node} has yet to report after the election");
         Self::new(Some(node), Code::IN_PROGRESS, message, since)
     }
 }
 
-/// Keeps an election from naming healthy nodes as unreachable, with the advice to excuse them.
+/// Makes the waits for reconnecting agents routine, so that kctl suggests no excuse for them.
 pub(crate) fn explain_election(waits: &mut [WaitingOn], fleet: &Fleet, now: Timestamp) {
     for wait in waits {
         if wait.reason == Code::AGENT_UNREACHABLE

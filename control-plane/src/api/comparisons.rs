@@ -57,9 +57,15 @@ impl Comparisons {
         group: &GroupName,
         question: &Question,
     ) -> Result<(NodeId, ConfigAnswer), Fault> {
-        let candidates = self
-            .member
-            .view(|sources| list_nodes_to_ask(sources, group, question))?;
+        let list_candidates = || {
+            self.member
+                .view(|sources| list_nodes_to_ask(sources, group, question))
+        };
+        let mut candidates = list_candidates()?;
+        if candidates.is_empty() {
+            self.member.wait_for_reports(group).await;
+            candidates = list_candidates()?;
+        }
         let encoded = EncodedQuestion::new(question)?;
         let message = format!("no node of group {group} with a running Admin API can be reached");
         let mut last_error =

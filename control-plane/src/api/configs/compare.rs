@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use kctl_admission::configs::compared::{ComparedRequest, add_warnings};
+use kctl_admission::configs::ensure_loaded_everywhere;
 use kctl_admission::configs::{question, suspended};
 use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange::{self, Assumptions, Listing, Question, RehearsalRequest};
@@ -17,6 +18,7 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::runtime::Poller;
 use kctl_state::state::ClusterState;
 use kctl_state::state::operation::TrafficCheck;
+use kctl_views::ViewSources;
 use kctl_views::configs::config_view;
 use kctl_views::rehearsal_result::RehearsalResult;
 
@@ -122,8 +124,10 @@ impl ConfigApi {
         request: exchange::ConfigRequest,
         assumptions: Assumptions,
     ) -> Result<(Question, u32), Fault> {
-        // Only the reports show that each node loads these plugins.
-        if !request.list_configured_plugins().is_empty() {
+        // To a new leader, a node seems to lack every plugin until it has reported.
+        let plugins = request.list_configured_plugins();
+        let check = |sources: ViewSources<'_>| ensure_loaded_everywhere(sources, group, &plugins);
+        if self.member.view(check).is_err() {
             self.member.wait_for_reports(group).await;
         }
         let mut question = self.member.view(|sources| {

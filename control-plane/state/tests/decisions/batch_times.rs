@@ -282,12 +282,10 @@ fn no_plugin_loses_its_files_while_another_is_watched() {
     let mut gateway = Gateway::with(FOUR);
     gateway.lacks_routes_of = Some("quota");
     gateway.start_removal();
-    while gateway.reloads == 0 {
+    for _ in 0..(2 * CONFIG_DELAY_MS / ROUND_MS) {
         gateway.run_round();
     }
-    for _ in 0..20 {
-        gateway.run_round();
-    }
+    assert_eq!(gateway.reloads, 1);
     let mut removals = Vec::from_iter(gateway.world.state.operations.values());
     removals.retain(|operation| operation.batch.is_some());
     assert_eq!(removals.len(), FOUR.len());

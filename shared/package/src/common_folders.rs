@@ -74,7 +74,7 @@ fn path_in_sources(plugins_dir: &Path, relative: &str) -> String {
 /// The files below `kong/plugins` that the `require` calls of `source` may load.
 fn list_required(source: &[u8]) -> Vec<String> {
     let mut files = Vec::new();
-    for module in Scan::of(source).modules() {
+    for module in Scan::of_requires(source).modules() {
         if let Some(stem) = module.replace('.', "/").strip_prefix("kong/plugins/") {
             files.extend([format!("{stem}.lua"), format!("{stem}/init.lua")]);
         }

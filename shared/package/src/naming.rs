@@ -148,7 +148,7 @@ fn name_from_requires(files: &[(String, Vec<u8>)]) -> Option<String> {
     let paths = files.iter().map(|(path, _)| path).collect();
     let mut names = BTreeSet::new();
     for (_, bytes) in files.iter().filter(|(path, _)| path.ends_with(".lua")) {
-        for module in Scan::of(bytes).modules() {
+        for module in Scan::of_requires(bytes).modules() {
             let Some((name, submodule)) = module
                 .strip_prefix("kong.plugins.")
                 .and_then(|m| m.split_once('.'))

@@ -114,7 +114,11 @@ fn list_required_files(plugin: &ChosenPlugin) -> Vec<String> {
         .map(|module| (&module.path, &module.bytes));
     let mut files = Vec::new();
     for (_, source) in own.chain(extra).filter(|(path, _)| path.ends_with(".lua")) {
-        files.extend(Scan::of(source).modules().flat_map(path::module_files));
+        files.extend(
+            Scan::of_requires(source)
+                .modules()
+                .flat_map(path::module_files),
+        );
     }
     files
 }

@@ -178,7 +178,7 @@ impl<'t> Source<'t> {
             .map(|(_, bytes)| bytes.as_slice())
             .collect();
         while let Some(source) = unscanned.pop() {
-            for module in Scan::of(source).modules() {
+            for module in Scan::of_requires(source).modules() {
                 let Some(path) = self.find_or_add_module(module, candidates) else {
                     continue;
                 };

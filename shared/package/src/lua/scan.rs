@@ -107,6 +107,14 @@ impl Scan {
         }
     }
 
+    /// Scans a chunk only for its calls of `require`. One without that word needs no parsing.
+    pub(crate) fn of_requires(source: &[u8]) -> Self {
+        match memchr::memmem::find(source, b"require") {
+            Some(_) => Self::of(source),
+            None => Self::default(),
+        }
+    }
+
     /// Constant arguments of `require`.
     pub fn modules(&self) -> impl Iterator<Item = &str> {
         self.requires.iter().filter_map(|r| r.module.as_deref())

@@ -31,11 +31,11 @@ use crate::access::expiry;
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// A view of thousands of nodes takes long to make. The pause after it is this many times as long.
 const PAUSE_FACTOR: u32 = 6;
-/// Without a change, the next view comes after this many times the duration of the last one.
-const TICK_FACTOR: u32 = 20;
-/// The shortest time between views at rest. The view also changes without any event, when a node
-/// has been silent for too long.
+/// Time between views at rest. The view also changes without any event, when a node has been silent
+/// for too long.
 const TICK: Duration = Duration::from_secs(1);
+/// The tick grows by this many times the duration of a view.
+const TICK_FACTOR: u32 = 12;
 
 #[derive(Clone, Debug)]
 pub struct StatusPublisher {
@@ -194,7 +194,7 @@ impl StatusPublisher {
             let started_at = Instant::now();
             publish_if_changed(views, self.status());
             let view_time = started_at.elapsed();
-            let next_tick = Instant::now() + TICK.max(view_time * TICK_FACTOR);
+            let next_tick = Instant::now() + TICK + view_time * TICK_FACTOR;
 
             // The pause only follows a change, so that one after a quiet time shows at once.
             if follows_change {

@@ -41,10 +41,13 @@ fn a_new_leader_waits_for_an_agent_before_it_judges_a_configuration() {
     let cluster = start_with_plugin(3, 2);
     let agent = cluster.node("kong-2").agent_pid;
     let old_leader = cluster.leader();
+    let old_term = cluster.json(&["cluster", "status"])["term"].as_u64();
     freeze(&agent);
     kill(&old_leader["pid"]);
-    until("another leader", || {
-        (cluster.leader_id() != old_leader["id"]).then_some(())
+    // `kctl dev` starts the member again, so it may win the election itself.
+    until("the leader of a later term", || {
+        let status = cluster.try_json(&["cluster", "status"])?;
+        (status["leader"].is_number() && status["term"].as_u64() > old_term).then_some(())
     });
 
     let set = || cluster.kctl(&["config", "set", NAME, "--yes"]);

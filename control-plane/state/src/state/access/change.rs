@@ -174,13 +174,18 @@ fn is_kept(token: &TokenRecord, now: Timestamp) -> bool {
 }
 
 fn forget_ended_tokens(state: &mut ClusterState, now: Timestamp) {
+    // Only its record keeps the leader from registering a revoked token of `node_tokens` again.
+    // Logs of lower feature levels must replay as they first did.
+    let spares_unlimited = state.feature_level >= FeatureLevel::SEVEN;
+    let goes_last = |token: &TokenRecord| spares_unlimited && token.revoked && token.is_unlimited();
+
     let tokens = &mut state.access.tokens;
     tokens.retain(|_, token| is_kept(token, now));
-    // Ended tokens only explain errors, so the oldest one makes room.
+    // Other ended tokens only explain errors, so the oldest one makes room.
     if tokens.len() >= MAX_STORED_TOKENS {
         let ended = tokens.iter().filter(|(_, token)| !token.is_valid(now));
         let oldest = ended
-            .min_by_key(|(_, token)| token.created_at)
+            .min_by_key(|(_, token)| (goes_last(token), token.created_at))
             .map(|(id, _)| id.clone());
         if let Some(oldest) = oldest {
             tokens.remove(&oldest);
@@ -248,6 +253,8 @@ fn record_join(
 
 #[cfg(test)]
 mod tests {
+    use kctl_protocol::certificate::UNLIMITED_USES;
+
     use super::*;
     use crate::state::access::{AccessState, Role};
 
@@ -307,6 +314,27 @@ mod tests {
         let mut state = state_with_tokens(2 * MAX_TOKENS, EXPIRED_TTL_MS);
         assert_eq!(try_create(&mut state, ORDINARY), Ok(()));
         assert_eq!(state.access.tokens.len(), 2 * MAX_TOKENS);
+    }
+
+    #[test]
+    fn a_revoked_unlimited_join_token_outlasts_other_ended_tokens() {
+        let purpose = TokenPurpose::Nodes {
+            group: "pods".parse().unwrap(),
+            uses: UNLIMITED_USES,
+        };
+        let revoked = TokenRecord {
+            revoked: true,
+            ..token(purpose, VALID_TTL_MS)
+        };
+        for (level, is_spared) in [(FeatureLevel::SIX, false), (FeatureLevel::SEVEN, true)] {
+            let mut state = state_with_tokens(MAX_STORED_TOKENS, EXPIRED_TTL_MS);
+            state.feature_level = level;
+            // Of tokens of equal age, this id comes first.
+            state.access.tokens.insert("0".into(), revoked.clone());
+
+            assert_eq!(try_create(&mut state, ORDINARY), Ok(()));
+            assert_eq!(state.access.tokens.contains_key("0"), is_spared);
+        }
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl TokenRecord {
         !self.revoked && self.expires_at > now
     }
 
-    pub(super) fn is_unlimited(&self) -> bool {
+    pub(in crate::state) fn is_unlimited(&self) -> bool {
         matches!(
             self.purpose,
             TokenPurpose::Nodes {

@@ -119,6 +119,7 @@ pub fn compare(input: &ComparisonInput) -> ConfigComparison {
     matching::reject_taken_instance_names(&live, &mut matches, &mut result.problems);
 
     let builder = change::ChangeBuilder::new(input, &objects);
+    result.changes.reserve(matches.all.len());
     for pair in &matches.all {
         match builder.build_change(pair) {
             Ok(Some(change)) => result.changes.push(change),
@@ -139,9 +140,10 @@ pub fn compare(input: &ComparisonInput) -> ConfigComparison {
     result
         .problems
         .sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+    // No two changes have the same key, and a stable sort would need memory for a copy.
     result
         .changes
-        .sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+        .sort_unstable_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     result
 }
 

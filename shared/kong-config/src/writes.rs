@@ -89,18 +89,20 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
     // Aligning follows renamed routes, services and consumers. It also removes an id from `owned`
     // if another tool has created an entity with it, so `ids_to_delete` has to come first.
     let mut set = set.align_with_kong(kong);
-    let in_kong = LiveConfigs::new(kong);
+    // Only aligning needs these, and the comparison below is the peak of an agent's memory.
+    set.parents.clear();
     let mut writes = Writes::default();
     if duty.writes_revision {
         writes.refused = refuse_conflicts(&mut set, &ids_to_delete, kong, duty);
     }
     if kong.declarative {
         // An adopted entity may have another id on each node, which is no drift. Use this node's.
-        set.follow_adopted_ids(&in_kong);
+        set.follow_adopted_ids(&LiveConfigs::new(kong));
     }
     // An entry has a problem if Kong cannot have it, for example because its route is missing.
     let (comparison, entry_problems) = set.compare_with(kong, &duty.suspended);
 
+    let in_kong = LiveConfigs::new(kong);
     let mut drift_findings = drift::Findings::new(&set, &in_kong);
     for (position, problem) in entry_problems {
         let entry = &set.entries[position];
@@ -117,30 +119,36 @@ pub fn plan(set: &ConfigSet, kong: &KongSnapshot, duty: &Duty) -> Writes {
         }
     }
 
-    for change in comparison.changes {
+    // Filtered in place, because thousands of changes take megabytes.
+    writes.due = comparison.changes;
+    writes.due.retain(|change| {
         let id = &change.id;
-        let reason = duty.find_reason(&change, &set, &in_kong);
+        let reason = duty.find_reason(change, &set, &in_kong);
         // A recent refusal only delays a retry, so it matters only if there is a reason to write.
         let recent_refusal = reason.and(duty.recently_refused.get(id));
         if let Some(why) = recent_refusal.or(duty.refused.get(id)) {
             writes.refused.entry(id.clone()).or_insert(why.clone());
         }
         if writes.refused.contains_key(id) {
-            continue;
+            return false;
         }
         match reason {
-            Some(Reason::Requested) => writes.due.push(change),
+            Some(Reason::Requested) => true,
             // decK drops kctl's tag whenever it writes the same configuration.
             _ if change.only_adds_tag() => {
-                writes.untagged.insert(change.plugin);
+                writes.untagged.insert(change.plugin.clone());
+                false
             }
             Some(Reason::Repair) => {
                 writes.repaired_ids.insert(id.clone());
-                writes.due.push(change);
+                true
             }
-            None => drift_findings.add_change(&change),
+            None => {
+                drift_findings.add_change(change);
+                false
+            }
         }
-    }
+    });
     writes.drift = drift_findings.finish();
     writes.recreated = drift::list_recreated(&set, &in_kong);
 
@@ -187,14 +195,14 @@ fn refuse_conflicts(
     kong: &KongSnapshot,
     duty: &Duty,
 ) -> BTreeMap<String, Failure> {
-    let mut conflicts = set.rebase(kong);
     // A deletion conflicts too if another tool's entity has the id now: kctl will not delete that.
     let blocked_deletions = set
         .list_pending()
         .filter(|edit| ids_to_delete.contains(edit.id()) && !set.owned.contains(edit.id()));
-    conflicts.extend(blocked_deletions.map(|edit| Conflict::new(&edit.entry, &[])));
-    conflicts
+    let blocked = Vec::from_iter(blocked_deletions.map(|edit| Conflict::new(&edit.entry, &[])));
+    set.rebase(kong)
         .into_iter()
+        .chain(blocked)
         .filter(|conflict| !duty.suspended.contains(&conflict.plugin))
         .map(|conflict| {
             let message = format!(

@@ -115,10 +115,9 @@ impl LeaderExchange for LeaderClient {
             question,
             failure,
         };
-        let mut parts = vec![Part::Header(header)];
-        parts.extend(chunks(&bytes.into()).map(|chunk| Part::Chunk(chunk.to_vec())));
-        let messages = parts
-            .into_iter()
+        let body = chunks(&bytes.into()).map(|chunk| Part::Chunk(chunk.to_vec()));
+        let messages = std::iter::once(Part::Header(header))
+            .chain(body)
             .map(|part| ConfigAnswerMessage { part: Some(part) });
         let mut client = self.client().await?;
         let response = client.answer_configs(tokio_stream::iter(messages)).await;

@@ -404,7 +404,7 @@ pub(super) fn compare_usable(
     kong: &KongSnapshot,
     adopt: bool,
 ) -> (ConfigComparison, BTreeMap<usize, EntryProblem>) {
-    let mut owned = owned.clone();
+    let mut owned = Cow::Borrowed(owned);
     let mut skipped = BTreeMap::new();
     // Skipping an entry can cause new problems for others, so repeat until there are none.
     loop {
@@ -430,7 +430,7 @@ pub(super) fn compare_usable(
         // Disown the skipped entries, or the next comparison would delete their entities.
         for (_, entry) in wanted.extract_if(.., |(number, _)| problems.contains_key(number)) {
             if let Some(id) = &entry.id {
-                owned.remove(id);
+                owned.to_mut().remove(id);
             }
         }
         skipped.extend(problems);

@@ -121,11 +121,12 @@ impl ConfigSet {
         self.earlier_edits.iter().chain(self.edits.iter().flatten())
     }
 
-    /// Replays the pending edits on Kong's present configurations, and stores the results in
-    /// `entries`. Returns the conflicts. A revision that an older agent planned has no edits, so
-    /// its entries stay unchanged and are written whole.
+    /// Takes the pending edits out of the set, replays them on Kong's present configurations, and
+    /// stores the results in `entries`. Returns the conflicts. A revision that an older agent
+    /// planned has no edits, so its entries stay unchanged and are written whole.
     pub(crate) fn rebase(&mut self, kong: &KongSnapshot) -> Vec<Conflict> {
-        let mut edits: Vec<_> = self.list_pending().cloned().collect();
+        let mut edits = self.edits.take().unwrap_or_default();
+        edits.splice(..0, self.earlier_edits.drain(..));
         if edits.is_empty() {
             return Vec::new();
         }
@@ -136,7 +137,8 @@ impl ConfigSet {
 
         let is_managed_by_kctl = |id: &str| self.owned.contains(id);
         let mut conflicts = Vec::new();
-        let mut rebased_by_id = BTreeMap::new();
+        let entries = self.entries.iter_mut();
+        let mut entries_by_id = BTreeMap::from_iter(entries.map(|entry| (entry.id.clone(), entry)));
         for (id, config_edits) in edits_by_id.iter().filter(|(id, _)| is_managed_by_kctl(id)) {
             let plugin = &config_edits[0].entry.name;
             // Kong has not loaded the plugin, so nothing can be written for it.
@@ -151,16 +153,10 @@ impl ConfigSet {
             // If Kong lacks the entity, no other writer's values need keeping. The entry stays.
             if in_kong.is_some()
                 && let Some(rebased) = outcome.result
+                && let Some(entry) = entries_by_id.remove(&Some(id.to_string()))
             {
-                rebased_by_id.insert(*id, (rebased, schema));
-            }
-        }
-        // Copy the rebased settings and scope into the stored entries.
-        for entry in &mut self.entries {
-            let id = entry.id.as_deref();
-            if let Some((rebased, schema)) = id.and_then(|id| rebased_by_id.get(id)) {
-                *entry = ConfigSettings::of(rebased, Some(schema)).write_into(entry);
-                entry.scope.clone_from(&rebased.scope);
+                *entry = ConfigSettings::of(&rebased, Some(schema)).write_into(entry);
+                entry.scope = rebased.scope;
             }
         }
         conflicts

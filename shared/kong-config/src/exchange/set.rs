@@ -150,12 +150,15 @@ impl ConfigSet {
         kong: &KongSnapshot,
         suspended: &BTreeSet<String>,
     ) -> (ConfigComparison, BTreeMap<usize, EntryProblem>) {
-        let mut entries = self.entries.clone();
-        // Remove the values for which the running release has no field.
-        for entry in &mut entries {
-            entry.fit(&kong.schemas);
+        // Remove the values for which the running release has no field. Few entries have any.
+        let mut fitted = BTreeMap::new();
+        for (position, mut entry) in self.entries.iter().cloned().enumerate() {
+            if entry.fit(&kong.schemas).is_some() {
+                fitted.insert(position, entry);
+            }
         }
-        let wanted = entries.iter().enumerate();
+        let entries = self.entries.iter().enumerate();
+        let wanted = entries.map(|(at, entry)| (at, fitted.get(&at).unwrap_or(entry)));
         let wanted = wanted.filter(|(_, entry)| !suspended.contains(&entry.name));
         // Any entry that Kong cannot accept is skipped, whatever its position.
         let first_skippable = 0;

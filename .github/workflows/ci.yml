@@ -14,7 +14,7 @@ concurrency:
 
 env:
   # A newer Clippy has new lints, and a warning fails the run.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   ci:

@@ -52,11 +52,10 @@ impl KctlOutput {
 
 impl From<Output> for KctlOutput {
     fn from(output: Output) -> Self {
-        let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         record_observation(Self {
             code: output.status.code().unwrap_or(-1),
-            stdout: text(output.stdout),
-            stderr: text(output.stderr),
+            stdout: String::from_utf8_lossy_owned(output.stdout),
+            stderr: String::from_utf8_lossy_owned(output.stderr),
         })
     }
 }
@@ -70,22 +69,21 @@ pub fn use_kctl_binary(path: PathBuf) {
 
 /// The executable built from this workspace, unless another one was chosen.
 pub fn kctl_binary() -> PathBuf {
-    if let Some(chosen) = CHOSEN_KCTL.get() {
-        return chosen.clone();
+    match CHOSEN_KCTL.get() {
+        Some(chosen) => chosen.clone(),
+        None => find_built("kctl"),
     }
+}
 
-    // Test executables are in a directory below that of the other executables.
-    let test_executable = std::env::current_exe().unwrap();
-    let path = test_executable
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|dir| dir.join("kctl"))
-        .find(|path| path.exists());
-    path.unwrap_or_else(|| {
+/// Finds an executable of this workspace. Cargo puts it beside `bench`, and some directories above
+/// the tests' executables.
+pub(crate) fn find_built(name: &str) -> PathBuf {
+    let running = std::env::current_exe().unwrap();
+    let mut candidates = running.ancestors().skip(1).map(|dir| dir.join(name));
+    candidates.find(|path| path.is_file()).unwrap_or_else(|| {
         panic!(
-            "kctl is not built beside {}: cargo build --workspace --bins",
-            test_executable.display()
+            "{name} is not built near {}: cargo build --workspace --bins",
+            running.display()
         )
     })
 }

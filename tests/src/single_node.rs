@@ -16,6 +16,7 @@ use kctl_stand_in::dev::ports;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::cluster::find_built;
 use crate::database::Database;
 use crate::skip;
 
@@ -63,17 +64,7 @@ pub struct Node {
 
 /// The real Kong that `KCTL_TEST_KONG` names, or else the stand-in.
 pub fn kong_binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("KCTL_TEST_KONG") {
-        return path.into();
-    }
-    let tests = std::env::current_exe().unwrap();
-    let path = tests.parent().and_then(Path::parent).unwrap().join("kong");
-    assert!(
-        path.exists(),
-        "{} is not built: cargo build -p kctl-stand-in",
-        path.display()
-    );
-    path
+    std::env::var_os("KCTL_TEST_KONG").map_or_else(|| find_built("kong"), PathBuf::from)
 }
 
 /// Whether an answer to `GET /` lists fewer workers than Kong is to have. Old versions list none.

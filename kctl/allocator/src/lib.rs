@@ -4,14 +4,14 @@
 //!
 //! May use: no other crate of this workspace.
 
+use libmimalloc_sys::{mi_option_purge_delay, mi_option_set_default};
+
 /// Members allocate many small objects on several threads, for which this is faster than the C
 /// library's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of mimalloc's option `mi_option_purge_delay`: for how many milliseconds freed memory
-/// stays with the process.
-const PURGE_DELAY_OPTION: i32 = 15;
+/// For how long freed memory stays with the process.
 const PURGE_DELAY_MS: std::ffi::c_long = 10;
 
 /// Like [`tune_for_agent`], and turns huge pages off: a burst of agents leaves them mostly empty.
@@ -30,6 +30,6 @@ pub fn tune_for_agent() {
     #[expect(unsafe_code, reason = "there is no other way to tell the allocator")]
     // SAFETY: it sets a number. Only concurrent calls are unsound, and there is a single thread.
     unsafe {
-        libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS);
+        mi_option_set_default(mi_option_purge_delay, PURGE_DELAY_MS);
     }
 }

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 
 /// The log levels, the most severe first.
 const LEVELS: [&str; 8] = [
@@ -68,5 +68,7 @@ pub fn write(level: &str, message: &str) {
 
 /// Local time as nginx and Kong's command line print it.
 pub fn timestamp() -> String {
-    Zoned::now().strftime("%Y/%m/%d %H:%M:%S").to_string()
+    ZonedDateTime::now()
+        .strftime("%Y/%m/%d %H:%M:%S")
+        .to_string()
 }

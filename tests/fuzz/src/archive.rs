@@ -57,7 +57,7 @@ fn read(archive: &[u8]) {
 
 fn repair_tar_checksums(input: &[u8]) -> Vec<u8> {
     let mut archive = input.to_vec();
-    for block in archive.chunks_exact_mut(TAR_BLOCK) {
+    for block in archive.as_chunks_mut::<TAR_BLOCK>().0 {
         let mut header = tar::Header::from_byte_slice(block).clone();
         let stored = header.cksum().ok();
         header.set_cksum();

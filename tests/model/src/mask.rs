@@ -53,5 +53,5 @@ pub fn nodes(mask: Mask) -> impl Iterator<Item = usize> {
 
 /// The set that has only the lowest member of `mask`; empty if `mask` is.
 pub fn lowest(mask: Mask) -> Mask {
-    mask & mask.wrapping_neg()
+    mask.isolate_lowest_one()
 }

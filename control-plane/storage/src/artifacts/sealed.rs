@@ -45,7 +45,7 @@ pub(crate) fn seal(key: &SealingKey, context: &str, plaintext: &[u8]) -> Result<
         aad: context.as_bytes(),
     };
     let cipher = XChaCha20Poly1305::new((&key.0).into());
-    let sealed = cipher.encrypt(XNonce::from_slice(&nonce), payload);
+    let sealed = cipher.encrypt(&XNonce::from(nonce), payload);
     let sealed =
         sealed.map_err(|_| Fault::new(Code::INTERNAL, "cannot seal the saved configurations"))?;
     Ok([MAGIC.as_slice(), &key_id(key), &nonce, &sealed].concat())
@@ -70,13 +70,13 @@ pub(crate) fn open(key: &SealingKey, context: &str, bytes: &[u8]) -> Result<Vec<
             &hex::encode(stored_key_id),
         ));
     }
-    let nonce = XNonce::from_slice(nonce);
+    let nonce = XNonce::try_from(nonce).map_err(|_| damaged())?;
     let payload = Payload {
         msg: sealed,
         aad: context.as_bytes(),
     };
     XChaCha20Poly1305::new((&key.0).into())
-        .decrypt(nonce, payload)
+        .decrypt(&nonce, payload)
         .map_err(|_| damaged())
 }
 

@@ -7,7 +7,7 @@ use kctl_client::{CommandOutcome, file};
 use kctl_install::signature::{signing_error, with_suffix};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
-use minisign::KeyPair;
+use minisign::{KeyAlgorithm, KeyPair};
 use serde::Serialize;
 
 use super::sign::PASSWORD_VARIABLE;
@@ -24,9 +24,9 @@ struct KeygenOutput {
 fn generate_key_pair() -> Result<(String, String), minisign::PError> {
     let keys = match std::env::var(PASSWORD_VARIABLE) {
         Ok(password) if !password.is_empty() => {
-            KeyPair::generate_encrypted_keypair(Some(password))?
+            KeyPair::generate_encrypted_keypair(KeyAlgorithm::Ed25519, Some(password))?
         }
-        _ => KeyPair::generate_unencrypted_keypair()?,
+        _ => KeyPair::generate_unencrypted_keypair(KeyAlgorithm::Ed25519)?,
     };
     let secret = keys.sk.to_box(None)?.into_string();
     let public = keys.pk.to_box()?.into_string();

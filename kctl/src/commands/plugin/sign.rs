@@ -12,7 +12,7 @@ use kctl_install::source;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::signature;
 use kctl_source::PluginSource;
-use minisign::{SecretKey, SecretKeyBox};
+use minisign::{KeyAlgorithm, SecretKey, SecretKeyBox};
 use serde::Serialize;
 
 use crate::cli::SignArgs;
@@ -31,6 +31,10 @@ struct SignOutput {
 pub fn run(printer: &Printer, args: &SignArgs, source: &PluginSource) -> CommandOutcome {
     let package = source::pack_chosen_plugin(source)?.package;
     let key = read_secret_key(&args.key)?;
+    if key.algorithm() != KeyAlgorithm::Ed25519 {
+        let fault = signing_error(args.key.display(), "it is not an Ed25519 key");
+        return Err(fault.hint("make one: kctl plugin keygen").into());
+    }
 
     // kctl signs a short text with the plugin's name and digest, not the files themselves.
     let statement = signature::statement(&package.plugin, &package.digest());

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use http::request::Parts;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 use crate::kong::exchange::Incoming;
 
@@ -50,8 +50,12 @@ impl LogVariables {
         }
         let text = match name {
             "remote_addr" => self.client.to_string(),
-            "time_local" => Zoned::now().strftime("%d/%b/%Y:%H:%M:%S %z").to_string(),
-            "time_iso8601" => Zoned::now().strftime("%Y-%m-%dT%H:%M:%S%:z").to_string(),
+            "time_local" => ZonedDateTime::now()
+                .strftime("%d/%b/%Y:%H:%M:%S %z")
+                .to_string(),
+            "time_iso8601" => ZonedDateTime::now()
+                .strftime("%Y-%m-%dT%H:%M:%S%:z")
+                .to_string(),
             "msec" => format!("{:.3}", Timestamp::now().as_duration().as_secs_f64()),
             "request" => format!("{} {} {:?}", head.method, head.uri, head.version),
             "request_method" => head.method.to_string(),

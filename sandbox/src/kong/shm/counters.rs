@@ -30,7 +30,7 @@ pub fn add(cells: &[AtomicU64], name: &str) {
     if name.len() > NAME_CELLS * BYTES_PER_CELL {
         return;
     }
-    for slot in cells.chunks_exact(CELLS_PER_SLOT) {
+    for slot in cells.as_chunks::<CELLS_PER_SLOT>().0 {
         if try_claim(slot, name) || name_of(slot).as_deref() == Some(name) {
             slot[VALUE].fetch_add(1, Ordering::SeqCst);
             return;
@@ -60,7 +60,7 @@ fn try_claim(slot: &[AtomicU64], name: &str) -> bool {
 /// the same time.
 pub fn all(cells: &[AtomicU64]) -> BTreeMap<String, u64> {
     let mut totals = BTreeMap::new();
-    for slot in cells.chunks_exact(CELLS_PER_SLOT) {
+    for slot in cells.as_chunks::<CELLS_PER_SLOT>().0 {
         if let Some(name) = name_of(slot) {
             *totals.entry(name).or_default() += slot[VALUE].load(Ordering::SeqCst);
         }

@@ -15,6 +15,14 @@ use crate::name::PluginName;
 /// Most keys of a group, and most signatures of a release.
 pub const MAX_KEYS_OR_SIGNATURES: usize = 16;
 
+/// Whether a key or a signature, in base64, begins with a mark of Ed25519: `Ed` or `ED`.
+///
+/// The library also knows SLH-DSA. Members and agents of older releases do not, and all members
+/// must judge a log entry alike.
+fn is_ed25519(base64: &str) -> bool {
+    base64.starts_with("RW") || base64.starts_with("RU")
+}
+
 /// The signed text.
 pub fn statement(plugin: &PluginName, digest: &Digest) -> String {
     format!("{plugin} {digest}\n")
@@ -28,23 +36,25 @@ pub fn parse_public_key(text: &str) -> Result<String, Fault> {
     // In minisign's file, the key is the last line, after a comment.
     let key = text.trim().lines().next_back().unwrap_or_default().trim();
     match PublicKey::from_base64(key) {
-        Ok(_) => Ok(key.to_owned()),
-        Err(_) => Err(Fault::new(
+        Ok(_) if is_ed25519(key) => Ok(key.to_owned()),
+        _ => Err(Fault::new(
             Code::SIGNATURE_KEY_INVALID,
-            format!("{key:?} is not a public key of minisign"),
+            format!("{key:?} is not a public Ed25519 key of minisign"),
         )
         .hint("name the .pub file, or the line in it that starts with RW")),
     }
 }
 
 fn parse_signature(text: &str) -> Result<Signature, Fault> {
-    Signature::decode(text).map_err(|_| {
-        Fault::new(
+    match Signature::decode(text) {
+        // The first line is a comment.
+        Ok(signature) if text.lines().nth(1).is_some_and(is_ed25519) => Ok(signature),
+        _ => Err(Fault::new(
             Code::SIGNATURE_INVALID,
-            "the text is not a signature of minisign",
+            "the text is not an Ed25519 signature of minisign",
         )
-        .hint("sign the plugin again: kctl plugin sign PATH --key FILE")
-    })
+        .hint("sign the plugin again: kctl plugin sign PATH --key FILE")),
+    }
 }
 
 /// Checks that a text is a signature, without any key.

@@ -8,6 +8,7 @@ use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::process::kill;
 use kctl_tests::{exit_code, plugins};
+use minisign::{KeyAlgorithm, KeyPair};
 
 /// Makes a key pair, and returns the paths of its secret key and its public key.
 fn generate_keys(cluster: &Cluster, name: &str) -> [String; 2] {
@@ -20,6 +21,29 @@ fn sign(cluster: &Cluster, plugin: &Path, key: &str) {
     cluster
         .kctl(&["plugin", "sign", plugin.to_str().unwrap(), "--key", key])
         .ok();
+}
+
+/// Members and agents of older releases cannot check them.
+#[test]
+fn keys_and_signatures_with_slh_dsa_are_refused() {
+    let cluster = Cluster::start(1, 1);
+    let plugin = plugins::working(cluster.temp(), "golden", "1.0.0");
+    let path = plugin.to_str().unwrap();
+    let keys = KeyPair::generate_unencrypted_keypair(KeyAlgorithm::SlhDsa).unwrap();
+
+    let refused = cluster.kctl(&["group", "set", "--signed-by", &keys.pk.to_base64()]);
+    assert_eq!(refused.code, exit_code::USAGE);
+    assert!(refused.stderr.contains("Ed25519"), "{}", refused.stderr);
+
+    let secret = format!("{path}.key");
+    fs::write(&secret, keys.sk.to_box(None).unwrap().into_string()).unwrap();
+    let refused = cluster.kctl(&["plugin", "sign", path, "--key", &secret]);
+    assert!(refused.stderr.contains("Ed25519"), "{}", refused.stderr);
+    refused.fails_with("SIGNING_FAILED");
+
+    let signature = minisign::sign(None, &keys.sk, &b"any text"[..], None, None).unwrap();
+    fs::write(format!("{path}.minisig"), signature.into_string()).unwrap();
+    cluster.install(&plugin).fails_with("SIGNATURE_INVALID");
 }
 
 #[test]

@@ -341,7 +341,7 @@ async fn run_members(dir: &Path, addresses: &[String]) {
     let tasks = (0..WRITERS).map(|writer| {
         let leader = leader.clone();
         tokio::spawn(async move {
-            for boot in first.. {
+            for boot in first..u64::MAX {
                 // Each node has one writer, so that its counters are acknowledged in order.
                 for node in (writer..NODES).step_by(WRITERS as usize) {
                     match leader.propose(vec![register(node, boot)]).await.as_deref() {
@@ -357,5 +357,5 @@ async fn run_members(dir: &Path, addresses: &[String]) {
     for task in tasks {
         drop(task.await);
     }
-    tokio::time::sleep(Duration::from_secs(600)).await;
+    tokio::time::sleep(Duration::from_mins(10)).await;
 }

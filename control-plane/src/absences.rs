@@ -12,7 +12,7 @@ use crate::status_publisher::StatusPublisher;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A shorter absence is not logged, because an election or a restart takes less.
 const GRACE: Duration = Duration::from_secs(3);
-const REMINDER_INTERVAL: Duration = Duration::from_secs(3_600);
+const REMINDER_INTERVAL: Duration = Duration::from_hours(1);
 
 struct Absence {
     since: Instant,

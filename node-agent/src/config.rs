@@ -156,7 +156,7 @@ fn node_id(host: &str) -> NodeId {
 }
 
 fn default_forget_after() -> Duration {
-    Duration::from_secs(300)
+    Duration::from_mins(5)
 }
 
 fn deserialize_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {

@@ -109,7 +109,7 @@ fn run_luarocks(tree: &Path, args: &[&str]) -> String {
     let output = command
         .output()
         .expect("luarocks is installed (tests/run does it)");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 fn wanted(list: &[(&Package, &Method)]) -> WantedPlugins {

@@ -216,7 +216,7 @@ impl Container {
 
     /// Everything that the container has written to standard error.
     pub fn read_log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy_owned(fs::read(&self.log).unwrap_or_default())
     }
 
     pub fn is_running(&mut self) -> bool {

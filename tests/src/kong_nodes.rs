@@ -31,7 +31,7 @@ pub fn run_kong(node: &DevNode, args: &[&str]) -> String {
         .args(args)
         .output()
         .unwrap();
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    String::from_utf8_lossy_owned([output.stdout, output.stderr].concat())
 }
 
 /// Loads the node's kong.conf without kctl, and waits until no earlier worker takes requests.

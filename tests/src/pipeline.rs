@@ -116,7 +116,7 @@ impl Job {
 
     pub fn wait_for_note(&self, words: &str) {
         until(words, || {
-            let notes = String::from_utf8_lossy(&self.read("stderr")).into_owned();
+            let notes = String::from_utf8_lossy_owned(self.read("stderr"));
             record_observation(notes).contains(words).then_some(())
         });
     }

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 /// Far more than a busy machine needs for any step, so that only a fault reaches it.
-const DEADLINE: Duration = Duration::from_secs(180);
+const DEADLINE: Duration = Duration::from_mins(3);
 /// The pause between two attempts grows with the time waited. Most probes start a process, and a
 /// long wait would otherwise take the processor from the work that it waits for.
 const MIN_PAUSE: Duration = Duration::from_millis(10);

@@ -96,7 +96,7 @@ fn list_fields(change: &EntityChange) -> BTreeSet<&str> {
     change
         .fields
         .iter()
-        .map(|field| field.path.strip_prefix("config.").unwrap_or(&field.path))
+        .map(|field| field.path.trim_prefix("config."))
         .filter_map(|path| path.split('.').next())
         .collect()
 }

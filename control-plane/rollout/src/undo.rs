@@ -241,7 +241,7 @@ fn may_edit_whole_config(edits: &PluginEdits) -> bool {
 fn may_touch(edits: &PluginEdits, drift: &Drift) -> bool {
     let has_drifted_field = |edit: &EditSummary| {
         let paths = drift.fields.iter();
-        let mut fields = paths.map(|path| path.strip_prefix("config.").unwrap_or(path));
+        let mut fields = paths.map(|path| path.trim_prefix("config."));
         edit.fields.is_empty()
             || drift.fields.is_empty()
             || fields.any(|field| edit.fields.contains(field))

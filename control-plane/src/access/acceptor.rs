@@ -34,7 +34,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(10);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the warnings in one [`WARNING_PERIOD`], so that callers cannot fill the log.
 const MAX_WARNINGS: usize = 32;
-const WARNING_PERIOD: Duration = Duration::from_secs(60);
+const WARNING_PERIOD: Duration = Duration::from_mins(1);
 /// First byte of a TLS connection.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 const PLAIN_REFUSED: &[u8] =

@@ -12,7 +12,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
-const DEFAULT_STALLED_AFTER: Duration = Duration::from_secs(15 * 60);
+const DEFAULT_STALLED_AFTER: Duration = Duration::from_mins(15);
 
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]

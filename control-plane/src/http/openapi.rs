@@ -172,7 +172,7 @@ fn describe_read(route: &ReadRoute, schemas: &mut Schemas) -> Value {
     let in_path = route
         .path
         .split('/')
-        .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        .filter_map(|part| part.strip_circumfix('{', '}'));
     let in_path = in_path.map(|name| parameter(name, "path", "string", String::new()));
     let in_query = route.query.iter().map(|query| {
         parameter(

@@ -42,7 +42,7 @@ pub(crate) use store::{file_name, verify_digest};
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 /// How long sealed files are kept although the state does not refer to them. They are stored
 /// before their log entry is committed, so a young file may still get its reference.
-const UNREFERENCED_GRACE: Duration = Duration::from_secs(3_600);
+const UNREFERENCED_GRACE: Duration = Duration::from_hours(1);
 /// How long a peer may take to answer a question that transfers no file.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -28,7 +28,7 @@ fn parse_field(block: &str, name: &str) -> String {
     block
         .lines()
         .filter_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-        .map(|value| value.strip_prefix(' ').unwrap_or(value))
+        .map(|value| value.trim_prefix(' '))
         .collect::<Vec<_>>()
         .join("\n")
 }

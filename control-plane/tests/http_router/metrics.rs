@@ -65,10 +65,7 @@ fn check_sample(sample: &str, family: &str) {
 
 /// Panics unless `text` is `{name="value",…}` with only the escapes that the format allows.
 fn check_labels(text: &str) {
-    let inner = text
-        .strip_prefix('{')
-        .and_then(|t| t.strip_suffix('}'))
-        .unwrap();
+    let inner = text.strip_circumfix('{', '}').unwrap();
     let mut quoted = false;
     let mut escaped = false;
     for c in inner.chars() {

@@ -31,7 +31,7 @@ pub struct ProblemOutput {
 
 /// Shows how to write each type on the command line, for the field at `path`.
 pub fn explain_quoting(path: &str) -> String {
-    let path = path.strip_prefix("config.").unwrap_or(path);
+    let path = path.trim_prefix("config.");
     // An assignment sets a whole list, not one element.
     let names: Vec<_> = path
         .split('.')

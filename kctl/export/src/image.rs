@@ -99,7 +99,7 @@ impl BaseImage {
     fn unquoted_lua_path(&self) -> &str {
         let path = self.get(LUA_PATH).unwrap_or_default().trim_matches('"');
         // After other entries, the semicolon would give `;;`, where Lua inserts its default path.
-        path.strip_prefix(';').unwrap_or(path)
+        path.trim_prefix(';')
     }
 
     /// The image's Lua path, with Kong's default entries spelled out.

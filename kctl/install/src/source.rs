@@ -133,7 +133,7 @@ fn ensure_no_lint_error(report: &LintReport) -> Result<(), Fault> {
 
     let place = format_location(&error.file, error.line as usize);
     // The message may begin with its location already, which must not appear twice.
-    let message = error.message.strip_prefix(&place).unwrap_or(&error.message);
+    let message = error.message.trim_prefix(&place);
     let other_errors = report.errors - 1;
     let version = &report.kong;
     let more = if other_errors > 0 {

@@ -30,7 +30,7 @@ use crate::{Configuration, ControlPlane, settings};
 /// Konnect limits the rate of requests, and publishes no figure.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// kctl counts a stopped data plane as connected for two minutes. A wait must outlast that.
-const DEFAULT_WAIT: Duration = Duration::from_secs(180);
+const DEFAULT_WAIT: Duration = Duration::from_mins(3);
 
 #[derive(Debug)]
 pub struct KonnectSession<'a> {

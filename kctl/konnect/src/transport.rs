@@ -23,7 +23,7 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(10);
 const OUTAGE_RETRIES: u32 = 3;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// A command fails rather than seem to hang.
-const MAX_PAUSE: Duration = Duration::from_secs(300);
+const MAX_PAUSE: Duration = Duration::from_mins(5);
 const MAX_QUOTED_CHARS: usize = 500;
 
 const REPEAT: &str = "repeat the command later; to work without Konnect, unset KCTL_KONNECT_URL";

@@ -208,7 +208,7 @@ fn list_possible_modules(file: &str) -> Vec<(String, String)> {
     let Some(stem) = file.strip_suffix(".lua") else {
         return Vec::new();
     };
-    let stem = stem.strip_suffix("/init").unwrap_or(stem);
+    let stem = stem.trim_suffix("/init");
     let segment_starts = std::iter::once(0).chain(stem.match_indices('/').map(|(at, _)| at + 1));
     segment_starts
         .take(MAX_GUESSED_NAMES)

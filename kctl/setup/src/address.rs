@@ -33,9 +33,7 @@ fn has_port(text: &str) -> bool {
 impl HostAddress {
     /// Accepts a host name, or an IP address with or without brackets.
     pub fn parse(text: &str) -> Result<Self, Fault> {
-        let bracketed = text
-            .strip_prefix('[')
-            .and_then(|rest| rest.strip_suffix(']'));
+        let bracketed = text.strip_circumfix('[', ']');
         let ip = match bracketed {
             Some(inner) => inner.parse::<Ipv6Addr>().map(IpAddr::V6),
             None => text.parse::<IpAddr>(),

@@ -26,7 +26,7 @@ use kctl_rocks::RockVersion;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// A plugin with a C library of its own and its tests takes a minute.
-const BUILD_TIMEOUT: Duration = Duration::from_secs(300);
+const BUILD_TIMEOUT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits for the copied sources: many times the size of a plugin's repository.
 const MAX_FILES: usize = 20_000;

@@ -114,7 +114,7 @@ impl SourceReference {
 /// The word as a version, unless it looks like a name such as `30log` or like a file.
 fn parse_version(word: &str) -> Option<RockVersion> {
     let first = word.split(['.', '-']).next()?;
-    let number = first.strip_prefix('v').unwrap_or(first);
+    let number = first.trim_prefix('v');
     let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
     // LuaRocks names development versions like `scm` or `dev-1`.
     let is_branch = matches!(

@@ -28,7 +28,7 @@ use demo::{extend_access_logs, run_demo};
 
 /// How long the start of all processes may take.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: DevArgs) -> CommandOutcome {

@@ -148,7 +148,7 @@ pub const READ_ONLY_VERBS: [&str; 7] = [
 ];
 
 fn singular(word: &str) -> &str {
-    word.strip_suffix('s').unwrap_or(word)
+    word.trim_suffix('s')
 }
 
 /// The values of the rows that have `word`, or its singular.

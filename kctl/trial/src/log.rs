@@ -74,8 +74,8 @@ fn split_entries(log: &str) -> Vec<ErrorLogEntry<'_>> {
     }
     starts.push(log.len());
     starts
-        .windows(2)
-        .filter_map(|range| ErrorLogEntry::parse(&log[range[0]..range[1]]))
+        .array_windows()
+        .filter_map(|&[start, end]| ErrorLogEntry::parse(&log[start..end]))
         .collect()
 }
 

@@ -61,12 +61,7 @@ impl StagedPlugin<'_> {
             .map(|root| root.join(origin))
             .find(|path| path.is_file());
         let path = on_disk.unwrap_or_else(|| PathBuf::from(origin));
-        Some(
-            path.strip_prefix(".")
-                .unwrap_or(&path)
-                .display()
-                .to_string(),
-        )
+        Some(path.trim_prefix(".").display().to_string())
     }
 
     /// The path within the author's source of the file that the Lua tree has at `installed`.

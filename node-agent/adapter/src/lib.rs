@@ -72,7 +72,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            command: Duration::from_secs(60),
+            command: Duration::from_mins(1),
             proof: Duration::from_secs(30),
             http: Duration::from_secs(5),
             scratch_memory: SCRATCH_KONG_MEMORY,

@@ -57,8 +57,8 @@ impl StartCommand {
     /// wrapper may come before `kong`.
     fn parse(words: &[String]) -> Option<Self> {
         let kong_position = words
-            .windows(2)
-            .position(|pair| starts_kong(&pair[0], &pair[1]))?;
+            .array_windows()
+            .position(|[program, verb]| starts_kong(program, verb))?;
         let words = &words[kong_position..];
         Some(Self {
             bin: (&words[0]).into(),
@@ -106,10 +106,10 @@ fn starts_kong(program: &str, subcommand: &str) -> bool {
 
 /// The word after the option with one of these `names`, without a shell's punctuation.
 fn find_path_option(words: &[String], names: [&str; 2]) -> Option<PathBuf> {
-    let option_and_value = words
-        .windows(2)
-        .find(|pair| names.contains(&pair[0].as_str()))?;
-    Some(option_and_value[1].trim_matches(['"', '\'', ';']).into())
+    let [_, value] = words
+        .array_windows()
+        .find(|[option, _]| names.contains(&option.as_str()))?;
+    Some(value.trim_matches(['"', '\'', ';']).into())
 }
 
 fn not_located(why: impl Into<String>, option: &str) -> Fault {

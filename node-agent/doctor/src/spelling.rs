@@ -56,7 +56,7 @@ pub fn is_folder_of(folder: &str, name: &str) -> bool {
 /// Both `kong.plugins.My_Auth.handler` and `plugins/my-auth/schema.lua` become `my-auth`.
 fn normalize(name: &str) -> String {
     let name = name.trim().trim_end_matches('/');
-    let name = name.strip_suffix(".lua").unwrap_or(name);
+    let name = name.trim_suffix(".lua");
     let without_module = ["handler", "schema"]
         .iter()
         .find_map(|part| name.strip_suffix(part)?.strip_suffix(['.', '/']));
@@ -65,7 +65,7 @@ fn normalize(name: &str) -> String {
         .rsplit('/')
         .next()
         .unwrap_or(name);
-    let name = name.strip_prefix("kong.plugins.").unwrap_or(name);
+    let name = name.trim_prefix("kong.plugins.");
     name.to_lowercase().replace(['_', ' '], "-")
 }
 

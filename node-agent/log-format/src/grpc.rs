@@ -17,8 +17,8 @@ pub(crate) fn has_every_status(variables: &[Variable<'_>]) -> bool {
         .any(|variable| variable.slot == Some(Slot::GrpcTrailer));
     // Values without a separator between them cannot be read.
     let lacks_separator = variables
-        .windows(2)
-        .any(|pair| pair[0].separator.is_empty() && pair.iter().any(is_status));
+        .array_windows()
+        .any(|pair @ [first, _]| first.separator.is_empty() && pair.iter().any(is_status));
     has_header && has_trailer && !lacks_separator
 }
 

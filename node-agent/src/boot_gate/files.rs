@@ -21,7 +21,7 @@ use crate::packages::Packages;
 
 /// Time limit for all downloads together, if Kong may start without them. Otherwise a download goes
 /// on until it stalls.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_mins(1);
 const NO_ANSWER: &str = "no member answers";
 
 /// What the boot gate needs to fetch releases.

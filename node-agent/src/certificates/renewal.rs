@@ -18,7 +18,7 @@ use crate::leader::{self, TIMEOUTS};
 
 /// Shortest time between two renewals because of age. To a clock that is days ahead, every new
 /// certificate looks old.
-const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3_600);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
 
 impl Certificates {
     /// Reads the operator's files again. While they do not fit together, the former certificate

@@ -23,7 +23,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// silent, and operations would go on without it.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// An agent that has run this long resets the backoff.
-const STABLE_UPTIME: Duration = Duration::from_secs(60);
+const STABLE_UPTIME: Duration = Duration::from_mins(1);
 /// How long to wait for a killed agent. An agent that hangs in the kernel must not keep the
 /// container alive.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);

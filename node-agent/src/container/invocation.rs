@@ -105,8 +105,8 @@ impl Invocation {
 fn find_kong(words: &[OsString]) -> Option<usize> {
     // Prefer a `kong` that a start verb follows: in `su-exec kong kong start`, the first is a user.
     words
-        .windows(2)
-        .position(|pair| is_kong(&pair[0]) && (pair[1] == "docker-start" || pair[1] == "start"))
+        .array_windows()
+        .position(|[program, verb]| is_kong(program) && (verb == "docker-start" || verb == "start"))
         .or_else(|| words.iter().position(|word| is_kong(word)))
 }
 

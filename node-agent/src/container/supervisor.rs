@@ -27,7 +27,7 @@ use crate::goodbye::{self, KongEnding};
 /// Time between two looks at Kong's processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this time without a master, the supervisor warns that it may look in the wrong prefix.
-const SLOW_START: Duration = Duration::from_secs(60);
+const SLOW_START: Duration = Duration::from_mins(1);
 /// Once nginx's master is gone, the user's command gets this long to exit. After that, the node
 /// leaves the cluster as crashed.
 const EXIT_GRACE_PERIOD: Duration = Duration::from_secs(2);

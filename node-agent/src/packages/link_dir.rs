@@ -288,7 +288,7 @@ pub(super) fn build_stubs(files: Vec<String>) -> BTreeMap<String, String> {
 /// Lua code for the file `path` that fails as if its module did not exist.
 fn missing_module_stub(path: &str) -> String {
     let module = path.trim_end_matches(".lua").replace('/', ".");
-    let module = module.strip_suffix(".init").unwrap_or(&module);
+    let module = module.trim_suffix(".init");
     // Lua's own message for a missing module, without a position before it.
     format!("error(\"module '{module}' not found:\\n\\tit is about to be removed\", 0)\n")
 }

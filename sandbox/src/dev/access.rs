@@ -15,7 +15,7 @@ use super::plan::write_secret;
 
 /// The agents renew their certificates themselves; a cluster that was stopped for some weeks can
 /// still start.
-const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(365 * 24);
 
 /// The certificate authority and the administrator's token of one cluster.
 #[derive(Debug)]

@@ -98,7 +98,7 @@ fn strip_config_prefix<'a>(path: &'a str, schema: Option<&Schema>) -> &'a str {
     if schema.is_some_and(|schema| schema.config.fields.contains_key("config")) {
         return path;
     }
-    path.strip_prefix("config.").unwrap_or(path)
+    path.trim_prefix("config.")
 }
 
 /// Sets a field, or removes it for null: Kong fills in the default only for a missing field.

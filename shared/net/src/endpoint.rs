@@ -73,10 +73,7 @@ pub fn host_of(url: &str) -> Result<&str, Fault> {
     if host.is_empty() || host.contains('@') || port.parse::<u16>().is_err() {
         return Err(invalid());
     }
-    Ok(host
-        .strip_prefix('[')
-        .and_then(|h| h.strip_suffix(']'))
-        .unwrap_or(host))
+    Ok(host.strip_circumfix('[', ']').unwrap_or(host))
 }
 
 #[cfg(test)]

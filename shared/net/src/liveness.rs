@@ -15,7 +15,7 @@ use tokio::time::{Instant, Sleep};
 use crate::connection::Io;
 
 /// hyper's limit for the answer to a ping. It is long, so that [`close_when_silent`] decides.
-pub const PING_TIMEOUT: Duration = Duration::from_secs(120);
+pub const PING_TIMEOUT: Duration = Duration::from_mins(2);
 /// Time limits of transfers assume this rate, a quarter of a megabit.
 const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
 

@@ -84,7 +84,7 @@ pub(super) fn read(dir: &Path, tree: &mut Tree) -> Result<String, Fault> {
         }
     }
     read_deferred_entries(deferred, tree);
-    Ok(String::from_utf8_lossy(&prefix).into_owned())
+    Ok(String::from_utf8_lossy_owned(prefix))
 }
 
 /// Whether this is a virtual environment outside `kong/plugins`. It may have any name, and has

@@ -144,8 +144,7 @@ pub(super) fn plugin_of_artifact(first_block: &[u8]) -> Option<PluginName> {
     let path = Header::from_byte_slice(first_block).path_bytes();
     let name = str::from_utf8(&path)
         .ok()?
-        .strip_prefix("kong/plugins/")?
-        .strip_suffix(DUMP_FILE)?;
+        .strip_circumfix("kong/plugins/", DUMP_FILE)?;
     PluginName::parse(name.strip_suffix('/')?).ok()
 }
 

@@ -72,7 +72,7 @@ fn is_computed(list: &[u8]) -> bool {
 fn list_modules(files: &Files<'_>) -> Vec<String> {
     files
         .keys()
-        .filter_map(|path| path.strip_prefix("migrations/")?.strip_suffix(".lua"))
+        .filter_map(|path| path.strip_circumfix("migrations/", ".lua"))
         .filter(|name| *name != "init")
         .map(str::to_owned)
         .collect()

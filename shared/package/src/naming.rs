@@ -53,7 +53,7 @@ fn without_version(name: &str) -> &str {
 
 /// Whether the text is like `1.2`, `v1.2` or the name of a main branch.
 fn looks_like_version(text: &str) -> bool {
-    let text = text.strip_prefix('v').unwrap_or(text);
+    let text = text.trim_prefix('v');
     matches!(text, "main" | "master")
         || (text.starts_with(|c: char| c.is_ascii_digit()) && text.contains('.'))
 }
@@ -126,7 +126,7 @@ pub(super) fn folder_name(mut path: &str) -> &str {
         path = path.rsplit_once('/').map_or("", |(above, _)| above);
     }
     let name = without_version(file_name(path));
-    name.strip_prefix("kong-plugin-").unwrap_or(name)
+    name.trim_prefix("kong-plugin-")
 }
 
 fn content<'a>(files: &'a [(String, Vec<u8>)], path: &str) -> Option<&'a [u8]> {

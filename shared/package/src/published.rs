@@ -301,10 +301,7 @@ fn detect_modules(tree: &Tree, root: &str) -> Vec<(String, String)> {
         .keys()
         .filter_map(|path| path.strip_prefix(&root))
     {
-        let Some(module) = file
-            .strip_prefix(&module_dir)
-            .and_then(|rest| rest.strip_suffix(".lua"))
-        else {
+        let Some(module) = file.strip_circumfix(&module_dir, ".lua") else {
             continue;
         };
         // Lua would read a dot in the name as a directory separator.

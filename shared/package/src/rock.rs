@@ -103,8 +103,7 @@ fn module_lines(package: &Package) -> String {
 
 /// One entry of `build.modules`, for the file `{directory}{path}.lua`.
 fn module_line(directory: &str, path: &str) -> String {
-    let name =
-        format!("{directory}{}", path.strip_suffix("/init").unwrap_or(path)).replace('/', ".");
+    let name = format!("{directory}{}", path.trim_suffix("/init")).replace('/', ".");
     let file = format!("{directory}{path}.lua");
     format!("    [{}] = {},\n", lua_string(&name), lua_string(&file))
 }

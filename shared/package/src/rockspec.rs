@@ -93,7 +93,7 @@ impl RockspecFile {
     /// Runs and checks the rockspec `source`, whose path in the tree is `file`.
     pub fn read(file: &str, source: &[u8], lua: &dyn Evaluator) -> Self {
         let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
-        let stem = name.strip_suffix(".rockspec").unwrap_or(name).to_owned();
+        let stem = name.trim_suffix(".rockspec").to_owned();
         let parsed = lua
             .evaluate(name, source)
             .and_then(|globals| Rockspec::of(dir, &stem, &globals));

@@ -85,7 +85,7 @@ fn split_while(text: &str, class: impl Fn(char) -> bool) -> (&str, &str) {
 fn split_constraint(text: &str) -> Option<(Constraint, &str)> {
     // A leading `@` forbids the upgrade of an installed rock. kctl upgrades none, so it ignores
     // that.
-    let text = text.strip_prefix('@').unwrap_or(text);
+    let text = text.trim_prefix('@');
     let (sign, after_sign) = split_while(text, |c| "<>=~!".contains(c));
     let (version, remainder) = split_while(after_sign.trim_start(), is_name_char);
     let (_, operator) = OPERATORS.iter().find(|(spelling, _)| *spelling == sign)?;

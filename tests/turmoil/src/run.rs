@@ -187,7 +187,7 @@ fn build_sim<'a>(seed: u64) -> Sim<'a> {
     turmoil::Builder::new()
         .rng_seed(seed)
         .epoch(SystemTime::UNIX_EPOCH + Duration::from_millis(EPOCH_MS))
-        .simulation_duration(Duration::from_secs(24 * 3_600))
+        .simulation_duration(Duration::from_hours(24))
         .tick_duration(TICK)
         .min_message_latency(Duration::from_millis(1))
         .max_message_latency(NORMAL_LATENCY)

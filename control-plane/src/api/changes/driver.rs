@@ -26,7 +26,7 @@ use crate::api::LocalMember;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A step that cannot start for this long stops its change. An agent or a Kong restarts sooner.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(120);
+const GIVE_UP_AFTER: Duration = Duration::from_mins(2);
 
 /// A group, and the number of one of its changes.
 type ChangeKey = (GroupName, u32);

@@ -27,7 +27,7 @@ use crate::access::{Caller, Privilege};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// After this time of failures, the undo is left to a person.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const GIVE_UP_AFTER: Duration = Duration::from_mins(1);
 
 /// A group, and the number of one of its revisions.
 type RevisionKey = (GroupName, u32);

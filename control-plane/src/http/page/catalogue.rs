@@ -89,7 +89,7 @@ pub(super) fn configured_badge(name: &str, group: &str, view: &StatusView) -> St
 /// The beginning of a digest, enough to tell releases apart. The tooltip and the API have all of
 /// it.
 pub(super) fn short_digest(digest: &str) -> &str {
-    let digest = digest.strip_prefix("sha256:").unwrap_or(digest);
+    let digest = digest.trim_prefix("sha256:");
     digest.get(..SHORT_DIGEST_CHARS).unwrap_or(digest)
 }
 

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use super::{ASK_TIMEOUT, Artifacts, peer};
 
 /// For how long the proposal of an interrupted upload may still be committed.
-const LATE_COMMIT: Duration = Duration::from_secs(60);
+const LATE_COMMIT: Duration = Duration::from_mins(1);
 /// How long the leader waits for a member to catch up and delete files.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(5);
 

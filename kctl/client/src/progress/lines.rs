@@ -201,7 +201,7 @@ fn describe_result(step: &StepView) -> ReportLine {
     }
     // Cut the step's traffic off its summary: the command's final report sums it up for all waves.
     let traffic = format!("{TRAFFIC_SEPARATOR}{}", step.checked);
-    let summary = step.summary.strip_suffix(&traffic).unwrap_or(&step.summary);
+    let summary = step.summary.trim_suffix(&traffic);
     ReportLine::new(Mark::Success, format!("{title}: {summary}"))
 }
 

@@ -138,9 +138,7 @@ fn convert_value(value: &LuaValue, depth: usize, count: &mut usize) -> Option<Ro
 
 fn extract_lua_message(text: &str) -> String {
     let line = text.lines().next().unwrap_or(text);
-    line.strip_prefix("runtime error: ")
-        .unwrap_or(line)
-        .to_owned()
+    line.trim_prefix("runtime error: ").to_owned()
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ use super::{LocalRequest, settle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit for the start. It includes Kong's first commands, which have limits of their own.
-const START_TIMEOUT: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_mins(3);
 /// As much as a main thread has.
 const STACK_BYTES: usize = 8 << 20;
 /// Shells report a death by signal as this number plus that of the signal.

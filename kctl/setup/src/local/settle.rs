@@ -41,7 +41,7 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3);
 const OLD_WORKERS_SECONDS: i64 = 60;
 /// How long a command waits while the agent compares Kong's plugin configurations with the declared
 /// ones. This may never end if another tool keeps undoing the agent's repairs.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(60);
+const COMPARISON_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long an undo waits for the removals and the remaining steps of earlier commands.
 const TIMEOUT_BEFORE_UNDO: Duration = Duration::from_secs(3);
 /// How long a change waits for the old workers that use a plugin server. Those without long

@@ -144,7 +144,7 @@ impl Rockspec<'_> {
     /// Reads a `source.url` that is a path. A relative path starts beside the rockspec.
     async fn read_archive_at_path(&self, http: &Downloader) -> Result<Vec<u8>, Fault> {
         let text = &self.source.url;
-        let path = text.strip_prefix("file://").unwrap_or(text);
+        let path = text.trim_prefix("file://");
         let has_unknown_scheme = path.contains("://");
         if has_unknown_scheme || !has_known_ending(path) {
             return Err(self.source_error(&format!("kctl cannot follow source.url {text:?}")));

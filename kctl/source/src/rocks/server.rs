@@ -73,7 +73,7 @@ impl RocksServer {
     fn parse_directory(text: &str, base: &Path) -> Result<Self, Fault> {
         let path = match text.strip_prefix("file://localhost") {
             Some(path) if path.starts_with('/') => path,
-            _ => text.strip_prefix("file://").unwrap_or(text),
+            _ => text.trim_prefix("file://"),
         };
         if path.is_empty() || path.contains("://") {
             return Err(Fault::new(

@@ -47,7 +47,7 @@ pub(crate) async fn run(ctx: &CommandContext, command: TokenCommand) -> CommandO
         }
         TokenCommand::Revoke { id, reason } => {
             let request = RevokeTokenRequest {
-                id: id.strip_prefix("token/").unwrap_or(&id).to_owned(),
+                id: id.trim_prefix("token/").to_owned(),
                 reason: reason.text,
             };
             let token = ctx.client.unary(AuthApi::revoke_token, request).await?;

@@ -203,7 +203,7 @@ async fn find_named_configs(
     let existing = fetch_configs(ctx, &args.group.group).await?;
     let mut views = Vec::new();
     for name in &args.ids {
-        let name = name.strip_prefix("config/").unwrap_or(name);
+        let name = name.trim_prefix("config/");
         let by_own_name = existing
             .iter()
             .find(|view| has_id_or_instance_name(view, name, &args.scope));

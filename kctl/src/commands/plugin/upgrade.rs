@@ -303,11 +303,11 @@ fn choose_version_override(plugin: &PluginView, rock_version: &RockVersion) -> O
 /// The nodes on which the plugins are installed; an empty list stands for all nodes of the group.
 /// Fails unless that is the same for every plugin.
 fn common_nodes(plugins: &[&PluginView]) -> CommandOutcome<Vec<String>> {
-    for pair in plugins.windows(2) {
-        if pair[0].target_nodes != pair[1].target_nodes {
+    for [one, other] in plugins.array_windows() {
+        if one.target_nodes != other.target_nodes {
             let message = format!(
                 "{} and {} are installed on different nodes",
-                pair[0].name, pair[1].name
+                one.name, other.name
             );
             let hint = "choose the nodes for both with --all-nodes or --node NODE";
             return Err(CliError::usage(Code::TARGET_REQUIRED, message, hint));

@@ -111,5 +111,5 @@ pub fn write(path: &Path, behaviour: &Behaviour) -> CommandOutcome {
 fn read_head(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(HEAD_BYTES).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(String::from_utf8_lossy_owned(bytes))
 }

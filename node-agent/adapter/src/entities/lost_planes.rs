@@ -13,7 +13,7 @@ use super::data_planes;
 use crate::node::KongNode;
 
 /// A data plane that has been silent for less than this counts as recently lost.
-const RECENT: Duration = Duration::from_secs(15 * 60);
+const RECENT: Duration = Duration::from_mins(15);
 /// A report names at most this many data planes. Kong lists machines for two weeks after they are
 /// gone.
 const MAX_REPORTED: usize = 500;

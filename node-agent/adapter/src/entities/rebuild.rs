@@ -128,6 +128,6 @@ mod tests {
         assert!(timeout(POLL_INTERVAL * 10, wait()).await.is_err());
 
         process::signal(pid, Signal::CONT);
-        assert!(timeout(Duration::from_secs(60), wait()).await.is_ok());
+        assert!(timeout(Duration::from_mins(1), wait()).await.is_ok());
     }
 }

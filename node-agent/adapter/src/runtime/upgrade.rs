@@ -30,7 +30,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(10);
 const MAX_PAUSE: Duration = Duration::from_secs(160);
 /// How often to run `kong version` although no watched file has changed. The shorter pause applies
 /// if the agent has not found Kong's LuaRocks packages.
-const VERSION_PAUSE: Duration = Duration::from_secs(300);
+const VERSION_PAUSE: Duration = Duration::from_mins(5);
 const VERSION_PAUSE_WITHOUT_ROCKS: Duration = Duration::from_secs(30);
 
 /// The last test, and when to repeat it.

@@ -106,7 +106,7 @@ fn parse_intended_setting(line: &TextLine) -> Option<IgnoredSetting> {
     let text = line.text.trim_ascii();
     let (word, after_word) = split_first_word(text);
     let normalized = word.replace('-', "_").to_ascii_lowercase();
-    let key = normalized.strip_prefix("kong_").unwrap_or(&normalized);
+    let key = normalized.trim_prefix("kong_");
     if !looks_like_key(key) {
         return None;
     }
@@ -117,10 +117,7 @@ fn parse_intended_setting(line: &TextLine) -> Option<IgnoredSetting> {
         let mistake = find_key_mistake(text, word, key)?;
         (mistake, value)
     } else if let Some(value) = rest.strip_prefix(':') {
-        (
-            "it has a colon instead of `=`",
-            value.strip_prefix('=').unwrap_or(value),
-        )
+        ("it has a colon instead of `=`", value.trim_prefix('='))
     } else if after_word.starts_with(char::is_whitespace) && lacks_equals_sign(key, rest) {
         ("it has no `=`", rest)
     } else {
@@ -139,10 +136,7 @@ fn parse_intended_setting(line: &TextLine) -> Option<IgnoredSetting> {
 /// Splits a line after its first word, which may follow invisible characters and `export`.
 fn split_first_word(line: &str) -> (&str, &str) {
     let visible = line.trim_start_matches(is_invisible);
-    let assignment = visible
-        .strip_prefix("export ")
-        .unwrap_or(visible)
-        .trim_start();
+    let assignment = visible.trim_prefix("export ").trim_start();
     let word_end = assignment.find(|c: char| !(c.is_ascii_alphanumeric() || "_-".contains(c)));
     assignment.split_at(word_end.unwrap_or(assignment.len()))
 }

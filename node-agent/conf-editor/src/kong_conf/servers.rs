@@ -98,8 +98,7 @@ impl KongConf {
     pub fn replaced_servers(&self) -> BTreeMap<String, String> {
         let replaced = |(key, value): (String, String)| {
             let server = key
-                .strip_prefix("pluginserver_")?
-                .strip_suffix(REPLACES)?
+                .strip_circumfix("pluginserver_", REPLACES)?
                 .strip_suffix('_')?;
             is_own(server).then(|| (server.to_owned(), value))
         };

@@ -147,10 +147,7 @@ fn parse_flow_list(text: &str, open: usize) -> Result<ListNotation, Failure> {
     let line_end = text[open..].find('\n').map_or(text.len(), |i| open + i);
     let code = without_comment(&text[open..line_end]).trim_end();
     let not_one_line = || unsafe_yaml("a list in brackets spans several lines");
-    let inner = code
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'))
-        .ok_or_else(not_one_line)?;
+    let inner = code.strip_circumfix('[', ']').ok_or_else(not_one_line)?;
     let after_bracket = open + "[".len();
     let inside = after_bracket..after_bracket + inner.len();
 
@@ -182,7 +179,7 @@ fn parse_item(text: &str, end: usize, line: Range<usize>) -> Result<Item, Failur
 fn parse_name(text: &str) -> Option<String> {
     let quoted = ['"', '\'']
         .into_iter()
-        .find_map(|q| text.strip_prefix(q)?.strip_suffix(q));
+        .find_map(|q| text.strip_circumfix(q, q));
     let name = quoted.unwrap_or(text);
     let plain = !name.is_empty()
         && name

@@ -44,5 +44,5 @@ fn extract_version(output: &str) -> &str {
     let text = text
         .strip_prefix("Kong")
         .map_or(text, |rest| rest.trim_start_matches([':', ' ']));
-    text.strip_prefix("version:").unwrap_or(text).trim()
+    text.trim_prefix("version:").trim()
 }

@@ -13,7 +13,7 @@ use super::{AdminApi, to_printable_line};
 
 /// A data plane is connected if it reported within this time. It reports its configuration every 30
 /// seconds, and at once after a change.
-const MAX_SILENCE: Duration = Duration::from_secs(60);
+const MAX_SILENCE: Duration = Duration::from_mins(1);
 
 /// A Kong that gets its configuration from a control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -129,7 +129,7 @@ fn parse_labels(mut rest: &[u8]) -> Option<(Labels<'_>, &[u8])> {
     let mut labels = Labels::default();
     // Each round consumes one label, `name="value"`, with the comma before it.
     loop {
-        rest = rest.strip_prefix(b",").unwrap_or(rest);
+        rest = rest.trim_prefix(b",");
         if let Some(after_labels) = rest.strip_prefix(b"}") {
             return Some((labels, after_labels));
         }

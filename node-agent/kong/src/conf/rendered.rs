@@ -177,9 +177,7 @@ pub fn is_rendered_by_kong(name: &str) -> bool {
 
 /// The text of a file, even if a comment in it is not UTF-8.
 pub fn read(path: &Path) -> Option<String> {
-    guarded::read(path)
-        .ok()
-        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    guarded::read(path).ok().map(String::from_utf8_lossy_owned)
 }
 
 /// Whether two directives have the same effect, wherever they stand.

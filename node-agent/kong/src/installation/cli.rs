@@ -369,7 +369,7 @@ async fn read_bounded(stream: Option<impl AsyncRead + Unpin>) -> String {
         // Drain the rest, or the command would block on a full pipe.
         let _broken = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 #[cfg(test)]

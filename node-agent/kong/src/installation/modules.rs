@@ -63,7 +63,7 @@ pub fn list(root: &Path) -> BTreeSet<String> {
 
 /// Lua loads `a/init.lua` as the module `a`.
 pub fn without_init(module: &str) -> &str {
-    module.strip_suffix(".init").unwrap_or(module)
+    module.trim_suffix(".init")
 }
 
 /// Selects the modules that Kong ships; empty if Kong itself is not among them.

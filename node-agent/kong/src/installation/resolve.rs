@@ -222,7 +222,7 @@ fn check_extra_is_found(
     extra: &str,
 ) -> Result<(), Failure> {
     let module = extra.trim_end_matches(".lua");
-    let module = module.strip_suffix("/init").unwrap_or(module);
+    let module = module.trim_suffix("/init");
     let expected = root.join(extra);
     let location = match resolve(lua_path, working_dir, module) {
         Some(file) if file == expected => return Ok(()),

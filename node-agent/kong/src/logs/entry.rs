@@ -140,7 +140,7 @@ impl<'a> ErrorLogEntry<'a> {
 
     /// Parses a message of `ngx.log`: `[lua] init.lua:12: function(): text`.
     pub fn parse_ngx_log(&self) -> Option<LuaMessage<'a>> {
-        let message = self.message.strip_prefix("stream ").unwrap_or(self.message);
+        let message = self.message.trim_prefix("stream ");
         let (source, rest) = message.strip_prefix("[lua] ")?.split_once(": ")?;
         let (file, line) = source.split_once(':')?;
         // The function is optional. If the part before `(): ` has a space, it belongs to the text.

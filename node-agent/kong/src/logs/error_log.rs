@@ -20,7 +20,7 @@ use crate::process;
 /// Bytes that are read at once. A reload that writes more has logged its errors in the first part.
 const MAX_READ: u64 = 8 << 20;
 /// The greatest age of the entries that [`recent_entries`] returns.
-const RECENT: Duration = Duration::from_secs(60);
+const RECENT: Duration = Duration::from_mins(1);
 /// The longest description of a crash that is passed on.
 const MAX_CRASH_CHARS: usize = 60;
 /// How nginx begins a message about a connection that failed.
@@ -280,10 +280,8 @@ fn parse_caught_init_worker_error(entry: &ErrorLogEntry<'_>) -> Option<KongText>
 /// The reason in Kong's `unsafe request processing …; this node must be restarted (REASON)`.
 fn parse_unsafe_request(entry: &ErrorLogEntry<'_>) -> Option<KongText> {
     let rest = kong_init_message(entry)?.strip_prefix(phrases::REQUEST_AFTER_FAILED_INIT)?;
-    let reason = rest
-        .strip_prefix("; this node must be restarted (")
-        .unwrap_or(rest);
-    let reason = reason.strip_suffix(')').unwrap_or(reason);
+    let reason = rest.trim_prefix("; this node must be restarted (");
+    let reason = reason.trim_suffix(')');
     Some(kong_messages::extract_message(reason))
 }
 

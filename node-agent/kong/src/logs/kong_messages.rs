@@ -91,7 +91,7 @@ pub fn find_quotation(message: &str) -> Option<&str> {
 fn after_error(text: &str) -> &str {
     match text.rsplit_once("\nError: ") {
         Some((_, rest)) => rest,
-        None => text.strip_prefix("Error: ").unwrap_or(text),
+        None => text.trim_prefix("Error: "),
     }
 }
 

@@ -206,7 +206,7 @@ mod tests {
                 .expose()
                 .starts_with("in 'plugins': - in entry 1")
         );
-        assert!(rejection.logged_by.elapsed().unwrap() >= Duration::from_secs(3_600));
+        assert!(rejection.logged_by.elapsed().unwrap() >= Duration::from_hours(1));
     }
 
     #[test]

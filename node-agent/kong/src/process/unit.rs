@@ -93,15 +93,15 @@ impl SystemdUnit {
     }
 
     fn starts(&self, prefix: &Path) -> bool {
-        let is_prefix_option = |pair: &[String]| {
-            matches!(pair[0].as_str(), "-p" | "--prefix")
-                && process::is_same_path(Path::new(&pair[1]), prefix)
+        let is_prefix_option = |[option, value]: &[String; 2]| {
+            matches!(option.as_str(), "-p" | "--prefix")
+                && process::is_same_path(Path::new(value), prefix)
         };
         self.is_loaded()
             && self
                 .commands()
                 .iter()
-                .any(|words| words.windows(2).any(is_prefix_option))
+                .any(|words| words.array_windows().any(is_prefix_option))
     }
 
     /// The words of the commands that start and reload it, with its variables filled in.

@@ -72,7 +72,7 @@ fn stays_inside_prefix(path: &str) -> bool {
 }
 
 fn read(path: &Path) -> String {
-    String::from_utf8_lossy(&Rights::own().read(path).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy_owned(Rights::own().read(path).unwrap_or_default())
 }
 
 /// Rewrites the configuration that is rendered in the prefix `scratch` as one text that writes only

@@ -110,8 +110,8 @@ impl Markers {
                 self.sampled.insert(channel);
             }
         }
-        for pair in repeats.windows(2) {
-            self.learn_details(&pair[0], &pair[1]);
+        for [one, other] in repeats.array_windows() {
+            self.learn_details(one, other);
         }
     }
 

@@ -276,7 +276,7 @@ fn restore_headers(
     for line in lines {
         let line = secrets.fill_request(line)?;
         let (name, value) = line.split_once(':').unwrap_or((&line, ""));
-        let value = value.strip_prefix(' ').unwrap_or(value);
+        let value = value.trim_prefix(' ');
         headers.push((name.to_owned(), value.to_owned()));
     }
     Ok(headers)

@@ -51,9 +51,8 @@ fn names_configured_field(run: &Run, call: &Call) -> Option<bool> {
     let (field, _) = rest.split_once('\'')?;
     let line = list_lines_to_error(run, call)?.pop()?;
     let words = Vec::from_iter(split_into_words(line));
-    // In each pair, the first word is the table, and the second its field.
-    let uses = Vec::from_iter(words.windows(2).filter(|pair| pair[1] == field));
-    Some(!uses.is_empty() && uses.iter().all(|pair| CONFIG_NAMES.contains(&pair[0])))
+    let uses = Vec::from_iter(words.array_windows().filter(|[_table, key]| *key == field));
+    Some(!uses.is_empty() && uses.iter().all(|[table, _]| CONFIG_NAMES.contains(table)))
 }
 
 /// Whether the bad value may be data of the consumer. Follows the names in the error's line back

@@ -139,7 +139,7 @@ impl Noise {
             }
         }
         if request.series().is_some() {
-            if outcomes.windows(2).any(|pair| pair[0] != pair[1]) {
+            if outcomes.array_windows().any(|[one, next]| one != next) {
                 self.random_series.insert(position);
             }
             return;

@@ -61,8 +61,8 @@ fn may_define(source: &str, name: &str) -> bool {
 fn has_definition(source: &str, name: &str) -> bool {
     let definitions = [[name, "="], [name, ","], ["function", name]];
     tokens::split(source)
-        .windows(2)
-        .any(|pair| definitions.contains(&[pair[0].text, pair[1].text]))
+        .array_windows()
+        .any(|[one, next]| definitions.contains(&[one.text, next.text]))
 }
 
 /// Whether `line` takes the field `name` from a library, and from nothing else.

@@ -47,5 +47,5 @@ pub(crate) fn list_all<'a, K: Ord>(
 /// single change, as in 200, 429, 429, has a cause, such as a used-up limit or a filled cache.
 pub(crate) fn switches_often<T: PartialEq>(results: impl IntoIterator<Item = T>) -> bool {
     let results = Vec::from_iter(results);
-    results.windows(2).filter(|pair| pair[0] != pair[1]).count() > 1
+    results.array_windows().filter(|[a, b]| a != b).count() > 1
 }

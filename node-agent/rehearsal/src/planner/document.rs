@@ -246,7 +246,7 @@ impl Contents {
 fn list_named_consumers(fields: &Value) -> Vec<String> {
     let mut names = Vec::new();
     for (field, value) in row::sort_fields(fields) {
-        let singular = field.strip_suffix('s').unwrap_or(field);
+        let singular = field.trim_suffix('s');
         if CONSUMER_FIELDS
             .iter()
             .any(|end| field.ends_with(end) || singular.ends_with(end))

@@ -134,7 +134,7 @@ impl<'a> Parser<'a> {
     /// Skips white space, and then `token` if it is next. Returns whether it was.
     fn skip(&mut self, token: &str) -> bool {
         let text = self.rest.trim_start();
-        self.rest = text.strip_prefix(token).unwrap_or(text);
+        self.rest = text.trim_prefix(token);
         text.starts_with(token)
     }
 }

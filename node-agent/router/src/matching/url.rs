@@ -52,7 +52,7 @@ fn may_need_normalizing(path: &str) -> bool {
     let bytes = path.as_bytes();
     memchr::memchr2(b'%', b'.', bytes).is_some()
         && bytes
-            .windows(2)
+            .array_windows()
             .any(|pair| matches!(pair, [b'%', _] | [b'/', b'.']))
 }
 
@@ -74,7 +74,7 @@ fn decode_unreserved(path: &str) -> String {
         }
         rest = after_escape;
     }
-    String::from_utf8_lossy(&decoded).into_owned()
+    String::from_utf8_lossy_owned(decoded)
 }
 
 /// The byte that the escape at the start of `text` stands for.

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 const LOG_FORMAT: &str =
     "$sent_http_kong_route_name $status $request_method $host $http_host $request";
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_mins(3);
 
 pub struct Kong {
     pub version: (u16, u16),

@@ -37,10 +37,10 @@ use reporting::{report_differences, report_healed_drift};
 const MAX_READ_BACK: usize = 10;
 /// Pause before a rejected configuration is written again. The cause may be gone by then, for
 /// example a plugin that was not loaded.
-const REFUSAL_RETRY_PAUSE: Duration = Duration::from_secs(60);
+const REFUSAL_RETRY_PAUSE: Duration = Duration::from_mins(1);
 /// After this time, a complete comparison is made even if no entity changed: a plugin can get
 /// another schema.
-const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(600);
+const FULL_COMPARISON_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Runs rounds, and keeps what one round needs from the last.
 pub(super) struct ConfigWorker {

@@ -17,7 +17,7 @@ use tokio::process::Command;
 use crate::packages::work_dir::WorkDir;
 
 /// Time limit of one command. A rock of two thousand files takes a few seconds.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(2);
 /// Most characters of its output that an error quotes.
 const MAX_QUOTED_CHARS: usize = 2_000;
 const CONFIG: &str = "hooks_enabled = false\nlocal_by_default = false\nrocks_servers = {}\n";
@@ -53,7 +53,7 @@ pub(super) async fn run_bin(
     group.detach();
 
     if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        return Ok(String::from_utf8_lossy_owned(output.stdout));
     }
     let text = quote_error(&output);
     Err(Failure::new(

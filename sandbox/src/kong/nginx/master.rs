@@ -21,7 +21,7 @@ use crate::kong::{access_log, log, prefix, raw, version};
 /// Old workers are told to drain this long after the new ones started.
 const HANDOVER_DELAY: Duration = Duration::from_millis(100);
 /// How long the master sleeps when nothing is due.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 /// Workers that are still alive this long after a fast stop are killed.
 const KILL_AFTER: Duration = Duration::from_secs(5);
 

@@ -17,7 +17,7 @@ impl LineTree {
     /// The line of a path such as `config.paths[0].name` or `config.paths.0.name`, or of the
     /// nearest field around it.
     pub fn find(&self, path: &str) -> FileLine {
-        let path = path.strip_prefix('.').unwrap_or(path);
+        let path = path.trim_prefix('.');
         self.find_child(path)
             .map_or(self.at, |(field, rest)| field.find(rest))
     }
@@ -33,11 +33,11 @@ impl LineTree {
     }
 
     fn find_element<'a>(&self, path: &'a str) -> Option<(&LineTree, &'a str)> {
-        let path = path.strip_prefix('[').unwrap_or(path);
+        let path = path.trim_prefix('[');
         let digits = path.bytes().take_while(u8::is_ascii_digit).count();
         let (index, rest) = path.split_at(digits);
         let element = self.children.get(index.parse::<usize>().ok()?)?;
-        Some((element, rest.strip_prefix(']').unwrap_or(rest)))
+        Some((element, rest.trim_prefix(']')))
     }
 
     /// A key may contain dots, so the longest matching key wins.

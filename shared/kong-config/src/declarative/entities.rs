@@ -239,7 +239,7 @@ pub(super) fn singular(kind: &str) -> &str {
     if kind == "key_sets" {
         "set"
     } else {
-        kind.strip_suffix('s').unwrap_or(kind)
+        kind.trim_suffix('s')
     }
 }
 

@@ -76,7 +76,7 @@ impl<'a> ScopeIndex<'a> {
         let mut matches: BTreeSet<&str> = names.ids_of(text).iter().copied().collect();
         matches.extend(names.find_id(text));
         if matches.is_empty() && kind == ScopeKind::Consumer {
-            let custom_id = text.strip_prefix(CUSTOM_ID).unwrap_or(text);
+            let custom_id = text.trim_prefix(CUSTOM_ID);
             matches.extend(self.custom_ids.ids_of(custom_id));
         }
         if matches.len() > 1 {

@@ -10,7 +10,7 @@ use super::{cases, env};
 
 /// Far more than any of these needs on a busy machine, and far less than a reader takes that
 /// repeats its work.
-const TIME_LIMIT: Duration = Duration::from_secs(60);
+const TIME_LIMIT: Duration = Duration::from_mins(1);
 
 fn read_within_time_limit(bytes: &[u8]) -> Result<DeckContents, Vec<DeckProblem>> {
     let start = Instant::now();

@@ -36,11 +36,11 @@ use restrictions::{check_can_cross_sign, check_usable, has_name_constraints};
 
 /// How long the certificate of a member or an agent is valid. It is renewed after half of that
 /// time.
-pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(7 * 24);
 /// How long an authority is valid.
-const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
+const AUTHORITY_LIFETIME: Duration = Duration::from_hours(3650 * 24);
 /// Certificates are valid from this long ago on, because clocks differ.
-const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW: Duration = Duration::from_hours(1);
 /// Most former authorities whose clients still accept the present one. Verifiers limit the length
 /// of a chain.
 const MAX_PREDECESSORS: usize = 4;

@@ -140,10 +140,7 @@ impl Keys {
     /// `CERTIFICATE_FOREIGN`, `NOT_ENCRYPTED`, …
     pub async fn connect(&self, host: &str, io: Io, alpn: Alpn) -> io::Result<Io> {
         // A URL has an IPv6 address in brackets; a certificate does not.
-        let host = host
-            .strip_prefix('[')
-            .and_then(|h| h.strip_suffix(']'))
-            .unwrap_or(host);
+        let host = host.strip_circumfix('[', ']').unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let mut config = self.loaded().client.clone();
         config.alpn_protocols = alpn.names();

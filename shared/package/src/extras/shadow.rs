@@ -17,7 +17,7 @@ const IN_USE: [(u16, u16); 2] = [(2, 8), KnownKong::NEWEST];
 /// The name under which Lua finds the file.
 pub fn module_name(path: &str) -> String {
     let bare = module_stem(path).unwrap_or(path);
-    bare.strip_suffix("/init").unwrap_or(bare).replace('/', ".")
+    bare.trim_suffix("/init").replace('/', ".")
 }
 
 /// Whether all of `kongs` have the module, so that a plugin needs no copy of it.

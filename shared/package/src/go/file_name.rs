@@ -43,8 +43,5 @@ fn is_platform(text: &str) -> bool {
 
 /// Such as `64` or `v1`.
 fn is_number(word: &str) -> bool {
-    word.strip_prefix('v')
-        .unwrap_or(word)
-        .parse::<u32>()
-        .is_ok()
+    word.trim_prefix('v').parse::<u32>().is_ok()
 }

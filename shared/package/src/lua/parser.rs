@@ -28,7 +28,7 @@ pub enum Syntax {
 
 /// Appends the nodes of a file to the program.
 pub fn add_file<'a>(program: &mut Program<'a>, file: &'a str, source: &'a [u8]) -> Syntax {
-    let code = source.strip_prefix(BYTE_ORDER_MARK).unwrap_or(source);
+    let code = source.trim_prefix(BYTE_ORDER_MARK);
     let (tokens, mut spans) = tokenize(code);
     let mark_length = source.len() - code.len();
     for span in &mut spans {

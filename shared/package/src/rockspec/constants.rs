@@ -270,8 +270,8 @@ fn parse_whole_number(literal: &[u8]) -> Option<RockspecValue> {
 /// Whether a string literal has only escapes that the tokenizer decodes exactly as Lua does.
 fn has_only_simple_escapes(literal: &[u8]) -> bool {
     literal
-        .windows(2)
-        .all(|pair| pair[0] != b'\\' || b"nrt\\\"'".contains(&pair[1]))
+        .array_windows()
+        .all(|[byte, next]| *byte != b'\\' || b"nrt\\\"'".contains(next))
 }
 
 /// Roughly the bytes of a copy.

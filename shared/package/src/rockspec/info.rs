@@ -48,7 +48,7 @@ impl RockspecInfo {
     pub fn read(file: &str, text: &[u8], lua: &dyn Evaluator) -> Result<Self, Fault> {
         let globals = lua.evaluate(file, text)?;
         let no_directory = "";
-        let stem = file.strip_suffix(".rockspec").unwrap_or(file);
+        let stem = file.trim_suffix(".rockspec");
         let spec = Rockspec::of(no_directory, stem, &globals)?;
 
         // `for_linux` yields a table and then its overrides for Unix and Linux, so the last wins.

@@ -165,8 +165,8 @@ fn add_c_sources_or_data(spec: &mut Rockspec, key: &Key, files: &[&str]) {
 
 /// `kong.plugins.x.a` for `kong/plugins/x/a.lua` and `kong/plugins/x/a/init.lua`.
 fn plugin_module_name(place: path::PluginPath<'_>) -> String {
-    let without_extension = place.rest.strip_suffix(".lua").unwrap_or(place.rest);
+    let without_extension = place.rest.trim_suffix(".lua");
     let dotted = without_extension.replace('/', ".");
-    let rest = dotted.strip_suffix(".init").unwrap_or(&dotted);
+    let rest = dotted.trim_suffix(".init");
     format!("kong.plugins.{}.{rest}", place.name)
 }

@@ -52,7 +52,7 @@ impl FromStr for Digest {
 
     /// With or without the `sha256:` prefix.
     fn from_str(s: &str) -> Result<Self, DigestError> {
-        let digits = s.strip_prefix(PREFIX).unwrap_or(s);
+        let digits = s.trim_prefix(PREFIX);
         let mut bytes = [0; 32];
         hex::decode_to_slice(digits, &mut bytes)
             .map_err(|_| DigestError(s.chars().take(100).collect()))?;

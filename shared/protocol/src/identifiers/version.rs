@@ -50,7 +50,7 @@ struct ParsedVersion<'a> {
 
 impl<'a> ParsedVersion<'a> {
     fn parse(version: &'a str) -> Option<Self> {
-        let version = version.strip_prefix('v').unwrap_or(version);
+        let version = version.trim_prefix('v');
         if version.starts_with("0.0.0-") {
             return None;
         }

@@ -171,10 +171,7 @@ impl LuaError {
             return false;
         };
         let (middle, suffix) = rest.rsplit_once(SCRUBBED).unwrap_or(("", rest));
-        let other_middle = other
-            .pattern
-            .strip_prefix(prefix)
-            .and_then(|text| text.strip_suffix(suffix));
+        let other_middle = other.pattern.strip_circumfix(prefix, suffix);
         other_middle.is_some_and(|text| contains_unscrubbed_parts(text, middle))
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kctl_net::tls::{Authority, Material, new_key};
 use kctl_protocol::certificate::CertificateSubject;
 
-const VALIDITY: Duration = Duration::from_secs(86_400);
+const VALIDITY: Duration = Duration::from_hours(24);
 
 /// Issues a certificate like those of members and agents. `subject` is `member/ID` or `node/ID`.
 pub fn issue(authority: &Authority, subject: &str) -> Material {

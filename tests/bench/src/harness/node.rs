@@ -18,7 +18,7 @@ const WORKERS: usize = 2;
 /// It has an entity, because Kong with an empty configuration is never ready.
 const DECLARATIVE_FILE: &str =
     "_format_version: '3.0'\nservices:\n- name: s\n  url: http://127.0.0.1:9\n";
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Where a Kong without a database gets its configuration from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,7 +37,7 @@ use crate::harness::node::{ConfigSource, Node};
 use crate::harness::report::Report;
 use crate::harness::{certificates, plugin};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const NODE: &str = "n1";
 
 /// An agent with its leader and its node.

@@ -39,7 +39,7 @@ const REASONS: [Code; 2] = [Code::FILES_CHANGED, Code::FILES_MISSING];
 /// different phases.
 const STAGGER: Duration = Duration::from_millis(130);
 /// How long a change may take before the run ends as broken.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Measures `rounds` of each figure with `count` agents. Then keeps the cluster running for `keep`.
 pub fn run(report: &mut Report, rounds: usize, count: usize, keep: Duration) {

@@ -23,7 +23,7 @@ const GROWTH_TARGET: Target = Target::AtMost(12.0);
 const SET_TARGET: Target = Target::AtMost(2.0);
 /// A round that creates all configurations can take a minute.
 const MAX_SLOW_ROUNDS: usize = 3;
-const LOAD_TIMEOUT: Duration = Duration::from_secs(300);
+const LOAD_TIMEOUT: Duration = Duration::from_mins(5);
 
 struct Measurement {
     load_seconds: f64,

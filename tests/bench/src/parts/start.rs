@@ -16,7 +16,7 @@ use crate::harness::report::{Report, Target};
 const TARGET: Target = Target::AtMost(1000.0);
 const PLUGINS: [&str; 5] = ["first", "second", "third", "fourth", "fifth"];
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Measures `rounds` of both starts, with a real Kong or the stand-in.
 pub fn run(report: &mut Report, real_kong: Option<&Path>, rounds: usize) {

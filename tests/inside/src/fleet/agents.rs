@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Open files of a process besides one connection for each agent.
 const OTHER_FILES: u64 = 500;
 /// How long to wait for all agents before the run ends as broken.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The Lua modules that each agent reports for its Kong, once in a session. The names are made up,
 /// but there are as many as in Kong 3.9, so that the message has a realistic size.

@@ -148,7 +148,7 @@ fn neither_a_deleted_route_nor_a_dead_machine_blocks_an_undo() {
     let plan = run(cluster, "undo 2 --dry-run");
     signal(&node.agent_pid, "CONT");
     // The leader gives an agent that still reports a minute to answer.
-    assert!(start.elapsed() < Duration::from_secs(60), "{plan:?}");
+    assert!(start.elapsed() < Duration::from_mins(1), "{plan:?}");
     assert_contains(&plan.ok(), "gate 2.0.0 → 1.0.0");
 
     run(cluster, "undo 2").ok();

@@ -435,7 +435,7 @@ fn a_kong_conf_that_kong_does_not_use_is_detected() {
         .replace("anonymous_reports = off", "anonymous_reports = on")
         .replace("admin_gui_listen = off\n", "");
     fs::write(&other, text + "log_level = debug\n").unwrap();
-    let an_hour_ago = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
+    let an_hour_ago = std::time::SystemTime::now() - std::time::Duration::from_hours(1);
     fs::File::options()
         .append(true)
         .open(&other)

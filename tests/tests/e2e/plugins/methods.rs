@@ -32,7 +32,7 @@ fn luarocks(tree: &Path, args: &[&str]) -> String {
     let output = command
         .output()
         .expect("luarocks is installed (tests/run does it)");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// The directory from which a node's Kong loads the plugin.

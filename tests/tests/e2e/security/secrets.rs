@@ -271,7 +271,7 @@ impl Scene {
             );
         }
         for file in files {
-            let text = String::from_utf8_lossy(&fs::read(&file).unwrap_or_default()).into_owned();
+            let text = String::from_utf8_lossy_owned(fs::read(&file).unwrap_or_default());
             assert_none(
                 &text,
                 &[&SECRETS[..], &[PUBLIC]].concat(),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// A report has a few kilobytes.
 const CAPACITY: usize = 64;
 /// Enough to read a preview and confirm it. Routes may change meanwhile, which the leader cannot see.
-const LIFETIME: Duration = Duration::from_secs(300);
+const LIFETIME: Duration = Duration::from_mins(5);
 
 /// What was rehearsed.
 #[derive(Clone, Debug, PartialEq, Eq)]

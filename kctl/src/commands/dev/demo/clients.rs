@@ -15,7 +15,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 /// Limits all clients together to 100 requests a second, because the nodes share one machine.
 const PAUSE_PER_CLIENT: Duration = Duration::from_millis(10);
 /// A slow answer on a busy machine must not count as a lost request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The HTTP status of an answer, or `None` if the request got no answer.
 type Status = Option<u16>;

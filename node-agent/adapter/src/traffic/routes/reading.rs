@@ -33,7 +33,7 @@ use crate::node::KongNode;
 use crate::traffic::listeners::{StreamListeners, has_proxy};
 
 /// A node whose last request is older than this counts as idle when the agent starts.
-const RECENT_TRAFFIC: Duration = Duration::from_secs(60);
+const RECENT_TRAFFIC: Duration = Duration::from_mins(1);
 
 /// Changes with the configuration of a node without a database.
 #[derive(Debug, PartialEq, Eq)]

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 /// About 100 times as long as Kong needs to send a row, so readings take about 1% of the time.
 const INTERVAL_PER_ROW: Duration = Duration::from_millis(30);
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_INTERVAL: Duration = Duration::from_secs(600);
+const MAX_INTERVAL: Duration = Duration::from_mins(10);
 /// After a request of an unknown route, the pause is this many times shorter.
 const HURRY_FACTOR: u32 = 10;
 /// Comparing the version of a configuration costs at most one request for `/status`.
 const VERSION_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the backoff after failures. They can persist, as when the agent's token lacks a right.
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
 
 /// The reason for a reading. Later variants are more urgent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

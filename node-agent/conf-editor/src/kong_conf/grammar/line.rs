@@ -105,7 +105,7 @@ pub fn lines(text: &[u8]) -> (Vec<ConfLine>, Option<usize>) {
     for (number, with_newline) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
         let start = end;
         end += with_newline.len();
-        let file_line = with_newline.strip_suffix(b"\n").unwrap_or(with_newline);
+        let file_line = with_newline.trim_suffix(b"\n");
         let non_blank_range = trim(file_line);
         let is_blank_or_comment =
             non_blank_range.is_empty() || matches!(file_line[non_blank_range.start], b';' | b'#');

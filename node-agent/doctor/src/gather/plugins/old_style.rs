@@ -15,7 +15,7 @@ pub(super) fn find_old_style_sign(file: &Path, directory: &Path) -> Option<Strin
         return None;
     }
     let text = guarded::read_to_string(file).ok()?;
-    let shown = file.strip_prefix(directory).unwrap_or(file).display();
+    let shown = file.trim_prefix(directory).display();
 
     let code = text.lines().map(without_comment);
     if code.clone().any(requires_base_plugin) {

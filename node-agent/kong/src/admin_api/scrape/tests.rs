@@ -137,8 +137,8 @@ proptest! {
         cuts.sort_unstable();
 
         let mut scrape = Scrape::default();
-        for piece in cuts.windows(2) {
-            scrape.feed(&text.as_bytes()[piece[0]..piece[1]]);
+        for &[start, end] in cuts.array_windows() {
+            scrape.feed(&text.as_bytes()[start..end]);
         }
 
         let totals = sum(scrape).map(|counts| (counts.answers(), counts.server_errors));

@@ -89,7 +89,7 @@ impl Reader<'_> {
             .read_to_end(&mut bytes)
             .ok()?;
         self.bytes_left -= bytes.len() as u64;
-        Some(String::from_utf8_lossy(&bytes).into_owned())
+        Some(String::from_utf8_lossy_owned(bytes))
     }
 }
 

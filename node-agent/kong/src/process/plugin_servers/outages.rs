@@ -180,8 +180,7 @@ fn parse_exit(entry: ErrorLogEntry<'_>) -> Option<Exit<'_>> {
     }
     let text = first_line(message.text);
     let text = text
-        .strip_prefix("[pluginserver] ")
-        .unwrap_or(text)
+        .trim_prefix("[pluginserver] ")
         .strip_prefix("external pluginserver ")?;
 
     // The name is in single or in double quotation marks.

@@ -135,7 +135,7 @@ impl GoServer {
 
     /// What it has printed since the last call.
     pub fn take_output(&self) -> String {
-        String::from_utf8_lossy(&std::mem::take(&mut *self.output.lock())).into_owned()
+        String::from_utf8_lossy_owned(std::mem::take(&mut *self.output.lock()))
     }
 }
 

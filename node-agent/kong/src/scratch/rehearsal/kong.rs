@@ -281,7 +281,7 @@ impl RehearsalKong {
             // If this fails, the rest counts for the next request.
             let _skipped = self.error_log.seek(SeekFrom::End(0));
         }
-        let mut log = String::from_utf8_lossy(&bytes).into_owned();
+        let mut log = String::from_utf8_lossy_owned(bytes);
         log.extend(self.servers.iter().map(GoServer::take_output));
         log
     }

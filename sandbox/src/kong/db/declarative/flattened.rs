@@ -151,7 +151,7 @@ fn build_row(kind: &str, entity: Value, error: Map<String, Value>) -> Value {
 }
 
 fn singular(kind: &str) -> &str {
-    kind.strip_suffix('s').unwrap_or(kind)
+    kind.trim_suffix('s')
 }
 
 fn is_id(value: &Value) -> bool {

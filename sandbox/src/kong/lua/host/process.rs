@@ -156,7 +156,7 @@ pub fn hostname() -> String {
 
 /// The log message for a timer that threw. Kong 3 runs timers in a library that logs no stack.
 fn timer_error(error: &str) -> String {
-    let error = error.strip_prefix("runtime error: ").unwrap_or(error);
+    let error = error.trim_prefix("runtime error: ");
     if !crate::kong::version::is_at_least(3, 0, 0) {
         return format!("lua entry thread aborted: runtime error: {error}");
     }

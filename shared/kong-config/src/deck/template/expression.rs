@@ -75,7 +75,7 @@ fn tokenize(text: &str) -> Result<(Vec<Token>, usize), ExpressionError> {
     };
     let mut tokens = Vec::new();
     // The caller handles the dashes of `${{- ` and ` -}}`, which trim white space.
-    let mut rest = text.strip_prefix("- ").unwrap_or(text);
+    let mut rest = text.trim_prefix("- ");
 
     while tokens.len() < MAX_TOKENS {
         rest = rest.trim_start_matches([' ', '\t']);

@@ -36,7 +36,7 @@ pub(super) fn format_block_scalar(text: &str, indent: usize) -> Option<String> {
         1 => "|\n",
         _ => "|+\n",
     });
-    for line in text.strip_suffix('\n').unwrap_or(text).split('\n') {
+    for line in text.trim_suffix('\n').split('\n') {
         let indent = if line.is_empty() { 0 } else { indent };
         let _ = writeln!(block, "{:indent$}{line}", "");
     }

@@ -159,8 +159,8 @@ impl Trail {
         // Leave out the newest span, because more answers of its time may still arrive.
         let complete = &self.spans[..self.spans.len() - 1];
         let losses = complete
-            .windows(2)
-            .map(|pair| measure_loss(&pair[0], &pair[1]));
+            .array_windows()
+            .map(|[older, newer]| measure_loss(older, newer));
         let least_loss = losses.enumerate().min_by(|(_, a), (_, b)| a.total_cmp(b));
         if let Some((index, _)) = least_loss {
             let newer = self.spans.remove(index + 1);

@@ -14,7 +14,7 @@ use kctl_tests::process::{signal, stop};
 use kctl_tests::workers::{Workers, master_pid};
 use reqwest::Method;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The nodes of a development cluster, without their agents.

@@ -83,7 +83,7 @@ fn deploy(node: &DevNode, new_lines: &str) {
         };
     }
     // The list of plugins is last. Without an element, it would be null.
-    fs::write(path, content.strip_suffix("plugins:\n").unwrap_or(&content)).unwrap();
+    fs::write(path, content.trim_suffix("plugins:\n")).unwrap();
 
     replace_workers(Path::new(&node.prefix), || {
         // Without `-c`, Kong keeps its entities and does not read the file.

@@ -179,6 +179,24 @@ fn add_load_balancer_hooks(cluster: &Cluster, node: &DevNode) -> std::path::Path
     dir
 }
 
+/// A Kong that an agent starts inherits the switch.
+#[test]
+fn an_agent_neither_switches_huge_pages_off_nor_asks_for_them() {
+    let read_switch = |pid: &str| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let line = status.lines().find(|line| line.starts_with("THP_enabled"));
+        line.map(str::to_owned)
+    };
+    let cluster = Cluster::start(1, 1);
+    let agent = cluster.nodes()[0].agent_pid.to_string();
+
+    assert_eq!(read_switch(&agent), read_switch("self"));
+
+    let mappings = fs::read_to_string(format!("/proc/{agent}/smaps")).unwrap();
+    let mut flags = mappings.lines().filter(|line| line.starts_with("VmFlags"));
+    assert_eq!(flags.find(|line| line.contains(" hg")), None);
+}
+
 #[test]
 fn a_node_is_drained_while_its_kong_reloads() {
     let cluster = Cluster::start(1, 2);

@@ -523,8 +523,10 @@ fn a_stopped_kong_and_a_stale_pid_file_are_told_apart() {
     .unwrap();
     let finding = expect_first_finding(&node, "STALE_PID_FILE");
 
-    // The message quotes that process's command line, which has the name of this test.
-    assert_contains(finding["message"].as_str().unwrap(), "doctor");
+    // The message quotes the start of that process's command line.
+    let message = finding["message"].as_str().unwrap();
+    let executable = std::env::args().next().unwrap();
+    assert_contains(message, &executable[..executable.floor_char_boundary(40)]);
     let (_, report) = doctor(&node, &["--fix"]);
     assert_eq!(finding_codes(&report), ["KONG_DOWN"], "{report:#}");
     assert!(node.pid().is_none());

@@ -64,7 +64,8 @@ impl RocksCredentials {
         } else {
             format!("Bearer {secret}")
         };
-        let mut header = HeaderValue::try_from(header).map_err(|e| invalid(e.to_string()))?;
+        let mut header =
+            HeaderValue::try_from(header.into_bytes()).map_err(|e| invalid(e.to_string()))?;
         header.set_sensitive(true);
         Ok(Some(header))
     }

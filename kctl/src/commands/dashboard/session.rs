@@ -94,7 +94,8 @@ mod tests {
             panic!("no login")
         };
         let cookies = format!("theme=é; {}", cookie.split(';').next().unwrap());
-        let headers = HeaderMap::from_iter([(header::COOKIE, cookies.parse().unwrap())]);
+        let cookies = cookies.into_bytes().try_into().unwrap();
+        let headers = HeaderMap::from_iter([(header::COOKIE, cookies)]);
 
         assert!(session.is_logged_in(&headers, owner));
         assert!(!session.is_logged_in(&headers, LocalPeer { uid: Some(1001) }));

@@ -67,7 +67,7 @@ async fn request_status(
     let method = method.map_err(|error| error.to_string())?;
     let mut request = client.request(method, format!("{}{}", proxy.url(), probe.path));
     for (name, value) in &probe.headers {
-        request = request.header(name, value);
+        request = request.header(name, value.as_bytes());
     }
 
     // The sampler may read the log's line before the response arrives here.

@@ -49,8 +49,8 @@ impl AdminCredentials {
             .and_then(|opened| file::read_open(&opened, file::MAX_SETTINGS_BYTES))
             .and_then(file::decode)
             .map_err(|e| unusable(&e))?;
-        let mut value =
-            HeaderValue::from_str(text.trim()).map_err(|_| unusable(&"not a valid token"))?;
+        let mut value = HeaderValue::from_bytes(text.trim().as_bytes())
+            .map_err(|_| unusable(&"not a valid token"))?;
         value.set_sensitive(true);
         Ok(Some(value))
     }

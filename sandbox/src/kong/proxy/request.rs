@@ -149,7 +149,7 @@ impl LuaRequest {
             let values: Vec<String> = entry.get("values").unwrap_or_default();
             headers.remove(&name);
             for value in values {
-                if let Ok(value) = HeaderValue::from_str(&value) {
+                if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
                     headers.append(&name, value);
                 }
             }
@@ -297,7 +297,7 @@ fn text_headers_from_lua(table: &Table) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, values) in header_entries::<Vec<String>>(table) {
         for value in values {
-            if let Ok(value) = HeaderValue::from_str(&value) {
+            if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
                 headers.append(&name, value);
             }
         }

@@ -104,7 +104,7 @@ fn parse_header(line: &str) -> Result<(String, String), Fault> {
     let (name, value) = line.split_once(':').ok_or_else(malformed)?;
     let name = name.trim().parse::<HeaderName>().map_err(|_| malformed())?;
     let value = value.trim();
-    if HeaderValue::from_str(value).is_err() {
+    if HeaderValue::from_bytes(value.as_bytes()).is_err() {
         return Err(malformed());
     }
     Ok((name.to_string(), value.to_owned()))

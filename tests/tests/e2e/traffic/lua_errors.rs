@@ -91,7 +91,7 @@ fn a_release_that_throws_stops_at_the_node_with_traffic() {
         );
         assert!(output.stderr.contains(LUA_ERROR), "{code}: {output:?}");
         // The clients' URLs contain this secret.
-        assert!(!output.stderr.contains("opensesame"), "{output:?}");
+        assert!(!output.stderr.contains("opensesam"), "{output:?}");
     }
 
     // Only the canary reloaded: twice for each release.
@@ -215,7 +215,7 @@ fn later_errors_show_with_the_command_that_ends_them() {
 fn probes_check_a_quiet_route() {
     let cluster = start_serving(2);
     let guard = "function Handler:access() local get = kong.request.get_header return \
-        kong.response.exit(get('apikey') == 'opensesame' and get('host') \
+        kong.response.exit(get('apikey') == 'opensesamé' and get('host') \
         == 'shop.test' and 200 or 401) end";
     let probe = [
         "--probe",
@@ -223,7 +223,7 @@ fn probes_check_a_quiet_route() {
         "--probe-host",
         "shop.test",
         "--probe-header",
-        "apikey: opensesame",
+        "apikey: opensesamé",
     ];
 
     // The probe needs its host and its header to pass, and the header's value is never shown.
@@ -240,12 +240,7 @@ fn probes_check_a_quiet_route() {
             .all(|words| output.stdout.contains(words)),
         "{output:?}"
     );
-    assert!(
-        !cluster
-            .newest_operation()
-            .to_string()
-            .contains("opensesame")
-    );
+    assert!(!cluster.newest_operation().to_string().contains("opensesam"));
 
     // A probe with the expected status still reveals an error in the log phase.
     let throws_in_log_phase = "function Handler:log(conf) return conf.limits.minute end";

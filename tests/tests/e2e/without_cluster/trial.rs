@@ -61,6 +61,21 @@ fn a_trial_shows_the_answer_the_upstream_and_the_log() {
 }
 
 #[test]
+fn a_header_with_letters_outside_ascii_reaches_the_plugin() {
+    let temp = tempfile::tempdir().unwrap();
+    let code = "function Handler:access()
+  kong.service.request.set_header('x-user', kong.request.get_header('x-name') .. ' é')
+end";
+    let source = plugins::with_code(temp.path(), "names", "1.0.0", code);
+
+    let args = ["--probe=/", "--probe-header=x-name: Zoë", "-ojson"];
+    let result: Value = serde_json::from_str(&try_plugin(&source, &args).ok()).unwrap();
+
+    let headers = &result["requests"][0]["upstream"]["headers"];
+    assert_eq!(headers["x-user"][0], "Zoë é");
+}
+
+#[test]
 fn a_trial_fails_for_a_status_a_field_an_error_or_an_opened_route() {
     let temp = tempfile::tempdir().unwrap();
     let guard = plugins::with_code(temp.path(), "guard", "1.0.0", GUARD);

@@ -169,7 +169,10 @@ impl Observer {
         let request = self
             .control_client
             .get(BASE_URL)
-            .header(CONTROL_HEADER, serde_json::json!(control).to_string())
+            .header(
+                CONTROL_HEADER,
+                serde_json::json!(control).to_string().into_bytes(),
+            )
             .timeout(limit.mul_f64(self.slowdown));
         let response = request.send().await.map_err(classify_error)?;
         let body = response.bytes().await.map_err(classify_error)?;
@@ -196,7 +199,7 @@ impl Observer {
             .client
             .request(method, format!("{BASE_URL}{}", head.path));
         for (name, value) in &head.headers {
-            outgoing = outgoing.header(name, value);
+            outgoing = outgoing.header(name, value.as_bytes());
         }
 
         // On an open connection, a body that is too short would look like a hang.

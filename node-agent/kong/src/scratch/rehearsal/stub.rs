@@ -140,7 +140,7 @@ fn build_response(reply: &StubReply) -> Response<String> {
     for (name, value) in &reply.headers {
         // Names and values may come from a plugin's code, and so be invalid.
         if let Ok(name) = HeaderName::from_bytes(name.as_bytes())
-            && let Ok(value) = HeaderValue::from_str(value)
+            && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
         {
             response.headers_mut().append(name, value);
         }

@@ -72,7 +72,7 @@ fn add_forwarding_headers(
         ("x-kong-request-id", request.id()),
     ];
     for (name, value) in forwarded {
-        if let Ok(value) = HeaderValue::from_str(&value) {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
             headers.insert(HeaderName::from_static(name), value);
         }
     }

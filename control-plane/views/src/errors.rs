@@ -67,7 +67,13 @@ pub(super) fn add_harm(
 ) {
     // The leader finds harm in the figures of the whole node, and in those of single routes.
     let mut node_harms = later::find_harm(sources.state, sources.fleet, node, sources.now);
-    for problem in fixes.list_on_routes(sources, group) {
+    // Judging routes reads the reports of the whole group, and names only nodes with a suspicion.
+    let route_problems = if later::routes::has_suspicion(sources.fleet, node) {
+        fixes.list_on_routes(sources, group)
+    } else {
+        &[]
+    };
+    for problem in route_problems {
         if problem.nodes.contains(node) {
             // The figures of the whole node show the same harm, less exactly.
             node_harms.retain(|harm| harm.failure.code != problem.failure.code);

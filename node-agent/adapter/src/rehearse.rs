@@ -81,7 +81,7 @@ impl ScratchTester {
         }
 
         let known_schemas = self.node.schemas().of(wanted);
-        let document = fit_document(&self.node, plan.new_document(), &known_schemas);
+        let document = fit_document(&self.node, plan.document_of_new_side(), &known_schemas);
         let mut result = self
             .compare_releases(&plan, &document, wanted, rehearsal)
             .await;
@@ -98,7 +98,7 @@ impl ScratchTester {
             preflight_ended.notified().await;
             self.boot_to_learn_schemas(&[wanted]).await;
             let learnt_schemas = self.node.schemas().of(wanted);
-            let refitted = fit_document(&self.node, plan.new_document(), &learnt_schemas);
+            let refitted = fit_document(&self.node, plan.document_of_new_side(), &learnt_schemas);
             if refitted != document {
                 result = self
                     .compare_releases(&plan, &refitted, wanted, rehearsal)

@@ -23,8 +23,8 @@ use crate::stubs::StubAnswers;
 #[derive(Clone, Debug, Default)]
 pub struct RehearsalPlan {
     pub subject: RehearsalSubject,
-    /// The former side's document; the new side has [`Self::new_document`]. Each kind of entity is
-    /// a list at the top.
+    /// The former side's document; the new side has [`Self::document_of_new_side`]. Each kind of
+    /// entity is a list at the top.
     pub document: Value,
     /// The document's routes, by id.
     pub routes: BTreeMap<String, PlannedRoute>,
@@ -50,7 +50,7 @@ pub struct RehearsalPlan {
 
 impl RehearsalPlan {
     /// The declarative configuration of the new side.
-    pub fn new_document(&self) -> &Value {
+    pub fn document_of_new_side(&self) -> &Value {
         match &self.subject {
             RehearsalSubject::Releases => &self.document,
             RehearsalSubject::ReleasesAndValues(new) | RehearsalSubject::Configurations(new) => new,
@@ -88,7 +88,7 @@ impl RehearsalPlan {
     pub(crate) fn list_documents(&self) -> Vec<&Value> {
         match &self.subject {
             RehearsalSubject::Releases => vec![&self.document],
-            _ => vec![&self.document, self.new_document()],
+            _ => vec![&self.document, self.document_of_new_side()],
         }
     }
 

@@ -1,6 +1,6 @@
 //! Gathers what every rehearsal needs from this node: its settings, and the plugins that each of
 //! the two temporary Kongs loads. One runs the gateway before the change, the other after it. The
-//! plan has a declarative configuration for each: `document` and `new_document`.
+//! plan has a declarative configuration for each: `document` and `document_of_new_side`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -90,7 +90,7 @@ pub(super) fn list_plugins_in_use(plan: &RehearsalPlan, dialect: &Dialect) -> BT
     let needed = list_needed_plugins(&plan.document);
     plugins.extend(needed.into_iter().map(String::from));
     // An `ordering` may name a bundled plugin that no rehearsed route has.
-    for document in [&plan.document, plan.new_document()] {
+    for document in [&plan.document, plan.document_of_new_side()] {
         let configs = document["plugins"].as_array().into_iter().flatten();
         let named = configs.flat_map(|config| ordering::list_plugins(&config["ordering"]));
         plugins.extend(named.filter(|name| dialect.bundles(name)).map(String::from));

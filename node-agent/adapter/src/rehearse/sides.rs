@@ -73,7 +73,7 @@ pub(super) fn build_sides(
         None => former.clone(),
     };
     // Drop the values for which the schemas of the new releases have no field.
-    let new_document = fit_to_schemas(plan.new_document().clone(), &change.coming_schemas);
+    let new_document = fit_to_schemas(plan.document_of_new_side().clone(), &change.coming_schemas);
     Ok(Sides {
         former: set_up_side(node, plan, plan.document.clone(), &former, &new)?,
         new: set_up_side(node, plan, new_document, &new, &former)?,

@@ -93,7 +93,7 @@ fn list_assumptions(upgrade: &Upgrade<'_>, call: &Call) -> Assumptions {
     if !upgrade.plan.changes_configs() {
         return assumptions;
     }
-    if !configures(upgrade.plan.new_document(), upgrade.plugin) {
+    if !configures(upgrade.plan.document_of_new_side(), upgrade.plugin) {
         assumptions.insert(Assumption::Unconfigured(upgrade.plugin.to_owned()));
     } else if blame::is_about_configured_value(upgrade.new, call) {
         // The error is about a configured value, so nothing that the rehearsal lacks explains it.

@@ -81,7 +81,7 @@ impl Configured {
         let mut others = Vec::new();
         for plugin in plugins.into_iter().map(PluginName::as_str) {
             let former = find_entity(&plan.document, plugin, request, route);
-            let new = find_entity(plan.new_document(), plugin, request, route);
+            let new = find_entity(plan.document_of_new_side(), plugin, request, route);
             let former_defaults = select_defaults(former, plugin, former_run);
             let new_defaults = select_defaults(new, plugin, new_run);
             // An added or removed configuration has only changed values, so none is preferred.

@@ -150,7 +150,7 @@ impl Rehearsal {
     }
 
     fn send(&mut self, position: usize, releases: [Plugin; 2]) {
-        let documents = [&self.plan.document, self.plan.new_document()];
+        let documents = [&self.plan.document, self.plan.document_of_new_side()];
         for ((run, release), document) in self.runs.iter_mut().zip(releases).zip(documents) {
             let exchange = serve(document, &self.plan.requests[position], release);
             run.exchanges.insert(position, vec![exchange]);

@@ -23,9 +23,8 @@ const MIN_BUCKET_MS: u64 = 512;
 const FINE_AGE_MS: u64 = 30_000;
 /// A new series is first compacted when it has this many spans.
 const FIRST_LIMIT: usize = 4;
-/// If compacting leaves room for fewer than `MIN_ROOM` spans, the limit is raised to twice their
-/// number, but to at most `MAX_ROOM` more. Otherwise nearly every new span would cause a
-/// compaction.
+/// If compacting leaves room for fewer than `MIN_ROOM` spans, the series gets room for as many
+/// spans as it has, up to `MAX_ROOM`. Otherwise nearly every new span would cause a compaction.
 const MIN_ROOM: usize = 6;
 const MAX_ROOM: usize = 10;
 

@@ -59,7 +59,10 @@ fn new_and_deleted_authentication_gets_requests_with_and_without_a_credential() 
 fn both_documents_have_a_new_anonymous_consumer() {
     let plan = plan_edit("key-auth", json!({}), json!({"anonymous": "guest"}));
     assert!(column(&plan, "consumers", "id").contains(&"ann"));
-    assert_eq!(plan.document["consumers"], plan.new_document()["consumers"]);
+    assert_eq!(
+        plan.document["consumers"],
+        plan.document_of_new_side()["consumers"]
+    );
 }
 
 #[test]

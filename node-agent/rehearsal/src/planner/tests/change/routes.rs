@@ -20,7 +20,7 @@ fn a_written_row_replaces_the_row_of_its_scope() {
     let plan = plan_writing(&[on_route("a", "mine", json!({"n": 1}))], &[written]);
     assert_eq!(samples(&plan), ["a×1"]);
     assert_eq!(list_plugin_ids(&plan.document), ["mine@a"]);
-    assert_eq!(list_plugin_ids(plan.new_document()), ["mine"]);
+    assert_eq!(list_plugin_ids(plan.document_of_new_side()), ["mine"]);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn a_configuration_that_stops_running_uncovers_the_broader_one() {
     }
     for plan in plans {
         assert_eq!(samples(&plan), ["a×1"]);
-        assert_eq!(list_plugin_ids(plan.new_document()), ["mine"]);
+        assert_eq!(list_plugin_ids(plan.document_of_new_side()), ["mine"]);
     }
 }
 
@@ -61,7 +61,7 @@ fn a_change_of_tags_has_nothing_to_rehearse() {
 fn a_consumers_configuration_is_tested_as_that_consumer() {
     let plan = plan_writing(&[], &[attach(global("mine", json!({})), "consumer", "ann")]);
     assert_eq!(plan.requests[0].consumer_id(), Some("ann"));
-    assert_eq!(list_plugin_ids(plan.new_document()), ["mine"]);
+    assert_eq!(list_plugin_ids(plan.document_of_new_side()), ["mine"]);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_removal_and_a_release_share_the_requests_of_their_route() {
     };
     let plan = plan_on(&build_gateway(&existing), &change);
     assert_eq!(samples(&plan), ["a×2"]);
-    assert_eq!(list_plugin_ids(plan.new_document()), ["mine@a"]);
+    assert_eq!(list_plugin_ids(plan.document_of_new_side()), ["mine@a"]);
 }
 
 #[test]

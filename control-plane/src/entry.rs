@@ -4,7 +4,10 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use kctl_net::daemon::Daemon;
+use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::runtime::Builder;
 
 use crate::config::MemberConfig;
 use crate::ports::MemberPorts;
@@ -20,16 +23,27 @@ pub const DAEMON: Daemon = Daemon {
     threads: 2,
 };
 
+/// Heartbeats go on while one of them applies an entry or reads a snapshot.
+const RAFT_THREADS: usize = 2;
+
 /// Runs the daemon; exit codes as [`Daemon::run_main`].
 pub fn main(args: Vec<OsString>) -> ExitCode {
     raise_open_files();
+    // A runtime cannot be dropped inside another one, so this one is created first.
+    let raft_runtime = &Builder::new_multi_thread()
+        .worker_threads(RAFT_THREADS)
+        .thread_name("raft")
+        .enable_all()
+        .build();
     DAEMON.run_main(DAEMON.command(), args, |_, config, shutdown| async move {
-        server::run(
-            MemberConfig::load(&config)?,
-            MemberPorts::default(),
-            shutdown,
-        )
-        .await
+        let raft_runtime = raft_runtime
+            .as_ref()
+            .map_err(|e| Fault::new(Code::INTERNAL, format!("cannot start the runtime: {e}")))?;
+        let ports = MemberPorts {
+            raft_runtime: Some(raft_runtime.handle().clone()),
+            ..MemberPorts::default()
+        };
+        server::run(MemberConfig::load(&config)?, ports, shutdown).await
     })
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kctl_net::network::{Network, Tcp};
 use kctl_raft::{Disks, SNAPSHOT_EVERY, Sled};
+use tokio::runtime::Handle;
 
 #[derive(Clone, Debug)]
 pub struct MemberPorts {
@@ -12,6 +13,11 @@ pub struct MemberPorts {
     pub disks: Arc<dyn Disks>,
     /// Log entries between two snapshots on those disks.
     pub snapshot_every: u64,
+    /// Runs Raft and the server for other members; `None`: the runtime of everything else.
+    ///
+    /// A runtime takes its tasks in turn. On a shared one, a heartbeat waits behind the sessions of
+    /// thousands of agents, and the followers replace a leader that is only busy.
+    pub raft_runtime: Option<Handle>,
 }
 
 /// The real network and disks.
@@ -21,6 +27,7 @@ impl Default for MemberPorts {
             network: Arc::new(Tcp),
             disks: Arc::new(Sled),
             snapshot_every: SNAPSHOT_EVERY,
+            raft_runtime: None,
         }
     }
 }

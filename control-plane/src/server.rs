@@ -28,8 +28,9 @@ use kctl_state::state::SealingKey;
 use kctl_storage::artifacts::{Artifacts, MemberKeys};
 use kctl_storage::member_report::MemberReports;
 use kctl_storage::vault::{self, Vault};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
@@ -80,7 +81,14 @@ async fn run_member(
 ) -> Result<(), Fault> {
     let grpc_listener = bind(&*ports.network, config.listen.grpc).await?;
     let http_listener = bind(&*ports.network, config.listen.http).await?;
-    let raft_listener = bind(&*ports.network, config.listen.raft).await?;
+    let raft_runtime = ports.raft_runtime.unwrap_or_else(Handle::current);
+    // A socket belongs to the runtime that creates it.
+    let raft_listener = run_on(&raft_runtime, {
+        let network = ports.network.clone();
+        let address = config.listen.raft;
+        async move { bind(&*network, address).await }
+    })
+    .await?;
     let sealing_keys = config.sealing_keys()?;
     let webhook = config.webhook.as_ref().map(Webhook::open).transpose()?;
     data_dir::prepare(&config.data_dir)?;
@@ -105,8 +113,11 @@ async fn run_member(
         snapshot_every: ports.snapshot_every,
         ..ConsensusConfig::new(config.id, config.data_dir.clone(), founders)
     };
-    let (consensus, raft_service) =
-        Consensus::open(consensus_config, &*ports.disks, dialer.clone()).await?;
+    let (consensus, raft_service) = run_on(&raft_runtime, {
+        let dialer = dialer.clone();
+        async move { Consensus::open(consensus_config, &*ports.disks, dialer).await }
+    })
+    .await?;
     let (parts, senders) = build_parts(
         &config,
         &consensus,
@@ -150,7 +161,8 @@ async fn run_member(
         .add_service(auth.wrap(raft_service))
         .add_service(auth.wrap(PeerServiceServer::new(parts.artifacts.clone())));
     let acceptor = new_acceptor(raft_listener, Alpn::Grpc, &keys, &authorizer);
-    tasks.spawn(serve(peer_router, acceptor, shutdown.clone()));
+    let peer_server = serve(peer_router, acceptor, shutdown.clone());
+    tasks.running.spawn_on(peer_server, &raft_runtime);
 
     let (public_routes, reads) = services::start(&parts, &auth, health_service, &mut tasks)?;
     let public_router = server().add_routes(public_routes.clone());
@@ -171,6 +183,14 @@ async fn run_member(
     let outcome = tasks.run_until_stopped().await;
     consensus.shutdown().await;
     outcome
+}
+
+/// Runs `work` on `runtime`, which then also gets the tasks that it spawns.
+async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = Result<T, Fault>> + Send + 'static,
+) -> Result<T, Fault> {
+    runtime.spawn(work).await.map_err(explain_failed_task)?
 }
 
 /// The parts of a member above Raft.
@@ -288,7 +308,7 @@ impl Tasks {
             Some(joined) = self.running.join_next() => match joined {
                 Ok(Ok(())) if !self.shutdown.is_cancelled() => Err(explain_unrequested_end()),
                 Ok(outcome) => outcome,
-                Err(e) => Err(Fault::new(Code::INTERNAL, format!("a task failed: {e}"))),
+                Err(error) => Err(explain_failed_task(error)),
             },
         };
         self.shutdown.cancel();
@@ -298,6 +318,10 @@ impl Tasks {
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, all_ended).await;
         outcome
     }
+}
+
+fn explain_failed_task(error: JoinError) -> Fault {
+    Fault::new(Code::INTERNAL, format!("a task failed: {error}"))
 }
 
 /// Tasks that watch Raft end without an error when it dies. The member must still fail, so that its

@@ -243,6 +243,7 @@ fn add_member(sim: &mut Sim<'_>, id: u64, name: &str, root: &Path, latency: Dura
             network: Arc::new(SimulatedNetwork),
             disks: disks.clone(),
             snapshot_every: SNAPSHOT_EVERY,
+            raft_runtime: None,
         };
         async move { Ok(server::run(config, ports, CancellationToken::new()).await?) }
     });

@@ -23,8 +23,8 @@ pub const DAEMON: Daemon = Daemon {
     threads: 2,
 };
 
-/// Heartbeats go on while one of them applies an entry or reads a snapshot.
-const RAFT_THREADS: usize = 2;
+/// With more, a write takes longer, because Raft's tasks wake each other across threads.
+const RAFT_THREADS: usize = 1;
 
 /// Runs the daemon; exit codes as [`Daemon::run_main`].
 pub fn main(args: Vec<OsString>) -> ExitCode {

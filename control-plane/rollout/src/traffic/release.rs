@@ -99,12 +99,13 @@ fn find_reload<'a>(
     let first_reload = reloads.take_while(|at| *at >= dispatched_at).last();
     let verdict_at = entry.finished_at;
     let reloaded_at = first_reload.or(verdict_at)?;
+    // A reload has the time at which its slice began. That of a quick one is before the dispatch.
+    let is_quick = first_reload.is_none() && traffic.history.has_reload_around(dispatched_at);
     // If the agent's records have no gap since the dispatch, the reload gives both times.
-    if traffic.covers(dispatched_at) {
+    if traffic.covers(dispatched_at) && !is_quick {
         return Some(ChangedNode::new(traffic, key, reloaded_at, reloaded_at));
     }
-    // The agent has missed some time, so Kong may have loaded the release at any time between the
-    // dispatch and the verdict.
+    // Otherwise Kong may have loaded the release at any time between the dispatch and the verdict.
     let served_at = verdict_at.unwrap_or(reloaded_at);
     Some(ChangedNode::new(traffic, key, dispatched_at, served_at))
 }

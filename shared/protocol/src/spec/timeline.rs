@@ -309,6 +309,12 @@ impl<'a> History<'a> {
             .filter(|(_, slice)| slice.is_reload)
             .map(|(span, _)| span.start)
     }
+
+    /// Whether new workers took over during the slice that includes `at`.
+    pub fn has_reload_around(self, at: Timestamp) -> bool {
+        self.spans()
+            .any(|(span, slice)| slice.is_reload && span.contains(&at))
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! them.
 
 mod local;
+mod paused;
 mod protocol;
 
 use std::collections::BTreeMap;
@@ -41,15 +42,18 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::{Server, Uri};
 
 /// The commits that wrote the archives.
-const RELEASES: [&str; 6] = [
-    "e9eeed9", "e15a81a", "4fc29cf", "32f999f", "4438af0", "ca7d861",
+const RELEASES: [&str; 7] = [
+    "e9eeed9", "e15a81a", "4fc29cf", "32f999f", "4438af0", "ca7d861", "e9a690f",
 ];
 
 /// Each backup, as its commit and its path in the archive.
 fn list_backups() -> impl Iterator<Item = (&'static str, &'static str)> {
     let of_clusters = RELEASES.into_iter().map(|commit| (commit, "backup.tar"));
-    // Only this backup has changes of several steps, an undo, and reports of rehearsals.
-    of_clusters.chain([(local::V0_5, "local/backup.tar")])
+    // Only these have changes of several steps, and reports of rehearsals.
+    of_clusters.chain([
+        (local::V0_5, "local/backup.tar"),
+        (local::V0_6, "paused/backup.tar"),
+    ])
 }
 
 /// The unpacked archive of a release.

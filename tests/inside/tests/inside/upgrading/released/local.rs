@@ -2,6 +2,7 @@
 //! plugins in Lua and in Go, saved plans, saved behaviour, and exports.
 
 mod changes;
+mod v0_6;
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,6 +30,7 @@ use super::{ReleaseArchive, assert_no_field_lost};
 const V0_3: &str = "32f999f";
 const V0_4: &str = "4438af0";
 pub(super) const V0_5: &str = "ca7d861";
+pub(super) const V0_6: &str = "e9a690f";
 
 /// A recorded Kong with its directory of `--local`, as after a reboot.
 struct Machine {
@@ -213,6 +215,8 @@ fn saved_plans_apply_without_their_sources() {
         (V0_4, "plan-release.json", "x-epsilon", "0.1.0"),
         (V0_5, "plan-configs.json", "x-planned", "0.2.0"),
         (V0_5, "plan-release.json", "x-zeta", "0.1.0"),
+        (V0_6, "plan-configs.json", "x-planned", "0.2.0"),
+        (V0_6, "plan-release.json", "x-zeta", "0.1.0"),
     ] {
         let machine = Machine::start(commit, "local");
         let plan = machine.dir.join(file);
@@ -223,7 +227,12 @@ fn saved_plans_apply_without_their_sources() {
 
 #[test]
 fn saved_behaviour_passes_the_same_code_and_fails_changed_code() {
-    let released = ReleaseArchive::unpack(V0_5);
+    check_saved_behaviour(V0_5);
+    check_saved_behaviour(V0_6);
+}
+
+fn check_saved_behaviour(commit: &str) {
+    let released = ReleaseArchive::unpack(commit);
     let guard = released.path("local/guard");
     let file = released.path("local/behaviour.yaml");
     // The file has the other field, but leaves out this secret.
@@ -292,6 +301,7 @@ fn the_state_of_local_agents_loses_no_field() {
         (V0_3, "go"),
         (V0_4, "local"),
         (V0_5, "local"),
+        (V0_6, "local"),
     ] {
         let released = ReleaseArchive::unpack(commit);
         let dir = released.path(&format!("{part}/kctl/state/agent"));
@@ -319,6 +329,7 @@ fn an_export_opens_as_a_fallback_and_a_new_export_replaces_it() {
         (V0_3, "export-go", "teapot"),
         (V0_4, "export", "alpha"),
         (V0_5, "export", "alpha"),
+        (V0_6, "export", "alpha"),
     ] {
         let released = ReleaseArchive::unpack(commit);
         let hello = plugins::working(released.0.path(), "hello", "1.0.0");

@@ -293,7 +293,6 @@ async fn observe_first_status(gateway: &dyn Gateway) -> NodeStatus {
         kong: observed.facts,
         // The Lua libraries that come with this Kong.
         shipped: observed.shipped,
-        // Unlike older agents, this one can write plugin configurations.
         configures: true,
         ..NodeStatus::default()
     }

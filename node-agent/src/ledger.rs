@@ -7,6 +7,8 @@
 //! The nonce in it is the random id of this installation of the agent. The ledger also gives each
 //! *link directory*, which has links to the files of one list of plugins, its number.
 
+mod migration;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,10 +18,12 @@ use kctl_host::{disk, durable, guarded};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::format::Format;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::nonce;
 use kctl_protocol::spec::{Failure, NodeSpec};
 use kctl_reconcile::ledger_state::LedgerState;
+use serde::{Deserialize, Serialize};
 
 use crate::config::NodeAgentConfig;
 
@@ -40,6 +44,22 @@ pub struct Ledger {
     /// The newest spec (the node's desired state), while a full disk keeps it out of `record`.
     unsaved_spec: Option<NodeSpec>,
     _lock: File,
+}
+
+/// The JSON of the file.
+#[derive(Serialize)]
+struct LedgerFile<'a> {
+    /// The format of the whole state directory.
+    format: Format,
+    #[serde(flatten)]
+    record: &'a LedgerState,
+}
+
+/// The part of [`LedgerFile`] that every version of kctl can read.
+#[derive(Deserialize)]
+struct Header {
+    #[serde(default = "migration::unnumbered_format")]
+    format: Format,
 }
 
 fn state_dir_fault(path: &Path, error: &io::Error) -> Fault {
@@ -76,7 +96,8 @@ impl Ledger {
     /// Locks the directory and records a start of the agent.
     ///
     /// # Errors
-    /// `AGENT_RUNNING` when another agent has the directory, `LEDGER_CORRUPT`, `STATE_DIR`.
+    /// `AGENT_RUNNING` when another agent has the directory, `FORMAT_MISMATCH`, `LEDGER_CORRUPT`,
+    /// `STATE_DIR`, `STATE_NOT_WRITTEN`.
     pub fn open(dir: &Path, node: &NodeId) -> Result<Self, Fault> {
         Ok(Self::lock_and_read(dir)?.check_node(dir, node)?.start(node))
     }
@@ -126,7 +147,11 @@ impl Ledger {
 
         let path = dir.join("ledger");
         let record = match fs::read(&path) {
-            Ok(bytes) => parse(&bytes).map_err(|why| corruption_fault(&path, why))?,
+            Ok(bytes) => {
+                let (format, record) = parse(&path, &bytes)?;
+                migration::convert_files(format, dir)?;
+                record
+            }
             Err(e) if e.kind() == io::ErrorKind::NotFound => LedgerState {
                 nonce: uuid::Uuid::new_v4().to_string(),
                 ..LedgerState::default()
@@ -194,11 +219,12 @@ impl Ledger {
     /// Reads the record without locking it, while another process may use it.
     ///
     /// # Errors
-    /// `LEDGER_CORRUPT`, `STATE_DIR`.
+    /// `FORMAT_MISMATCH`, `LEDGER_CORRUPT`, `STATE_DIR`.
     pub fn peek(dir: &Path) -> Result<LedgerState, Fault> {
         let path = dir.join("ledger");
         let bytes = guarded::read(&path).map_err(|e| state_dir_fault(&path, &e))?;
-        parse(&bytes).map_err(|why| corruption_fault(&path, why))
+        let (_format, record) = parse(&path, &bytes)?;
+        Ok(record)
     }
 
     pub fn record(&self) -> &LedgerState {
@@ -270,7 +296,11 @@ impl Ledger {
     }
 
     fn write(&mut self, step: &'static str) {
-        let body = serde_json::to_vec(&self.record).unwrap_or_default();
+        let file = LedgerFile {
+            format: Format::CURRENT,
+            record: &self.record,
+        };
+        let body = serde_json::to_vec(&file).unwrap_or_default();
         // On a full disk, write even an unchanged record, to find out whether there is room again.
         if body == self.written && self.disk_full.is_none() {
             return;
@@ -336,25 +366,31 @@ impl Ledger {
     }
 }
 
-/// Parses the file: a line with the checksum, and then JSON.
-fn parse(bytes: &[u8]) -> Result<LedgerState, String> {
+/// Parses the file: a line with the checksum, and then JSON. Returns the file's format, and the
+/// record converted to the current one.
+fn parse(path: &Path, bytes: &[u8]) -> Result<(Format, LedgerState), Fault> {
     let end = bytes
         .iter()
         .position(|b| *b == b'\n')
-        .ok_or("the file has no checksum")?;
+        .ok_or_else(|| corruption_fault(path, "the file has no checksum"))?;
     let checksum = &bytes[..end];
     let body = &bytes[end + 1..];
     if checksum != Digest::of(body).to_string().as_bytes() {
-        return Err("the checksum does not match".into());
+        return Err(corruption_fault(path, "the checksum does not match"));
     }
-    serde_json::from_slice(body).map_err(|e| e.to_string())
+
+    let damaged = |error| corruption_fault(path, error);
+    let Header { format } = serde_json::from_slice(body).map_err(damaged)?;
+    format.check_supported(path.display())?;
+    let mut record = serde_json::from_slice(body).map_err(damaged)?;
+    migration::convert_record(format, &mut record);
+    Ok((format, record))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use kctl_protocol::level::FeatureLevel;
     use kctl_protocol::operation_id::OperationId;
     use kctl_protocol::spec::{EntityTask, PluginSpec, ReleaseRef};
 
@@ -362,21 +398,6 @@ mod tests {
 
     fn node() -> NodeId {
         NodeId::parse("n1").unwrap()
-    }
-
-    #[test]
-    fn an_upgraded_agent_accepts_the_whole_form_of_its_spec() {
-        let whole = NodeSpec {
-            secrets: [("a".into(), ["config.key".into()].into())].into(),
-            ..spec(7)
-        };
-        // The old agent got the same generation, without the fields that it did not know.
-        // Getting these fields now is no `SPEC_CONFLICT`.
-        let record = LedgerState {
-            spec: Some(whole.clone().at_level(FeatureLevel::ONE)),
-            ..LedgerState::default()
-        };
-        assert_eq!(record.admits(&whole), Ok(true));
     }
 
     fn spec(generation: u64) -> NodeSpec {

@@ -21,7 +21,7 @@ use kctl_kong::process::supervised;
 use kctl_net::network::{Dialer, REDIRECT_UNLESS};
 use kctl_protocol::codes::{Class, Code};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::agent_message::Body as AgentBody;
 use kctl_protocol::proto::agent::control_message::Body as ControlBody;
@@ -239,7 +239,7 @@ impl AgentSession {
             epoch,
             generation,
             instance,
-            feature_level: FeatureLevel::SUPPORTED.0,
+            format: Format::CURRENT.0,
             ephemeral: self.identity.ephemeral(&self.packages, accepted.as_ref()),
         })
     }

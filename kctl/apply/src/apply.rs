@@ -2,13 +2,12 @@
 //!
 //! If a running change has the same [`intent`], a hash of the wanted state, the command follows
 //! that one ([`join`]). If only configurations change, it writes them directly. Otherwise it makes
-//! the whole [`plan`], and turns that into [`steps`]. The leader runs them ([`by_leader`]), unless
-//! a member is too old ([`by_client`]). In all cases, [`results`] prints the output.
+//! the whole [`plan`], and turns that into [`steps`]. The leader runs them ([`by_leader`]). In all
+//! cases, [`results`] prints the output.
 //!
 //! If Konnect is the group's control plane, its copies of the plugins' schemas are updated before
 //! and after that work, by [`KonnectPlan::run_around`].
 
-mod by_client;
 mod by_leader;
 mod configs;
 mod intent;
@@ -32,7 +31,7 @@ use kctl_kong_config::review::covers;
 use kctl_konnect::plan::KonnectPlan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::proto::v1::RolloutPolicy;
+use kctl_protocol::proto::v1::{ChangeStepRequest, RolloutPolicy};
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::args::ApplyArgs;
@@ -149,34 +148,30 @@ async fn join_or_start(
     args: &ApplyArgs,
 ) -> CommandOutcome {
     let ctx = results.ctx;
-    let mut intent = None;
-    if !args.flow.dry_run && by_leader::is_supported(ctx).await? {
-        let hash = intent::hash_apply(
-            &wanted.files.request,
-            &wanted.digests,
-            wanted.prunes_plugins,
-        );
-        // This comes before the plan, which would find the plugins busy.
-        if let Some(change) = intent::find_running(ctx, &results.group, &hash).await? {
-            let group = change.group.clone();
-            let listed = wanted.digests.keys();
-            let work = Box::pin(join::run(results, change, &wanted.files, &args.flow));
-            return konnect::around_installed(ctx, &group, listed, &args.flow, work).await;
-        }
-        intent = Some(hash);
+    let intent = intent::hash_apply(
+        &wanted.files.request,
+        &wanted.digests,
+        wanted.prunes_plugins,
+    );
+    // This comes before the plan, which would find the plugins busy.
+    if !args.flow.dry_run
+        && let Some(change) = intent::find_running(ctx, &results.group, &intent).await?
+    {
+        let group = change.group.clone();
+        let listed = wanted.digests.keys();
+        let work = Box::pin(join::run(results, change, &wanted.files, &args.flow));
+        return konnect::around_installed(ctx, &group, listed, &args.flow, work).await;
     }
-    Box::pin(plan_and_start(results, wanted, intent.as_deref(), args)).await
+    Box::pin(plan_and_start(results, wanted, &intent, args)).await
 }
 
-/// `intent` is `None` if the leader cannot run the steps.
-///
 /// A saved plan must make no change that it did not show. Usually its fingerprint, a hash of Kong's
 /// state, proves that. If an install or decK changes Kong first, the plan is checked by its changes
 /// instead: kctl plans again, and the saved changes must cover the new ones.
 async fn plan_and_start(
     results: &mut Results<'_>,
     mut wanted: Wanted,
-    intent: Option<&str>,
+    intent: &str,
     args: &ApplyArgs,
 ) -> CommandOutcome {
     let needs_whole_plan = match &wanted.saved_plan {
@@ -217,7 +212,7 @@ async fn plan_and_start(
 async fn apply_only_configs(
     results: &mut Results<'_>,
     wanted: &Wanted,
-    intent: Option<&str>,
+    intent: &str,
     args: &ApplyArgs,
 ) -> CommandOutcome {
     show_warnings(args.flow.progress, &wanted.changes.warnings);
@@ -251,7 +246,7 @@ async fn execute(
     wanted: &Wanted,
     mut plan: ApplyPlan,
     konnect: &KonnectPlan<'_>,
-    intent: Option<&str>,
+    intent: &str,
     args: &ApplyArgs,
 ) -> CommandOutcome {
     let Wanted { files, changes, .. } = wanted;
@@ -280,42 +275,29 @@ async fn execute(
     show_plan(flow.progress, plan.report.list_briefly());
     results.report = Some(plan.report);
 
-    let changes_plugins = !changes.is_empty();
-    match intent {
-        Some(intent) if changes_plugins => {
-            run_by_leader(results, wanted, &steps, konnect, intent, flow).await
-        }
-        // The members are too old to run the steps. Or only configurations are left, as in a
-        // half-applied saved plan, and one request writes them.
-        _ => {
-            let runner = by_client::Runner {
-                changes,
-                intent,
-                args,
-            };
-            konnect
-                .run_around(Box::pin(runner.run(results, &steps)))
-                .await
-        }
+    // A saved plan may have only configurations left to write, which takes a single request.
+    if let [step] = &steps[..]
+        && let Some(step) = &step.configs
+    {
+        let ctx = results.ctx;
+        let work = Box::pin(configs::write_planned(results, files, step, intent, args));
+        return konnect.run_around(Box::pin(until_ctrl_c(ctx, work))).await;
     }
+    run_by_leader(results, wanted, steps, konnect, intent, flow).await
 }
 
 async fn run_by_leader(
     results: &mut Results<'_>,
     wanted: &Wanted,
-    steps: &[steps::Step<'_>],
+    steps: Vec<ChangeStepRequest>,
     konnect: &KonnectPlan<'_>,
     intent: &str,
     flow: &FlowArgs,
 ) -> CommandOutcome {
     let Wanted { files, changes, .. } = wanted;
     let ctx = results.ctx;
-    let requests = steps
-        .iter()
-        .map(|step| step.to_request(&changes.options))
-        .collect();
     let work = Box::pin(async {
-        by_leader::start(results, requests, &changes.installs, intent, flow).await?;
+        by_leader::start(results, steps, &changes.installs, intent, flow).await?;
         by_leader::follow(results, files, flow).await
     });
     let outcome = konnect.run_around(Box::pin(until_ctrl_c(ctx, work))).await;

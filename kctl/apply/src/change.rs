@@ -8,7 +8,6 @@ use kctl_client::request::{choose_request_id, new_request_id};
 use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, ConfigComparison, ConfigsAccepted, ConfigsRequest,
 };
@@ -16,7 +15,7 @@ use kctl_protocol::proto::v1::{
 use crate::files::MergedDeckFiles;
 use crate::follow;
 use crate::problem::outdated;
-use crate::rehearsal::{NEEDS_OPERATOR, OLDER_MEMBER, announce_long_wait, report_not_rehearsed};
+use crate::rehearsal::{NEEDS_OPERATOR, announce_long_wait, report_not_rehearsed};
 use crate::report::DiffOutput;
 
 /// Shows the differences, asks for confirmation, applies exactly these differences, and waits until
@@ -146,21 +145,8 @@ pub(crate) async fn preview(
     }
 }
 
-/// Sends the request. Below feature level 6, the leader does not say that it has not rehearsed, so
-/// this adds that note.
 async fn send(ctx: &CommandContext, apply: &ApplyConfigsRequest) -> Result<ConfigsAccepted, Fault> {
-    let mut accepted =
-        announce_long_wait(ctx.client.unary(ConfigApi::apply, apply.clone())).await?;
-    if !apply.no_traffic_check
-        && let Some(comparison) = &mut accepted.comparison
-        && lacks_rehearsal(comparison)
-        // An error in reading the level must not hide that the revision is stored.
-        && let Ok(level) = ctx.client.level().await
-        && level < FeatureLevel::SIX
-    {
-        comparison.rehearsal = Some(report_not_rehearsed(OLDER_MEMBER));
-    }
-    Ok(accepted)
+    announce_long_wait(ctx.client.unary(ConfigApi::apply, apply.clone())).await
 }
 
 fn lacks_rehearsal(comparison: &ConfigComparison) -> bool {

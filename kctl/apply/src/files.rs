@@ -39,8 +39,6 @@ pub struct MergedDeckFiles {
     pub unlisted: Vec<String>,
     /// The line to print after problems. It says what the command has changed so far.
     pub failure_note: &'static str,
-    /// Writing the configurations is one step of a command that also changes plugins.
-    pub has_other_steps: bool,
 }
 
 impl MergedDeckFiles {
@@ -96,7 +94,6 @@ impl MergedDeckFiles {
             objects: select_referenced(document.objects, &document.entries),
             unlisted: Vec::new(),
             failure_note: UNCHANGED,
-            has_other_steps: false,
             entries: document.entries,
             env_values: EnvValues::new(used_values),
             show_env_values: args.show_env_values,

@@ -182,17 +182,8 @@ fn describe_harm(
     newest: &ConfigRevisionView,
     group: &str,
 ) -> Report {
-    let (subject, undo) = match own_revision.change {
-        // The revision belongs to no recorded change, as in a cluster with older members.
-        0 => (
-            format!("revision {}", own_revision.number),
-            SuggestedCommand::new("config undo"),
-        ),
-        change => (
-            format!("change {change}"),
-            SuggestedCommand::new("undo").arg(change),
-        ),
-    };
+    let subject = format!("change {}", own_revision.change);
+    let undo = SuggestedCommand::new("undo").arg(own_revision.change);
     // An undo is a new revision that restores the one before ours. Its `kept` lists the values that
     // it left, because others had changed them.
     let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();

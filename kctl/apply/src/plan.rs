@@ -84,7 +84,7 @@ pub async fn make(
     } = ReleasePlan::make(ctx, plugins, timing).await?;
 
     let mut schemas = Schemas::read(ctx, &plugins.installs, &installs, options).await?;
-    let forecast = compare_with_new_schemas(ctx, files, &mut schemas, timing).await?;
+    let forecast = compare_with_new_schemas(ctx, files, &schemas, timing).await?;
     schemas.mask_all_values_of(&forecast.with_secret_fields);
     let compared_files = select_comparable(files, &schemas);
     let uncompared_files = files.filter_by_plugin(|plugin| schemas.is_unknown(plugin));

@@ -79,7 +79,7 @@ impl PluginChanges {
         };
         let mut options = InstallOptions::for_group(group, flow)?;
         options.lint = args.linter.clone();
-        options.request.policy = Some(build_policy(ctx, &args.rollout).await?);
+        options.request.policy = Some(build_policy(&args.rollout));
         options.request.force_config = args.force_config;
         options.request.force_migrations = args.force_migrations;
         // The files decide the version, so reverting them to a lower one must work.

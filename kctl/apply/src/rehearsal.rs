@@ -11,13 +11,11 @@ use kctl_install::check::CheckedPlugin;
 use kctl_install::install;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ComingRelease, ConfigComparison, ForecastRequest, RehearsalView, RehearseConfigsRequest,
 };
 use kctl_protocol::rehearsal::RehearsalReport;
 
-pub(crate) const OLDER_MEMBER: &str = "a member runs an older kctl";
 pub(crate) const NEEDS_OPERATOR: &str = "that needs the role operator";
 
 #[derive(Debug, Default)]
@@ -55,9 +53,6 @@ impl ChangeToRehearse {
     }
 
     async fn send(self, ctx: &CommandContext) -> Result<ConfigComparison, Fault> {
-        if ctx.client.level().await? < FeatureLevel::SIX {
-            return Ok(skip(OLDER_MEMBER));
-        }
         install::upload_provisionally(ctx, &self.releases).await?;
         let releases = self.releases.iter().map(|release| ComingRelease {
             plugin: release.package.plugin.to_string(),

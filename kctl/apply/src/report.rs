@@ -114,7 +114,7 @@ impl DiffOutput {
             fingerprint: comparison.fingerprint,
             left_alone: files.map(|f| f.left_alone.clone()).unwrap_or_default(),
             unlisted: files.map(|f| f.unlisted.clone()).unwrap_or_default(),
-            has_other_steps: files.is_some_and(|files| files.has_other_steps),
+            has_other_steps: false,
             failure_note: files.map_or(UNCHANGED, |files| files.failure_note),
             masked_values,
             ..Self::default()

@@ -25,7 +25,7 @@ use crate::problem::{NEW_PLAN, outdated};
 /// A plan that changes only configurations. It is valid while Kong has the same fingerprint.
 const FINGERPRINT_FORMAT: u32 = 1;
 /// A plan before which installs or decK may change Kong, and so its fingerprint. It is valid while
-/// a new plan has no further changes. It has its own number so that an older kctl rejects it.
+/// a new plan has no further changes.
 const CHANGES_FORMAT: u32 = 2;
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -15,7 +15,6 @@ use kctl_net::tls::{Bearer, Keys, Material};
 use kctl_protocol::audit::CLIENT_METADATA_KEY;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{self, ClusterView, StatusRequest, StatusView};
 use tokio::sync::Mutex;
 use tonic::metadata::AsciiMetadataValue;
@@ -240,43 +239,6 @@ impl Client {
             .map(|url| Box::pin(self.connect(url)));
         let (channel, _) = futures_util::future::select_ok(attempts).await?;
         Ok(InterceptedService::new(channel, self.caller.clone()))
-    }
-
-    /// Fails unless all members are new enough for `what`, as the cluster's feature level shows.
-    /// Call it before a request with new fields, which an older leader would ignore. The level
-    /// never falls, so the check cannot go out of date.
-    ///
-    /// # Errors
-    /// `FEATURE_LEVEL`, and those of the call.
-    pub async fn require_level(&self, needed: FeatureLevel, what: &str) -> Result<(), Fault> {
-        let view = self.cluster().await?;
-        if view.feature_level >= needed.0 {
-            return Ok(());
-        }
-
-        let old_member = match view.leader {
-            // An older leader reports no levels at all, so it is the one to name.
-            Some(leader) if view.feature_level == 0 => Some(leader),
-            _ => view
-                .members
-                .iter()
-                .find(|member| member.feature_level < needed.0)
-                .map(|member| member.id),
-        };
-        let why = match old_member {
-            Some(id) => format!("member {id} runs an older kctl or does not answer"),
-            None => "the cluster is only now raising it".to_owned(),
-        };
-        Err(Fault::new(
-            Code::FEATURE_LEVEL,
-            format!("{what} needs feature level {needed} on all members, but {why}"),
-        )
-        .hint("finish the upgrade; kctl status shows each version"))
-    }
-
-    /// The feature level that all members have.
-    pub async fn level(&self) -> Result<FeatureLevel, Fault> {
-        Ok(FeatureLevel(self.cluster().await?.feature_level))
     }
 
     /// The status as the leader sees it.

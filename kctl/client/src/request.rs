@@ -1,13 +1,11 @@
 //! Turns the options that changes share into the parts of a request to the leader.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{Probe, RolloutPolicy, Target};
 use kctl_protocol::time::millis;
 
-use crate::options::{AcceptArg, RolloutArgs, TargetArgs, WatchLimitArgs, value_name};
-use crate::{CliError, CommandContext, CommandOutcome};
+use crate::options::{RolloutArgs, TargetArgs, value_name};
+use crate::{CliError, CommandOutcome};
 
 /// The target nodes and the group. A change without a target is an error, so that nothing changes
 /// everywhere by accident.
@@ -41,33 +39,7 @@ pub fn group_name(group: &str) -> &str {
 }
 
 /// Builds the rollout policy from the command line.
-///
-/// # Errors
-/// `FEATURE_LEVEL` for options that an older leader would ignore.
-pub async fn build_policy(
-    ctx: &CommandContext,
-    args: &RolloutArgs,
-) -> Result<RolloutPolicy, Fault> {
-    if !args.probes.probe.is_empty() {
-        ctx.client
-            .require_level(FeatureLevel::THREE, "--probe")
-            .await?;
-    }
-    // The highest level comes first, because it includes the lower ones.
-    if args.accept.contains(&AcceptArg::Rehearsal) {
-        ctx.client
-            .require_level(FeatureLevel::SIX, "--accept rehearsal")
-            .await?;
-    } else if args.accept.contains(&AcceptArg::Open) {
-        ctx.client
-            .require_level(FeatureLevel::FIVE, "--accept open")
-            .await?;
-    } else if !args.accept.is_empty() {
-        ctx.client
-            .require_level(FeatureLevel::FOUR, "--accept")
-            .await?;
-    }
-
+pub fn build_policy(args: &RolloutArgs) -> RolloutPolicy {
     let probe = |request: &String| Probe {
         request: request.clone(),
         host: args.probes.probe_host.clone().unwrap_or_default(),
@@ -75,9 +47,9 @@ pub async fn build_policy(
         status: args.probes.probe_status.unwrap_or_default(),
     };
     // Zero and the empty string mean that an option was not given, so the leader's default applies.
-    Ok(RolloutPolicy {
+    RolloutPolicy {
         no_traffic_check: args.watch.no_traffic_check,
-        max_watch_ms: read_max_watch(ctx, args.watch.limit).await?,
+        max_watch_ms: args.watch.limit.max_watch_ms,
         accept: args
             .accept
             .iter()
@@ -94,24 +66,7 @@ pub async fn build_policy(
         progress_deadline_ms: args.progress_deadline.map_or(0, millis),
         pause_after: args.pause_after.clone(),
         on_failure: value_name(args.on_failure),
-    })
-}
-
-/// Returns `--max-watch` in milliseconds.
-///
-/// # Errors
-/// `FEATURE_LEVEL` if an older leader would ignore the option.
-pub async fn read_max_watch(
-    ctx: &CommandContext,
-    args: WatchLimitArgs,
-) -> Result<Option<u64>, Fault> {
-    if args.max_watch_ms.is_some() {
-        ctx.client
-            .require_level(FeatureLevel::SIX, "--max-watch")
-            .await?;
     }
-
-    Ok(args.max_watch_ms)
 }
 
 /// The leader recognises a retry by its request id.

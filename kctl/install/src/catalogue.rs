@@ -7,7 +7,6 @@ use kctl_client::{CommandContext, CommandOutcome};
 use kctl_package::{Package, check_version, without_revision};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{PluginView, ReleaseView};
 
 /// Splits `NAME[@VERSION]`.
@@ -18,8 +17,8 @@ pub fn split_reference(reference: &str) -> Result<(&str, Option<&str>), Fault> {
     }
 }
 
-/// Finds the release with this version. Errors count as "not found", because an older leader does
-/// not know the request. If the version is taken after all, a later upload reports the conflict.
+/// Finds the release with this version. Errors count as "not found": if the version is taken after
+/// all, a later upload reports the conflict.
 pub async fn find_version(ctx: &CommandContext, name: &str, version: &str) -> Option<ReleaseView> {
     list_releases(&ctx.client, name)
         .await
@@ -56,10 +55,6 @@ pub async fn find(
         (None, None) => find_in_any_group(all_plugins(&ctx.client).await?, name)?.version,
     };
 
-    // An older leader does not know the method.
-    ctx.client
-        .require_level(FeatureLevel::THREE, "reading a release from the cluster")
-        .await?;
     let releases = list_releases(&ctx.client, name).await?;
     if let Some(release) = releases.iter().find(|release| release.version == version) {
         return Ok(release.clone());

@@ -21,7 +21,6 @@ use kctl_package::upload::messages;
 use kctl_package::{Package, PackagedFile};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::upload_message::Part;
 use kctl_protocol::proto::v1::{
@@ -64,7 +63,7 @@ impl CheckedInstall {
         args: &InstallArgs,
         sources: FetchRequest,
     ) -> CommandOutcome<Self> {
-        let options = InstallOptions::of(ctx, args).await?;
+        let options = InstallOptions::of(args)?;
         let destination = InstallDestination {
             cluster: Some((ctx, group_name(&options.request.group))),
             kong: args.linter.kong,
@@ -136,7 +135,7 @@ fn ensure_native_is_allowed(args: &InstallArgs, plugins: &[ResolvedPlugin]) -> R
     Ok(())
 }
 
-pub async fn upload_and_start(
+async fn upload_and_start(
     ctx: &CommandContext,
     plugins: &[CheckedPlugin],
     options: &InstallOptions,
@@ -183,11 +182,6 @@ pub async fn check_go_plugins(
     {
         return Ok(());
     }
-    // Members below this feature level are too old to store such a plugin.
-    ctx.client
-        .require_level(FeatureLevel::FOUR, "a plugin in Go")
-        .await?;
-
     let dry_run = true;
     match start(ctx, plugins, options, dry_run).await {
         Err(fault) if fault.code == Code::ARCHITECTURE_MISSING => Err(fault),

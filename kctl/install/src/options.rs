@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kctl_client::options::{FlowArgs, LintPolicyArgs, value_name};
 use kctl_client::request::{build_policy, choose_request_id, parse_target};
-use kctl_client::{CliError, CommandContext, CommandOutcome};
+use kctl_client::{CliError, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_protocol::method::Method;
 use kctl_protocol::proto::v1::{InstallRequest, RolloutPolicy, Target};
@@ -28,12 +28,12 @@ pub struct InstallOptions {
 }
 
 impl InstallOptions {
-    pub(crate) async fn of(ctx: &CommandContext, args: &InstallArgs) -> CommandOutcome<Self> {
+    pub(crate) fn of(args: &InstallArgs) -> CommandOutcome<Self> {
         let (target, group) = parse_target(&args.target, "kctl plugin install … --all-nodes")?;
         let (method, place) = parse_method(&args.method)?;
         ensure_method_allows_file_changes(args, method)?;
 
-        let policy = build_policy(ctx, &args.rollout).await?;
+        let policy = build_policy(&args.rollout);
         let defaults = Self::for_group(&group, args.flow.clone())?;
         let request = InstallRequest {
             policy: Some(policy),

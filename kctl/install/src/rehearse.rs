@@ -9,7 +9,6 @@ use kctl_client::output::{prefix_lines, warn};
 use kctl_client::request::new_request_id;
 use kctl_client::{CliError, CommandContext, CommandOutcome, note, progress};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::Phase;
 use kctl_protocol::proto::v1::{DifferenceView, OperationView, RehearsalView};
 use kctl_protocol::rehearsal::Severity;
@@ -105,10 +104,6 @@ pub async fn run(
     plugins: Vec<CheckedPlugin>,
     options: &InstallOptions,
 ) -> CommandOutcome {
-    ctx.client
-        .require_level(FeatureLevel::FIVE, "--rehearse")
-        .await?;
-    let level = ctx.client.level().await?;
     let plugin_count = plugins.len();
     let Selection {
         upgrades,
@@ -135,7 +130,7 @@ pub async fn run(
             .map(|view| describe_result(view, &view.rehearsal.clone().unwrap_or_default(), verdict))
             .collect()
     })?;
-    for line in describe_errors(level, &views) {
+    for line in describe_errors(&views) {
         note!("{line}");
     }
     if verdict == Verdict::Passed {
@@ -207,9 +202,6 @@ impl RehearsalResults {
         options: &InstallOptions,
         already_shown: &[DifferenceView],
     ) -> CommandOutcome {
-        ctx.client
-            .require_level(FeatureLevel::FIVE, "--rehearse")
-            .await?;
         let Selection {
             upgrades,
             skipped,
@@ -222,7 +214,6 @@ impl RehearsalResults {
             return Ok(());
         }
 
-        let level = ctx.client.level().await?;
         let views = rehearse(ctx, &upgrades, options, &warnings).await?;
         let verdict = Verdict::of(&views);
         for view in &views {
@@ -233,8 +224,8 @@ impl RehearsalResults {
             self.results.push(result);
             self.plugins.push(view.plugins.join(" "));
         }
-        self.lines.extend(describe_errors(level, &views));
-        self.remarks.extend(list_errors(level, &views));
+        self.lines.extend(describe_errors(&views));
+        self.remarks.extend(list_errors(&views));
         self.has_failed |= verdict != Verdict::Passed;
         self.warning = describe_warnings(&self.results);
         Ok(())
@@ -344,15 +335,14 @@ fn describe_result(view: &OperationView, shown: &RehearsalView, verdict: Verdict
     format!("{findings}{result}; nothing was changed.{summary}\n")
 }
 
-/// A line for each error, with its code and the next command. The advice depends on the `--accept`
-/// values that the cluster's feature `level` knows.
-fn list_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<ReportLine> {
+/// A line for each error, with its code and the next command.
+fn list_errors(views: &[OperationView]) -> Vec<ReportLine> {
     let mut lines: Vec<_> = list_causes(views)
         .map(|(code, message)| match code {
             // The message would repeat the first finding.
             Code::REHEARSAL_FAILED => format!(
                 "{code} the lines with ✖ would stop the upgrade. {}",
-                advise_on_failures(level, views)
+                advise_on_failures(views)
             ),
             _ => format!("{code} {message}; for help: kctl explain {code}"),
         })
@@ -363,10 +353,8 @@ fn list_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<ReportLine> 
 }
 
 /// The errors, followed by the commands that reproduce a failed rehearsal on this machine.
-fn describe_errors(level: FeatureLevel, views: &[OperationView]) -> Vec<String> {
-    let errors = list_errors(level, views)
-        .into_iter()
-        .map(|line| line.to_string());
+fn describe_errors(views: &[OperationView]) -> Vec<String> {
+    let errors = list_errors(views).into_iter().map(|line| line.to_string());
     let advice = views.iter().filter_map(suggest_comparison);
     errors
         .chain(advice.map(|advice| format!("  {advice}")))
@@ -392,7 +380,7 @@ mod tests {
         ] {
             let views = [Code::BATCH_WENT_BACK, cause].map(failed_with);
             assert_eq!(Verdict::of(&views), verdict);
-            assert_eq!(describe_errors(FeatureLevel::SIX, &views).len(), 1);
+            assert_eq!(describe_errors(&views).len(), 1);
         }
     }
 }

@@ -93,7 +93,7 @@ pub async fn run(
         fault = daemons.wait_for_failure() => Err(fault.into()),
     };
 
-    daemons.stop();
+    daemons.stop().await;
     outcome
 }
 

@@ -7,7 +7,6 @@ use kctl_client::client::GroupApi;
 use kctl_client::options::value_name;
 use kctl_client::output::{Table, build_table, format_time};
 use kctl_client::{CommandContext, CommandOutcome};
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::node_state::HoldChange;
 use kctl_protocol::proto::v1::{GroupView, ListGroupsRequest, SetGroupRequest};
 
@@ -27,11 +26,6 @@ pub(crate) async fn run(ctx: &CommandContext, command: GroupCommand) -> CommandO
         GroupCommand::Hold(args) => set(ctx, hold(args, HoldChange::Hold)).await,
         GroupCommand::Unhold(args) => set(ctx, hold(args, HoldChange::Unhold)).await,
         GroupCommand::Set(args) => {
-            if args.max_watch_ms.is_some() || args.default_max_watch {
-                ctx.client
-                    .require_level(FeatureLevel::SIX, "--max-watch")
-                    .await?;
-            }
             let request = SetGroupRequest {
                 group: args.group,
                 windows: args.windows,

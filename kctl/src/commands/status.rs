@@ -5,7 +5,6 @@ mod text;
 use kctl_client::client::ClusterApi;
 use kctl_client::output::{adapt_suggestions, remember_changes};
 use kctl_client::{CliError, CommandContext, CommandOutcome};
-use kctl_protocol::attention;
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{StatusRequest, StatusView};
 
@@ -34,11 +33,7 @@ pub(crate) async fn run(ctx: &CommandContext, watch: bool) -> CommandOutcome {
 }
 
 fn print(ctx: &CommandContext, view: &StatusView) -> CommandOutcome {
-    // `attention` lists the problems. Older members leave it out, so compute it here.
-    let mut view = StatusView {
-        attention: attention::list(view),
-        ..view.clone()
-    };
+    let mut view = view.clone();
     // With `--local`, suggested commands need that option too. Scripts run the fix, so adapt it
     // here for JSON as well.
     for item in &mut view.attention {

@@ -1,10 +1,7 @@
 //! Allows only one agent for one Kong, with a lock on the directories that it changes.
 //!
-//! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]).
-//!
-//! kctl before 0.4 locks the directory itself instead, so the agent takes that legacy lock too. But
-//! every user who can read a directory can lock it, and could keep the agent from starting. So the
-//! agent ignores the legacy lock unless its holder may also write to the directory.
+//! The lock is an `flock` on a file in the directory ([`LOCK_FILE`]). The directory itself would
+//! not do: every user who can read it could lock it, and keep the agent from starting.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -17,7 +14,6 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::runtime::BlockingPoller;
 
 use crate::guarded::{GuardedPath, is_same_file};
-use crate::rights::Rights;
 
 /// How long to wait for a lock. A child that a killed agent has just forked keeps the lock until it
 /// calls `exec`.
@@ -72,8 +68,6 @@ pub struct DirectoryLockFile {
     place: GuardedPath,
     /// `None` if this process cannot create the file, as on a full disk.
     file: Option<File>,
-    /// The open directory, which carries the legacy lock if that was free.
-    directory: File,
 }
 
 impl DirectoryLockFile {
@@ -101,11 +95,7 @@ impl DirectoryLockFile {
             .map_err(TryLockError::Error)?
             .sibling(LOCK_FILE);
         let directory = File::open(place.pinned_directory()).map_err(TryLockError::Error)?;
-        let has_legacy_lock = try_lock(&directory);
-        if !has_legacy_lock && is_locked_by_writer(&directory) {
-            return Err(TryLockError::WouldBlock);
-        }
-        // The agent must also start on a full disk. It then has at most the legacy lock.
+        // The agent must also start on a full disk. It then runs without the lock.
         let file = open_or_create(&place, &directory).ok();
         if let Some(file) = &file {
             // A lock on a file that the previous holder has just deleted would exclude nobody.
@@ -114,11 +104,7 @@ impl DirectoryLockFile {
                 return Err(TryLockError::WouldBlock);
             }
         }
-        Ok(Self {
-            place,
-            file,
-            directory,
-        })
+        Ok(Self { place, file })
     }
 
     /// Lets child processes inherit the lock, so that it lasts while they outlive this process.
@@ -126,7 +112,9 @@ impl DirectoryLockFile {
     /// # Errors
     /// Those of `fcntl`.
     pub fn pass_to_children(&self) -> io::Result<()> {
-        let file = self.file.as_ref().unwrap_or(&self.directory);
+        let Some(file) = &self.file else {
+            return Ok(());
+        };
         // Clear close-on-exec.
         Ok(rustix::io::fcntl_setfd(file, rustix::io::FdFlags::empty())?)
     }
@@ -175,20 +163,6 @@ fn open_or_create(place: &GuardedPath, directory: &File) -> io::Result<File> {
             opened => return opened,
         }
     }
-}
-
-/// Whether a user who may change the directory has locked the directory itself.
-fn is_locked_by_writer(directory: &File) -> bool {
-    let Ok(directory) = directory.metadata() else {
-        return false;
-    };
-    let locks = procfs::locks()
-        .unwrap_or_default()
-        .into_iter()
-        .filter(|lock| lock.inode == directory.ino());
-    locks
-        .filter_map(|lock| Rights::of_process(lock.pid?))
-        .any(|holder| holder.may_change(&directory))
 }
 
 /// Locks any open file, for callers with a lock file of their own. Returns false if another process

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::spec::{Failure, NodeSpec, ReleaseRef};
@@ -32,6 +31,9 @@ pub struct LedgerState {
     /// The number of starts of the agent.
     pub boot: u64,
     pub spec: Option<NodeSpec>,
+    /// `spec` may lack parts, so the leader may send other content under the same generation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_spec_partial: bool,
     /// The last list of plugins that Kong was proven to run, with the changes of `next_start`. A
     /// rollback returns to it.
     pub proven: WantedPlugins,
@@ -162,7 +164,8 @@ impl LedgerState {
                 format!("generation {new:?} is older than {old:?}"),
             ));
         }
-        if spec.generation == current.generation && !has_same_content(spec, current) {
+        let is_same_generation = spec.generation == current.generation;
+        if is_same_generation && !self.is_spec_partial && spec.hash() != current.hash() {
             return Err(Fault::new(
                 Code::SPEC_CONFLICT,
                 format!("generation {new:?} was received before with other content"),
@@ -192,6 +195,7 @@ impl LedgerState {
             self.manage_enabled_plugins(&spec);
         }
         self.spec = Some(spec);
+        self.is_spec_partial = false;
     }
 
     /// A plugin is no longer held once the cluster wants something else for it, or an operation
@@ -231,13 +235,4 @@ fn is_older(spec: &NodeSpec, current: &NodeSpec) -> bool {
         return spec.generation + 1 < current.generation;
     }
     spec.generation < current.generation
-}
-
-/// Whether `spec` says the same as the stored spec. An older version of the agent may have stored
-/// that spec without the fields of newer feature levels, so the reduced forms count as equal too.
-fn has_same_content(spec: &NodeSpec, stored: &NodeSpec) -> bool {
-    spec.hash() == stored.hash()
-        || [FeatureLevel::ONE, FeatureLevel::FIVE, FeatureLevel::SIX]
-            .into_iter()
-            .any(|level| spec.clone().at_level(level).hash() == stored.hash())
 }

@@ -7,7 +7,7 @@
 //!
 //! | Step | Modules |
 //! |---|---|
-//! | Define, write and read the file | `format`, `file` |
+//! | Define, write and read the file | `format`, `file`, `migration` |
 //! | Choose the variants to keep | `selection` |
 //! | Keep secrets out | `secrets`, `placeholders` |
 //! | Convert requests and their results | `requests`, `effects`, `names` |
@@ -20,6 +20,7 @@ mod effects;
 mod file;
 pub mod format;
 mod markers;
+mod migration;
 mod names;
 mod placeholders;
 mod record;

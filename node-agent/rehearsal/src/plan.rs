@@ -43,9 +43,6 @@ pub struct RehearsalPlan {
     pub read_inputs: BTreeSet<PluginInput>,
     /// The consumers that configurations name, and that the gateway lacks.
     pub absent_consumers: BTreeSet<String>,
-    /// Set to replay a file that kctl 0.5.0 saved. As in that version, the Kongs let plugins wait
-    /// in real time, and do not record their outputs, such as log lines and calls to services.
-    pub omits_outputs: bool,
 }
 
 impl RehearsalPlan {

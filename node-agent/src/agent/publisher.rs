@@ -42,7 +42,7 @@ impl NodeStatusPublisher {
         status.disks = disk::measure_all(&self.directories);
         status.conditions.extend(ledger.disk_full().cloned());
         status.set_entity_reports(self.entities.borrow().clone());
-        // This tells the leader that the agent is new enough to write plugin configurations.
+        // Every leader that may still run during an upgrade reads this field.
         status.configures = true;
         status.configs = self.comparisons.borrow().clone();
         // Add the comparison's warnings, such as drift. The task that compares follows the newest

@@ -20,7 +20,6 @@
 pub mod attention;
 pub mod blind_spots;
 pub mod evidence;
-mod older_releases;
 pub mod operation_log;
 pub mod plural;
 pub mod preview;

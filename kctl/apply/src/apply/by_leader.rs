@@ -13,7 +13,6 @@ use kctl_kong_config::compare::Action;
 use kctl_protocol::change::{ChangeStepKind, ChangeStepState};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, ChangeStepRequest, ChangeView, ConfigComparison, ConfigProblem,
     StartChangeRequest,
@@ -24,10 +23,6 @@ use crate::change::{compare, preview};
 use crate::files::MergedDeckFiles;
 use crate::problem::ONLY_INSTALLED;
 use crate::report::DiffOutput;
-
-pub(super) async fn is_supported(ctx: &CommandContext) -> Result<bool, Fault> {
-    Ok(ctx.client.level().await? >= FeatureLevel::SIX)
-}
 
 /// Uploads the releases and starts the change, which is then in `results`. `intent` is the hash by
 /// which a repeated command finds it.

@@ -3,26 +3,29 @@
 use kctl_client::options::{AcceptArg, FlowArgs, RolloutArgs, value_name};
 use kctl_client::progress::show_plan;
 use kctl_client::{CliError, CommandOutcome};
+use kctl_kong_config::review::covers;
 use kctl_protocol::codes::Code;
-use kctl_protocol::proto::v1::ApplyConfigsRequest;
+use kctl_protocol::proto::v1::{ApplyConfigsRequest, ConfigStepRequest};
 
 use super::results::Results;
+use crate::args::ApplyArgs;
 use crate::change::{compare, confirm_and_start};
 use crate::files::MergedDeckFiles;
+use crate::problem::outdated;
 use crate::report::DiffOutput;
 
-/// `intent` is the hash by which a repeated command finds the change; `None` for an older leader.
+/// `intent` is the hash by which a repeated command finds the change; it may be empty.
 pub(super) fn build_request(
     files: &MergedDeckFiles,
     rollout: &RolloutArgs,
-    intent: Option<&str>,
+    intent: &str,
 ) -> ApplyConfigsRequest {
     ApplyConfigsRequest {
         configs: Some(files.request.clone()),
         variable_values: files.env_values.list_used_in(&files.request),
         no_traffic_check: rollout.watch.no_traffic_check,
         max_watch_ms: rollout.watch.limit.max_watch_ms,
-        intent: intent.unwrap_or_default().to_owned(),
+        intent: intent.to_owned(),
         accept: list_accepted(rollout),
         ..ApplyConfigsRequest::default()
     }
@@ -36,6 +39,31 @@ pub(super) fn list_accepted(rollout: &RolloutArgs) -> Vec<String> {
         .filter(|effect| **effect != AcceptArg::Open)
         .map(|effect| value_name(Some(*effect)))
         .collect()
+}
+
+/// Writes the configurations of a saved plan, which must make no change that `step` lacks.
+pub(super) async fn write_planned(
+    results: &mut Results<'_>,
+    files: &MergedDeckFiles,
+    step: &ConfigStepRequest,
+    intent: &str,
+    args: &ApplyArgs,
+) -> CommandOutcome {
+    let comparison = compare(results.ctx, &files.request).await?;
+    if !covers(&step.planned, &step.unplanned, &comparison.changes) {
+        return Err(outdated("the configurations in Kong").into());
+    }
+    // The fingerprint, a hash of Kong's state, makes the leader write exactly the compared changes.
+    let request = ApplyConfigsRequest {
+        fingerprint: comparison.fingerprint,
+        ..build_request(files, &args.plugins.rollout, intent)
+    };
+    // The user has confirmed these changes already.
+    let flow = FlowArgs {
+        yes: true,
+        ..args.flow.clone()
+    };
+    write_configs(results, files, request, &flow).await
 }
 
 pub(super) async fn write_configs(

@@ -1,10 +1,8 @@
 //! Follows each step of an `apply` once it has started, and prints the results.
-//!
-//! It makes no difference here whether the leader or this command starts the steps.
 
 use std::time::Duration;
 
-use kctl_client::options::{FlowArgs, TargetArgs};
+use kctl_client::options::FlowArgs;
 use kctl_client::output::{adapt_for_people, detail, print_folded, render, show_report};
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::outcome::print_remainder;
@@ -198,13 +196,7 @@ impl<'a> Results<'a> {
         if first.kind != OperationKind::Remove {
             return install::follow_started(self.ctx, answers, flow).await;
         }
-        let target_in_messages = TargetArgs {
-            all_nodes: true,
-            local: false,
-            nodes: Vec::new(),
-            group: (self.group != "default").then(|| self.group.clone()),
-        };
-        removal::follow_started(self.ctx, answers, &target_in_messages, flow).await
+        removal::follow_started(self.ctx, answers, flow).await
     }
 
     /// Ends the command: says what became of the change, and prints the document.
@@ -254,8 +246,8 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    /// The id of the change that the report's revision belongs to. `None` without a revision, and
-    /// below feature level 6, where the leader records no changes and sends the id 0.
+    /// The id of the change that the report's revision belongs to. `None` without a revision, and if
+    /// the leader no longer keeps the change.
     async fn find_change_of_revision(&self) -> CommandOutcome<Option<u32>> {
         let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
             return Ok(None);

@@ -4,12 +4,9 @@
 use std::collections::BTreeSet;
 
 use kctl_client::options::{AcceptArg, RolloutArgs};
-use kctl_install::check::CheckedPlugin;
 use kctl_install::install;
-use kctl_install::options::InstallOptions;
-use kctl_protocol::attention::join_names;
 use kctl_protocol::proto::v1::{
-    ChangeStepRequest, ConfigChange, ConfigStepRequest, PluginConfig, RemoveRequest, UnplannedField,
+    ChangeStepRequest, ConfigChange, ConfigStepRequest, PluginConfig, UnplannedField,
 };
 use kctl_state::state::batch::MAX_BATCH;
 
@@ -20,79 +17,39 @@ use crate::plan::ApplyPlan;
 use crate::plan::releases::build_removal;
 use crate::plugin_diff::Install;
 use crate::plugins::PluginChanges;
-use crate::problem::ONLY_INSTALLED;
 
-pub(super) enum Step<'a> {
-    Install(&'a [CheckedPlugin]),
-    /// A release that rejects Kong's present values needs the new ones before its install.
-    ConfigureFirst(Box<ConfigStep>),
-    Configure(Box<ConfigStep>),
-    Remove(Vec<RemoveRequest>),
-}
-
-pub(super) struct ConfigStep {
-    pub files: MergedDeckFiles,
-    pub request: ConfigStepRequest,
-}
-
-impl Step<'_> {
-    pub fn to_request(&self, options: &InstallOptions) -> ChangeStepRequest {
-        let mut request = ChangeStepRequest::default();
-        match self {
-            Self::Install(plugins) => request.installs = install::build_step(plugins, options),
-            Self::ConfigureFirst(step) | Self::Configure(step) => {
-                request.configs = Some(step.request.clone())
-            }
-            Self::Remove(removals) => request.removals.clone_from(removals),
-        }
-        request
-    }
-
-    pub fn describe(&self) -> String {
-        match self {
-            Self::Install(plugins) => {
-                let names: Vec<_> = plugins.iter().map(CheckedPlugin::name).collect();
-                format!("install {}", join_names(&names))
-            }
-            Self::ConfigureFirst(_) | Self::Configure(_) => "write the configurations".to_owned(),
-            Self::Remove(removals) => {
-                let names: Vec<_> = removals.iter().map(|removal| &removal.plugin).collect();
-                format!("remove {}", join_names(&names))
-            }
-        }
-    }
-}
-
-pub(super) fn list<'a>(
+pub(super) fn list(
     files: &MergedDeckFiles,
-    changes: &'a PluginChanges,
+    changes: &PluginChanges,
     plan: &ApplyPlan,
     args: &ApplyArgs,
-) -> Vec<Step<'a>> {
+) -> Vec<ChangeStepRequest> {
     let mut steps = Vec::new();
+    // A release that rejects Kong's present values needs the new ones before its install.
     if let Some(early_files) = &plan.before_installs {
-        let step = plan_configs(early_files, plan, args, |plugin| {
+        steps.push(plan_configs(early_files, plan, args, |plugin| {
             let mut installs = plan.report.installs.iter();
             installs.any(|install| install.values_first && install.plugin == *plugin)
-        });
-        steps.push(Step::ConfigureFirst(step));
+        }));
     }
-    steps.extend(changes.installs.chunks(MAX_BATCH).map(Step::Install));
-
+    for plugins in changes.installs.chunks(MAX_BATCH) {
+        steps.push(ChangeStepRequest {
+            installs: install::build_step(plugins, &changes.options),
+            ..ChangeStepRequest::default()
+        });
+    }
     if !files.has_only_plugins() && !plan.is_read_only {
         // A removal deletes the configurations of its plugin itself.
-        let mut step = plan_configs(files, plan, args, |plugin| {
+        steps.push(plan_configs(files, plan, args, |plugin| {
             !changes.removals.contains(plugin)
-        });
-        if !changes.installs.is_empty() {
-            // If this step fails, tell the user that the installs before it are done.
-            step.files.failure_note = ONLY_INSTALLED;
-        }
-        steps.push(Step::Configure(step));
+        }));
     }
     for names in changes.removals.chunks(MAX_BATCH) {
         let removals = names.iter().map(|name| build_removal(changes, name));
-        steps.push(Step::Remove(removals.collect()));
+        steps.push(ChangeStepRequest {
+            removals: removals.collect(),
+            ..ChangeStepRequest::default()
+        });
     }
     steps
 }
@@ -106,7 +63,7 @@ fn plan_configs(
     plan: &ApplyPlan,
     args: &ApplyArgs,
     includes_plugin: impl Fn(&String) -> bool,
-) -> Box<ConfigStep> {
+) -> ChangeStepRequest {
     // `plan.uncompared` names the plugins whose new schemas are known only after the install.
     let uncompared = files
         .request
@@ -135,18 +92,15 @@ fn plan_configs(
 
     // The user has confirmed the plan at the prompt, or has passed a saved one.
     let is_reviewed = !args.flow.yes || args.plan.is_some();
-    Box::new(ConfigStep {
-        files: MergedDeckFiles {
-            has_other_steps: true,
-            ..files.clone()
-        },
-        request: ConfigStepRequest {
+    ChangeStepRequest {
+        configs: Some(ConfigStepRequest {
             planned,
             only_planned: is_reviewed,
             unplanned,
             ..build_unreviewed(files, &rollout)
-        },
-    })
+        }),
+        ..ChangeStepRequest::default()
+    }
 }
 
 /// Builds a request to write `files` that no plan restricts.

@@ -1,6 +1,6 @@
 //! `kctl plugin install --config`: applies decK files once every node has the plugins.
 //!
-//! The leader runs both steps as one change if it can. Otherwise this command runs them in turn.
+//! The leader runs both steps as one change. With `--node`, this command runs them in turn.
 //! Scripts get the output of the install, and then that of the configurations.
 
 use kctl_client::options::{AcceptArg, FlowArgs};
@@ -69,7 +69,7 @@ pub async fn install_and_apply(
     results.report = Some(report);
     // The leader writes the configurations only once the whole group has the plugins.
     let targets_whole_group = args.target.nodes.is_empty();
-    let outcome = if targets_whole_group && by_leader::is_supported(ctx).await? {
+    let outcome = if targets_whole_group {
         Box::pin(run_by_leader(&mut results, &args, checked, &files)).await
     } else {
         Box::pin(run_by_client(&mut results, &args, checked, files)).await
@@ -161,7 +161,7 @@ async fn run_by_client(
         yes: true,
         ..args.flow.clone()
     };
-    let no_intent = None;
+    let no_intent = "";
     let request = build_request(&files, &args.rollout, no_intent);
     checked.roll_out(results.ctx).await?;
     if flow.detach {

@@ -70,13 +70,7 @@ impl RevisionResult {
         if own.denials.is_some() || !ctx.printer.is_table() {
             return None;
         }
-        if own.change != 0 {
-            return summary::find_undo(ctx, &self.group, own.change).await;
-        }
-        // A cluster with older members records no changes, and can only undo its newest revision.
-        // `undo_to` marks a revision that is an undo itself.
-        let is_undoable = own.number == self.newest.number && own.undo_to.is_none();
-        is_undoable.then(|| SuggestedCommand::new("config undo").group(&self.group))
+        summary::find_undo(ctx, &self.group, own.change).await
     }
 
     /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.

@@ -9,7 +9,6 @@ use kctl_client::{CommandContext, CommandOutcome};
 use kctl_kong_config::scope::DeclaredObject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{ComingObject, ConfigForecast, ConfigsRequest, ForecastRequest};
 
 use super::releases::Timing;
@@ -22,24 +21,15 @@ pub(super) fn select_comparable(files: &MergedDeckFiles, schemas: &Schemas) -> M
     files.filter_by_plugin(|plugin| !schemas.is_unknown(plugin))
 }
 
-/// Asks the leader for a forecast: a comparison as if Kong had the new `schemas`. An older cluster
-/// cannot forecast. In that case, this marks the `schemas` as unknown, and compares only the other
-/// plugins with the present Kong.
+/// Asks the leader for a forecast: a comparison as if Kong had the new `schemas`.
 pub(super) async fn compare_with_new_schemas(
     ctx: &CommandContext,
     files: &MergedDeckFiles,
-    schemas: &mut Schemas,
+    schemas: &Schemas,
     timing: Timing,
 ) -> Result<ConfigForecast, Fault> {
-    match request_comparison(ctx, files, schemas, timing).await {
-        Err(fault) if fault.code == Code::FEATURE_LEVEL => {
-            schemas.forget_all(&fault.message);
-            let request = select_comparable(files, schemas).request;
-            Ok(ConfigForecast {
-                comparison: Some(compare(ctx, &request).await?),
-                ..ConfigForecast::default()
-            })
-        }
+    let request = build_request(&select_comparable(files, schemas), schemas, timing);
+    match ctx.client.unary(ConfigApi::forecast, request).await {
         // A group of data planes cannot compare configurations. That does not matter if the files
         // only list plugins to install.
         Err(fault) if fault.code == Code::CONFIG_UNSUPPORTED && files.has_only_plugins() => {
@@ -47,19 +37,6 @@ pub(super) async fn compare_with_new_schemas(
         }
         outcome => outcome,
     }
-}
-
-async fn request_comparison(
-    ctx: &CommandContext,
-    files: &MergedDeckFiles,
-    schemas: &Schemas,
-    timing: Timing,
-) -> Result<ConfigForecast, Fault> {
-    ctx.client
-        .require_level(FeatureLevel::FIVE, "comparing with coming releases")
-        .await?;
-    let request = build_request(&select_comparable(files, schemas), schemas, timing);
-    ctx.client.unary(ConfigApi::forecast, request).await
 }
 
 pub(super) fn build_request(

@@ -77,13 +77,6 @@ impl Schemas {
         Ok(schemas)
     }
 
-    /// Makes all schemas unknown, for a cluster that cannot use them.
-    pub fn forget_all(&mut self, why: &str) {
-        let known = std::mem::take(&mut self.known);
-        self.unknown
-            .extend(known.into_keys().map(|plugin| (plugin, why.to_owned())));
-    }
-
     /// Treats every field of these plugins as secret, so that no message quotes a value.
     pub fn mask_all_values_of(&mut self, plugins: &[String]) {
         for plugin in plugins {

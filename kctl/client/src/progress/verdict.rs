@@ -91,7 +91,7 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> CommandOutcome
     print_final_state(view);
     print_leftover_files(client, view);
     let details = match view.change {
-        // The operation belongs to no recorded change, as in a cluster with older members.
+        // The leader keeps no change for this operation.
         0 => SuggestedCommand::new("operation status").arg(&view.id),
         change => SuggestedCommand::new("history")
             .arg(change)

@@ -16,7 +16,7 @@ use super::join_args;
 /// The servers of a plugin that were set up by hand.
 pub(super) struct Takeover<'a> {
     package: &'a Package,
-    /// By the name of the node. An older agent tells nothing about its server.
+    /// By the name of the node.
     servers: Vec<(&'a str, FoundServerView)>,
 }
 
@@ -151,7 +151,7 @@ impl<'a> Takeover<'a> {
     }
 }
 
-/// `None` if the agent has masked them, could not find them, or is too old to report them.
+/// `None` if the agent has masked them, or could not find them.
 fn read_complete_args(server: &FoundServerView) -> Option<Vec<String>> {
     server.has_all_args.then(|| server.args.clone())
 }

@@ -25,7 +25,6 @@ use kctl_node_agent::config::NodeAgentConfig;
 use kctl_node_agent::entry;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1::{ClusterRequest, GetNodeRequest};
 use kctl_protocol::spec::KongFacts;
@@ -59,6 +58,7 @@ pub struct Daemons {
     failure: watch::Receiver<Option<Fault>>,
     stop: CancellationToken,
     agent: JoinHandle<()>,
+    member: EmbeddedMember,
     _kong_lock: DirectoryLock,
 }
 
@@ -117,7 +117,7 @@ impl Daemons {
         let client = Client::local(url.clone(), network.clone())?;
         let (failure_sender, failure) = watch::channel(None);
 
-        spawn_member(member, network.clone(), failure_sender.clone())?;
+        let member = EmbeddedMember::start(member, network.clone(), failure_sender.clone())?;
 
         // The agent may repair Kong only in a command that changes it anyway.
         let config = NodeAgentConfig {
@@ -152,6 +152,7 @@ impl Daemons {
             failure,
             stop,
             agent,
+            member,
             _kong_lock: lock,
         })
     }
@@ -185,33 +186,48 @@ impl Daemons {
         failure.unwrap_or_else(crash_error)
     }
 
-    /// Stops the agent. The member runs until the process ends.
-    pub fn stop(self) {
+    /// Stops the agent, and then the member.
+    pub async fn stop(self) {
         self.stop.cancel();
         let _crashed = self.agent.join();
         // A killed command may have left a scratch Kong, the temporary Kong that tests plugins.
         // Look for it now, because it may still have been starting when this command began.
         scratch::remove_leftovers(&self.prefix);
+        self.member.stop().await;
     }
 }
 
-/// Starts the member. It is never stopped, and ends with the process. That loses nothing, because
-/// it syncs each write to disk before it acknowledges it.
-fn spawn_member(
-    config: MemberConfig,
-    network: Arc<InProcess>,
-    failure_sender: watch::Sender<Option<Fault>>,
-) -> Result<(), Fault> {
-    let ports = ports::MemberPorts {
-        network,
-        ..ports::MemberPorts::default()
-    };
-    spawn(failure_sender, async move || {
-        server::run(config, ports, CancellationToken::new())
-            .await
-            .map(|()| DaemonEnd::Stopped)
-    })?;
-    Ok(())
+struct EmbeddedMember {
+    stop: CancellationToken,
+    thread: JoinHandle<()>,
+}
+
+impl EmbeddedMember {
+    fn start(
+        config: MemberConfig,
+        network: Arc<InProcess>,
+        failure_sender: watch::Sender<Option<Fault>>,
+    ) -> Result<Self, Fault> {
+        let ports = ports::MemberPorts {
+            network,
+            ..ports::MemberPorts::default()
+        };
+        let stop = CancellationToken::new();
+        let shutdown = stop.clone();
+        let thread = spawn(failure_sender, async move || {
+            server::run(config, ports, shutdown)
+                .await
+                .map(|()| DaemonEnd::Stopped)
+        })?;
+        Ok(Self { stop, thread })
+    }
+
+    /// Waits until the member has written its snapshot, from which a later kctl migrates.
+    async fn stop(self) {
+        self.stop.cancel();
+        // The member waits for its connections to close, and the command's runtime drives those.
+        let _crashed = tokio::task::spawn_blocking(|| self.thread.join()).await;
+    }
 }
 
 /// What the agent's thread needs.
@@ -234,7 +250,7 @@ impl EmbeddedAgent {
             // Wait for the leader here: an agent that finds none pauses before its next try.
             let (_, election) = tokio::join!(
                 self.gateway.warm_up(self.needs_kong_settings),
-                wait_for_start(&self.client, is_leader_ready)
+                wait_for_start(&self.client, has_leader)
             );
             election?;
 
@@ -316,16 +332,12 @@ fn crash_error() -> Fault {
     Fault::new(Code::INTERNAL, "the embedded member or agent has crashed").hint(SEE_LOG)
 }
 
-/// Whether the member leads and has raised its feature level. Below the newest level, operations
-/// would run without the checks on traffic.
-async fn is_leader_ready(connection: ClusterConnection) -> bool {
+async fn has_leader(connection: ClusterConnection) -> bool {
     let cluster = ClusterApi::over(connection)
         .cluster(ClusterRequest {})
         .await
         .map(Response::into_inner);
-    cluster.is_ok_and(|cluster| {
-        cluster.leader.is_some() && cluster.feature_level >= FeatureLevel::SUPPORTED.0
-    })
+    cluster.is_ok_and(|cluster| cluster.leader.is_some())
 }
 
 /// Polls `condition` more often than the client's retries would, to start the command sooner.

@@ -12,11 +12,9 @@ use kctl_client::progress::{read_clock, show_new_lines, show_plan, show_warnings
 use kctl_client::request::choose_request_id;
 use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, note};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{ChangeDetails, UndoChangeRequest};
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::explain_old_members;
 use super::follow::{Followed, ensure_succeeded, follow};
 use super::plan::Plan;
 use crate::cli::ChangeUndoArgs;
@@ -28,11 +26,6 @@ const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOutcome {
     let flow = &args.flow;
-    if args.overwrite {
-        ctx.client
-            .require_level(FeatureLevel::SEVEN, "--overwrite")
-            .await?;
-    }
     let mut request = UndoChangeRequest {
         request_id: choose_request_id(&flow.request_id)?,
         group: args.group.clone(),
@@ -106,14 +99,6 @@ async fn send(
     flow: &FlowArgs,
 ) -> CommandOutcome<ChangeDetails> {
     let group = &request.group;
-    let alternative = format!(
-        "{}; or {}",
-        SuggestedCommand::new("plugin undo")
-            .arg("NAME")
-            .all_nodes()
-            .group(group),
-        SuggestedCommand::new("config undo").group(group)
-    );
     let call = ctx.client.unary(ChangeApi::undo, request.clone());
     let limit = flow.timeout.unwrap_or(Duration::MAX).max(MIN_PLANNING_TIME);
     let Ok(answer) = tokio::time::timeout(limit, call).await else {
@@ -131,7 +116,7 @@ async fn send(
     {
         return Err(CliError::Usage(fault.clone()));
     }
-    Ok(explain_old_members(ctx, answer, "the undo of a whole change", &alternative).await?)
+    Ok(answer?)
 }
 
 /// Shows the plan, and goes on with [`finish`], which prints that of a dry run itself.

@@ -6,7 +6,6 @@ use kctl_client::client::AuthApi;
 use kctl_client::query::who_am_i;
 use kctl_client::{CommandContext, CommandOutcome, file};
 use kctl_net::tls::Authority;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::RotateAuthorityRequest;
 
 use crate::cli::{CaCommand, RotateArgs};
@@ -40,9 +39,6 @@ async fn rotate(ctx: &CommandContext, args: RotateArgs) -> CommandOutcome {
     if ca_file.is_some() {
         // Check the files here, before the key is sent.
         Authority::from_pem(&certificate, key.clone())?;
-        ctx.client
-            .require_level(FeatureLevel::THREE, "--ca-file")
-            .await?;
     }
 
     let request = RotateAuthorityRequest {

@@ -1,9 +1,10 @@
 //! `kctl cluster status`: shows the members of the control plane.
 
-use kctl_client::output::{Table, build_table, with_symbol};
+use kctl_client::output::{Table, build_table, or_dash, with_symbol};
 use kctl_client::query::get_cluster;
 use kctl_client::{CommandContext, CommandOutcome};
-use kctl_protocol::proto::v1::ClusterView;
+use kctl_protocol::attention::is_other_format;
+use kctl_protocol::proto::v1::{ClusterView, MemberView};
 
 pub(crate) async fn run(ctx: &CommandContext) -> CommandOutcome {
     let view = get_cluster(&ctx.client).await?;
@@ -13,7 +14,7 @@ pub(crate) async fn run(ctx: &CommandContext) -> CommandOutcome {
 }
 
 pub fn member_table(view: &ClusterView) -> Table {
-    let row = |member: &kctl_protocol::proto::v1::MemberView| {
+    let row = |member: &MemberView| {
         // Artifacts are the packed releases, of which each member keeps a copy. Only the leader
         // knows the number, for the members that it reaches.
         let artifacts = match member.artifacts_missing {
@@ -28,11 +29,7 @@ pub fn member_table(view: &ClusterView) -> Table {
             with_symbol(&member.state),
             member.applied_index.to_string(),
             artifacts,
-            match member.feature_level {
-                // The member does not answer.
-                0 => "-".into(),
-                level => format!("{} (level {level})", member.version),
-            },
+            describe_version(member),
         ]
     };
     build_table(
@@ -47,4 +44,13 @@ pub fn member_table(view: &ClusterView) -> Table {
         ],
         view.members.iter().map(row),
     )
+}
+
+/// Also says why a member that runs counts as unreachable.
+fn describe_version(member: &MemberView) -> String {
+    if is_other_format(member.format) {
+        format!("{} (incompatible format {})", member.version, member.format)
+    } else {
+        or_dash(&member.version)
+    }
 }

@@ -1,24 +1,19 @@
 //! `kctl config set | delete | adopt`: changes single plugin configurations, without a file.
 //!
 //! A configuration's scope is the service, route, consumer and consumer group that it applies to.
-//! `set` and `adopt` send a patch, which names only the changed fields. An older cluster takes no
-//! patches, and gets the whole configuration instead.
+//! `set` and `adopt` send a patch, which names only the changed fields.
 
 use kctl_apply::change::confirm_and_apply;
-use kctl_apply::problem::reject_path;
 use kctl_client::client::ConfigApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::output::replace_controls;
 use kctl_client::progress::show_warnings;
-use kctl_client::request::read_max_watch;
-use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation};
-use kctl_kong_config::message::{parse_entry, parse_patch, to_message};
+use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_kong_config::patch::parse_value;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigState;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ApplyConfigsRequest, Assignment, ConfigPatch, ConfigScope, ConfigView, ConfigsRequest,
     ListConfigsRequest, PluginConfig,
@@ -42,9 +37,6 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Comman
         warn_of_enabled_configs(ctx, &args).await?;
     }
     if args.restore {
-        ctx.client
-            .require_level(FeatureLevel::SEVEN, "--restore")
-            .await?;
         // `kctl status` suggests this command without `--yes`, and scripts run it as printed.
         args.flow.yes |= !confirmation::has_terminal();
     }
@@ -63,51 +55,10 @@ pub(crate) async fn set(ctx: &CommandContext, mut args: ConfigSetArgs) -> Comman
     };
     let request = ConfigsRequest {
         group: group.clone(),
+        patches: vec![patch],
         ..ConfigsRequest::default()
     };
-    if try_patches(ctx, &request, vec![patch.clone()], &args.flow, &args.watch).await? {
-        return Ok(());
-    }
-
-    // The cluster takes no patches, so apply this one here.
-    let patch = parse_patch(&patch)?;
-    let entry = match find_in_scope(ctx, group, &args.plugin, &args.scope).await? {
-        Some(view) => parse_entry(&view.config.unwrap_or_default())?,
-        None => patch.build_empty_entry(),
-    };
-    let request = ConfigsRequest {
-        configs: vec![to_message(
-            &patch.apply_to(&entry, None).map_err(reject_path)?,
-        )],
-        ..request
-    };
     apply_request(ctx, request, &args.flow, &args.watch).await
-}
-
-/// Adds the patches to the request and applies it. Returns `false`, and changes nothing, if a
-/// member or an agent is below feature level 7, and takes only whole configurations.
-async fn try_patches(
-    ctx: &CommandContext,
-    request: &ConfigsRequest,
-    patches: Vec<ConfigPatch>,
-    flow: &FlowArgs,
-    watch: &ConfigWatchArgs,
-) -> CommandOutcome<bool> {
-    if ctx.client.level().await? < FeatureLevel::SEVEN {
-        return Ok(false);
-    }
-    // Only the leader has the stored values that `--restore` needs.
-    let may_fall_back = patches.iter().all(|patch| !patch.restore);
-    let request = ConfigsRequest {
-        patches,
-        ..request.clone()
-    };
-    match apply_request(ctx, request, flow, watch).await {
-        Err(CliError::Fault(fault)) if fault.code == Code::FEATURE_LEVEL && may_fall_back => {
-            Ok(false)
-        }
-        outcome => outcome.map(|()| true),
-    }
 }
 
 /// A new, disabled configuration turns nothing off, because Kong ignores it.
@@ -145,7 +96,7 @@ async fn apply_request(
     let apply = ApplyConfigsRequest {
         configs: Some(request),
         no_traffic_check: watch.check.no_traffic_check,
-        max_watch_ms: read_max_watch(ctx, watch.check.limit).await?,
+        max_watch_ms: watch.check.limit.max_watch_ms,
         accept: watch.accept.clone(),
         ..ApplyConfigsRequest::default()
     };
@@ -280,26 +231,23 @@ pub(crate) async fn delete(ctx: &CommandContext, args: ConfigIdsArgs) -> Command
 /// Makes kctl manage configurations that were created without it.
 pub(crate) async fn adopt(ctx: &CommandContext, args: ConfigIdsArgs) -> CommandOutcome {
     let views = find_named_configs(ctx, &args).await?;
-    let configs: Vec<_> = views.into_iter().filter_map(|view| view.config).collect();
-    let request = ConfigsRequest {
-        group: args.group.group,
-        adopt: true,
-        ..ConfigsRequest::default()
-    };
+    let configs = views.into_iter().filter_map(|view| view.config);
     // These patches change no value. They only name the configurations to adopt.
-    let patches = configs.iter().map(|config| ConfigPatch {
-        plugin: config.plugin.clone(),
+    let patches = configs.map(|config| ConfigPatch {
+        plugin: config.plugin,
         scope: Some(ConfigScope {
-            service: config.service.clone(),
-            route: config.route.clone(),
-            consumer: config.consumer.clone(),
-            consumer_group: config.consumer_group.clone(),
+            service: config.service,
+            route: config.route,
+            consumer: config.consumer,
+            consumer_group: config.consumer_group,
         }),
         ..ConfigPatch::default()
     });
-    if try_patches(ctx, &request, patches.collect(), &args.flow, &args.watch).await? {
-        return Ok(());
-    }
-    let request = ConfigsRequest { configs, ..request };
+    let request = ConfigsRequest {
+        group: args.group.group,
+        adopt: true,
+        patches: patches.collect(),
+        ..ConfigsRequest::default()
+    };
     apply_request(ctx, request, &args.flow, &args.watch).await
 }

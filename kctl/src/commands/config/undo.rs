@@ -4,19 +4,13 @@ use kctl_apply::follow::{NO_NEW_REVISION, wait_and_print};
 use kctl_apply::report::DiffOutput;
 use kctl_client::client::ConfigApi;
 use kctl_client::progress::show_plan;
-use kctl_client::request::{choose_request_id, read_max_watch};
+use kctl_client::request::choose_request_id;
 use kctl_client::{CommandContext, CommandOutcome};
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::UndoConfigsRequest;
 
 use crate::cli::ConfigUndoArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> CommandOutcome {
-    if args.overwrite {
-        ctx.client
-            .require_level(FeatureLevel::SEVEN, "--overwrite")
-            .await?;
-    }
     let request = UndoConfigsRequest {
         group: args.group.group.clone(),
         // Zero asks to take back only the newest revision.
@@ -25,7 +19,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: ConfigUndoArgs) -> CommandOu
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
         overwrite: args.overwrite,
-        max_watch_ms: read_max_watch(ctx, args.limit).await?,
+        max_watch_ms: args.limit.max_watch_ms,
     };
     let accepted = ctx.client.unary(ConfigApi::undo, request).await?;
     let report = DiffOutput::new(accepted.comparison.unwrap_or_default(), None);

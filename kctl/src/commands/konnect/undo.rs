@@ -20,7 +20,6 @@ use kctl_konnect::session::KonnectSession;
 use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
     ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, ReleaseChangeView,
@@ -197,10 +196,6 @@ async fn plan_operations<'a>(
 /// Newest first.
 async fn list_changes(session: &KonnectSession<'_>) -> CommandOutcome<Vec<ChangeView>> {
     let client = &session.ctx.client;
-    // Older members record no changes.
-    if client.level().await? < FeatureLevel::SIX {
-        return Ok(Vec::new());
-    }
     let request = ListChangesRequest {
         group: session.group.clone(),
         ..ListChangesRequest::default()

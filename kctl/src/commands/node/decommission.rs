@@ -10,7 +10,6 @@ use kctl_client::query::get_node;
 use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, plain_note};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1::DecommissionRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
@@ -28,16 +27,6 @@ pub(crate) async fn run(ctx: &CommandContext, args: DecommissionArgs) -> Command
     let is_harmless = dry_run || args.cancel;
     if !is_harmless && !args.yes {
         confirm(&args)?;
-    }
-    // An older leader would ignore these options, so check the cluster's feature level first.
-    if args.cancel {
-        ctx.client
-            .require_level(FeatureLevel::THREE, "--cancel")
-            .await?;
-    } else if args.keep_plugins {
-        ctx.client
-            .require_level(FeatureLevel::THREE, "--keep-plugins")
-            .await?;
     }
 
     let request = DecommissionRequest {

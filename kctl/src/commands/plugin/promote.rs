@@ -41,7 +41,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: PromoteArgs) -> CommandOutco
             "install the pulled releases, each with its .minisig beside it",
         ));
     }
-    let mut options = build_options(ctx, &args).await?;
+    let mut options = build_options(&args)?;
 
     let mut sources = Vec::new();
     let mut candidates = Vec::new();
@@ -142,7 +142,7 @@ async fn inherits_set_nginx(
     Ok(!has_chosen)
 }
 
-async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> CommandOutcome<InstallOptions> {
+fn build_options(args: &PromoteArgs) -> CommandOutcome<InstallOptions> {
     let from = group_name(&args.from);
     let example = format!(
         "kctl plugin promote {} --from {from} --group GROUP",
@@ -162,7 +162,7 @@ async fn build_options(ctx: &CommandContext, args: &PromoteArgs) -> CommandOutco
     let defaults = InstallOptions::for_group(&group, args.flow.clone())?;
     let reason = &args.flow.reason;
     let request = InstallRequest {
-        policy: Some(build_policy(ctx, &args.rollout).await?),
+        policy: Some(build_policy(&args.rollout)),
         target: Some(target),
         reason: if reason.is_empty() {
             format!("promoted from {from}")

@@ -3,15 +3,12 @@
 //! A dry run comes first, and the user confirms its result. A response lists the releases to delete
 //! as `pruned`, and those that the cluster has to keep as `needed`.
 
-use std::collections::BTreeSet;
-
 use kctl_client::client::PluginApi;
 use kctl_client::output::{Printer, build_table, print_to_stderr};
 use kctl_client::request::choose_request_id;
 use kctl_client::{CliError, Client, CommandContext, CommandOutcome, confirmation};
 use kctl_install::catalogue::split_reference;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{PruneRequest, PruneResponse, ReleaseView};
 use kctl_protocol::size::format_size;
@@ -29,14 +26,6 @@ pub(crate) async fn run(ctx: &CommandContext, args: PruneArgs) -> CommandOutcome
         ));
     }
     let request_id = choose_request_id(&args.request_id)?;
-    if args.request_id.is_some() {
-        ctx.client
-            .require_level(FeatureLevel::SIX, "pruning with --request-id")
-            .await?;
-    }
-    ctx.client
-        .require_level(FeatureLevel::FIVE, "pruning releases")
-        .await?;
 
     let request = PruneRequest {
         name: name.to_owned(),
@@ -83,47 +72,10 @@ async fn delete(
         .iter()
         .map(|release| release.digest.clone())
         .collect();
-    // If the leader fails after the deletion, the client repeats the call. Below feature level 6,
-    // that retry returns an empty response, or fails because the named release is gone.
-    let mut response = match client.unary(PluginApi::prune, request).await {
-        Err(fault) if fault.code == Code::ARTIFACT_NOT_FOUND => PruneResponse::default(),
-        outcome => outcome?,
-    };
+    let mut response = client.unary(PluginApi::prune, request).await?;
     // The response covers only `only_digests`, so add the releases that the plan has kept.
     response.needed.extend(plan.needed);
-
-    // After such a retry, the response is empty. So look up what the first attempt has deleted.
-    if response.pruned.is_empty() {
-        response.pruned = select_gone(client, plan.pruned).await?;
-        if !response.pruned.is_empty() {
-            // The first answer is lost, so any member may still have the files.
-            let members = client.cluster().await?.members;
-            response.pending_members = members.iter().map(|member| member.id).collect();
-        }
-    }
     Ok(response)
-}
-
-/// Those of `releases` that the cluster no longer has.
-async fn select_gone(
-    client: &Client,
-    mut releases: Vec<ReleaseView>,
-) -> CommandOutcome<Vec<ReleaseView>> {
-    // A dry run with `keep: 0` lists every stored release, either as `pruned` or as `needed`.
-    let listing = PruneRequest {
-        keep: Some(0),
-        dry_run: true,
-        ..PruneRequest::default()
-    };
-    let PruneResponse { pruned, needed, .. } = client.unary(PluginApi::prune, listing).await?;
-    let stored: BTreeSet<String> = needed
-        .into_iter()
-        .filter_map(|needed| needed.release)
-        .chain(pruned)
-        .map(|release| release.digest)
-        .collect();
-    releases.retain(|release| !stored.contains(&release.digest));
-    Ok(releases)
 }
 
 fn name_of(release: &ReleaseView) -> String {

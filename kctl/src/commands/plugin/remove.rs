@@ -16,7 +16,6 @@ use kctl_client::{CommandContext, CommandOutcome, confirmation};
 use kctl_install::operation::{finish, plan_to_json};
 use kctl_install::removal::{follow_batch, follow_started, word_result};
 use kctl_install::{batch, konnect, summary};
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::StepKind;
 use kctl_protocol::preview;
 use kctl_protocol::proto::v1::{
@@ -46,15 +45,9 @@ pub(crate) async fn run(
     // The leader cannot see a control plane without an agent, so the user vouches that it has no
     // configurations of the plugins. With Konnect, this command checks that itself.
     let configs_gone = args.configs_gone || kctl_konnect::settings::applies_to(&group);
-    // An older leader would ignore the option.
-    if configs_gone {
-        ctx.client
-            .require_level(FeatureLevel::FOUR, "--configs-gone")
-            .await?;
-    }
 
     let id = choose_request_id(&args.flow.request_id)?;
-    let policy = build_policy(ctx, &args.rollout).await?;
+    let policy = build_policy(&args.rollout);
     let request = |name: &String| RemoveRequest {
         request_id: id.clone(),
         plugin: name.clone(),
@@ -74,7 +67,7 @@ pub(crate) async fn run(
     let (konnect_plan, running) =
         konnect::plan_removals(ctx, &group, &requests, &args.flow).await?;
     if !running.is_empty() {
-        let work = follow_started(ctx, running, &args.target, &args.flow);
+        let work = follow_started(ctx, running, &args.flow);
         return konnect_plan.run_around(Box::pin(work)).await;
     }
 
@@ -108,7 +101,7 @@ async fn remove_all(
     if args.flow.dry_run {
         return print_batch_dry_run(ctx, args, &accepted).await;
     }
-    follow_batch(ctx, accepted, &args.names, &args.target, &args.flow).await
+    follow_batch(ctx, accepted, &args.names, &args.flow).await
 }
 
 /// The command with `--all-nodes`, for the error about a missing target.
@@ -139,7 +132,7 @@ async fn remove_one(
         return print_dry_run(ctx, args, preview, &accepted).await;
     }
     let name = &request.plugin;
-    let wording = word_result(&args.names, &args.target, &accepted.note);
+    let wording = word_result(&accepted.note);
     let resource_name = format!("plugin/{name}");
     finish(ctx, accepted, &args.flow, &resource_name, wording).await
 }

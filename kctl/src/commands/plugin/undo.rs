@@ -9,14 +9,12 @@ use kctl_install::operation::{finish, follow_rollback};
 use kctl_install::summary::Wording;
 use kctl_protocol::evidence::describe_migrations_left;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{
     ChangeStepRequest, OperationAccepted, OperationView, StartChangeRequest, UndoRequest,
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
 use crate::cli::UndoArgs;
-use crate::commands::change::explain_old_members;
 use crate::commands::change::undo::show_and_finish;
 use crate::commands::konnect::undo::{around_plugin_undo, list_planned};
 
@@ -25,11 +23,6 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome 
         .arg(args.names().join(" "))
         .all_nodes();
     let (target, group) = parse_target(&args.target, &example.to_string())?;
-    if args.force_config {
-        ctx.client
-            .require_level(FeatureLevel::FIVE, "--force-config for an undo")
-            .await?;
-    }
     let request = UndoRequest {
         force_config: args.force_config,
         force_migrations: args.force_migrations,
@@ -39,7 +32,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome 
         // Zero asks for the revision before the newest.
         to: args.to.unwrap_or_default(),
         target: Some(target),
-        policy: Some(build_policy(ctx, &args.rollout).await?),
+        policy: Some(build_policy(&args.rollout)),
         reason: args.flow.reason.clone(),
         dry_run: args.flow.dry_run,
     };
@@ -115,11 +108,7 @@ async fn undo_several(
     request: UndoRequest,
 ) -> CommandOutcome {
     let start = build_change(args, request);
-    let first = SuggestedCommand::new("plugin undo").arg(&args.name);
-    let alternative = format!("{}, and then the next plugin", args.target.add_to(first));
-    let answer = ctx.client.unary(ChangeApi::start, start).await;
-    let details =
-        explain_old_members(ctx, answer, "an undo of several plugins", &alternative).await?;
+    let details = ctx.client.unary(ChangeApi::start, start).await?;
     show_and_finish(ctx, details, &args.flow).await
 }
 

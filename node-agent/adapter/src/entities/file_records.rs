@@ -31,15 +31,7 @@ pub(super) fn record_entries(node: &KongNode, edit: &DeclarativeEdit) -> Result<
 
 /// Which revision of kctl's configurations the file has.
 pub(super) fn read_progress(node: &KongNode) -> FileProgress {
-    durable::read_json(&node.config.state_dir.join(PROGRESS_FILE)).unwrap_or_else(|| {
-        // An older agent has kept the file up to date, but has recorded no revision. The highest
-        // number stands for "all revisions".
-        let has_written = !managed_entries(node).is_empty();
-        FileProgress {
-            revision: if has_written { u32::MAX } else { 0 },
-            ..FileProgress::default()
-        }
-    })
+    durable::read_json(&node.config.state_dir.join(PROGRESS_FILE)).unwrap_or_default()
 }
 
 pub(super) fn write_progress(node: &KongNode, progress: &FileProgress) -> Result<(), Failure> {

@@ -139,8 +139,7 @@ impl UpgradeWatch {
 }
 
 impl Upgrade {
-    /// A message about the upgrade that ends with `outlook`. The version on the disk must stay its
-    /// second word, because `kctl status` before 0.4.0 reads it there.
+    /// A message about the upgrade that ends with `outlook`.
     fn describe(&self, outlook: &str) -> String {
         let on_disk = self.on_disk;
         let running = self

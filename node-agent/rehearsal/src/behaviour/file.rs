@@ -8,7 +8,7 @@ use regex::Regex;
 
 use super::compile;
 use super::format::{Behaviour, SavedRequest, SavedRequestGroup, VERSION};
-use super::markers::spread_markers;
+use super::migration;
 use super::placeholders::count_padding_bytes;
 use crate::plan::InventedCredential;
 
@@ -59,11 +59,7 @@ impl Behaviour {
         if let Some(reason) = behaviour.find_damage(text.len()) {
             return Err(FileError::Damaged(reason.to_owned()));
         }
-        // A marker stands for a value that differs from run to run. Version 1 kept separate markers
-        // for each status of the upstream, so apply them to the other statuses too.
-        if behaviour.version == 1 {
-            spread_markers(&mut behaviour);
-        }
+        migration::convert(&mut behaviour);
         Ok(behaviour)
     }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::run::PluginPhase;
 
-/// Version 1 lacks [`SavedSeries`] and outputs: what plugins send, write and log.
+/// The version that this kctl writes. The module `migration` converts files of former ones.
 pub const VERSION: u32 = 2;
 
 // Placeholders, which the file has in place of a detail's value.

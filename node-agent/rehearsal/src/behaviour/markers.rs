@@ -16,7 +16,7 @@ use regex::Regex;
 
 use super::compile;
 use super::effects::Ending;
-use super::format::{Behaviour, OPTIONAL, REMOVED, SavedDetails, SavedEffect, Status, VARIES};
+use super::format::{OPTIONAL, REMOVED, SavedDetails, SavedEffect, Status, VARIES};
 use super::names::{find_channel, name_count};
 use crate::details::{Variations, switches_often};
 use crate::outputs::Channel;
@@ -127,7 +127,8 @@ impl Markers {
         }
     }
 
-    fn learn_from_markers(&mut self, effect: &SavedEffect) {
+    /// Records the details that `effect` has marked already.
+    pub fn learn_from_markers(&mut self, effect: &SavedEffect) {
         let variations = self.details.entry(sharing_key(effect)).or_default();
         for (name, value) in &effect.from_plugins {
             if value == OPTIONAL {
@@ -197,20 +198,5 @@ impl Markers {
         let mut words =
             value.split(|sign: char| !sign.is_alphanumeric() && !matches!(sign, '-' | '.'));
         is_time || is_measured || words.any(|word| self.hostname.as_deref() == Some(word))
-    }
-}
-
-/// Upgrades a file of version 1, which kept separate markers for each status of the upstream.
-pub(super) fn spread_markers(behaviour: &mut Behaviour) {
-    let mut markers = Markers::default();
-    for effect in behaviour.requests().flat_map(|request| &request.results) {
-        markers.learn_from_markers(effect);
-    }
-    for group in &mut behaviour.groups {
-        for request in &mut group.requests {
-            for effect in &mut request.results {
-                markers.mark(None, effect);
-            }
-        }
     }
 }

@@ -148,8 +148,6 @@ pub fn restore_plan<'a>(
     let (requests, expectations) = pairs.into_iter().unzip();
     let plan = RehearsalPlan {
         requests,
-        // Version 1 recorded no side effects of plugins (outputs), such as log lines.
-        omits_outputs: behaviour.version < 2,
         ..present.clone()
     };
     Ok(Restored {

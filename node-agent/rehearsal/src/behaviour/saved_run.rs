@@ -152,13 +152,11 @@ impl<'a> RunReader<'a> {
     fn read_background(&mut self) -> [Outputs; 2] {
         let saved = &self.behaviour.background_outputs;
         let mut details = saved.clone();
-        if !self.recording.plan.omits_outputs {
-            let now = names::list_outputs(&self.recording.run.background_outputs, &self.stabilizer);
-            for name in BTreeSet::from_iter(saved.keys().chain(now.keys())) {
-                let new = now.get(name).map(String::as_str);
-                let is_kong_message = false;
-                self.apply_change(name, new, is_kong_message, &mut details);
-            }
+        let now = names::list_outputs(&self.recording.run.background_outputs, &self.stabilizer);
+        for name in BTreeSet::from_iter(saved.keys().chain(now.keys())) {
+            let new = now.get(name).map(String::as_str);
+            let is_kong_message = false;
+            self.apply_change(name, new, is_kong_message, &mut details);
         }
         [saved, &details].map(names::build_outputs)
     }

@@ -5,9 +5,6 @@
 //! priority = 900
 //! files = ["data"]
 //! ```
-//!
-//! These options have a file of their own, instead of a place in kctl.toml, so that an older agent
-//! rejects the release. It would otherwise run the server without its arguments.
 
 use std::fs;
 use std::io::{self, ErrorKind};

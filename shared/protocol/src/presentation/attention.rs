@@ -20,12 +20,11 @@ use crate::codes::Code;
 use crate::proto::v1::{AttentionView, NodeView, StatusView, SuggestedUndo};
 use crate::word_enum;
 
-pub use find::{find_member_problems, find_problems};
+pub use find::{find_member_problems, find_problems, is_other_format};
 pub use unmanaged::{UnmanagedPlugin, external_plugins, unmanaged_lua_plugins};
 pub use unseen::find_blind_spots;
 
 /// Stands between the message of a node's condition and the command that undoes its likely cause.
-/// Clients before 0.4.0 split the message here.
 pub const UNDO_SEPARATOR: &str = "; to undo the change: ";
 
 /// One problem, of a node or of the cluster.

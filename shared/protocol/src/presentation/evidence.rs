@@ -1,7 +1,6 @@
 //! Describes how an operation affected traffic, for the terminal and the dashboard: a table that
 //! compares the old release with the new one, and the summary of a rollback.
 
-use super::older_releases;
 use crate::codes::Code;
 use crate::operation::{NodeResult, OperationKind, Phase, StepKind};
 use crate::proto::v1::{OperationView, TrafficView};
@@ -174,11 +173,7 @@ fn has_traffic_summary_of_rollback(operation: &OperationView) -> bool {
         .steps
         .iter()
         .rfind(|step| !step.checked.is_empty());
-    match last_with_sentence {
-        Some(step) => step.name == StepKind::Restore,
-        // Older control planes send the sentence only inside the step's summary.
-        None => older_releases::is_checked_from_rollback(operation),
-    }
+    last_with_sentence.is_some_and(|step| step.name == StepKind::Restore)
 }
 
 /// Whether every node and every configuration is as before the operation.

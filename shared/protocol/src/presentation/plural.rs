@@ -1,7 +1,7 @@
 //! Makes nouns and verbs agree with a number. Every text that counts something uses this.
 //!
 //! The replicated state machine stores some of these texts, and all members must store the same.
-//! So the result for its words must not change within a [feature level](crate::level).
+//! So the result for its words must not change within a [format](crate::format).
 
 use std::fmt::Display;
 

@@ -15,7 +15,6 @@ mod view;
 use std::collections::BTreeSet;
 
 use crate::codes::Code;
-use crate::level::FeatureLevel;
 use crate::name::PluginName;
 use crate::proto::v1::OperationView;
 use crate::rehearsal::{DifferenceKind, RehearsalReport, Severity};
@@ -25,49 +24,33 @@ pub use self::change::{describe_rehearsed_change, is_among, summarize_change};
 pub use self::findings::{PROMPT, list_findings, list_upgrade_findings};
 pub use self::summary::{describe_outcome, describe_warnings, qualify_success, summarize};
 
-/// The lowest feature level at which a cluster understands `--accept rehearsal`.
-const ACCEPT_REHEARSAL_LEVEL: FeatureLevel = FeatureLevel::SIX;
-
-/// The failure with which the report stops the upgrade, if it does. For agents, whose advice names
-/// the current options whatever the cluster's feature level.
+/// The failure with which the report stops the upgrade, if it does.
 pub fn describe_failure(plugin: &PluginName, report: &RehearsalReport) -> Option<Failure> {
-    describe_failure_at(ACCEPT_REHEARSAL_LEVEL, plugin, report)
-}
-
-/// Like [`describe_failure`], but advises only options that a cluster of this `level` understands.
-pub fn describe_failure_at(
-    level: FeatureLevel,
-    plugin: &PluginName,
-    report: &RehearsalReport,
-) -> Option<Failure> {
     let first = report.failures().next()?;
     let effects = report.failures().map(|found| accepting_word(found.kind));
-    let advice = advise(level, effects.collect());
+    let advice = advise(effects.collect());
     let message = format!("{plugin} failed its rehearsal: {first}. {advice}");
     Some(Failure::new(Code::REHEARSAL_FAILED, message))
 }
 
 /// What the user can do about the failed rehearsals of one command.
-pub fn advise_on_failures(level: FeatureLevel, operations: &[OperationView]) -> String {
+pub fn advise_on_failures(operations: &[OperationView]) -> String {
     let effects = operations
         .iter()
         .flat_map(|operation| &operation.rehearsal)
         .flat_map(|rehearsal| &rehearsal.differences)
         .filter(|difference| difference.severity == Severity::Failure)
         .map(|failure| DifferenceKind::parse(&failure.kind).and_then(accepting_word));
-    advise(level, effects.collect())
+    advise(effects.collect())
 }
 
 /// `effects` are the values of `--accept` that together allow all failures. It is `None` if some
 /// failure has no such value; then only an option that overrides the whole rehearsal helps.
-fn advise(level: FeatureLevel, effects: Option<BTreeSet<&str>>) -> String {
+fn advise(effects: Option<BTreeSet<&str>>) -> String {
     match effects {
         Some(effects) => {
             let effects = Vec::from_iter(effects).join(",");
             format!("If that is intended, add --accept {effects}")
-        }
-        None if level < ACCEPT_REHEARSAL_LEVEL => {
-            "To install it anyway, add --no-traffic-check".to_owned()
         }
         None => "To install it anyway, add --accept rehearsal".to_owned(),
     }

@@ -1,8 +1,8 @@
 //! The commands that kctl suggests in hints and messages.
 //!
-//! Hints cross the wire and the disk as plain strings, also from older members, so a command
-//! travels inside its sentence. [`SuggestedCommand`] writes a command, [`find_commands`] finds it
-//! in a text again, and [`CommandMention::parse`] restores its structure.
+//! Hints cross the wire and the disk as plain strings, so a command travels inside its sentence.
+//! [`SuggestedCommand`] writes a command, [`find_commands`] finds it in a text again, and
+//! [`CommandMention::parse`] restores its structure.
 
 mod notation;
 
@@ -180,7 +180,7 @@ impl From<SuggestedCommand> for String {
 /// number of its change. This is only for display: the members' own texts keep the id, because
 /// scripts read them.
 pub fn use_change_number(text: &str, operation: &OperationView) -> String {
-    // Old operations, and those of old clusters, belong to no change.
+    // The leader may no longer keep the change of an old operation.
     if operation.change == 0 {
         return text.to_owned();
     }

@@ -148,8 +148,8 @@ pub(super) fn find_locked_version(
     wanted: &Requirement,
 ) -> Option<RockVersion> {
     let locked = file.lock.rock(&wanted.name)?;
-    // The locks of kctl 0.2 name no namespaces, so an entry without one matches any `USER/NAME`.
-    // The check of the digest still rejects the rock of another user.
+    // An entry without a namespace matches any `USER/NAME`. The check of the digest still rejects
+    // the rock of another user.
     let is_same_rock = locked.namespace.is_none() || wanted.matches_name(&locked.full_name());
     is_same_rock.then(|| locked.version.clone())
 }

@@ -102,12 +102,6 @@ impl SetupRole for Node {
                     return Err(fault
                         .hint("stop the agent, then run a new line from: kctl node token create"));
                 }
-                // Older members do not let a node's certificate read the node's view.
-                Err(fault) if fault.code == Code::NOT_ALLOWED => {
-                    return Err(fault.hint(
-                        "the members run an older kctl; check the node with: kctl node list",
-                    ));
-                }
                 _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }

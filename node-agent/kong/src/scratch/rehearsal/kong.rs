@@ -179,9 +179,6 @@ impl RehearsalKong {
             &request.head.path,
             upstream.as_ref(),
         ));
-        if plan.omits_outputs {
-            outputs.clear();
-        }
 
         Exchange {
             answer,

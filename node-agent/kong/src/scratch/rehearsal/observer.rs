@@ -68,8 +68,6 @@ pub struct Instructions {
     series: Option<usize>,
     /// The consumers that configurations name, but that the node's Kong lacks.
     absent_consumers: BTreeSet<String>,
-    /// Records no outputs of plugins and skips no waits, to match results that kctl 0.5.0 saved.
-    omits_outputs: bool,
 }
 
 impl Instructions {
@@ -95,10 +93,9 @@ impl Instructions {
             upstream_body_bytes: request.stubs.upstream.body.len(),
             service_body_bytes: request.stubs.service.reply().map(|reply| reply.body.len()),
             service_generation,
-            runs_timers: request.runs_timers() && !plan.omits_outputs,
+            runs_timers: request.runs_timers(),
             series: request.series().map(|series| series.id),
             absent_consumers: plan.absent_consumers.clone(),
-            omits_outputs: plan.omits_outputs,
         }
     }
 }

@@ -7,6 +7,7 @@ use super::{
     Gateway, KEY, NEW_KONG, OLD_KONG, Plugin, VARIANT_PATH, exit, pass, send, throw_for_variant,
 };
 use crate::behaviour::BehaviourComparison;
+use crate::outputs::{Channel, Outputs, PluginOutput};
 use crate::plan::PlannedRequest;
 use crate::run::{ClientResponse, Exchange};
 
@@ -128,6 +129,21 @@ fn a_marker_of_version_1_holds_for_every_status_of_the_upstream() {
 
     let file = file.replace("kctl_behaviour: 2", "kctl_behaviour: 1");
     assert_eq!(gateway.compare(&file, &tails).find_failure(), None);
+}
+
+#[test]
+fn a_file_of_version_1_allows_any_outputs() {
+    let gateway = Gateway::on(OLD_KONG);
+    let file = gateway.save(&pass);
+    let send_datagram = |_: &PlannedRequest, exchange: &mut Exchange| {
+        exchange.outputs = Outputs::Recorded(vec![PluginOutput::new(Channel::Udp, "hits:1|c")]);
+    };
+    assert!(!gateway.compare(&file, &send_datagram).values.is_empty());
+
+    let file = file.replace("kctl_behaviour: 2", "kctl_behaviour: 1");
+    let comparison = gateway.compare(&file, &send_datagram);
+    assert!(comparison.values.is_empty());
+    assert_eq!(comparison.find_failure(), None);
 }
 
 #[test]

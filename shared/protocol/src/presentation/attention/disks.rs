@@ -1,7 +1,4 @@
 //! Lists the disks that are running out of space as problems.
-//!
-//! The problem is derived here from a view's figures. It is not sent among the `conditions` like
-//! other problems, because clients before 0.4.0 would show the warning `DISK_LOW` as an error.
 
 use super::{AttentionItem, Severity};
 use crate::codes::Code;

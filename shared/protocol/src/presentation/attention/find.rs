@@ -11,7 +11,8 @@ mod node;
 mod skew;
 
 use self::node::find_node_problems;
-use self::skew::{find_kctl_skew, find_kong_skew};
+pub use self::skew::is_other_format;
+use self::skew::{explain_unreachable_by_format, find_kctl_skew, find_kong_skew};
 use super::{AttentionItem, Remedy, Severity};
 use super::{denials, disks, remedy};
 use crate::codes::{Code, Topic};
@@ -98,8 +99,11 @@ pub fn find_member_problems(cluster: &ClusterView) -> Vec<AttentionItem> {
         .iter()
         .filter(|member| member.state == MemberState::Unreachable)
     {
-        let message = format!("member {} ({}) does not answer", member.id, member.address);
-        let remedy = "on its machine: systemctl start kctl-control-plane";
+        let (why, remedy) = explain_unreachable_by_format(member).unwrap_or_else(|| {
+            let remedy = "on its machine: systemctl start kctl-control-plane";
+            ("does not answer".to_owned(), remedy)
+        });
+        let message = format!("member {} ({}) {why}", member.id, member.address);
         items.push(
             AttentionItem::new(Severity::Warning, Code::MEMBER_UNREACHABLE, message, remedy)
                 .with_subject(member.id),

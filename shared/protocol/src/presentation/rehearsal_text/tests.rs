@@ -1,10 +1,9 @@
-//! Tests what people read of a report, also below feature level 6.
+//! Tests what people read of a report.
 
 use super::{
     advise_on_failures, describe_outcome, describe_rehearsed_change, describe_warnings,
     list_findings,
 };
-use crate::level::FeatureLevel;
 use crate::proto::v1::{OperationView, RehearsalView};
 use crate::rehearsal::{
     ChangedLines, Difference, DifferenceKind, LineRange, RehearsalReport, Severity,
@@ -109,54 +108,24 @@ fn an_error_stands_in_the_headline_and_a_denial_does_not() {
 }
 
 #[test]
-fn at_level_five_the_text_keeps_assumptions_and_the_early_end() {
-    let report = build_report().at_level(FeatureLevel::FIVE);
-    assert_eq!(report.level(), FeatureLevel::FIVE);
-    assert_eq!(
-        render_findings(&report),
-        [
-            "▲ route pay, GET: 404 → 500, if the upstream answers 404",
-            "– further requests: not rehearsed, because the time limit cut the rehearsal short",
-        ]
-    );
-}
-
-#[test]
-fn at_level_six_the_text_keeps_removed_lines_and_that_nothing_passed() {
-    let mut report = build_report();
-    report.none_passed = true;
-    report.differences[0].kind = DifferenceKind::Output;
-    report.changed_lines.as_mut().unwrap().not_run[0].is_removed = true;
-    assert_eq!(report.level(), FeatureLevel::SEVEN);
-
-    let report = report.at_level(FeatureLevel::SIX);
-    assert_eq!(report.level(), FeatureLevel::SIX);
-    assert_eq!(report.differences[0].kind, DifferenceKind::Body);
-    let text = render_findings(&report).join("\n");
-    assert!(text.contains("the former handler.lua:12-14"), "{text}");
-    assert!(text.contains("no request passed"), "{text}");
-}
-
-#[test]
-fn the_advice_names_an_option_that_the_cluster_takes() {
+fn a_failure_without_an_effect_to_accept_advises_to_accept_the_rehearsal() {
     let mut report = build_report();
     report.differences[0].severity = Severity::Failure;
     let operations = [OperationView {
         rehearsal: Some(RehearsalView::from(&report)),
         ..OperationView::default()
     }];
-    assert!(advise_on_failures(FeatureLevel::FIVE, &operations).contains("--no-traffic-check"));
-    assert!(advise_on_failures(FeatureLevel::SIX, &operations).contains("--accept rehearsal"));
+    assert!(advise_on_failures(&operations).contains("--accept rehearsal"));
 }
 
 #[test]
 fn a_change_that_was_not_rehearsed_takes_one_line() {
-    let report = RehearsalReport::not_rehearsed(1, "the agent is too old");
+    let report = RehearsalReport::not_rehearsed(1, "the node is busy");
     assert_eq!(
         describe_rehearsed_change(&RehearsalView::from(&report), &[], ReportDetail::Brief),
         [ReportLine::new(
             Mark::Gap,
-            "Not rehearsed, because the agent is too old."
+            "Not rehearsed, because the node is busy."
         )]
     );
 }

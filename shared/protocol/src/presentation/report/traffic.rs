@@ -9,7 +9,7 @@ use crate::proto::v1::TrafficNotesView;
 use crate::traffic_notes::TrafficVerdict;
 
 /// A brief report lists the `notes`. A full report shows the `sentence` instead, and so does a
-/// brief one if the leader is too old to send notes.
+/// brief one without notes, which old records lack.
 pub(super) fn list_lines(
     sentence: &str,
     notes: Option<&TrafficNotesView>,

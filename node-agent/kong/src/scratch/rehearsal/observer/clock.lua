@@ -56,7 +56,7 @@ end
 
 -- Without the seal, quick retries would reach real services.
 local function may_skip(call)
-  return SETUP.ruleset and call.record == records.request and not call.record.instructions.omits_outputs
+  return SETUP.ruleset and call.record == records.request
 end
 
 local function skip_in_timer(call, seconds)

@@ -32,7 +32,7 @@ end
 -- address, or nil.
 local function find_forwarded_client(read_variable)
   local configuration = kong.configuration
-  if not configuration.trusted_ips[1] or records.request.instructions.omits_outputs then
+  if not configuration.trusted_ips[1] then
     return nil
   end
   local header = read_variable("http_" .. configuration.real_ip_header:lower():gsub("-", "_"))

@@ -85,8 +85,6 @@ local function adapt_to_stub(socket, address)
     if is_http_request(text) then
       socket.receive = nil
       socket.receiveany = nil
-    elseif socket.receive == hang_up and records.request.instructions.omits_outputs then
-      return hang_up(socket)
     elseif socket.receive == hang_up then
       return #text
     end
@@ -153,7 +151,7 @@ local function drop_datagrams(socket)
 end
 
 local function may_drop_datagrams()
-  return SETUP.ruleset and records.get_call() and not records.request.instructions.omits_outputs
+  return SETUP.ruleset and records.get_call()
 end
 
 local function observe_udp(socket)

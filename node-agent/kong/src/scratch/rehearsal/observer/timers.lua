@@ -202,7 +202,7 @@ function timers.observe_queues()
     return
   end
   queue.enqueue = function(options, handler, ...)
-    if type(handler) ~= "function" or records.request.instructions.omits_outputs then
+    if type(handler) ~= "function" then
       return enqueue(options, handler, ...)
     end
     return enqueue(options, function(...) return calls.run_inside(handler, ...) end, ...)

@@ -14,7 +14,6 @@ use crate::codes::Code;
 use crate::node_state::NodeState;
 use crate::plural;
 use crate::presentation::attention::{AttentionItem, Remedy, Severity, disks, remedy};
-use crate::presentation::older_releases;
 use crate::proto::v1::{NodeView, PluginErrorView, PluginView, ProblemFacts};
 
 /// `plugins` are those of the whole cluster; some fixes name them.
@@ -125,12 +124,21 @@ fn is_covered_by_errors(node: &NodeView, code: &Code) -> bool {
     *code == Code::PLUGIN_THROWS || ongoing_errors(node).any(|error| code_of(error) == *code)
 }
 
-/// The structured details of a problem. An older kctl sends none, so they are then parsed from its
-/// message.
+/// The structured details of a problem. A failure that quotes Kong has none, and names its plugins
+/// anywhere in its message. So every word counts, and the remedy picks the plugins that it knows.
 fn read_facts(facts: Option<&ProblemFacts>, code: &Code, message: &str) -> ProblemFacts {
-    facts
-        .cloned()
-        .unwrap_or_else(|| older_releases::parse_facts(code, message))
+    match (facts, code) {
+        (Some(facts), _) => facts.clone(),
+        (None, Code::IN_USE_NOT_ENABLED) => ProblemFacts {
+            plugins: message
+                .split(|c: char| c == ',' || c.is_whitespace())
+                .filter(|word| !word.is_empty())
+                .map(str::to_owned)
+                .collect(),
+            ..ProblemFacts::default()
+        },
+        (None, _) => ProblemFacts::default(),
+    }
 }
 
 /// Whether a condition is planned or merely a note, and so no problem.

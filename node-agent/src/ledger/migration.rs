@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use kctl_host::durable;
+use kctl_protocol::fault::Fault;
 use kctl_protocol::format::Format;
-use kctl_protocol::spec::Failure;
 use kctl_reconcile::config_task::FileProgress;
 use kctl_reconcile::ledger_state::LedgerState;
 
@@ -28,7 +28,7 @@ pub(super) fn convert_record(format: Format, record: &mut LedgerState) {
 }
 
 /// Converts the files beside the ledger. The caller holds the lock on `dir`.
-pub(super) fn convert_files(format: Format, dir: &Path) -> Result<(), Failure> {
+pub(super) fn convert_files(format: Format, dir: &Path) -> Result<(), Fault> {
     if format <= UNNUMBERED {
         record_declared_revision(dir)?;
     }
@@ -37,7 +37,7 @@ pub(super) fn convert_files(format: Format, dir: &Path) -> Result<(), Failure> {
 
 /// Early agents kept Kong's declarative file up to date, but recorded no revision. Such a file must
 /// not count as behind: catching up would overwrite the edits of other tools.
-fn record_declared_revision(dir: &Path) -> Result<(), Failure> {
+fn record_declared_revision(dir: &Path) -> Result<(), Fault> {
     const ALL_REVISIONS: u32 = u32::MAX;
     let entries: BTreeSet<String> =
         durable::read_json(&dir.join("declared.json")).unwrap_or_default();
@@ -50,6 +50,7 @@ fn record_declared_revision(dir: &Path) -> Result<(), Failure> {
         ..FileProgress::default()
     };
     durable::write_json("declarative", &path, &progress)
+        .map_err(|failure| Fault::new(failure.code, failure.message))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 # The image of kctl: a member, the command line, and the source of `node-agent copy-to` for Kong's containers.
 #
-#   docker build -f deploy/Dockerfile -t kctl:0.6.0 .
+#   docker build -f deploy/Dockerfile -t kctl:0.7.0 .
 #
 # To use an executable that is already built, copy it to target/image/kctl. The builder then needs no Rust:
 #

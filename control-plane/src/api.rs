@@ -24,6 +24,6 @@ use kctl_protocol::fault::Fault;
 
 pub use member::LocalMember;
 
-fn internal_error(error: impl std::fmt::Display) -> Fault {
+pub(crate) fn internal_error(error: impl std::fmt::Display) -> Fault {
     Fault::new(Code::INTERNAL, error.to_string())
 }

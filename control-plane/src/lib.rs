@@ -25,6 +25,7 @@ mod api;
 pub mod config;
 mod data_dir;
 pub mod entry;
+mod format_migration;
 pub mod http;
 pub mod membership;
 pub mod metrics;

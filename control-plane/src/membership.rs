@@ -5,25 +5,20 @@
 //!
 //! The wanted members are replicated state; the actual ones are the consensus configuration. They
 //! change one at a time.
-//!
-//! The cluster uses a feature level ([`levels`]) only once all its members support it.
 #![deny(clippy::disallowed_methods)]
 
 pub mod controller;
 pub mod departure;
 pub mod join;
-pub mod levels;
 
 use std::collections::BTreeMap;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural;
 use kctl_raft::MemberInfo;
-use kctl_state::state::ClusterState;
 use kctl_state::state::members::{Member, MemberAddress, MemberState};
-use kctl_storage::member_report::{MemberReport, MemberReports};
+use kctl_storage::member_report::MemberReports;
 
 /// A learner that is at most this many entries behind the leader counts as caught up.
 pub const MAX_LEARNER_LAG: u64 = 100;
@@ -34,13 +29,11 @@ pub struct MembershipView<'a> {
     pub me: u64,
     /// The leader's applied index.
     pub applied_index: u64,
-    /// The cluster's feature level.
-    pub level: FeatureLevel,
     /// The members in the replicated state.
     pub wanted: &'a BTreeMap<u64, Member>,
     /// The members in Raft's configuration.
     pub actual: &'a BTreeMap<u64, MemberInfo>,
-    /// What each member reports about itself: applied index, missing artifacts and feature level. A
+    /// What each member reports about itself: applied index and missing artifacts. A
     /// member that does not answer has no entry.
     pub reports: &'a MemberReports,
 }
@@ -105,54 +98,7 @@ fn can_promote(view: MembershipView<'_>, id: u64) -> bool {
     };
     let has_log = view.is_caught_up(replicated_index) && view.is_caught_up(report.applied_index);
     let has_all_artifacts = report.artifacts_missing == 0;
-    let supports_cluster_level = report.level >= view.level;
-    has_log && has_all_artifacts && supports_cluster_level
-}
-
-/// Checks that every member supports the level `needed`. A member that does not answer fails the
-/// check, because its version is unknown. A new cluster ignores such a member, because a majority
-/// must be enough to start a cluster.
-///
-/// # Errors
-/// `FEATURE_LEVEL`, for the first member that is in the way.
-pub fn ensure_all_support(
-    state: &ClusterState,
-    reports: &MemberReports,
-    needed: FeatureLevel,
-) -> Result<(), Fault> {
-    let members = state
-        .members
-        .iter()
-        .filter(|(_, member)| member.standing != MemberState::Removed);
-    for (id, _) in members {
-        let (problem, hint) = match reports.get(id) {
-            Some(MemberReport { version, level, .. }) if *level < needed => (
-                format!("runs kctl {version} with level {level}"),
-                format!("upgrade member {id}"),
-            ),
-            Some(_) => continue,
-            None if state.is_new() => continue,
-            None => (
-                "does not answer, so its version is unknown".to_owned(),
-                format!("upgrade and start member {id}, or remove it: kctl cluster remove {id}"),
-            ),
-        };
-        let message =
-            format!("this needs feature level {needed} on all members, but member {id} {problem}");
-        return Err(Fault::new(Code::FEATURE_LEVEL, message).hint(hint));
-    }
-    Ok(())
-}
-
-/// The highest level above the cluster's that this build and all members support. It is at least 3,
-/// because members below that level cannot decode the command that raises the level.
-pub fn next_level(state: &ClusterState, reports: &MemberReports) -> Option<FeatureLevel> {
-    let mut levels = (FeatureLevel::THREE.0..=FeatureLevel::SUPPORTED.0)
-        .rev()
-        .map(FeatureLevel);
-    levels.find(|level| {
-        *level > state.feature_level && ensure_all_support(state, reports, *level).is_ok()
-    })
+    has_log && has_all_artifacts
 }
 
 /// The other voter with the longest log, among those that are reachable and not leaving. The

@@ -224,7 +224,6 @@ fn backoff(rejected_rounds: u32) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use kctl_net::network::{Tcp, dialer};
-    use kctl_protocol::level::FeatureLevel;
 
     use super::*;
     use kctl_raft::{ConsensusConfig, MemberAddress, Sled};
@@ -262,9 +261,9 @@ mod tests {
         let rejected_plan = || {
             round_sender.send(Instant::now()).unwrap();
             RolloutPlan {
-                // Every cluster has this level already, so `apply` rejects the command.
-                commands: vec![Command::RaiseFeatureLevel {
-                    level: FeatureLevel::ONE,
+                // A new cluster has nothing to migrate, so `apply` rejects the command.
+                commands: vec![Command::Migrate {
+                    migration: Default::default(),
                 }],
                 ..RolloutPlan::default()
             }

@@ -39,18 +39,17 @@ use tonic_health::server::HealthReporter;
 use crate::access::identity::{self, MemberIdentity};
 use crate::access::{Acceptor, AuthorizedService, Authorizer, CertificateNames, Forwarder};
 use crate::api::LocalMember;
-use crate::api::configs::former_values::learn_former_values;
+use crate::api::configs::store::RevisionStore;
 use crate::api::plugin::prune::enforce_retention;
 use crate::api::reads::LocalReads;
 use crate::config::MemberConfig;
 use crate::http::state::HttpState;
-use crate::membership::levels::Levels;
 use crate::membership::{controller, departure, join};
 use crate::metrics::Counters;
 use crate::ports::MemberPorts;
 use crate::status_publisher::StatusPublisher;
 use crate::webhook::Webhook;
-use crate::{data_dir, http, orchestrator};
+use crate::{data_dir, format_migration, http, orchestrator};
 
 /// Most bytes of one stream that another member may have under way. On a slow link, its heartbeats
 /// and pings wait behind them. The price: at most 3 MB/s with a round trip of 80 ms.
@@ -235,12 +234,7 @@ async fn build_parts(
     let vault = Vault::new(sealing_keys, artifacts.clone(), consensus.clone());
     vault.check().await?;
 
-    let levels = Levels {
-        consensus: consensus.clone(),
-        artifacts: artifacts.clone(),
-    };
     let identity = MemberIdentity {
-        levels: levels.clone(),
         config: config.clone(),
         consensus: consensus.clone(),
         vault: vault.clone(),
@@ -257,13 +251,11 @@ async fn build_parts(
         member_reports: senders.member_reports.subscribe(),
         dialer,
         keys: keys.clone(),
-        masker: Arc::default(),
     };
     let member = Arc::new(LocalMember {
         consensus: consensus.clone(),
         inventory,
         publisher,
-        levels,
         configured_address: config.address()?,
     });
     let parts = Parts {
@@ -371,8 +363,13 @@ fn spawn_cancellable_tasks(
     tasks.spawn_cancellable({
         let dir = config.data_dir.clone();
         let consensus = consensus.clone();
-        async move { data_dir::record_feature_levels(&dir, &consensus).await }
+        async move { data_dir::record_format(&dir, &consensus).await }
     });
+    let revisions = RevisionStore {
+        member: parts.member.clone(),
+        vault: parts.vault.clone(),
+    };
+    tasks.spawn_cancellable(format_migration::run(revisions).map(Ok));
 
     // Membership. Some of these tasks stop the member by returning an error, if the other members
     // reject or remove it.
@@ -402,7 +399,6 @@ fn spawn_cancellable_tasks(
     );
     tasks.spawn_cancellable(orchestrator.map(Ok));
     tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
-    tasks.spawn_cancellable(learn_former_values(publisher.clone(), parts.vault.clone()).map(Ok));
     tasks.spawn_cancellable(crate::absences::keep_logging(publisher.clone()).map(Ok));
 
     let metrics = counters.clone().run(consensus.clone(), parts.views.clone());

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_inventory::Inventory;
-use kctl_kong_config::secret::Masker;
 use kctl_net::network::{Dialer, MAX_MESSAGE};
 use kctl_net::tls::Keys;
+use kctl_protocol::format::Format;
 use kctl_protocol::member_state::{MemberRole, MemberState};
 use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_protocol::proto::v1::{ClusterView, MemberView, StatusRequest, StatusView};
@@ -21,7 +21,6 @@ use kctl_storage::artifacts::conditions;
 use kctl_storage::member_report::MemberReports;
 use kctl_storage::vault;
 use kctl_views::ViewSources;
-use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -47,8 +46,6 @@ pub struct StatusPublisher {
     pub member_reports: watch::Receiver<MemberReports>,
     pub dialer: Dialer,
     pub keys: Keys,
-    /// Hides the secret values that old agents have quoted in their errors.
-    pub masker: Arc<RwLock<Masker>>,
 }
 
 impl StatusPublisher {
@@ -81,7 +78,6 @@ impl StatusPublisher {
                     fleet,
                     report: &report,
                     now: Timestamp::now(),
-                    masker: Some(&self.masker.read()),
                 })
             })
         })
@@ -127,7 +123,7 @@ impl StatusPublisher {
                 version: report
                     .map(|report| report.version.clone())
                     .unwrap_or_default(),
-                feature_level: report.map_or(0, |report| report.level.0),
+                format: report.map_or(0, |report| report.format),
             }
         });
         members.chain(joining).collect()
@@ -142,7 +138,7 @@ impl StatusPublisher {
             term: leadership.term,
             members: self.member_views(leadership.leader, &member_reports),
             epoch: self.consensus.epoch(),
-            feature_level: self.consensus.with_state(|state| state.level().0),
+            format: Format::CURRENT.0,
             ..ClusterView::default()
         };
 

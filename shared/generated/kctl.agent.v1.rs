@@ -188,9 +188,9 @@ pub struct Hello {
     /// Random, drawn at every start of the agent; tells two copies with the same boot_counter apart.
     #[prost(uint64, tag = "9")]
     pub instance: u64,
-    /// The highest feature level that the agent supports; 0 from agents before 0.2.0.
+    /// The format of the agent's version. Its group takes no change while it differs from that of the members.
     #[prost(uint32, tag = "10")]
-    pub feature_level: u32,
+    pub format: u32,
     /// Set if the node comes and goes without a person.
     #[prost(message, optional, tag = "11")]
     pub ephemeral: ::core::option::Option<Ephemeral>,
@@ -276,7 +276,7 @@ pub mod control_message {
         WatchRoutes(super::WatchRoutes),
     }
 }
-/// The changes whose routes the agent reports. Replaces the former list. Sent from feature level 5, at the
+/// The changes whose routes the agent reports. Replaces the former list. Sent at the
 /// start of a session and whenever it changes, before the spec.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchRoutes {
@@ -293,7 +293,7 @@ pub struct RouteSelector {
     pub plugin: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
     pub scopes: ::prost::alloc::vec::Vec<RouteScope>,
-    /// Set once the change has ended: for this long, its routes are part of the LaterReport. From feature level 6.
+    /// Set once the change has ended: for this long, its routes are part of the LaterReport.
     #[prost(uint64, optional, tag = "4")]
     pub later_ms: ::core::option::Option<u64>,
 }
@@ -511,7 +511,7 @@ pub struct NodeSpec {
     /// The plugins whose new release may drop any value that it has no field for. Not part of the hash.
     #[prost(string, repeated, tag = "18")]
     pub may_drop_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The tasks of other operations, to work on together with `task`. From feature level 6.
+    /// The tasks of other operations, to work on together with `task`.
     #[prost(message, repeated, tag = "19")]
     pub more_tasks: ::prost::alloc::vec::Vec<EntityTask>,
     /// The watched plugins that the agent rolls back by itself if they fail every request and no leader answers. Not part of the hash.
@@ -765,9 +765,6 @@ pub struct NodeStatus {
     /// The node is out of its load balancer.
     #[prost(bool, tag = "8")]
     pub drained: bool,
-    /// Only from agents before 0.3.0, and ignored: `traffic` has these counts.
-    #[prost(message, optional, tag = "9")]
-    pub served: ::core::option::Option<Served>,
     /// The agent can compare and write plugin configurations.
     #[prost(bool, tag = "10")]
     pub configures: bool,
@@ -819,7 +816,6 @@ pub struct TrafficReport {
     /// For how long, at most, Kong still uses a plugin configuration that has changed in its database.
     #[prost(uint64, tag = "10")]
     pub config_delay_ms: u64,
-    /// Absent from agents before 0.4.0.
     #[prost(message, optional, tag = "11")]
     pub routes: ::core::option::Option<RouteReport>,
     #[prost(message, optional, tag = "12")]
@@ -1084,28 +1080,6 @@ pub struct LuaError {
     #[prost(uint64, optional, tag = "12")]
     pub paused_ms: ::core::option::Option<u64>,
 }
-/// What the node's Kong answered before and after the last reload for an operation, from Kong's own counters.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Served {
-    /// The grants that the reload was for.
-    #[prost(message, repeated, tag = "1")]
-    pub grants: ::prost::alloc::vec::Vec<Grant>,
-    /// In the last before_ms milliseconds before the reload.
-    #[prost(message, optional, tag = "2")]
-    pub before: ::core::option::Option<Answers>,
-    #[prost(uint64, tag = "3")]
-    pub before_ms: u64,
-    #[prost(message, optional, tag = "4")]
-    pub after: ::core::option::Option<Answers>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Answers {
-    #[prost(uint64, tag = "1")]
-    pub all: u64,
-    /// Answers with 5xx.
-    #[prost(uint64, tag = "2")]
-    pub failed: u64,
-}
 /// A plugin that is listed in `plugins` or loaded, but not managed by kctl.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FoundPlugin {
@@ -1265,7 +1239,6 @@ pub struct PluginStatus {
     #[prost(uint32, tag = "10")]
     pub old_workers: u32,
     /// The check that `preflighted` passed: "booted", "booted_without_database", "parsed" or "skipped".
-    /// Empty before 0.4.0.
     #[prost(string, tag = "11")]
     pub preflight_check: ::prost::alloc::string::String,
     /// The result of the rehearsal under this grant.
@@ -1281,7 +1254,7 @@ pub struct Failure {
     #[prost(message, optional, tag = "3")]
     pub facts: ::core::option::Option<FailureFacts>,
 }
-/// Values that the message of a failure or condition names. Agents before 0.4.0 send none.
+/// Values that the message of a failure or condition names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FailureFacts {
     /// The plugins that are in use, but not enabled or not loaded.
@@ -1405,7 +1378,7 @@ pub struct IntendedEffects {
     pub rejections: bool,
     #[prost(bool, tag = "3")]
     pub slower: bool,
-    /// No finding stops the upgrade. From feature level 6.
+    /// No finding stops the upgrade.
     #[prost(bool, tag = "4")]
     pub findings: bool,
 }

@@ -5,15 +5,14 @@ pub struct Envelope {
     /// snapshot).
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "2")]
-    pub version: u32,
+    /// Begins with the sender's format. Members of different formats reject each other's messages.
     #[prost(bytes = "vec", tag = "3")]
     pub payload: ::prost::alloc::vec::Vec<u8>,
     /// Epoch of the sender's cluster; 0 while it belongs to none. Clusters of different epochs reject each other's
     /// messages.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// The stores that the sender expects at both ends, as far as it knows them. Members before 0.2.0 send none.
+    /// The stores that the sender expects at both ends, as far as it knows them.
     #[prost(message, optional, tag = "5")]
     pub sender: ::core::option::Option<MemberStore>,
     #[prost(message, optional, tag = "6")]
@@ -48,11 +47,10 @@ pub struct HoldingsResponse {
     pub removed: bool,
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// Empty and 0 from members before 0.2.0.
     #[prost(string, tag = "5")]
     pub version: ::prost::alloc::string::String,
     #[prost(uint32, tag = "6")]
-    pub feature_level: u32,
+    pub format: u32,
     /// When the member's certificate counts; 0 without one.
     #[prost(uint64, tag = "7")]
     pub valid_from_ms: u64,

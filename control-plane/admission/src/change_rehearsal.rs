@@ -5,9 +5,7 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::exchange::{ComingRelease, RehearsalRequest};
-use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::ReleaseRef;
@@ -20,18 +18,13 @@ use crate::configs::parse_intended;
 use crate::{Decision, install, request};
 
 /// # Errors
-/// Those of an install, `PLUGIN_TWICE` and `FEATURE_LEVEL`.
+/// Those of an install, and `PLUGIN_TWICE`.
 pub fn admit_rehearsal(
     sources: ViewSources<'_>,
     group: &GroupName,
     request: &v1::RehearseConfigsRequest,
 ) -> Result<RehearsalRequest, Fault> {
     let state = sources.state;
-    if state.feature_level < FeatureLevel::SIX {
-        let message = "the rehearsal of configurations needs feature level 6";
-        return Err(Fault::new(Code::FEATURE_LEVEL, message)
-            .hint("finish the upgrade; kctl status shows each version"));
-    }
     let record = state
         .groups
         .get(group)

@@ -6,11 +6,10 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::{Architecture, KongFacts, KongRole};
-use kctl_state::state::model::{ClusterState, Release};
+use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::Operation;
 use kctl_views::ViewSources;
 
@@ -36,7 +35,7 @@ pub(super) fn architectures_of(
 /// A node that has not reported yet checks this itself, in its preflight.
 ///
 /// # Errors
-/// `METHOD_INVALID`, `FEATURE_LEVEL`, `ARCHITECTURE_MISSING`.
+/// `METHOD_INVALID`, `ARCHITECTURE_MISSING`.
 pub(super) fn ensure_runnable(
     sources: ViewSources<'_>,
     operation: &Operation,
@@ -69,10 +68,6 @@ fn ensure_node_has_executable(
     architectures: &[Architecture],
 ) -> Result<(), Fault> {
     let needed = kong.architecture.as_str();
-    // Every agent that supports Go reports its architecture.
-    if needed.is_empty() {
-        return Err(agent_too_old(node, "plugins in Go"));
-    }
     // In Kong's hybrid mode, a Kong with the role control plane does not run the executable.
     if kong.role == KongRole::ControlPlane {
         return Ok(());
@@ -89,32 +84,4 @@ fn ensure_node_has_executable(
         format!("node {node} needs an executable for {needed}, and {plugin} {version} has none");
     let hint = format!("install a directory that also has this build: {command}");
     Err(Fault::new(Code::ARCHITECTURE_MISSING, message).hint(hint))
-}
-
-/// Rejects an install if the release has a kind of file that some node's agent does not know yet.
-///
-/// # Errors
-/// `FEATURE_LEVEL`.
-pub(super) fn ensure_agents_accept_files(
-    sources: ViewSources<'_>,
-    operation: &Operation,
-    release: &Release,
-) -> Result<(), Fault> {
-    let Some(file) = release.find_server_options_or_compiled_library() else {
-        return Ok(());
-    };
-    for node in operation.nodes() {
-        // Agents accept a Go server's options and compiled libraries from feature level 5.
-        if let Some(level) = sources.fleet.level(&node)
-            && level < FeatureLevel::FIVE
-        {
-            return Err(agent_too_old(&node, &format!("a release with {file}")));
-        }
-    }
-    Ok(())
-}
-
-fn agent_too_old(node: &NodeId, feature: &str) -> Fault {
-    let message = format!("the agent of node {node} is too old for {feature}");
-    Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade kctl on that node")
 }

@@ -8,7 +8,6 @@ use std::cmp::Ordering;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
@@ -114,13 +113,12 @@ pub(super) fn install_revision(
 }
 
 /// Whether the cluster was restored from a backup, and a node still holds on to another release
-/// than the backup's. From feature level 7, its agent gives that up for an install.
+/// than the backup's. Its agent gives that up for an install.
 fn is_held_after_restore(sources: ViewSources<'_>, change: &OperationRequest) -> bool {
     sources.state.nodes_of(&change.group).any(|(node, _)| {
         let status = sources.fleet.status(node);
         let plugin = status.and_then(|status| status.plugins.get(&change.plugin));
         plugin.is_some_and(|plugin| plugin.word == StepWord::Held)
-            && sources.fleet.level(node) >= Some(FeatureLevel::SEVEN)
     })
 }
 
@@ -131,7 +129,7 @@ fn complete_operation(
     architectures: &[Architecture],
     operation: &mut Operation,
 ) -> Result<(), Fault> {
-    copy_flags(sources.state, request, operation);
+    copy_flags(request, operation);
     // Classify the install, for example as a fix, which decides the limits that apply to it.
     purpose::assign(
         sources,
@@ -170,13 +168,11 @@ fn ensure_group_accepts(
 }
 
 /// Copies the flags with which the user overrides safety checks.
-fn copy_flags(state: &ClusterState, request: &v1::InstallRequest, operation: &mut Operation) {
+fn copy_flags(request: &v1::InstallRequest, operation: &mut Operation) {
     operation.adopt = request.adopt;
     operation.allow_downgrade = request.allow_downgrade;
     operation.force_config = request.force_config;
-    // Members below feature level 5 do not know this field, so it stays unset until then.
-    operation.policy.drops_values =
-        request.drop_values && state.feature_level >= FeatureLevel::FIVE;
+    operation.policy.drops_values = request.drop_values;
 }
 
 /// Checks by the agents' reports that every node can run the release, and that it replaces no code
@@ -196,7 +192,6 @@ fn check_target_nodes(
     let Some(release) = uploaded.or(declared.as_ref()) else {
         return Ok(());
     };
-    executables::ensure_agents_accept_files(sources, operation, release)?;
     if !request.allow_shadow {
         ownership::ensure_no_shadowed_modules(sources, operation, release)?;
     }

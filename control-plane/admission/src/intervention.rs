@@ -3,7 +3,6 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_rollout::runbook;
 use kctl_state::state::ClusterState;
@@ -52,12 +51,7 @@ impl InterventionRequest {
             Self::Excuse { node } => Intervention::Excuse {
                 node: request::parse_node(node)?,
             },
-            // Members below feature level 5 do not know `Intervention::Undo`.
-            Self::Undo
-                if operation.phase == Phase::RollingBack && state.level() >= FeatureLevel::FIVE =>
-            {
-                Intervention::Undo
-            }
+            Self::Undo if operation.phase == Phase::RollingBack => Intervention::Undo,
             Self::Abort | Self::Undo => Intervention::Abort {
                 from,
                 steps: runbook::abort(state, operation),

@@ -22,6 +22,7 @@ pub mod configs;
 pub mod declared;
 mod executables;
 pub mod follow_up;
+pub mod formats;
 pub mod group;
 pub mod hybrid;
 mod install;
@@ -46,13 +47,12 @@ mod undo;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
 use kctl_state::state::installed::InstalledRelease;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Operation, OperationKind, OperationStep, Phase, TrafficCheck};
+use kctl_state::state::operation::{Operation, OperationKind, OperationStep, Phase};
 use kctl_state::state::target::Target;
 use kctl_views::ViewSources;
 
@@ -130,10 +130,7 @@ impl OperationRequest {
         plan_steps: impl FnOnce(&[NodeId], &[String]) -> Result<Vec<OperationStep>, Fault>,
     ) -> Result<Box<Operation>, Fault> {
         let nodes = request::resolve_target(sources.state, &self.group, &self.target)?;
-        let mut policy = policy::resolve(self.kind, self.policy, nodes.len())?;
-        if !can_store_traffic_check(sources.state, self.kind) {
-            policy.traffic = TrafficCheck::Off;
-        }
+        let policy = policy::resolve(self.kind, self.policy, nodes.len())?;
         let steps = plan_steps(&nodes, &policy.waves)?;
 
         let previous_version = previous
@@ -211,19 +208,6 @@ fn suggest_wait_or_abort(running: &Operation) -> String {
         Phase::Paused => format!("it is paused; to see how to continue it: {status}; {abort}"),
         _ => format!("{status} -w; {abort}"),
     }
-}
-
-/// Whether all members run a version that stores the traffic check of this kind of operation. An
-/// older member would silently drop the setting.
-fn can_store_traffic_check(state: &ClusterState, kind: OperationKind) -> bool {
-    // The feature level is the newest format of the state that all members know.
-    const CHECKS_OF_INSTALLS: FeatureLevel = FeatureLevel::THREE;
-    const CHECKS_OF_REMOVALS: FeatureLevel = FeatureLevel::FOUR;
-    let needed_level = match kind {
-        OperationKind::Remove => CHECKS_OF_REMOVALS,
-        _ => CHECKS_OF_INSTALLS,
-    };
-    state.feature_level >= needed_level
 }
 
 /// The decision of an earlier request with the same id and body. Fails if only the id is the same.

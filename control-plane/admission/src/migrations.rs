@@ -1,6 +1,6 @@
 //! Compares the migrations of a release with the applied migrations of the group's database.
 //!
-//! From feature level 6, a group records which migrations have run. Until a plugin has such a
+//! A group records which migrations have run. Until a plugin has such a
 //! record, all migrations of the releases in its history count as run. This module is pure, so the
 //! caller reads the migrations of the releases that [`list_releases`] names.
 

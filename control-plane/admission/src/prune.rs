@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_state::state::model::Release;
 use kctl_state::state::operation::{NodeVerdict, RequestKey};
@@ -35,7 +34,7 @@ pub struct Pruning {
 /// `RELEASE_NEEDED`, `ARTIFACT_NOT_FOUND`, `INVALID_REQUEST`, `INVALID_REQUEST_ID`,
 /// `REQUEST_ID_REUSED`.
 pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Pruning, Fault> {
-    let key = read_key(sources.state, request)?;
+    let key = read_key(request)?;
     if let Some(key) = &key
         && let Some(first) = pruning::find_repeated(sources.state, key)?
     {
@@ -45,15 +44,12 @@ pub fn plan(sources: ViewSources<'_>, request: &v1::PruneRequest) -> Result<Prun
     plan_deletion(sources, request, recorded_key)
 }
 
-/// The key by which a retry is recognized. `None` without an id, or if members cannot store it yet.
-fn read_key(state: &ClusterState, request: &v1::PruneRequest) -> Result<Option<RequestKey>, Fault> {
+/// The key by which a retry is recognized. `None` without an id.
+fn read_key(request: &v1::PruneRequest) -> Result<Option<RequestKey>, Fault> {
     if request.request_id.is_empty() {
         return Ok(None);
     }
     let id = request::parse_request_id(&request.request_id)?;
-    if state.feature_level < FeatureLevel::SIX {
-        return Ok(None);
-    }
     // The command sends a dry run, and then the digests that its user has confirmed. Both requests
     // get the same key, so that a repeat of the whole command is a retry.
     let body = request::body_hash(&v1::PruneRequest {

@@ -13,7 +13,6 @@
 use std::cmp::Ordering;
 
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::Purpose;
@@ -40,13 +39,8 @@ pub(super) fn assign(
         split_by_harm(sources, operation)
     };
     let purpose = classify(sources.state, operation, &harmed_nodes);
-
-    // Members below feature level 5 cannot store the purpose. Those below level 3 cannot store the
-    // policy of a rescue either.
-    if sources.state.feature_level >= FeatureLevel::FIVE {
-        operation.policy.purpose = purpose;
-    }
-    if purpose != Purpose::Rescue || sources.state.feature_level < FeatureLevel::THREE {
+    operation.policy.purpose = purpose;
+    if purpose != Purpose::Rescue {
         return Ok(());
     }
 

@@ -3,19 +3,16 @@
 //! That dry run is an operation, so the cluster cleans up after it even if its client has gone.
 //!
 //! A rehearsal sends the same requests through the former and the new release, in temporary Kongs
-//! on one node. It is part of the step that tests a release. It needs feature level 5, because
-//! older members of the control plane cannot store it.
+//! on one node. It is part of the step that tests a release.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_rollout::rehearsal::{choose_node, runs_former_release};
 use kctl_rollout::runbook;
 use kctl_state::state::operation::{OnFailure, Operation, Preflight, RehearsalState, TrafficCheck};
 use kctl_views::ViewSources;
 
 use crate::Decision;
-use crate::release::require_level;
 
 /// Decides whether the operation's rehearsal is due, or is skipped with a reason that the user
 /// sees. Returns `None` if rehearsals do not apply to the operation, as for a first install.
@@ -25,7 +22,7 @@ pub(super) fn decide(sources: ViewSources<'_>, operation: &Operation) -> Option<
     let is_checked_on_traffic = policy.traffic == TrafficCheck::Enforce;
     let is_undo = operation.undo_to.is_some();
     let is_expected = is_checked_on_traffic && !is_undo && replaces_other_code(sources, operation);
-    if !is_expected || sources.state.feature_level < FeatureLevel::FIVE {
+    if !is_expected {
         return None;
     }
     Some(if policy.purpose.goes_back() {
@@ -57,18 +54,12 @@ pub(super) fn reduce_to_rehearsal(
     operation: &mut Operation,
     is_dry_run: bool,
 ) -> Result<(), Fault> {
-    // Without `dry_run`, an older leader would take the same request for a real install.
     if !is_dry_run {
         return Err(
             Fault::new(Code::INVALID_OPERATION, "rehearse needs dry_run")
                 .hint("set both, or neither: a real upgrade is rehearsed anyway"),
         );
     }
-    require_level(
-        sources.state.feature_level,
-        FeatureLevel::FIVE,
-        "a rehearsal",
-    )?;
     ensure_rehearsal_can_begin(sources, operation)?;
 
     let nodes = operation.nodes();

@@ -8,7 +8,6 @@ use kctl_package::{MAX_VERSION, Package, PackagedFile, is_version};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::signature;
@@ -59,41 +58,6 @@ pub fn validate(
             .map(parse_origin)
             .collect::<Result<_, _>>()?,
     })
-}
-
-/// Fits the release to the feature level, which says what all members can store. Drops the facts
-/// that an install can do without, and rejects a release that needs more.
-pub fn fit_to_level(release: &mut Release, level: FeatureLevel) -> Result<(), Fault> {
-    if level < FeatureLevel::FIVE {
-        if let Some(file) = release.find_server_options_or_compiled_library() {
-            require_level(level, FeatureLevel::FIVE, &format!("a release with {file}"))?;
-        }
-        // Older members cannot record that only a dry run has uploaded the release.
-        release.provisional = false;
-    }
-    if level < FeatureLevel::FOUR {
-        if !release.runtime().is_lua() {
-            require_level(level, FeatureLevel::FOUR, "a plugin in Go")?;
-        }
-        // This drops only the libraries' origins. Their files stay in the artifact.
-        release.libraries.clear();
-    }
-    if level < FeatureLevel::THREE {
-        release.origin = None;
-    }
-    Ok(())
-}
-
-pub(crate) fn require_level(
-    level: FeatureLevel,
-    needed: FeatureLevel,
-    feature: &str,
-) -> Result<(), Fault> {
-    if level >= needed {
-        return Ok(());
-    }
-    let message = format!("{feature} needs feature level {needed} on all members");
-    Err(Fault::new(Code::FEATURE_LEVEL, message).hint("finish the upgrade: kctl status"))
 }
 
 /// `plugin` and `digest` are the parsed fields of `header`.

@@ -15,8 +15,8 @@ use tonic::{Response, Status, Streaming};
 
 use crate::network::MessageKind;
 use crate::service::{RaftRpc, decode_entries, encode_response};
-use crate::types::{TypeConfig, decode, encode};
-use crate::wire;
+use crate::types::TypeConfig;
+use crate::wire::{self, decode, encode};
 
 /// The follower's answer to one request: the last entry that it now shares with the leader, or why
 /// Raft rejected the entries. A failure of the stream itself is a [`Status`] instead.

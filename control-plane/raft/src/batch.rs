@@ -5,23 +5,44 @@
 use std::sync::Arc;
 use std::{fmt, io};
 
-use kctl_protocol::level::FeatureLevel;
-use kctl_protocol::plural;
+use kctl_protocol::format::Format;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
+use kctl_state::state::format_migration::replay::FormerEntry;
 use parking_lot::Mutex;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error as _, MapAccess, Visitor};
+use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The commands of several concurrent callers that share an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commands {
+    /// That of the leader which proposed them. It decides by which rules they are applied.
+    pub format: Format,
     pub proposed_at: Timestamp,
     pub commands: Vec<Command>,
     /// The client that asked for each command, by its own claim. Empty: the control plane itself.
-    #[serde(default)]
     pub by: Vec<String>,
+}
+
+/// What an entry of the log contains.
+pub(super) enum BatchContent {
+    Current(Commands),
+    Former(FormerEntry),
+}
+
+impl BatchContent {
+    fn decode(encoded: &[u8]) -> io::Result<Self> {
+        match rmp_serde::from_slice::<Commands>(encoded) {
+            Ok(commands) => {
+                let supported = commands.format.check_supported("the cluster's log");
+                supported.map_err(io::Error::other)?;
+                Ok(Self::Current(commands))
+            }
+            Err(error) => FormerEntry::decode(encoded)?
+                .map(Self::Former)
+                .ok_or_else(|| io::Error::other(error)),
+        }
+    }
 }
 
 /// [`Commands`], encoded. Cheap to clone.
@@ -31,10 +52,9 @@ pub struct CommandBatch(Arc<Batch>);
 struct Batch {
     /// MessagePack with field names.
     encoded: Vec<u8>,
-    count: usize,
-    level: FeatureLevel,
+    concerns_migration: bool,
     /// Saves decoding `encoded` again. The first [`CommandBatch::take`] empties it.
-    decoded: Mutex<Option<Commands>>,
+    decoded: Mutex<Option<BatchContent>>,
 }
 
 impl CommandBatch {
@@ -42,39 +62,37 @@ impl CommandBatch {
     /// If the commands cannot be encoded.
     pub fn new(commands: Commands) -> io::Result<Self> {
         let encoded = rmp_serde::to_vec_named(&commands).map_err(io::Error::other)?;
-        Ok(Self::from_parts(encoded, commands))
+        Ok(Self::from_parts(encoded, BatchContent::Current(commands)))
     }
 
-    fn from_parts(encoded: Vec<u8>, commands: Commands) -> Self {
-        let level = commands
-            .commands
-            .iter()
-            .map(Command::level)
-            .max()
-            .unwrap_or_default();
-        let count = commands.commands.len();
-        let decoded = Mutex::new(Some(commands));
+    fn from_parts(encoded: Vec<u8>, content: BatchContent) -> Self {
+        let concerns_migration = match &content {
+            BatchContent::Current(batch) => batch
+                .commands
+                .iter()
+                .any(|command| matches!(command, Command::Migrate { .. })),
+            BatchContent::Former(_) => true,
+        };
         Self(Arc::new(Batch {
             encoded,
-            count,
-            level,
-            decoded,
+            concerns_migration,
+            decoded: Mutex::new(Some(content)),
         }))
     }
 
-    /// The feature level (protocol version) that a member needs to understand all the commands.
-    pub fn level(&self) -> FeatureLevel {
-        self.0.level
+    /// Whether the entry has a former format, or migrates the state from one.
+    pub(super) fn concerns_migration(&self) -> bool {
+        self.0.concerns_migration
     }
 
     /// Returns the commands. The first call takes the cached ones; later calls decode the bytes.
     ///
     /// # Errors
     /// If they were taken before and cannot be decoded again.
-    pub fn take(&self) -> io::Result<Commands> {
+    pub(super) fn take(&self) -> io::Result<BatchContent> {
         match self.0.decoded.lock().take() {
-            Some(commands) => Ok(commands),
-            None => rmp_serde::from_slice(&self.0.encoded).map_err(io::Error::other),
+            Some(content) => Ok(content),
+            None => BatchContent::decode(&self.0.encoded),
         }
     }
 }
@@ -89,7 +107,7 @@ impl Eq for CommandBatch {}
 
 impl fmt::Display for CommandBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&plural::count(self.0.count, "command"))
+        write!(f, "{} bytes of commands", self.0.encoded.len())
     }
 }
 
@@ -107,11 +125,10 @@ impl Serialize for CommandBatch {
 
 impl<'de> Deserialize<'de> for CommandBatch {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(BatchVisitor)
+        deserializer.deserialize_byte_buf(BatchVisitor)
     }
 }
 
-/// Accepts encoded bytes, or the commands themselves as older logs contain them.
 struct BatchVisitor;
 
 impl<'de> Visitor<'de> for BatchVisitor {
@@ -126,13 +143,8 @@ impl<'de> Visitor<'de> for BatchVisitor {
     }
 
     fn visit_byte_buf<E: serde::de::Error>(self, encoded: Vec<u8>) -> Result<CommandBatch, E> {
-        let commands = rmp_serde::from_slice(&encoded).map_err(E::custom)?;
-        Ok(CommandBatch::from_parts(encoded, commands))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<CommandBatch, A::Error> {
-        let commands = Commands::deserialize(MapAccessDeserializer::new(map))?;
-        CommandBatch::new(commands).map_err(A::Error::custom)
+        let content = BatchContent::decode(&encoded).map_err(E::custom)?;
+        Ok(CommandBatch::from_parts(encoded, content))
     }
 }
 
@@ -147,6 +159,7 @@ mod tests {
             reason: "old".into(),
         };
         Commands {
+            format: Format::CURRENT,
             proposed_at: Timestamp(7),
             commands: vec![command; 2],
             by: vec!["ada@desk".into(); 2],
@@ -158,19 +171,12 @@ mod tests {
         let batch = CommandBatch::new(commands()).unwrap();
         let sent: CommandBatch = decode(&encode(&batch).unwrap()).unwrap();
         assert_eq!(sent, batch);
-        assert_eq!(sent.to_string(), "2 commands");
         // More than once: a member may apply an entry again if it crashed before storing that it
         // had applied it.
         for batch in [&batch, &sent, &sent.clone()] {
-            assert_eq!(batch.take().unwrap(), commands());
+            let taken = batch.take().unwrap();
+            assert!(matches!(taken, BatchContent::Current(taken) if taken == commands()));
         }
         assert_eq!(encode(&sent).unwrap(), encode(&batch).unwrap());
-    }
-
-    #[test]
-    fn older_logs_can_be_read() {
-        let former: CommandBatch = decode(&encode(&commands()).unwrap()).unwrap();
-        assert_eq!(former.take().unwrap(), commands());
-        assert!(decode::<CommandBatch>(&encode(&"text").unwrap()).is_err());
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::machine::StateMachine;
 use crate::network::Network;
-use crate::roster::{StoreIds, UNNAMED};
+use crate::roster::StoreIds;
 use crate::types::{MemberAddress, TypeConfig};
 
 /// How long a new founder waits for all others before a majority is enough. If this member
@@ -193,13 +193,11 @@ impl Introduction {
     /// Sends this member's roster, and learns and returns the other one's.
     async fn exchange(&self, member: u64, address: &MemberAddress) -> Result<StoreIds, Fault> {
         let roster = &self.network.roster;
-        let answer = self
+        let stores = self
             .network
             .peer(member, address)
             .exchange_rosters(&roster.known())
             .await?;
-        // An older build keeps no roster, and answers `None`. All its stores have the id `UNNAMED`.
-        let stores = answer.unwrap_or_else(|| StoreIds::from([(member, UNNAMED)]));
         roster.learn(stores.clone())?;
         Ok(stores)
     }

@@ -33,8 +33,7 @@ mod format;
 /// Bytes of each half: room for thousands of entries with one small command each. Both are read in
 /// full when a member starts.
 const HALF_BYTES: usize = 4 << 20;
-/// Key under which sled stores the number of the oldest pass that it lacks. Versions of kctl
-/// without a journal reject a store with this key.
+/// Key under which sled stores the number of the oldest pass that it lacks.
 const PASS_KEY: &[u8] = b"m/journal";
 
 /// The net result of records; `None`: deleted.
@@ -114,7 +113,7 @@ impl Journal {
         let (file, head) = if let Some(pass) = read_oldest_missing_pass(&sled, path)? {
             replay(&file_path, half_bytes, pass).map_err(to_fault)?
         } else {
-            // The store is new, or from a version without a journal. Any first number will do.
+            // The store is new, or was just restored. Any first number will do.
             let head = JournalHead {
                 pass: rand::random(),
                 ..JournalHead::default()
@@ -210,7 +209,6 @@ fn read_oldest_missing_pass(sled: &SledDisk, path: &Path) -> Result<Option<u64>,
 /// Opens an existing journal. The returned head has the changes of `pass` and of the next pass.
 fn replay(file_path: &Path, half_bytes: usize, pass: u64) -> io::Result<(File, JournalHead)> {
     let file = File::options().read(true).write(true).open(file_path)?;
-    grow(&file, 2 * half_bytes)?;
     let mut bytes = vec![0; 2 * half_bytes];
     file.read_exact_at(&mut bytes, 0)?;
 
@@ -223,16 +221,6 @@ fn replay(file_path: &Path, half_bytes: usize, pass: u64) -> io::Result<(File, J
     // at the later one, and the caller's checkpoint starts the pass after it.
     head.pass = pass.wrapping_add(1);
     Ok((file, head))
-}
-
-/// Extends a journal of an older version, which has only one half.
-fn grow(file: &File, size: usize) -> io::Result<()> {
-    let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    if length < size {
-        file.write_all_at(&vec![0; size - length], length as u64)?;
-        file.sync_all()?;
-    }
-    Ok(())
 }
 
 /// Creates the file and fills it, so that later writes need no new space on the disk.

@@ -6,6 +6,7 @@
 //! - A write is batched (`propose`), stored (`log`, `journal`, `disk`), sent to the other members
 //!   (`network`, `append`, `service`, `wire`) and applied (`machine`).
 //! - A read first waits for all acknowledged writes: `read` on the leader, `catch_up` anywhere.
+//! - `format_migration` purges the entries that an earlier release wrote.
 //! - `leadership` publishes who leads, and `failover` replaces a leader whose process has ended.
 //! - The `roster` records which store on disk each member has, and members exchange it in their
 //!   `introduction`. That keeps out a member that has lost its store, and with it its votes.
@@ -21,6 +22,7 @@ mod catch_up;
 mod disk;
 mod disks;
 mod failover;
+mod format_migration;
 mod introduction;
 mod journal;
 mod leadership;
@@ -38,6 +40,7 @@ mod types;
 mod wire;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +50,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_state::state::ClusterState;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::{Config, Instant as _, Raft, SnapshotPolicy, TokioInstant};
+use openraft::metrics::WaitError;
+use openraft::{Config, Instant as _, Raft, RaftMetrics, SnapshotPolicy, TokioInstant};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -79,6 +83,8 @@ pub const SNAPSHOT_EVERY: u64 = 2_000;
 /// Time limit for installing a snapshot, on top of the time that its transfer may take. The
 /// connection's keep-alive detects a peer that is gone.
 const SNAPSHOT_MS: u64 = 600_000;
+/// How long a member waits for a snapshot that it has asked for, before it asks again.
+const SNAPSHOT_RETRY: Duration = Duration::from_millis(500);
 
 /// The two stores in a member's data directory.
 const LOG_DIR: &str = "raft-log";
@@ -201,12 +207,19 @@ impl Consensus {
         !has_applied_whole_log
     }
 
-    /// Waits until [`Self::with_state`] shows every write that was acknowledged before this call.
+    /// Waits until [`Self::with_state`] shows every write that was acknowledged before this call,
+    /// in the current format.
     ///
     /// # Errors
     /// `NOT_LEADER` if this member does not lead, or if no quorum confirmed that it does.
     pub async fn ensure_linearizable(&self) -> Result<(), Fault> {
-        self.reads.wait_for_read_index().await.map(drop)
+        self.reads.wait_for_read_index().await?;
+        if self.with_state(ClusterState::needs_migration) {
+            // Another leader's migration ends this wait too, so confirm this one again.
+            self.wait_until(|state| !state.needs_migration()).await;
+            self.reads.wait_for_read_index().await?;
+        }
+        Ok(())
     }
 
     /// Reads the local state under its lock, so `read` must not call this again. The state may lag
@@ -298,34 +311,45 @@ impl Consensus {
         nodes.collect()
     }
 
-    /// Writes a snapshot of the current state, regardless of the snapshot policy. Returns when it
-    /// is on disk.
+    /// Writes a snapshot of the current state, unless there is one. Returns when it is on disk.
     ///
     /// # Errors
     /// `INTERNAL` if the member is shutting down.
     pub fn write_snapshot(&self) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async move {
+            let failed = |error: &dyn Display| internal_fault("cannot write a snapshot", error);
             let applied = self.applied_index();
-            self.raft
-                .trigger()
-                .snapshot()
-                .await
-                .map_err(|error| internal_fault("cannot write a snapshot", error))?;
-            self.raft
-                .wait(None)
-                .metrics(
-                    |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied),
-                    "a snapshot",
-                )
-                .await
-                .map_err(|error| internal_fault("cannot write a snapshot", error))?;
+            let is_written = |metrics: &RaftMetrics<TypeConfig>| {
+                metrics.snapshot.is_some_and(|id| id.index >= applied)
+            };
+            // Raft ignores the trigger while it writes an earlier snapshot, so repeat it.
+            while !is_written(&self.raft.metrics().borrow_watched()) {
+                self.raft
+                    .trigger()
+                    .snapshot()
+                    .await
+                    .map_err(|error| failed(&error))?;
+                let wait = self.raft.wait(Some(SNAPSHOT_RETRY));
+                if let Err(error @ WaitError::ShuttingDown) =
+                    wait.metrics(is_written, "a snapshot").await
+                {
+                    return Err(failed(&error));
+                }
+            }
             Ok(())
         })
     }
 
+    /// Stops Raft, after a snapshot. A later release then has no entries of this format to replay.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.shutdown.cancel();
+            // Before the migration, the earlier release must still find its own snapshot.
+            if self.with_state(ClusterState::has_current_data)
+                && let Err(fault) = self.write_snapshot().await
+            {
+                tracing::warn!(%fault, "the next start applies the log again");
+            }
             if let Err(error) = self.raft.shutdown().await {
                 tracing::warn!(%error, "raft did not shut down cleanly");
             }
@@ -353,6 +377,6 @@ fn claim_store(disk: &dyn Disk, path: &Path, id: u64) -> Result<(), Fault> {
     ))
 }
 
-fn internal_fault(context: &str, error: impl std::fmt::Display) -> Fault {
+fn internal_fault(context: &str, error: impl Display) -> Fault {
     Fault::new(Code::INTERNAL, format!("{context}: {error}"))
 }

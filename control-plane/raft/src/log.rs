@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kctl_protocol::fault::Fault;
-use openraft::OptionalSend;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::type_config::alias;
+use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
-use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
-use crate::types::{Entry, LogId, TypeConfig, Vote, check_level, decode, encode};
+use crate::disk::{Disk, DiskWrite, corrupt};
+use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode};
 use writer::{Request, WriteWaiter};
 
 const ENTRY_PREFIX: &[u8] = b"e";
@@ -57,9 +57,9 @@ impl LogStore {
     /// Reads the log from disk and checks that it is complete.
     ///
     /// # Errors
-    /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
+    /// `STORE_CORRUPT`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
-        let memory = load(&*disk).map_err(|e| unreadable(path, &e))?;
+        let memory = load(&*disk).map_err(|e| corrupt(path, e))?;
         Ok(Self {
             memory: Arc::new(RwLock::new(memory)),
             writer: writer::start(disk)?,
@@ -116,6 +116,13 @@ impl LogStore {
             .entries
             .last_key_value()
             .map_or(0, |(index, _)| *index)
+    }
+
+    /// Whether the log still has an entry of a former format, or the one that migrates the state.
+    pub(super) fn has_migrated_entries(&self) -> bool {
+        self.memory.read().entries.values().any(|entry| {
+            matches!(&entry.payload, EntryPayload::Normal(batch) if batch.concerns_migration())
+        })
     }
 
     /// Whether this log never had an entry or a vote.
@@ -175,7 +182,6 @@ fn load(disk: &dyn Disk) -> io::Result<InMemoryLog> {
     let mut expected_index = memory.purged.as_ref().map(|id| id.index + 1);
     for (key, value) in disk.scan(ENTRY_PREFIX)? {
         let entry: Entry = decode(&value)?;
-        check_level(&entry).map_err(io::Error::other)?;
         let index = entry.index();
         let follows_gap = expected_index.is_some_and(|expected| expected != index);
         if key != entry_key(index) || follows_gap {

@@ -22,6 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::StateAtIndex;
+use crate::batch::BatchContent;
 use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
 use crate::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
@@ -61,6 +62,15 @@ struct AppliedEntry {
     concerns_agents: bool,
 }
 
+impl AppliedEntry {
+    fn without_outcomes() -> Self {
+        Self {
+            outcomes: Outcomes::default(),
+            concerns_agents: true,
+        }
+    }
+}
+
 impl AppliedState {
     fn index(&self) -> u64 {
         self.last_applied.map_or(0, |id| id.index)
@@ -75,14 +85,17 @@ impl AppliedState {
         self.last_applied = Some(entry.log_id);
         match entry.payload {
             EntryPayload::Blank => Ok(AppliedEntry::default()),
-            EntryPayload::Normal(batch) => Ok(self.apply_commands(index, batch.take()?)),
+            EntryPayload::Normal(batch) => Ok(match batch.take()? {
+                BatchContent::Current(commands) => self.apply_commands(index, commands),
+                BatchContent::Former(entry) => {
+                    entry.replay(&mut self.state, index);
+                    AppliedEntry::without_outcomes()
+                }
+            }),
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 self.copy_membership_to_state(index);
-                Ok(AppliedEntry {
-                    outcomes: Outcomes::default(),
-                    concerns_agents: true,
-                })
+                Ok(AppliedEntry::without_outcomes())
             }
         }
     }
@@ -169,7 +182,7 @@ fn epoch(machine: &RwLock<AppliedState>) -> u64 {
 
 impl StateMachine {
     /// # Errors
-    /// `STORE_CORRUPT`, `FEATURE_LEVEL`.
+    /// `STORE_CORRUPT`, `FORMAT_MISMATCH`.
     pub(super) fn open(path: &Path, disk: Arc<dyn Disk>) -> Result<Self, Fault> {
         let mut machine = AppliedState::default();
         let newest = snapshots::load(&*disk).map_err(|e| corrupt(path, e))?;

@@ -31,8 +31,8 @@ use crate::append::{self, AppendResult};
 use crate::machine::StateMachine;
 use crate::read::ReadIndex;
 use crate::roster::{Roster, StoreIds};
-use crate::types::{FORMAT, MemberAddress, Snapshot, TypeConfig, Vote, decode, encode};
-use crate::wire;
+use crate::types::{MemberAddress, Snapshot, TypeConfig, Vote};
+use crate::wire::{self, decode, encode};
 
 /// Bytes in each message of a snapshot.
 const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
@@ -144,12 +144,6 @@ fn peer_unreachable(what: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(what.to_string())))
 }
 
-/// An older member answers `Unimplemented` and quotes the kind of message. A gRPC server that is no
-/// member answers `Unimplemented` too, but without the quote.
-fn is_unknown_to_peer(kind: MessageKind, status: &tonic::Status) -> bool {
-    status.code() == tonic::Code::Unimplemented && status.message().contains(kind.as_str())
-}
-
 impl Peer {
     fn client(&self) -> Result<RaftServiceClient<Channel>, RPCError<TypeConfig>> {
         self.client.clone().map_err(peer_unreachable)
@@ -158,7 +152,6 @@ impl Peer {
     fn envelope(&self, kind: MessageKind, payload: Vec<u8>) -> pb::Envelope {
         pb::Envelope {
             kind: kind.into(),
-            version: FORMAT.into(),
             payload,
             epoch: self.machine.epoch(),
             sender: self.roster.store_of(self.roster.member),
@@ -174,36 +167,27 @@ impl Peer {
         envelopes
     }
 
-    /// Sends a roster and returns the peer's. `None`: the peer runs an older build, which has none.
-    pub(super) async fn exchange_rosters(
-        &self,
-        stores: &StoreIds,
-    ) -> Result<Option<StoreIds>, Fault> {
+    /// Sends a roster and returns the peer's.
+    pub(super) async fn exchange_rosters(&self, stores: &StoreIds) -> Result<StoreIds, Fault> {
         self.ask(MessageKind::Roster, stores).await
     }
 
-    /// Asks the leader for its read index. If the leader is too old to know that message, returns
-    /// 0, so that this member serves the read from its own state without waiting.
+    /// Asks the leader for its read index.
     pub(super) async fn read_index(&self) -> ReadIndex {
-        Ok(self.ask(MessageKind::ReadIndex, &()).await?.unwrap_or(0))
+        self.ask(MessageKind::ReadIndex, &()).await
     }
 
     /// Sends one of kctl's own messages, which openraft knows nothing of.
-    ///
-    /// `None`: the peer runs an older build, which does not know this kind of message.
     async fn ask<A: DeserializeOwned>(
         &self,
         kind: MessageKind,
         question: &impl Serialize,
-    ) -> Result<Option<A>, Fault> {
+    ) -> Result<A, Fault> {
         let unreadable = |e: std::io::Error| Fault::new(Code::BAD_MESSAGE, format!("{kind}: {e}"));
         let mut client = self.client.clone()?;
         let envelope = self.envelope(kind, encode(question).map_err(unreadable)?);
         match tokio::time::timeout(ASK_TIMEOUT, client.call(envelope)).await {
-            Ok(Ok(answer)) => decode(&answer.into_inner().payload)
-                .map(Some)
-                .map_err(unreadable),
-            Ok(Err(status)) if is_unknown_to_peer(kind, &status) => Ok(None),
+            Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(unreadable),
             Ok(Err(status)) => {
                 let (fault, _leader_url) = Fault::from_status(&status);
                 Err(fault)

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kctl_protocol::format::Format;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::{CONTROL_PLANE, Command};
 use openraft::Raft;
@@ -125,6 +126,7 @@ impl PendingEntry {
     /// Commits the entry, frees its `slot`, and gives each caller its own outcomes.
     async fn commit(self, raft: Raft<TypeConfig, StateMachine>, slot: OwnedSemaphorePermit) {
         let batch = Commands {
+            format: Format::CURRENT,
             proposed_at: Timestamp::now(),
             commands: self.commands,
             by: self.callers,

@@ -6,7 +6,7 @@
 //! [`crate::introduction`] spreads the roster.
 //!
 //! The roster is not replicated state: the members that start a cluster must be in it before there
-//! is a log, and older builds ignore it.
+//! is a log.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +24,7 @@ use crate::disk::{Disk, DiskWrite, corrupt};
 use crate::types::{decode, encode};
 
 const KEY: &[u8] = b"roster";
-/// The id of every store that an older build or a restore created.
+/// The id of every store that began without a roster, as after a restore.
 pub(super) const UNNAMED: u64 = 1;
 
 /// Store ids by member.
@@ -140,7 +140,7 @@ impl Roster {
         if expected == self.record.lock().own {
             return Ok(());
         }
-        // The peer may have met this member while it ran an older build, which reports no id. The
+        // The peer may have met this member before it had a roster. The
         // store of that time has a log, so an empty store cannot be the same one.
         if expected == UNNAMED && !self.started_empty {
             return Ok(());
@@ -234,7 +234,7 @@ fn create_record(disk: &dyn Disk, started_empty: bool) -> Result<RosterRecord, F
     let own = if started_empty {
         rand::random_range(UNNAMED + 1..u64::MAX)
     } else {
-        // A log without a roster comes from an older build or from a restore.
+        // A log without a roster comes from a restore, or is older than rosters.
         UNNAMED
     };
     let record = RosterRecord {

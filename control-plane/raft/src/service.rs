@@ -1,7 +1,8 @@
 //! The gRPC service that receives the messages of other members; [`crate::network`] sends them.
 //!
-//! A message reaches Raft only if it passes two checks:
+//! A message reaches Raft only if it passes three checks:
 //!
+//! - Its sender has this member's format, or [`wire::decode`] fails.
 //! - It comes from the same cluster. Its epoch tells a restored cluster from its original.
 //! - Neither member has lost its data. Each Raft store on disk has a random id, and the [`Roster`]
 //!   remembers that of each member. A member that returns with a new id has forgotten its votes.
@@ -28,8 +29,8 @@ use crate::machine::{EpochReader, NO_EPOCH, StateMachine};
 use crate::network::MessageKind;
 use crate::read::ReadBarrier;
 use crate::roster::Roster;
-use crate::types::{FORMAT, Snapshot, TypeConfig, check_level, decode, encode};
-use crate::wire;
+use crate::types::{Snapshot, TypeConfig};
+use crate::wire::{self, decode, encode};
 
 /// Largest snapshot that a member accepts, because it is held in memory.
 const MAX_SNAPSHOT: usize = 512 * 1024 * 1024;
@@ -128,13 +129,10 @@ fn decode_payload<T: DeserializeOwned>(envelope: &pb::Envelope) -> Result<T, Sta
         .map_err(|e| Status::invalid_argument(format!("{}: {e}", envelope.kind)))
 }
 
-/// Decodes entries, unless they have a feature level that this build does not support.
 pub(super) fn decode_entries(
     envelope: &pb::Envelope,
 ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-    let request = AppendEntriesRequest::from(decode_payload::<wire::AppendRequest>(envelope)?);
-    request.entries.iter().try_for_each(check_level)?;
-    Ok(request)
+    decode_payload::<wire::AppendRequest>(envelope).map(Into::into)
 }
 
 pub(super) fn encode_response<T: Serialize>(
@@ -144,7 +142,6 @@ pub(super) fn encode_response<T: Serialize>(
     let payload = encode(answer).map_err(|e| Status::internal(e.to_string()))?;
     Ok(Response::new(pb::Envelope {
         kind: kind.into(),
-        version: FORMAT.into(),
         payload,
         ..pb::Envelope::default()
     }))
@@ -166,7 +163,6 @@ async fn receive_snapshot_body(stream: &mut Streaming<pb::Envelope>) -> Result<V
 /// The body may be cut off: tonic reports a cancelled stream as a normal end, and the first message
 /// does not announce a length. Decoding detects that, because a truncated state never decodes.
 fn validate_snapshot(body: &[u8]) -> Result<(), Fault> {
-    ClusterState::check_level(body)?;
     if let Err(error) = ClusterState::decoded(body) {
         let message = format!(
             "the snapshot of {} bytes is cut off or damaged: {error}",
@@ -192,7 +188,7 @@ impl RaftService for RaftRpc {
 
         self.admit(&request).await?;
         match MessageKind::parse(&request.kind) {
-            // Heartbeats come as single calls. Older leaders may also send entries this way.
+            // Heartbeats come as single calls.
             Some(kind @ MessageKind::Append) => {
                 let result = self.raft.append_entries(decode_entries(&request)?).await;
                 let response = wire::UnaryAppendResponse::from(result.map_err(unavailable)?);
@@ -215,6 +211,7 @@ impl RaftService for RaftRpc {
                 encode_response(kind, &response)
             }
             Some(kind @ MessageKind::ReadIndex) => {
+                decode_payload::<()>(&request)?;
                 encode_response(kind, &self.reads.wait_for_read_index().await?)
             }
             _ => Err(Status::unimplemented(format!(

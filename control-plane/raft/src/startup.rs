@@ -33,7 +33,7 @@ impl Consensus {
     ///
     /// # Errors
     /// `STORE_CORRUPT`, `STORE_IN_USE`, `MEMBER_ID_MISMATCH`, `MEMBER_ID_REUSED`, `MEMBER_REMOVED`,
-    /// `FEATURE_LEVEL`.
+    /// `FORMAT_MISMATCH`.
     pub fn open(
         config: ConsensusConfig,
         disks: &dyn Disks,
@@ -54,7 +54,7 @@ impl Consensus {
         claim_store(&*state_disk, &state_dir, config.id)?;
 
         // Open the snapshot first. If a newer kctl has written the store, the snapshot fails with
-        // `FEATURE_LEVEL`, while the log would only look damaged.
+        // `FORMAT_MISMATCH`, while the log would only look damaged.
         let machine = StateMachine::open(&state_dir, state_disk.clone())?;
         let log = LogStore::open(&log_dir, log_disk)?;
         log.check_vote_covers(&log_dir, machine.last_applied())?;
@@ -118,7 +118,8 @@ impl Consensus {
         spawn_until(&shutdown, introduction.run(founders));
         spawn_until(
             &shutdown,
-            log.flush_commit_index_when_idle(machine.watch_applied()),
+            log.clone()
+                .flush_commit_index_when_idle(machine.watch_applied()),
         );
 
         let service = RaftServiceServer::new(RaftRpc {
@@ -143,6 +144,14 @@ impl Consensus {
             last_index_at_start,
             shutdown,
         };
+        spawn_until(&consensus.shutdown, {
+            let consensus = consensus.clone();
+            async move {
+                if let Err(fault) = consensus.purge_former_entries(log).await {
+                    tracing::warn!(%fault, "the log keeps the entries of a former format");
+                }
+            }
+        });
         Ok((consensus, service))
     }
 }

@@ -1,12 +1,10 @@
 //! Binds openraft's generic types to ours: an entry holds a batch of commands, and applying it
 //! returns the outcome of each.
 
-use kctl_protocol::fault::Fault;
 use kctl_state::state::command::{Event, Rejection};
-use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
-pub(super) use kctl_state::record::{FORMAT, decode, encode};
+pub(super) use kctl_state::record::{decode, encode};
 
 pub use crate::batch::{CommandBatch, Commands};
 pub use kctl_state::state::members::MemberAddress;
@@ -31,12 +29,3 @@ pub(super) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub(super) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Vec<u8>>;
-
-/// Rejects an entry that raises the feature level above that of this build. Entries of the new
-/// level follow it.
-pub(super) fn check_level(entry: &Entry) -> Result<(), Fault> {
-    match &entry.payload {
-        EntryPayload::Normal(batch) => batch.level().check_supported("the cluster's log"),
-        EntryPayload::Blank | EntryPayload::Membership(_) => Ok(()),
-    }
-}

@@ -1,19 +1,41 @@
 //! Raft's messages as members send them to each other.
 //!
-//! Members of different releases form one cluster during an upgrade, but openraft's message types
-//! change between its versions. So the wire has types of its own. **Their field and variant names
-//! are the protocol**; the tests compare the bytes with those of a released member.
+//! A message begins with the sender's [`Format`], and a member decodes only those of its own. So
+//! members of different formats are unreachable to each other.
+//!
+//! Releases of one format may differ in their openraft, whose message types change. So the wire has
+//! types of its own, and **their field and variant names are the protocol**.
 //!
 //! Votes, log ids, entries and snapshot metadata remain openraft's types, because the disk has
 //! them too. The same tests cover their bytes.
 
+use std::io;
+
+use kctl_protocol::format::Format;
 use openraft::raft;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
 #[cfg(test)]
 mod tests;
+
+const FORMAT: u8 = Format::CURRENT.0 as u8;
+
+/// This member's format, then MessagePack with field names.
+pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![FORMAT];
+    rmp_serde::encode::write_named(&mut bytes, message).map_err(io::Error::other)?;
+    Ok(bytes)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let body = bytes.strip_prefix(&[FORMAT]).ok_or_else(|| {
+        io::Error::other("the members have different formats; upgrade the one that is behind")
+    })?;
+    rmp_serde::from_slice(body).map_err(io::Error::other)
+}
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct AppendRequest {

@@ -6,7 +6,6 @@
 //! when two scans in a row show every deleted configuration that Kong has not refused.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural;
 use kctl_protocol::spec::{EntityReport, Grant};
@@ -106,10 +105,8 @@ fn find_active_former_applier(round: &PlanningRound<'_>) -> Option<NodeId> {
 
 /// Whether the agent has acted on a spec from the log position `at` or later. A spec's generation
 /// is its log position. The leader does not resend an unchanged spec, so an older one counts too if
-/// it equals the current spec, cut down to the agent's feature level.
+/// it equals the current spec.
 fn has_spec_since(state: &ClusterState, node: &NodeId, report: &AgentReport, at: Grant) -> bool {
     let status = &report.status;
-    let level = report.build.level.unwrap_or(FeatureLevel::SUPPORTED);
-    status.observed_generation >= at.index
-        || status.spec_hash == node_spec(state, node).at_level(level).hash()
+    status.observed_generation >= at.index || status.spec_hash == node_spec(state, node).hash()
 }

@@ -12,7 +12,6 @@ mod explain;
 mod removal;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
@@ -120,10 +119,6 @@ fn can_go_on_without(
     answer: Option<&PluginStatus>,
     dispatched_at: Timestamp,
 ) -> bool {
-    // Older members would not record that the excused node may still have the plugin.
-    if round.state.feature_level < FeatureLevel::THREE {
-        return false;
-    }
     let awaits_start = !joined.is_ephemeral()
         && answer.is_some_and(|answer| {
             next_start::is_deferred(round, step, joined.node, answer, dispatched_at)

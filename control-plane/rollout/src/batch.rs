@@ -10,10 +10,10 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::{Failure, Purpose};
+use kctl_state::state::batch;
 use kctl_state::state::changes::progress;
 use kctl_state::state::command::Command;
 use kctl_state::state::operation::{Operation, OperationStep, Phase, StepKind};
-use kctl_state::state::{batch, entity_queue};
 
 use super::round::PlanningRound;
 use super::runbook;
@@ -79,7 +79,8 @@ pub(crate) fn check_siblings_caught_up(
 
     let own_position = Position::of(operation)?;
     let lagging_sibling = batch::siblings(round.state, operation)
-        .filter(|other| can_wait_for(round, other))
+        // Only these can catch up while this operation waits.
+        .filter(|other| matches!(other.phase, Phase::Progressing | Phase::Paused))
         .chain(list_removals_undone_together(round))
         .find(|other| Position::of(other).is_some_and(|position| position < own_position))?;
     let message = format!(
@@ -111,19 +112,6 @@ fn is_undoing_removal(operation: &Operation) -> bool {
     operation.phase == Phase::Progressing
         && operation.undo_to.is_some()
         && operation.previous.is_none()
-}
-
-/// Whether the sibling can catch up while this operation waits.
-fn can_wait_for(round: &PlanningRound<'_>, sibling: &Operation) -> bool {
-    if !matches!(sibling.phase, Phase::Progressing | Phase::Paused) {
-        return false;
-    }
-    // Removals queue for the node that deletes configurations. While the control plane has a member
-    // of an older version, this queue goes by plugin name. The sibling may then be queued behind
-    // this operation, so that waiting for it would be a deadlock.
-    let is_queue_by_name = !entity_queue::is_ordered(round.state);
-    let may_deadlock = is_queue_by_name && is_queued_for_applier(round, sibling);
-    !may_deadlock
 }
 
 /// Whether the step is a wave. A `rehearsal_only` operation has none, and deletes its files
@@ -162,19 +150,4 @@ impl Position {
             Self::Preparing
         })
     }
-}
-
-/// Whether the operation may have to wait in line for the node that deletes its plugin's
-/// configurations. A node works on one such task at a time, and this one has a task of another
-/// operation too.
-fn is_queued_for_applier(round: &PlanningRound<'_>, operation: &Operation) -> bool {
-    let Some(applier) = operation.applier_node() else {
-        return false;
-    };
-    let is_detaching = operation
-        .current_step()
-        .is_some_and(|step| step.kind == StepKind::Detach);
-    let mut others = round.state.live_operations();
-    is_detaching
-        && others.any(|other| other.id != operation.id && other.applier_node() == Some(applier))
 }

@@ -18,7 +18,6 @@ mod explain;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigReport;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
@@ -82,16 +81,11 @@ fn plan_heal_record(
     if configs.is_heal_recorded(node, healed.at) {
         return None;
     }
-    let mut healed = healed.clone();
-    // Older members cannot store the names of the plugins.
-    if state.feature_level < FeatureLevel::SEVEN {
-        healed.plugins.clear();
-    }
     Some(Command::RecordHealed {
         group: group.clone(),
         node: node.clone(),
         answer: report.grant,
-        healed,
+        healed: healed.clone(),
     })
 }
 

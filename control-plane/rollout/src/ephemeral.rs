@@ -8,7 +8,6 @@
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongFacts};
 use kctl_protocol::time::Timestamp;
@@ -154,12 +153,11 @@ pub(super) fn plan_expiry(state: &ClusterState, fleet: &Fleet, now: Timestamp) -
     state
         .nodes
         .iter()
-        .filter_map(|(node, record)| plan_node_expiry(state, fleet, now, node, record))
+        .filter_map(|(node, record)| plan_node_expiry(fleet, now, node, record))
         .collect()
 }
 
 fn plan_node_expiry(
-    state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
     node: &NodeId,
@@ -189,8 +187,7 @@ fn plan_node_expiry(
         return None;
     } else {
         // If the node has probably ended, an operation that skips it still counts as complete.
-        // Members below feature level 4 cannot store that.
-        let is_absent = state.feature_level >= FeatureLevel::FOUR && fleet.is_absent(node);
+        let is_absent = fleet.is_absent(node);
         EphemeralChange::Excuse { start, is_absent }
     };
     Some(Command::ChangeEphemeral {

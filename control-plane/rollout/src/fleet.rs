@@ -14,7 +14,6 @@ mod report;
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::node_state::NodeState;
@@ -128,11 +127,6 @@ impl Fleet {
         has_hung_up && report.build.is_supervised
     }
 
-    /// See [`AgentReport::level`].
-    pub fn level(&self, node: &NodeId) -> Option<FeatureLevel> {
-        self.reports.get(node)?.level()
-    }
-
     /// Whether two copies of the node's agent run.
     pub fn is_cloned(&self, node: &NodeId, now: Timestamp) -> bool {
         self.clones
@@ -193,8 +187,7 @@ impl Fleet {
             .retain(|_, last_attempt| now.since(*last_attempt) < LOST_MS);
     }
 
-    /// Whether the node can compare and write plugin configurations now. Agents of older versions
-    /// cannot.
+    /// Whether the node can compare and write plugin configurations now.
     pub fn can_write_configs(&self, node: &NodeId, now: Timestamp) -> bool {
         self.can_use_admin_api(node, now)
             && self.status(node).is_some_and(|status| status.configures)

@@ -34,7 +34,6 @@ pub mod limits;
 pub mod migrations;
 mod next_start;
 mod node_lookup;
-mod older_releases;
 mod on_failure;
 mod preflight;
 mod proof;
@@ -274,7 +273,7 @@ fn decide_barrier(
 /// The command that moves the cursor, with the summary of the step that users see.
 fn end_step_command(round: &PlanningRound<'_>, step: &OperationStep) -> Command {
     let operation = round.operation;
-    let summary = rehearsal::extend_summary(operation, step, barrier::summarize(round, step));
+    let summary = barrier::summarize(round, step);
     let traffic_summary = traffic::summary::describe_step(round, step);
     // Some steps of a removal end only after a scan of Kong's configurations. The command names
     // that scan's grant, so that members reject the command if the scan is out of date. If no scan

@@ -12,7 +12,6 @@ use kctl_state::state::operation::{
 use kctl_state::state::progress::settle_command;
 
 use super::fleet::GRACE_MS;
-use super::rehearsal::reword_failure;
 use super::round::PlanningRound;
 use super::{database, ephemeral, runbook};
 
@@ -26,7 +25,7 @@ pub(crate) fn plan_stop(round: &PlanningRound<'_>, step: &OperationStep) -> Opti
     // There is a reaction only if the step has failures that the operation does not tolerate.
     if let Some(reaction) = operation.reaction_to_failures(step) {
         let (node, failure) = choose_failure_to_report(step)?;
-        let failure = reword_failure(round, failure);
+        let failure = failure.clone();
         return Some(pause_or_roll_back(round, reaction, failure, Some(node)));
     }
 
@@ -69,8 +68,6 @@ pub(super) fn pause_or_roll_back(
     failed_node: Option<&NodeId>,
 ) -> Command {
     if let Some(node) = failed_node {
-        // Keep this format: older clusters (below feature level 5) store the failed node nowhere
-        // else, so `older_releases::is_pause_for` reads it from the message.
         failure.message = format!("{node}: {}", failure.message);
     }
 

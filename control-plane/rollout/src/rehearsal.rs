@@ -13,13 +13,13 @@ mod choice;
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::rehearsal::RehearsalReport;
-use kctl_protocol::rehearsal_text::describe_failure_at;
+use kctl_protocol::rehearsal_text::describe_failure;
 use kctl_protocol::spec::Failure;
 use kctl_state::state::batch::siblings;
 use kctl_state::state::command::Command;
 use kctl_state::state::operation::{
-    Intervention, NodeVerdict, OnFailure, Operation, OperationStep, RehearsalState, RehearsingNode,
-    RequestKey, StepKind, TrafficCheck,
+    Intervention, NodeVerdict, OnFailure, OperationStep, RehearsalState, RehearsingNode,
+    RequestKey, StepKind,
 };
 
 use super::fleet::Liveness;
@@ -84,7 +84,7 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &OperationStep) -> 
         )
     } else {
         let report = rehearsal_in(round, step)?.report()?;
-        describe_failure_at(round.state.feature_level, &operation.plugin, report)?
+        describe_failure(&operation.plugin, report)?
     };
     // The rollback waits until every node of the step has its verdict.
     if step.has_open_nodes() {
@@ -96,23 +96,6 @@ pub(super) fn plan_rollback(round: &PlanningRound<'_>, step: &OperationStep) -> 
         failure,
         None,
     ))
-}
-
-/// Words the failure of a rehearsal from the stored report, because an agent's advice may not fit
-/// the cluster's feature level. Returns other failures unchanged.
-pub(super) fn reword_failure(round: &PlanningRound<'_>, failure: &Failure) -> Failure {
-    let operation = round.operation;
-    if failure.code == Code::REHEARSAL_FAILED
-        && let Some(report) = operation
-            .rehearsal
-            .as_ref()
-            .and_then(RehearsalState::report)
-        && let Some(reworded) =
-            describe_failure_at(round.state.feature_level, &operation.plugin, report)
-    {
-        return reworded;
-    }
-    failure.clone()
 }
 
 /// Aborts a `rehearsal_only` operation whose node or group a person has put on hold. It would lock
@@ -143,34 +126,6 @@ pub(super) fn plan_abort_under_hold(
             steps: runbook::rollback(operation),
         },
     })
-}
-
-/// The reason that users see if an operation [`began_before_members_could_rehearse`].
-pub const OLDER_MEMBER: &str = "a member ran an older kctl";
-
-/// Whether the upgrade has no rehearsal only because a member of the control plane was too old.
-/// The state does not record that, so this infers it: a rehearsal was expected, but none is stored.
-pub fn began_before_members_could_rehearse(operation: &Operation) -> bool {
-    let replaces_release = operation
-        .previous
-        .is_some_and(|previous| previous != operation.release);
-    let is_undo = operation.undo_to.is_some();
-    let is_expected =
-        replaces_release && !is_undo && operation.policy.traffic == TrafficCheck::Enforce;
-    is_expected && operation.rehearsal.is_none()
-}
-
-/// Notes a missing rehearsal in the `summary` of the preflight, which older members store too.
-pub(super) fn extend_summary(
-    operation: &Operation,
-    step: &OperationStep,
-    summary: String,
-) -> String {
-    if step.kind == StepKind::Preflight && began_before_members_could_rehearse(operation) {
-        format!("{summary}; not rehearsed, because {OLDER_MEMBER}")
-    } else {
-        summary
-    }
 }
 
 /// Keeps the step from ending until there is a report. All nodes have their verdicts by now.
@@ -251,6 +206,6 @@ fn conclude_command(
         operation: round.operation.id.clone(),
         step: round.operation.cursor,
         rehearser: rehearser.cloned(),
-        report: report.at_level(round.state.feature_level),
+        report,
     }
 }

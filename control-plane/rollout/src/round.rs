@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, Grant, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
@@ -79,14 +78,6 @@ impl<'a> PlanningRound<'a> {
             .unwrap_or(self.now)
     }
 
-    /// Leaves out a field of a command that members below feature level 5 would drop.
-    pub fn omit_below_level_five<T>(&self, field: Option<T>) -> Option<T> {
-        if self.state.feature_level < FeatureLevel::FIVE {
-            return None;
-        }
-        field
-    }
-
     /// The command that ends the current step. `traffic` says what the
     /// step has checked. `scanned` identifies the search for the plugin's configurations in Kong,
     /// if the decision rests on one.
@@ -97,7 +88,7 @@ impl<'a> PlanningRound<'a> {
         scanned: Option<Grant>,
     ) -> Command {
         let checked = traffic.as_ref().map(TrafficSummary::to_sentence);
-        // The summary repeats the sentence, because older members drop the field `checked`.
+        // The summary repeats the sentence, because the audit log has only the summary.
         let summary = match &checked {
             Some(sentence) => summary + TRAFFIC_SEPARATOR + sentence,
             None => summary,
@@ -106,8 +97,8 @@ impl<'a> PlanningRound<'a> {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
             summary,
-            checked: self.omit_below_level_five(checked),
-            traffic_notes: traffic.and_then(|traffic| traffic.into_notes(self.state)),
+            checked,
+            traffic_notes: traffic.map(TrafficSummary::into_notes),
             scanned,
         }
     }
@@ -133,7 +124,7 @@ impl<'a> PlanningRound<'a> {
             operation: self.operation.id.clone(),
             from: self.operation.cursor,
             cause,
-            failed_node: self.omit_below_level_five(failed_node.cloned()),
+            failed_node: failed_node.cloned(),
         }
     }
 

@@ -11,7 +11,6 @@ use kctl_net::network::{Dialer, REDIRECT_UNLESS, Timeouts};
 use kctl_net::tls::CertificateStatus;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_raft::{Consensus, PEER_TIMEOUTS};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -56,14 +55,6 @@ impl Forwarder {
         }
         // Forwarding at most once prevents loops.
         if headers.contains_key(FORWARDED) {
-            return None;
-        }
-        // A leader below this feature level ignores the `FORWARDED` header, and would treat this
-        // member as the caller.
-        if self
-            .consensus
-            .with_state(|state| state.feature_level < FeatureLevel::THREE)
-        {
             return None;
         }
 

@@ -39,7 +39,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::CertificateNames;
 use crate::config::{MemberConfig, MemberTlsFiles};
-use crate::membership::levels::Levels;
 
 /// In the data directory: the member's certificate and key.
 const CERTIFICATES_FILE: &str = "certificates";
@@ -56,7 +55,6 @@ pub struct MemberIdentity {
     pub consensus: Consensus,
     pub vault: Vault,
     pub keys: Keys,
-    pub levels: Levels,
 }
 
 /// Loads the configured certificates, or else the saved ones. A new member gets empty material.
@@ -380,7 +378,6 @@ impl MemberIdentity {
             change: Box::new(change),
             reason: String::new(),
         };
-        self.levels.require(command.level()).await?;
         let outcome = self.consensus.propose(vec![command]).await;
         let outcome = outcome.map_err(|e| Fault::new(Code::NO_QUORUM, e.to_string()))?;
         outcome

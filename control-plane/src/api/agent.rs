@@ -2,8 +2,8 @@
 //!
 //! One task serves each stream. After the [`handshake`], it stores the agent's [`reports`] in the
 //! leader's in-memory table of nodes. It sends the node's desired state (*spec*) whenever that
-//! changes, in the form for the agent's feature level. Only a leader that a quorum confirms serves
-//! agents; the stream ends when it loses leadership.
+//! changes. Only a leader that a quorum confirms serves agents; the
+//! stream ends when it loses leadership.
 //!
 //! A leader may serve thousands of agents, so a session must be cheap:
 //!
@@ -281,8 +281,6 @@ impl AgentStream {
         incoming: &mut Streaming<pb::AgentMessage>,
     ) -> Result<(), SessionEnded> {
         let consensus = &self.member.consensus;
-        let inventory = &self.member.inventory;
-        let node = agent.handle.node.clone();
         // Kept for the whole session, because a new heartbeat interval is sent as another welcome.
         let mut welcome = self.build_welcome();
         self.send(ToAgent::Welcome(welcome.clone())).await?;
@@ -291,21 +289,11 @@ impl AgentStream {
         // Makes the first round of the loop send everything.
         updates.mark_changed();
         let mut last_sent = LastSent::default();
-        let mut agent_level = None;
         // Created outside the loop: each new wait takes a lock that all sessions share.
         let mut shutdown = pin!(self.shutdown.cancelled());
         let mut deposed = pin!(consensus.wait_until_deposed());
 
         loop {
-            // The feature level of an old agent may only become known during the session. Then go
-            // through the updates again, because the level decides which ones the agent gets.
-            if agent_level.is_none() {
-                agent_level = inventory.with_fleet(|fleet| fleet.level(&node));
-                if agent_level.is_some() {
-                    updates.mark_changed();
-                }
-            }
-
             // All arms are cancel-safe: watches keep their value, and tonic's `message()` keeps a
             // partly read frame.
             tokio::select! {
@@ -319,9 +307,9 @@ impl AgentStream {
                     changed.map_err(|_| SessionEnded)?;
                     let latest = updates.borrow_and_update().clone();
                     // First the certificate authorities, then the members and the spec.
-                    Box::pin(self.send_changed_trust(agent_level, &latest.trusted, &mut last_sent))
+                    Box::pin(self.send_changed_trust(&latest.trusted, &mut last_sent))
                         .await?;
-                    Box::pin(self.send_changes(agent, agent_level, latest.members, &mut last_sent))
+                    Box::pin(self.send_changes(agent, latest.members, &mut last_sent))
                         .await?;
                 }
                 // An API handler has a one-time request for the agent, such as to upload a plugin.

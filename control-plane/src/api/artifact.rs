@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _};
-use kctl_admission::release::{fit_to_level, validate};
+use kctl_admission::release::validate;
 use kctl_admission::request;
 use kctl_net::blob::Blob;
 use kctl_package::limits::MAX_ARTIFACT;
@@ -66,13 +66,9 @@ impl ArtifactApi {
     /// Stores the artifact on a majority of members, and then adds its release to the catalogue.
     async fn register_release(
         &self,
-        mut release: Release,
+        release: Release,
         artifact: Blob,
     ) -> Result<v1::UploadResponse, Fault> {
-        // Drop the fields that older members cannot store, or reject a release that needs them.
-        let level = self.member.with_state(|state| state.level());
-        fit_to_level(&mut release, level)?;
-
         // An agent may upload only a plugin that `kctl node adopt` has asked it for.
         let digest = release.digest;
         if let Some(node) = caller()?.node().cloned()

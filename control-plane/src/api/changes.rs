@@ -14,13 +14,12 @@ use kctl_admission::change::steps::ensure_undo_has_work;
 use kctl_admission::change::{self, ChangePlan};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::change_service_server::ChangeService;
 use kctl_state::state::access::Role;
-use kctl_state::state::changes;
+use kctl_state::state::changes::{self, ChangeStep};
 use kctl_state::state::command::{Command, Event};
 use kctl_state::state::rejections::unknown_group;
 use kctl_storage::artifacts::Artifacts;
@@ -92,7 +91,8 @@ impl ChangeService for ChangeApi {
     ) -> Result<Response<v1::ChangeDetails>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
-        self.member.levels.require(FeatureLevel::SIX).await?;
+        self.member
+            .ensure_may_begin(&request.group, &request.request_id)?;
         let dry_run = request.dry_run;
         let plan = change::plan(request)?;
         if let Some(intent) = &plan.change.intent {
@@ -109,18 +109,16 @@ impl ChangeService for ChangeApi {
     ) -> Result<Response<v1::ChangeDetails>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
-        let level = if request.overwrite {
-            FeatureLevel::SEVEN
-        } else {
-            FeatureLevel::SIX
-        };
-        self.member.levels.require(level).await?;
 
         let mut attempts = 1;
         loop {
             let plan = self
                 .member
                 .view(|sources| change::plan_undo(sources, &request))?;
+            if plan.change.steps.iter().any(ChangeStep::writes_configs) {
+                self.member
+                    .ensure_may_begin(&request.group, &request.request_id)?;
+            }
             match self.begin_change(plan, request.dry_run).await {
                 Err(fault) if fault.code == Code::SUPERSEDED && attempts < MAX_ATTEMPTS => {
                     attempts += 1

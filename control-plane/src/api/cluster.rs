@@ -10,7 +10,7 @@ use futures_util::{Stream, StreamExt as _};
 use kctl_net::tls::Keys;
 use kctl_protocol::codec::chunks;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::cluster_service_server::ClusterService;
 use kctl_protocol::time::Timestamp;
@@ -100,7 +100,7 @@ impl ClusterService for ClusterApi {
             http: address.http,
             raft: address.raft,
             version: env!("CARGO_PKG_VERSION").into(),
-            feature_level: FeatureLevel::SUPPORTED.0,
+            format: Format::CURRENT.0,
             ..v1::MemberView::default()
         };
 
@@ -164,7 +164,7 @@ impl ClusterService for ClusterApi {
     ) -> Result<Response<v1::VersionView>, Status> {
         Ok(Response::new(v1::VersionView {
             version: env!("CARGO_PKG_VERSION").into(),
-            feature_level: FeatureLevel::SUPPORTED.0,
+            format: Format::CURRENT.0,
         }))
     }
 }
@@ -192,7 +192,7 @@ fn fill_in_member_reports(view: &mut v1::ClusterView, leader_view: &v1::ClusterV
             && let Some(seen_by_leader) = leader_view.members.iter().find(|m| m.id == member.id)
         {
             member.artifacts_missing = seen_by_leader.artifacts_missing;
-            member.feature_level = seen_by_leader.feature_level;
+            member.format = seen_by_leader.format;
             member.disk.clone_from(&seen_by_leader.disk);
             member.version.clone_from(&seen_by_leader.version);
         }

@@ -50,7 +50,7 @@ impl Comparisons {
     /// Has an agent of the group answer the question. Returns its node too.
     ///
     /// # Errors
-    /// `ADMIN_API_UNREACHABLE` or `FEATURE_LEVEL` when no node can answer, or the reason of the
+    /// `ADMIN_API_UNREACHABLE` or `FORMAT_MISMATCH` when no node can answer, or the reason of the
     /// last node that was asked.
     pub(super) async fn ask(
         &self,

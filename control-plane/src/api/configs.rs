@@ -11,12 +11,11 @@
 mod apply;
 mod compare;
 mod edits;
-pub mod former_values;
 mod harm;
 mod rehearse;
 mod revert;
 mod step;
-pub mod store;
+pub(crate) mod store;
 mod undo;
 pub mod undo_harm;
 
@@ -117,6 +116,8 @@ impl ConfigService for ConfigApi {
         let request = self.member.accept_as_leader(request).await?;
         let update = ConfigUpdate::parse(request)?;
         ensure_group_allowed(&update.group)?;
+        self.member
+            .ensure_may_begin(update.group.as_str(), &update.key.id)?;
         Ok(Response::new(self.apply_configs(update).await?))
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kctl_admission::formats;
 use kctl_inventory::{AgentRequest, Inventory};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -20,7 +21,6 @@ use kctl_views::ViewSources;
 use tonic::Request;
 
 use crate::access::{caller, ensure_command_allowed, ensure_group_allowed};
-use crate::membership::levels::Levels;
 use crate::status_publisher::StatusPublisher;
 
 /// How long a majority may take to confirm the leader.
@@ -34,8 +34,6 @@ pub struct LocalMember {
     /// The connections and reports of agents.
     pub inventory: Arc<Inventory>,
     pub publisher: StatusPublisher,
-    /// Holds back commands that an older member could not decode.
-    pub levels: Levels,
     pub configured_address: MemberAddress,
 }
 
@@ -95,6 +93,11 @@ impl LocalMember {
         Ok(request.into_inner())
     }
 
+    /// Rejects a new change in a group that has an agent of another format.
+    pub fn ensure_may_begin(&self, group: &str, request_id: &str) -> Result<(), Fault> {
+        self.with_state(|state| formats::ensure_may_begin(state, group, request_id))
+    }
+
     /// After an election, waits for the first reports of the group's agents.
     pub async fn wait_for_reports(&self, group: &GroupName) {
         let have_all_reported = || {
@@ -119,7 +122,6 @@ impl LocalMember {
     ) -> Result<R, Fault> {
         for command in &commands {
             self.with_state(|state| ensure_command_allowed(state, command))?;
-            self.levels.require(command.level()).await?;
         }
 
         let mut state = self.with_state(Clone::clone);
@@ -175,12 +177,7 @@ impl LocalMember {
             .await
     }
 
-    /// Commits a command once all members understand it.
     async fn commit_by(&self, author: String, command: Command) -> Result<Vec<Event>, Fault> {
-        // Boxed: this future is rarely needed, and inline it would enlarge the future of every
-        // session.
-        Box::pin(self.levels.require(command.level())).await?;
-
         match self.consensus.propose_by(vec![command], author).await {
             // Each command has one outcome: its events, or the state machine's rejection.
             Ok(mut outcomes) => outcomes

@@ -38,6 +38,8 @@ impl PluginService for PluginApi {
         request: Request<v1::InstallRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let request = self.member.accept_as_leader(request).await?;
+        self.member
+            .ensure_may_begin(&request.group, &request.request_id)?;
         Ok(Response::new(self.begin_install(&request).await?))
     }
 
@@ -45,18 +47,24 @@ impl PluginService for PluginApi {
         &self,
         request: Request<v1::InstallBatchRequest>,
     ) -> Result<Response<v1::BatchAccepted>, Status> {
-        Ok(Response::new(
-            self.begin_installs(request.into_inner()).await?,
-        ))
+        let request = self.member.accept_as_leader(request).await?;
+        for install in &request.installs {
+            self.member
+                .ensure_may_begin(&install.group, &request.request_id)?;
+        }
+        Ok(Response::new(self.begin_installs(request).await?))
     }
 
     async fn remove_batch(
         &self,
         request: Request<v1::RemoveBatchRequest>,
     ) -> Result<Response<v1::BatchAccepted>, Status> {
-        Ok(Response::new(
-            self.begin_removals(request.into_inner()).await?,
-        ))
+        let request = self.member.accept_as_leader(request).await?;
+        for removal in &request.removals {
+            self.member
+                .ensure_may_begin(&removal.group, &request.request_id)?;
+        }
+        Ok(Response::new(self.begin_removals(request).await?))
     }
 
     async fn undo(
@@ -141,6 +149,8 @@ impl PluginService for PluginApi {
         request: Request<v1::RemoveRequest>,
     ) -> Result<Response<v1::OperationAccepted>, Status> {
         let request = self.member.accept_as_leader(request).await?;
+        self.member
+            .ensure_may_begin(&request.group, &request.request_id)?;
         let decision = self
             .member
             .view(|sources| kctl_admission::remove(sources, &request))?;

@@ -28,6 +28,11 @@ pub struct LocalReads {
 #[tonic::async_trait]
 impl MemberReads for LocalReads {
     fn readiness(&self) -> MemberReadiness {
+        // The first upgraded member gets a leader only after the next one is upgraded. A rolling
+        // update would wait for it forever.
+        if self.member.with_state(|state| state.needs_migration()) {
+            return Ok(());
+        }
         if self.member.consensus.leader_url().is_none() {
             return Err(
                 Fault::new(Code::NO_QUORUM, "no leader is known").hint("kctl cluster status")

@@ -1,4 +1,4 @@
-//! Serves artifacts of releases over HTTP, for scripts and for agents of older versions.
+//! Serves artifacts of releases over HTTP, for scripts.
 
 use axum::Extension;
 use axum::body::Body;

@@ -38,7 +38,6 @@ pub(super) fn http_status(code: tonic::Code) -> StatusCode {
         NotFound => StatusCode::NOT_FOUND,
         FailedPrecondition => StatusCode::CONFLICT,
         ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        // An older leader lacks the method.
         Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Unavailable | DeadlineExceeded | Cancelled => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -1,8 +1,8 @@
 //! The leader's loop that makes Raft's configuration match the wanted members.
 //!
 //! Each round asks the members for their reports (applied index, missing artifacts, version and
-//! keys), and makes at most one change. It also raises the feature level and changes the sealing
-//! key, because both wait for reports from all members.
+//! keys), and makes at most one change. It also changes the sealing key, because that waits
+//! for reports from all members.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use kctl_storage::member_report::{MemberReport, MemberReports};
 use kctl_storage::vault::Vault;
 use tokio::sync::watch;
 
-use super::{MembershipChange, MembershipView, levels, next_change};
+use super::{MembershipChange, MembershipView, next_change};
 
 /// How often members are asked: while one is joining or leaving, and otherwise.
 const CHANGING_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,9 +50,6 @@ async fn reconcile(
     loop {
         let reports = artifacts.collect_reports().await;
         publish_reports(sender, &reports);
-        if let Err(fault) = levels::raise(consensus, &reports).await {
-            tracing::warn!(%fault, "cannot raise the feature level; retrying");
-        }
         if let Err(fault) = vault.rotate_key_if_due(&reports).await {
             tracing::warn!(%fault, "cannot change the sealing key; retrying");
         }
@@ -110,14 +107,13 @@ pub fn with_members<R>(
     reports: &MemberReports,
     read: impl FnOnce(MembershipView<'_>) -> R,
 ) -> R {
-    let (wanted, level) = &consensus.with_state(|state| (state.members.clone(), state.level()));
+    let wanted = &consensus.with_state(|state| state.members.clone());
     let me = consensus.id();
     let applied_index = consensus.applied_index();
     let actual = &consensus.members();
     read(MembershipView {
         me,
         applied_index,
-        level: *level,
         wanted,
         actual,
         reports,

@@ -14,7 +14,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const PERMANENT_REJECTIONS: &[Code] = &[
     Code::MEMBER_ID_REUSED,
     Code::MEMBER_ADDRESS_IN_USE,
-    Code::FEATURE_LEVEL,
+    Code::FORMAT_MISMATCH,
     Code::SEALING_KEY_WRONG,
 ];
 

@@ -41,8 +41,7 @@ pub fn node_spec(state: &ClusterState, node: &NodeId) -> NodeSpec {
 
     // A node that leaves the cluster either keeps its plugins or removes them all.
     if record.keeps_plugins() {
-        // `released` tells the agent to stop managing the plugins. The spec also names none of
-        // them, so that an older agent, which lacks that field, leaves them alone too.
+        // `released` tells the agent to stop managing the plugins. So the spec names none.
         return NodeSpec {
             released: true,
             ..spec

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The first byte of every record. Only a snapshot of the whole state differs: it begins with its
-/// feature level instead, and has its own decoder.
+/// [format](kctl_protocol::format) instead, and has its own decoder.
 pub const FORMAT: u8 = 1;
 
 /// Version byte, then MessagePack with field names.

@@ -20,6 +20,7 @@ pub mod changes;
 pub mod churn;
 pub mod configs;
 pub mod ephemeral;
+pub mod format_migration;
 pub mod invariants;
 pub mod maintenance;
 pub mod members;
@@ -41,7 +42,6 @@ pub mod installed;
 mod interning;
 pub mod intervene;
 pub mod leftovers;
-mod level;
 mod lifecycle;
 mod pin;
 pub mod progress;
@@ -50,6 +50,7 @@ mod rehearsal;
 mod restored;
 mod step_nodes;
 
+use audit::AuditDraft;
 pub use audit::{CONTROL_PLANE, affects_only_group};
 pub use catalogue::{ensure_no_conflict, ensure_same_content, ensure_signed, find_conflict};
 pub use command::{Command, Event, LogStamp, Rejection};
@@ -83,6 +84,7 @@ pub fn apply_by(
     who: &str,
     command: Command,
 ) -> Result<Vec<Event>, Rejection> {
+    format_migration::ensure_not_pending(state, &command)?;
     // The clock never goes back, even if a new leader's does.
     let at = LogStamp {
         proposed_at: at.proposed_at.max(state.clock),
@@ -92,7 +94,17 @@ pub fn apply_by(
     // A command whose effect is already in the state counts as a retry, and gets no audit record.
     // So the records must be drafted before the handler runs.
     let drafts = audit::draft_records(state, &command);
+    execute(state, at, who, command, drafts)
+}
 
+/// Runs the command's handler. If that accepts it, `drafts` become its audit records.
+fn execute(
+    state: &mut ClusterState,
+    at: LogStamp,
+    who: &str,
+    command: Command,
+    drafts: Vec<AuditDraft>,
+) -> Result<Vec<Event>, Rejection> {
     // Only an audited command can start an operation or a revision of configurations.
     let is_audited = !drafts.is_empty();
     if is_audited {
@@ -104,12 +116,23 @@ pub fn apply_by(
         // Enter new operations and revisions into their group's list of changes.
         changes::record_parts(state, who, &events);
     }
+    conclude(state, at, who, &events, drafts);
+    Ok(events)
+}
 
+/// Does what follows every accepted command.
+fn conclude(
+    state: &mut ClusterState,
+    at: LogStamp,
+    who: &str,
+    events: &[Event],
+    drafts: Vec<AuditDraft>,
+) {
     // Ephemeral nodes come and go. If the current step of an install has lost all its nodes, give
     // it others.
     churn::refill_empty_steps(state, at);
     // The command may have changed the order in which a node works on plugin configurations.
-    entity_queue::mark_reordering(state, at, &events);
+    entity_queue::mark_reordering(state, at, events);
 
     // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;
@@ -118,7 +141,6 @@ pub fn apply_by(
     for draft in drafts {
         state.audit.append(at, who, draft);
     }
-    Ok(events)
 }
 
 fn run_handler(
@@ -308,7 +330,7 @@ fn run_handler(
             reason,
         } => maintenance::change_group(state, at, &group, change, reason),
         Command::ChangeAccess { change, reason: _ } => access::change(state, at, *change),
-        Command::RaiseFeatureLevel { level } => level::raise(state, at, level),
+        Command::Migrate { migration } => format_migration::migrate(state, at, &migration),
         Command::ChangeSealingKey {
             sealing,
             replaces,

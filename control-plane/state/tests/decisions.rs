@@ -35,6 +35,8 @@ mod details;
 mod ephemeral;
 #[path = "decisions/fixes.rs"]
 mod fixes;
+#[path = "decisions/formats.rs"]
+mod formats;
 #[path = "decisions/later.rs"]
 mod later;
 #[path = "decisions/maintenance.rs"]

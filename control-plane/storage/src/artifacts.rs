@@ -219,8 +219,7 @@ impl Artifacts {
             Err(fault) if fault.code == Code::ARTIFACT_STORE => {
                 tracing::warn!(%fault, "cannot delete releases that are no longer needed")
             }
-            // The leader must confirm a deletion. If there is none, or its version is too old for
-            // that, the files stay until a later sweep.
+            // The leader must confirm a deletion. Without one, the files stay until a later sweep.
             Err(_) | Ok(()) => {}
         }
     }

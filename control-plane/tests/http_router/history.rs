@@ -10,7 +10,6 @@ fn view_after_change() -> StatusView {
     let mut view = view();
     view.operations.clear();
     view.attention.clear();
-    view.cluster.as_mut().unwrap().feature_level = 6;
     view.nodes = ["a", "b"].map(|id| node(id, "Live", "healthy")).into();
     view.groups = vec![GroupView {
         name: "default".into(),
@@ -168,16 +167,6 @@ async fn without_credentials_no_change_is_undone_or_accepted() {
             .unwrap();
         assert!(response.text().await.unwrap().contains("FORM_OUTDATED"));
     }
-}
-
-#[tokio::test]
-async fn below_level_six_the_overview_points_to_the_history() {
-    let mut view = view_after_change();
-    view.cluster.as_mut().unwrap().feature_level = 5;
-    view.changes.clear();
-    let server = Server::start(view).await;
-    assert!(server.text("/").await.contains("below feature level 6"));
-    assert!(server.text("/history").await.contains("Change 7: apply"));
 }
 
 #[tokio::test]

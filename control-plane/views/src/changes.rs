@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::change::{ChangeOutcome, ChangeStepKind, ChangeStepState};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::plural;
@@ -21,7 +20,6 @@ use kctl_state::state::changes::{self, ChangeRecord, ChangeStep, progress};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::{Operation, OperationKind, Phase, StepKind};
 
-use crate::secret_fields::mask_stored;
 use crate::{ViewSources, text_or_empty};
 
 /// The status has this many of each group's newest changes.
@@ -45,9 +43,9 @@ impl ViewSources<'_> {
         let Some(group) = self.state.groups.get(name) else {
             return Vec::new();
         };
-        let changes = changes::list(self.state, name);
-        let undo_planner = self.undo_planner(name, group, &changes);
-        changes
+        let undo_planner = self.undo_planner(name, group, &group.changes);
+        group
+            .changes
             .iter()
             .rev()
             .filter(|change| is_wanted(&undo_planner, change))
@@ -72,8 +70,7 @@ impl ViewSources<'_> {
         }
     }
 
-    /// The changes of all groups that run, have stopped halfway, or are recent; newest first. Below
-    /// feature level 6, groups store none, and deriving them for every status would take too long.
+    /// The changes of all groups that run, have stopped halfway, or are recent; newest first.
     pub(super) fn latest_changes(&self) -> Vec<v1::ChangeView> {
         let mut views = Vec::new();
         for (name, group) in &self.state.groups {
@@ -111,12 +108,7 @@ impl ViewSources<'_> {
             .iter()
             .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
-        let mut failure = change.failure.clone().or(step_failure);
-        // Stored errors of older agents may quote secrets.
-        mask_stored(
-            self.masker,
-            failure.iter_mut().map(|failure| &mut failure.message),
-        );
+        let failure = change.failure.clone().or(step_failure);
         let is_running = progress::is_running(self.state, group, change);
         let mut outcome = decide_outcome(is_running, failure.as_ref(), &effects);
         let mut operations = change
@@ -154,10 +146,8 @@ impl ViewSources<'_> {
             rescue: change.is_rescue,
             // Only the leader's API knows why the next step cannot start, and fills that in.
             obstacle: None,
-            // `kctl undo` exists from level 6. `is_certain` says whether it will be accepted; the
-            // empty list of plugins asks about the whole change.
-            undoable: self.state.feature_level >= FeatureLevel::SIX
-                && undo_planner.is_certain(change, &[]),
+            // The empty list of plugins asks about the whole change.
+            undoable: undo_planner.is_certain(change, &[]),
             incomplete: is_incomplete(self.state, group, change, &undo_planner.effects),
         }
     }

@@ -11,13 +11,11 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_rollout::configs::{applier_report, explain_wait};
-use kctl_rollout::traffic::summary::OLDER_MEMBER;
 use kctl_state::state::CONTROL_PLANE;
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::Group;
 use kctl_state::state::rejections::unknown_group;
 
-use crate::secret_fields::mask_stored;
 use crate::{ViewSources, error};
 
 /// Describes one configuration. kctl may not manage it, or it may have been changed in Kong without
@@ -101,13 +99,6 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         });
     // The leader watches traffic after a revision. The outcome is empty until that watch ends.
     let outcome = revision.outcome().cloned().unwrap_or_default();
-    // A sentence such as "212 requests, no errors".
-    let traffic_summary = if revision.watch.is_some() {
-        outcome.checked
-    } else {
-        // Only a cluster with older members stores a revision without a watch.
-        OLDER_MEMBER.into()
-    };
     let change = group.change_of_revision(revision.number);
     // An automatic rollback belongs to the change that it undoes, but not to that change's author.
     let is_automatic = change.is_some_and(|change| {
@@ -133,7 +124,7 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         waiting: None,
         watching: false,
         denials: None,
-        checked: traffic_summary,
+        checked: outcome.checked,
         traffic_notes: outcome.traffic_notes.as_deref().map(Into::into),
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),
@@ -221,11 +212,6 @@ pub fn history_view(
     // The revisions that deny requests which used to succeed.
     let denials = sources.denials(group);
     for view in &mut revisions {
-        // Stored errors of older agents may quote secrets.
-        mask_stored(
-            sources.masker,
-            view.harm.iter_mut().map(|harm| &mut harm.message),
-        );
         view.denials = denials
             .iter()
             .find(|open| open.revision == view.number)

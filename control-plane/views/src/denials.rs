@@ -1,7 +1,6 @@
 //! The view of the configurations that deny requests which used to succeed.
 
 use kctl_protocol::attention::MAX_NAMED;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_rollout::traffic::later::routes::find_denials;
@@ -35,7 +34,6 @@ fn build_view(history: &UndoPlanner<'_>, open: &OpenDenials<'_>) -> v1::DenialsV
     // Suggest the undo of the whole change, for which the list of plugins is empty. If that may be
     // rejected, undo only the suspected plugins. If even that may be, add `--overwrite`.
     let can_undo = |plugins| change.is_some_and(|change| history.is_certain(change, plugins));
-    let has_overwrite_flag = history.state.feature_level >= FeatureLevel::SEVEN;
     let undo = v1::SuggestedUndo {
         group: history.name.to_string(),
         id: open.change,
@@ -44,7 +42,7 @@ fn build_view(history: &UndoPlanner<'_>, open: &OpenDenials<'_>) -> v1::DenialsV
         } else {
             plugins.clone()
         },
-        overwrite: has_overwrite_flag && !can_undo(&plugins),
+        overwrite: !can_undo(&plugins),
     };
     v1::DenialsView {
         revision: open.revision,

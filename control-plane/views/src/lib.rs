@@ -33,7 +33,6 @@ pub mod tokens;
 mod traffic;
 mod warnings;
 
-use kctl_kong_config::secret::Masker;
 use kctl_protocol::attention;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
@@ -59,8 +58,6 @@ pub struct ViewSources<'a> {
     /// Why operations wait.
     pub report: &'a WaitingReport,
     pub now: Timestamp,
-    /// Masks secrets in stored errors. Agents of 0.5.0 and earlier did not mask them.
-    pub masker: Option<&'a Masker>,
 }
 
 impl<'a> ViewSources<'a> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::node_state::NodeState;
 use kctl_protocol::proto::v1;
@@ -69,6 +69,7 @@ impl ViewSources<'_> {
         }
         if let Some(node) = self.state.nodes.get(id) {
             view.ephemeral = node.ephemeral.is_some();
+            view.format = node.facts.other_format.unwrap_or(Format::CURRENT).0;
             maintenance::add_hold_and_leaving(id, node, self.fleet, liveness, &mut view);
             view.conditions
                 .extend(maintenance::leftover_conditions(self.state, id, self.fleet));
@@ -113,17 +114,8 @@ impl ViewSources<'_> {
         // What the agent cannot see of Kong's requests.
         view.blind_spots = blind_spots::list_views(status);
 
-        for condition in &status.conditions {
-            let mut condition = v1::Condition::from(condition.clone());
-            if let Some(facts) = &mut condition.facts
-                && self.state.feature_level < FeatureLevel::SEVEN
-            {
-                // `restore` offers to restore configurations that others have changed in Kong.
-                // Members below this level cannot do that.
-                facts.restore.clear();
-            }
-            view.conditions.push(condition);
-        }
+        let conditions = status.conditions.iter().cloned();
+        view.conditions.extend(conditions.map(v1::Condition::from));
         for disk in &status.disks {
             view.disks.push(disk.to_view());
         }
@@ -163,11 +155,7 @@ impl ViewSources<'_> {
 
     /// Whether the agent has received the node's current desired state.
     fn has_newest_spec(&self, id: &NodeId, report: &AgentReport) -> bool {
-        // Agents announce their feature level only from level 3 on.
-        let agent_level = report.level().unwrap_or(FeatureLevel::TWO);
-        // An older agent gets the spec without the fields that it does not know.
-        let newest = node_spec(self.state, id).at_level(agent_level);
-        report.status.spec_hash == newest.hash()
+        report.status.spec_hash == node_spec(self.state, id).hash()
     }
 
     /// The plugins on the node that the cluster does not manage. The agent reports such plugins as

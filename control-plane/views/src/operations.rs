@@ -18,8 +18,7 @@ use kctl_state::state::operation::{
     NodeStep, NodeVerdict, Operation, OperationStep, StepKind, StepPhase,
 };
 
-use crate::rehearsal::rehearsal;
-use crate::secret_fields::mask_stored;
+use crate::rehearsal;
 use crate::{ViewSources, error, interventions, waiting_on};
 
 impl ViewSources<'_> {
@@ -82,7 +81,7 @@ impl ViewSources<'_> {
         step_view: impl Fn(&OperationStep) -> v1::StepView,
     ) -> v1::OperationView {
         let traffic = self.traffic(operation).unwrap_or_default();
-        let mut view = v1::OperationView {
+        v1::OperationView {
             id: operation.id.to_string(),
             migrations_left: crate::migrations::list_left(operation),
             kind: if operation.policy.rehearsal_only {
@@ -133,26 +132,14 @@ impl ViewSources<'_> {
             old_traffic: traffic.old,
             new_traffic: traffic.new,
             routes: traffic.routes,
-            rehearsal: rehearsal(self.fleet, operation),
+            rehearsal: operation.rehearsal.as_ref().map(rehearsal::build_view),
             change: self
                 .state
                 .groups
                 .get(&operation.group)
                 .and_then(|group| group.change_of_operation(&operation.id))
                 .map_or(0, |change| change.number),
-        };
-
-        // Stored errors of older agents may quote secrets.
-        let nodes = view.steps.iter_mut().flat_map(|step| &mut step.nodes);
-        let of_nodes = nodes.map(|node| &mut node.message);
-        let errors = view.error.iter_mut().map(|error| &mut error.message);
-        let waits = view.waiting_on.iter_mut().map(|wait| &mut wait.message);
-        let notes = view.notes.iter_mut().map(|note| &mut note.reason);
-        mask_stored(
-            self.masker,
-            of_nodes.chain(errors).chain(waits).chain(notes),
-        );
-        view
+        }
     }
 
     fn step<'n>(
@@ -171,7 +158,7 @@ impl ViewSources<'_> {
                 .map(|(id, entry)| self.node_step(operation, step, id, entry))
                 .collect(),
             summary: step.summary.clone(),
-            checked: summary::of_step(step).unwrap_or_default().into(),
+            checked: step.checked.clone().unwrap_or_default(),
             // An old operation no longer lists the nodes on which nothing went wrong. This is their
             // number.
             forgotten: u32::try_from(step.forgotten).unwrap_or(u32::MAX),

@@ -1,35 +1,12 @@
-//! Masks secrets in two places: in the fields of a changed configuration, and in stored errors
-//! from older agents, which did not mask Kong's words.
+//! Masks secrets in the fields of a changed configuration.
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::secret::{self, MASK, Masker, Secrets, mask_field, split_path};
+use kctl_kong_config::secret::{self, MASK, Secrets, mask_field, split_path};
 use kctl_kong_config::variables::KEYS_SUFFIX;
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::proto::v1;
 use serde_json::Value;
-
-/// Where the words of Kong or of a plugin begin. Older agents did not mark them otherwise.
-const QUOTE_MARKS: [&str; 3] = ["Kong said: ", ".lua:", "panic: "];
-
-/// Masks each message from where it begins to quote Kong or a plugin.
-pub fn mask_stored<'m>(
-    masker: Option<&Masker>,
-    messages: impl IntoIterator<Item = &'m mut String>,
-) {
-    let Some(masker) = masker else { return };
-    for message in messages {
-        let marks = QUOTE_MARKS.iter().filter_map(|mark| message.find(mark));
-        if let Some(mark) = marks.min() {
-            // Begin with the whole word. The masker then recognizes `FILE.lua:LINE`, and keeps it.
-            let start = message[..mark].rfind(' ').unwrap_or(0);
-            // It masks known secrets, and all configured values of the plugins that are named.
-            let is_about = |plugin: &str| message.contains(plugin);
-            let masked = masker.mask(&message[start..].into(), is_about);
-            message.replace_range(start.., &masked);
-        }
-    }
-}
 
 /// `fields` has the secret paths of each plugin: those that a user has marked, or whose values come
 /// from `DECK_` variables. A path that ends in [`KEYS_SUFFIX`] is a map whose keys are secret too.
@@ -91,25 +68,5 @@ mod tests {
             let field = &change.fields[0];
             assert_eq!(format!("{} {}", field.path, field.new), expected);
         }
-    }
-
-    #[test]
-    fn a_stored_error_loses_the_values_that_it_quotes_and_keeps_the_words_before() {
-        let mut masker = Masker::default();
-        let entity =
-            serde_json::json!({"name": "gate", "config": {"tenant": "shop", "dsn": "db://a:b@c"}});
-        masker.add_entity(&entity, &Secrets::NONE);
-
-        let mut messages = [
-            "route shop: gate/handler.lua:7: no db://a:b@c for shop",
-            "gate denies all requests of route shop",
-        ]
-        .map(str::to_owned);
-        mask_stored(Some(&masker), &mut messages);
-        assert_eq!(
-            messages[0],
-            "route shop: gate/handler.lua:7: no **** for ****"
-        );
-        assert_eq!(messages[1], "gate denies all requests of route shop");
     }
 }

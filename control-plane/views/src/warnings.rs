@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::digest::FileEntry;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::{DUMP_FILE, KongRole, KongState, Runtime};
@@ -26,7 +25,6 @@ impl ViewSources<'_> {
         let nodes = list_awaited_nodes(operation);
         let mut warnings = Vec::from_iter(self.warn_of_silent_nodes(operation, &nodes));
         warnings.extend(nodes.iter().filter_map(|node| self.warn_of_clone(node)));
-        warnings.extend(self.warn_of_unchecked_traffic(operation));
         warnings.extend(self.warn_of_unchecked_configs(operation, &nodes));
         if let Some(release) = self.state.releases.get(&operation.release) {
             warnings.extend(self.warn_of_skipped_plugin(operation, release.runtime()));
@@ -97,18 +95,6 @@ impl ViewSources<'_> {
             clones::message(node),
             clones::CODE
         ))
-    }
-
-    /// Warns if the cluster is below feature level 3, from which it checks releases on traffic.
-    fn warn_of_unchecked_traffic(&self, operation: &Operation) -> Option<String> {
-        if operation.kind == OperationKind::Remove
-            || self.state.feature_level >= FeatureLevel::THREE
-        {
-            return None;
-        }
-        let warning = "a member runs an older kctl, so the release is not checked on traffic \
-                       (FEATURE_LEVEL). Finish the upgrade: kctl status";
-        Some(warning.to_owned())
     }
 
     /// Warns if the undo of a removal cannot bring the plugin's configurations back.

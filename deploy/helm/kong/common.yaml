@@ -25,7 +25,7 @@ deployment:
   initContainers:
     - name: kctl
       # The image that deploy/Dockerfile builds.
-      image: kctl:0.6.0
+      image: kctl:0.7.0
       args: [node-agent, copy-to, /kctl]
       volumeMounts:
         - {name: kctl, mountPath: /kctl}

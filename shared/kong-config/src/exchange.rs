@@ -166,7 +166,6 @@ pub struct ConfigRequest {
     #[serde(default)]
     pub parents: Option<Parents>,
     /// The schemas' default values that the earlier revision in `entries` or `revert` relied on.
-    /// This and the next fields need an agent of feature level 7.
     #[serde(default)]
     pub defaults: Defaults,
     /// Each changes single fields of a configuration, whereas an entry replaces all of it.
@@ -257,18 +256,17 @@ pub struct Question {
     /// kctl writes the configurations into declarative files.
     #[serde(default)]
     pub in_files: bool,
-    /// The caller may not read secrets, so the answer must not depend on their values. Needs an
-    /// agent of feature level 3.
+    /// The caller may not read secrets, so the answer must not depend on their values.
     #[serde(default)]
     pub blind: bool,
     /// Schemas and objects that Kong lacks now, but will have when the request is applied. The
-    /// agent compares as if they existed. Needs an agent of feature level 5.
+    /// agent compares as if they existed.
     #[serde(default)]
     pub assumptions: Assumptions,
     /// Another node has run Kong's validator on the request already.
     #[serde(default)]
     pub is_validated: bool,
-    /// Also rehearse the change. An agent below feature level 6 ignores it.
+    /// Also rehearse the change.
     #[serde(default)]
     pub rehearsal: Option<RehearsalRequest>,
 }
@@ -280,8 +278,7 @@ pub struct Listing {
     /// Say which configurations Kong uses for a client's request with this service, route and
     /// consumer.
     pub request: Option<Scope>,
-    /// List only the configurations that have exactly the scope in `request`. An older agent
-    /// lists all.
+    /// List only the configurations that have exactly the scope in `request`.
     #[serde(default)]
     pub exact_scope: bool,
 }

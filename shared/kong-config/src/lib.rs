@@ -54,6 +54,7 @@ mod fake;
 pub mod fit;
 pub mod late_defaults;
 pub mod message;
+pub mod migration;
 pub mod order;
 pub mod ordering;
 mod packed;

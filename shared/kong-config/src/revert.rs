@@ -4,18 +4,16 @@
 //! [`take_back`] inverts the edits of one revision, as `git revert` does. [`return_to`] asks for
 //! the whole set of an earlier revision. An agent then fits either request to what Kong has.
 
-mod older_releases;
-
 use std::collections::{BTreeSet, HashMap};
 
 use kctl_protocol::proto::v1::ConfigChange;
+use serde_json::Value;
 
-use crate::compare::Action;
-use crate::edit::{ConfigEdit, Conflict, EditKind};
+use crate::compare::{Action, FieldChange, diff};
+use crate::edit::{ConfigEdit, Conflict, EditKind, FieldEdit};
 use crate::exchange::{ConfigRequest, ConfigSet, Revert};
 use crate::review::overlap;
-
-pub use older_releases::{derive_edits, expand_without_agent, list_secret_fields};
+use crate::secret::Secrets;
 
 /// The revision to take back, and what has happened since.
 #[derive(Clone, Copy, Debug)]
@@ -146,6 +144,26 @@ pub fn return_to(
         parents: Some(current.parents.into_iter().chain(target.parents).collect()),
         defaults: target.defaults,
         ..ConfigRequest::default()
+    }
+}
+
+/// Lists all fields of an edit for display, and marks the secret ones. There is no schema
+/// here, so all of `config` counts as secret.
+pub fn list_secret_fields(edit: &ConfigEdit) -> Vec<FieldChange> {
+    let mut values = serde_json::json!(edit.entry);
+    if let Some(fields) = values.as_object_mut() {
+        fields.retain(|name, _| !matches!(name.as_str(), "id" | "name" | "scope"));
+    }
+    let describe = |field: &FieldEdit| FieldChange {
+        path: field.path.join("."),
+        old: field.before.clone().unwrap_or_default(),
+        new: field.after.clone().unwrap_or_default(),
+        secret: Secrets::all().overlaps_secret(&field.path),
+    };
+    match &edit.kind {
+        EditKind::Create => diff(&Value::Null, &values, &Secrets::all()),
+        EditKind::Delete => diff(&values, &Value::Null, &Secrets::all()),
+        EditKind::Update(fields) => fields.iter().map(describe).collect(),
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! - [`identifiers`]: what identifies a plugin, a release, an operation or a machine.
 //! - [`spec`]: the desired state of a node, and the status that its agent reports.
-//! - [`wire`]: the gRPC messages, their conversions, and feature levels.
+//! - [`wire`]: the gRPC messages, their conversions, and the format.
 //! - [`errors`]: errors, and the catalogue of their stable codes.
 //! - [`presentation`]: texts that the terminal and the dashboard share.
 //!
@@ -36,6 +36,6 @@ pub use presentation::{
 };
 pub use spec::{configs, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic};
 pub use wire::{
-    change, codec, convert, level, member_state, node_state, open_enum, operation, proto,
+    change, codec, convert, format, member_state, node_state, open_enum, operation, proto,
     saved_entities, traffic_notes,
 };

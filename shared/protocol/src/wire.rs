@@ -1,4 +1,4 @@
-//! How members, agents and clients talk to each other, also across releases of kctl.
+//! How members, agents and clients talk to each other.
 //!
 //! A module belongs here if it defines how a value travels in a message.
 //!
@@ -9,12 +9,12 @@
 //!   strings.
 //! - [`traffic_notes`]: what the leader saw of the traffic during a change.
 //! - [`open_enum`], [`word_enum!`](crate::word_enum): the macros that define such enums.
-//! - [`level`]: which features each build of kctl understands.
+//! - [`format`](mod@format): which builds of kctl understand each other.
 
 pub mod change;
 pub mod codec;
 pub mod convert;
-pub mod level;
+pub mod format;
 pub mod member_state;
 pub mod node_state;
 pub mod open_enum;

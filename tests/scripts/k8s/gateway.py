@@ -30,6 +30,8 @@ class Release:
     values: list[str]
     replicas: int
     image: str = IMAGE
+    # The image of kctl that has the agent.
+    agent_tag: str = "1"
 
     def install(self) -> None:
         run("helm", "install", *self._arguments())
@@ -82,7 +84,7 @@ class Release:
         for file in ["common", *self.values]:
             arguments += ["-f", f"deploy/helm/kong/{file}.yaml"]
 
-        settings = [f"replicaCount={self.replicas}", "deployment.initContainers[0].image=kctl-test:1"]
+        settings = [f"replicaCount={self.replicas}", f"deployment.initContainers[0].image=kctl-test:{self.agent_tag}"]
         repository, tag = self.image.rsplit(":", 1)
         arguments += ["--set-string", f"image.repository={repository},image.tag={tag},env.anonymous_reports=off"]
         if not REAL_IMAGE:

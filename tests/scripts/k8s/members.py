@@ -30,13 +30,13 @@ def secrets() -> dict[str, dict[str, str]]:
     return {secret["metadata"]["name"]: secret["data"] for secret in found}
 
 
-def install() -> None:
-    """Installs the chart and logs in, as its notes say."""
+def install(tag: str) -> None:
+    """Installs the chart with this image of kctl and logs in, as its notes say."""
     # This level rejects pods that could run as root or gain privileges.
     run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
     for _ in range(3):
         add_volume()
-    run("helm", "install", *HELM_ARGUMENTS)
+    run("helm", "install", *HELM_ARGUMENTS, "--set-string", f"image.tag={tag}")
     run("kubectl", "rollout", "status", "statefulset/kctl")
     run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce-")
 

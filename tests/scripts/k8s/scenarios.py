@@ -1,6 +1,7 @@
 """The scenarios of tests/scripts/kubernetes. They run one after another, on one release of the members."""
 
 import functools
+import os
 import sys
 import time
 import traceback
@@ -17,6 +18,48 @@ from traffic import ROUTE, SERVICE, Traffic
 
 # Keeps an operation running while pods come and go.
 BAKE = ("--bake", "10s")
+
+
+def upgrade() -> None:
+    """`helm upgrade` from a released kctl, as the manual says, under traffic and with a paused change."""
+    gateway.start_database()
+    kong = Release("kong", ["postgres"], replicas=2, agent_tag="released")
+    kong.install()
+    add_route(kong)
+    plugin.await_nodes(None, kong)
+    plugin.await_end(plugin.install("0.1.0"))
+    configure()
+    plugin.await_answers("0.1.0", kong)
+    proxy = await_proxy(kong)
+
+    with Traffic(proxy):
+        paused = plugin.install("0.2.0", "--waves", "1,100%", "--pause-after", "1")
+        eventually(lambda: check(plugin.status(paused)["phase"] == "Paused", "the upgrade is not paused"))
+
+        say("the members")
+        members.upgrade()
+        run("kubectl", "rollout", "status", "statefulset/kctl")
+        members.await_voters(1, 2, 3)
+        rejected("kctl", "config", "set", "hello", "header=X-other", "--route", "demo", "--yes", saying="FORMAT_MISMATCH")
+
+        say("a new pod with the released agent")
+        kong.scale(3)
+        kong.ready_pods()
+
+        say("the agents")
+        kong.agent_tag = "1"
+        kong.upgrade()
+        run("kubectl", "rollout", "status", "deployment/kong-kong")
+        kong.ready_pods()
+
+        say("the paused change")
+        run("kctl", "operation", "promote", paused, "--detach")
+        plugin.await_end(paused)
+        plugin.await_answers("0.2.0", kong)
+        plugin.await_end(plugin.remove())
+        plugin.await_nodes(None, kong)
+
+    uninstall(kong)
 
 
 def postgres() -> None:
@@ -244,8 +287,9 @@ def show_cluster() -> None:
             print(f"--- {' '.join(command)}", *lines[-40:], sep="\n")
 
 
-# `members` is last, because it changes the ids.
+# `upgrade` is first, because it needs the released members. `members` is last, because it changes the ids.
 SCENARIOS: dict[str, Callable[[], None]] = {
+    "upgrade": upgrade,
     "postgres": postgres,
     "dbless": dbless,
     "hybrid": hybrid,
@@ -258,11 +302,16 @@ def main(arguments: list[str]) -> None:
     if unknown := set(arguments) - set(SCENARIOS):
         sys.exit(f"there is no scenario {min(unknown)}; choose from: {', '.join(SCENARIOS)}")
 
+    has_released = bool(os.environ.get("KCTL_TEST_RELEASED"))
+    chosen = arguments or [title for title in SCENARIOS if title != "upgrade" or has_released]
+    if "upgrade" in chosen and not has_released:
+        sys.exit("the scenario upgrade needs KCTL_TEST_RELEASED")
+
     passed = 0
     try:
-        members.install()
+        members.install("released" if "upgrade" in chosen else "1")
         for title, scenario in SCENARIOS.items():
-            if title in arguments or not arguments:
+            if title in chosen:
                 say(f"== {title}")
                 scenario()
                 passed += 1

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use kctl_inventory::{Inventory, SessionHandle};
+use kctl_protocol::format::Format;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::{NodeSpec, NodeStatus};
 use kctl_protocol::time::Timestamp;
@@ -117,7 +118,7 @@ impl Member {
     pub fn new() -> Self {
         Self {
             applied: 0,
-            state: ClusterState::at_supported_level(),
+            state: ClusterState::default(),
             inventory: Inventory::default(),
             leads: false,
             deposed_at: None,
@@ -138,7 +139,6 @@ impl Member {
     pub fn view<R>(&self, now: Timestamp, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
         self.inventory.with_fleet(|fleet| {
             read(ViewSources {
-                masker: None,
                 state: &self.state,
                 fleet,
                 report: &Default::default(),
@@ -295,6 +295,7 @@ impl Member {
             &group(),
             &sender.nonce,
             sender.boot,
+            Format::CURRENT,
             &status.kong,
         )
     }

@@ -63,7 +63,6 @@ pub fn install(
     let mut state = sources.state.clone();
     state.releases.insert(release.digest, release.clone());
     let sources = ViewSources {
-        masker: None,
         state: &state,
         ..sources
     };

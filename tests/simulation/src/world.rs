@@ -186,7 +186,7 @@ impl World {
             users_abort: false,
             agent_steps_per_round: AGENT_STEPS_PER_ROUND,
             log: Vec::new(),
-            cluster: ClusterState::at_supported_level(),
+            cluster: ClusterState::default(),
             members: (0..MEMBERS).map(|_| Member::new()).collect(),
             leader: 0,
             proposals: Vec::new(),

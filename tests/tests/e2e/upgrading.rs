@@ -1,5 +1,3 @@
-//! Compatibility with other releases of kctl (docs/reference/upgrading.md).
+//! The upgrade from a released kctl (docs/reference/upgrading.md).
 
-mod mixed_apply;
-mod mixed_members;
 mod upgrade;

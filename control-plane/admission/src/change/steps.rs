@@ -70,5 +70,6 @@ pub fn is_transient(code: &Code) -> bool {
                 | Code::PLUGIN_BUSY
                 | Code::CONFIG_PLUGIN_NOT_EVERYWHERE
                 | Code::NO_NODES
+                | Code::FORMAT_MISMATCH
         )
 }

@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -159,10 +158,7 @@ impl<'a> Planner<'a> {
         // rescue, which fewer checks may delay.
         let suspects = list_suspects(self.sources, self.name, &effects);
         plan.change.is_rescue = !suspects.is_empty();
-        // Older members cannot store the suspects' names.
-        if self.sources.state.feature_level >= FeatureLevel::SEVEN {
-            plan.change.suspects = suspects;
-        }
+        plan.change.suspects = suspects;
         let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
         // With this flag, a removal fails rather than delete other tools' configurations without
         // the user's consent. A rescue must not wait for that consent.
@@ -398,16 +394,10 @@ pub fn conflict(
     {
         hints.push(format!("to undo only the rest: {command}"));
     }
-    // `--overwrite` exists from this level on.
-    if history.state.feature_level >= FeatureLevel::SEVEN {
-        hints.push(format!(
-            "to overwrite it: {}",
-            overwrite.arg("--overwrite").group(history.name)
-        ));
-    }
-    if hints.is_empty() {
-        hints.push(SuggestedCommand::new("history").group(history.name).into());
-    }
+    hints.push(format!(
+        "to overwrite it: {}",
+        overwrite.arg("--overwrite").group(history.name)
+    ));
 
     let number = undone.number;
     let message = match later {

@@ -9,7 +9,6 @@ use kctl_kong_config::{exchange, variables};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::rehearsal::IntendedEffects;
@@ -151,7 +150,7 @@ impl ConfigUpdate {
     /// The changes that had stopped halfway, and whose missing steps this `apply` replaces.
     pub fn list_completed_changes(&self, state: &ClusterState) -> BTreeSet<u32> {
         match state.groups.get(&self.group) {
-            Some(group) if self.is_from_files && state.feature_level >= FeatureLevel::SEVEN => {
+            Some(group) if self.is_from_files => {
                 let plugins = self.request.list_configured_plugins();
                 incomplete::list_replaced(state, group, self.intent.as_ref(), &plugins)
             }
@@ -169,22 +168,21 @@ impl ConfigUpdate {
     /// Builds the revision. `sealed_set` names the encrypted file with all its configurations.
     pub fn into_revision(
         self,
-        level: FeatureLevel,
         compared: &ComparedRequest,
         sealed_set: Digest,
-        edits: Option<RevisionEdits>,
+        edits: RevisionEdits,
         now: Timestamp,
     ) -> ConfigRevision {
         let set = &compared.answer.set;
         let comparison = &compared.answer.comparison;
         let summary = summarize(comparison);
-        let watch = build_watch(level, &self, &comparison.changes);
+        let watch = build_watch(&self, &comparison.changes);
         // A revert equals a return to `undo_to` only if it takes the newest revision back.
         let undo_to = match self.reverts {
             Some(number) if number != compared.base => None,
             _ => self.undo_to,
         };
-        let mut revision = ConfigRevision {
+        ConfigRevision {
             number: compared.base + 1,
             set: sealed_set,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
@@ -200,19 +198,12 @@ impl ConfigUpdate {
             reason: self.reason,
             at: now,
             applied: None,
-            edits,
-            reverts: None,
-            is_rescue: false,
-            intent: None,
-            watch,
-        };
-        // Older members would drop these fields.
-        if level >= FeatureLevel::SIX {
-            revision.reverts = self.reverts;
-            revision.is_rescue = self.is_rescue;
-            revision.intent = self.intent;
+            edits: Some(edits),
+            reverts: self.reverts,
+            is_rescue: self.is_rescue,
+            intent: self.intent,
+            watch: Some(watch),
         }
-        revision
     }
 
     /// Builds the record of what the revision changes.
@@ -222,7 +213,6 @@ impl ConfigUpdate {
     /// - `completes` comes from [`Self::list_completed_changes`].
     pub fn record_edits(
         &self,
-        level: FeatureLevel,
         compared: &ComparedRequest,
         values: Digest,
         mut variable_fields: SecretFields,
@@ -237,55 +227,43 @@ impl ConfigUpdate {
             &self.request.entries,
             changes,
         );
-        let mut edits = RevisionEdits {
-            variable_fields,
-            ..record_edits(changes, values)
+        // An automatic revert names the conflicting edits that it leaves in place.
+        let kept = match self.command {
+            Some(_) => Vec::new(),
+            None => Vec::from_iter(
+                answer
+                    .conflicts
+                    .iter()
+                    .take(NAMED_EDITS)
+                    .map(Conflict::subject),
+            ),
         };
-        // Older members would drop these fields.
-        if level >= FeatureLevel::SEVEN {
-            edits.is_repair = self.request.only_restores();
-            edits.completes = completes;
-            // The plugins whose configurations others had changed in Kong.
-            edits.meets_drift.clone_from(&answer.meets_drift);
-            // Kong may still lack edits of the former revision, so this one carries them too.
-            edits.has_former_edits = !compared.stored.changed.is_empty();
-            edits.lists_deleted = !answer.set.deleted.is_empty();
-            if self.command.is_none() {
-                // An automatic revert names the conflicting edits that it leaves in place.
-                let conflicts = answer.conflicts.iter().take(NAMED_EDITS);
-                edits.kept = conflicts.map(Conflict::subject).collect();
-            }
+        RevisionEdits {
+            variable_fields,
+            is_repair: self.request.only_restores(),
+            kept,
+            completes,
+            meets_drift: answer.meets_drift.clone(),
+            has_former_edits: !compared.stored.changed.is_empty(),
+            lists_deleted: !answer.set.deleted.is_empty(),
+            ..record_edits(changes, values)
         }
-        edits
     }
 }
 
-/// Builds the watch of a revision: the check for harm to clients after the change. Members can
-/// store a watch from feature level 4, and the routes that it covers from level 5.
-fn build_watch(
-    level: FeatureLevel,
-    update: &ConfigUpdate,
-    changes: &[EntityChange],
-) -> Option<RevisionWatch> {
-    if level < FeatureLevel::FOUR {
-        return None;
-    }
+/// Builds the watch of a revision: the check for harm to clients after the change.
+fn build_watch(update: &ConfigUpdate, changes: &[EntityChange]) -> RevisionWatch {
     let mut watch = RevisionWatch {
         check: update.check,
-        // Below feature level 6, the leader rejects a revision with a limit.
         max_watch_ms: update.max_watch_ms,
+        // A configuration that moves is a deletion and a creation, so both scopes are here.
+        scopes: collect_scopes(changes.iter().map(routes_of)),
+        accepts_denials: update.intended.rejections,
         ..RevisionWatch::default()
     };
-    if level >= FeatureLevel::FIVE {
-        // A configuration that moves is a deletion and a creation, so both scopes are here.
-        watch.scopes = collect_scopes(changes.iter().map(routes_of));
+    if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
+        // Counts for each scope show which edit denies requests.
+        watch.separate_scopes = separate_scopes(changes);
     }
-    if level >= FeatureLevel::SIX {
-        watch.accepts_denials = update.intended.rejections;
-        if update.check == TrafficCheck::Enforce && !watch.accepts_denials {
-            // Counts for each scope show which edit denies requests.
-            watch.separate_scopes = separate_scopes(changes);
-        }
-    }
-    Some(watch)
+    watch
 }

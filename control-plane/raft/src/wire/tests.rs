@@ -1,28 +1,42 @@
-//! Compares every message with the bytes that kctl 0.3.0 sends for the same values.
+//! Compares every message with recorded bytes. If they differ, the build needs a new format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_protocol::time::Timestamp;
-use kctl_state::state::Command;
 use openraft::{EntryPayload, Membership};
-use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::types::{CommandBatch, Commands, MemberAddress, StoredMembership, decode, encode};
+use crate::types::{MemberAddress, StoredMembership};
 
 /// One message a line: its name, and its bytes in hexadecimal.
 const RELEASED_MESSAGES: &str = include_str!("../../../../tests/released/raft-messages.txt");
 
+/// The recorded message, which begins with the format of its time.
+fn read_recorded(name: &str) -> Vec<u8> {
+    let mut lines = RELEASED_MESSAGES
+        .lines()
+        .filter_map(|line| line.split_once(' '));
+    let (_, bytes) = lines.find(|(recorded, _)| *recorded == name).unwrap();
+    hex::decode(bytes).unwrap()
+}
+
+fn read_as_current(name: &str) -> Vec<u8> {
+    [&[FORMAT], &read_recorded(name)[1..]].concat()
+}
+
 /// Checks that `message` has the released bytes, and returns what these bytes decode to.
 #[track_caller]
 fn assert_released_bytes<T: Serialize + DeserializeOwned>(name: &str, message: T) -> T {
-    let by_name: BTreeMap<_, _> = RELEASED_MESSAGES
-        .lines()
-        .filter_map(|line| line.split_once(' '))
-        .collect();
-    let released = by_name[name];
-    assert_eq!(hex::encode(encode(&message).unwrap()), released, "{name}");
-    decode(&hex::decode(released).unwrap()).unwrap()
+    let released = read_as_current(name);
+    assert_eq!(encode(&message).unwrap(), released, "{name}");
+    decode(&released).unwrap()
+}
+
+#[test]
+fn members_of_different_formats_cannot_decode_each_others_messages() {
+    assert!(decode::<VoteRequest>(&read_recorded("vote-request")).is_err());
+    // Releases up to format 7 decode a message like a record on their disk.
+    let current = read_as_current("vote-request");
+    assert!(kctl_state::record::decode::<VoteRequest>(&current).is_err());
 }
 
 fn leader_vote() -> Vote {
@@ -47,14 +61,8 @@ fn membership() -> Membership<u64, MemberAddress> {
 
 #[test]
 fn an_append_request_with_every_kind_of_entry_keeps_its_bytes() {
-    let commands = Commands {
-        proposed_at: Timestamp(7),
-        commands: vec![Command::DismissMember {
-            id: 3,
-            reason: "old".into(),
-        }],
-        by: vec!["ada".into()],
-    };
+    // Its commands are opaque bytes here.
+    let recorded: AppendRequest = decode(&read_as_current("append-request")).unwrap();
     let sent = raft::AppendEntriesRequest::<TypeConfig> {
         vote: leader_vote(),
         prev_log_id: Some(log_id(10)),
@@ -65,7 +73,7 @@ fn an_append_request_with_every_kind_of_entry_keeps_its_bytes() {
             },
             Entry {
                 log_id: log_id(12),
-                payload: EntryPayload::Normal(CommandBatch::new(commands).unwrap()),
+                payload: recorded.entries[1].payload.clone(),
             },
             Entry {
                 log_id: log_id(13),

@@ -83,7 +83,7 @@ fn assign_one_of(
         return Decision::wait([waiting]);
     }
 
-    // An older agent works on one task at a time, so a node without a task is preferred.
+    // Prefer a node without a task, which spreads the work.
     let idle_node = successors.iter().find(|node| !appliers.contains(**node));
     let Some(&node) = idle_node.or(successors.first()) else {
         return wait_for_admin_api(round);

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
 use kctl_protocol::certificate::CertificateReport;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::{KongLibraries, NodeStatus, PluginStatus};
@@ -47,30 +46,12 @@ pub struct AgentReport {
 pub struct AgentBuild {
     /// Shared: thousands of agents have the same.
     pub version: Arc<str>,
-    /// The feature level that the agent announced. Agents of version 0.1.0 announce none.
-    pub level: Option<FeatureLevel>,
     /// The agent runs in Kong's container, so an agent that stays away means that Kong is not
     /// running.
     pub is_supervised: bool,
 }
 
 impl AgentReport {
-    /// The agent's feature level. The two builds of 0.1.0 do not announce one, so it is inferred
-    /// from their status. It is `None` until such an agent has sent a complete status.
-    pub fn level(&self) -> Option<FeatureLevel> {
-        let supports_managed_configs = self.status.configures;
-        let is_status_complete = !self.status.spec_hash.is_empty();
-        if self.build.level.is_some() {
-            self.build.level
-        } else if supports_managed_configs {
-            Some(FeatureLevel::TWO)
-        } else if is_status_complete {
-            Some(FeatureLevel::ONE)
-        } else {
-            None
-        }
-    }
-
     /// The last known version of the node's Kong. A status has none while the Admin API does not
     /// answer, as during a restart.
     pub fn kong_version(&self) -> &str {

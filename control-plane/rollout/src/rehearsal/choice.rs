@@ -5,27 +5,19 @@
 //! of that batch. They should all rehearse on one node.
 
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::spec::{KongFacts, KongRole, NodeStatus};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::ClusterState;
-use kctl_state::state::operation::{Accepted, Operation, RehearsalState};
+use kctl_state::state::operation::{Operation, RehearsalState};
 
 use crate::fleet::Fleet;
-
-/// The feature level from which an agent can rehearse.
-const MIN_AGENT_LEVEL: FeatureLevel = FeatureLevel::FIVE;
-/// The level from which an agent varies its requests, obeys `--accept rehearsal`, and rehearses
-/// configurations.
-const EXPLORING_AGENT_LEVEL: FeatureLevel = FeatureLevel::SIX;
 
 /// Why a node cannot rehearse. The further down, the closer the node is to being able.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RehearsalObstacle {
     Unavailable,
     OtherRelease,
-    OldAgent,
 }
 
 impl RehearsalObstacle {
@@ -34,7 +26,6 @@ impl RehearsalObstacle {
         match self {
             Self::Unavailable => "no node with a running Kong is available",
             Self::OtherRelease => "no available node runs the former release",
-            Self::OldAgent => "the agents run an older kctl",
         }
     }
 }
@@ -65,8 +56,6 @@ struct Rank {
     /// How many rehearsals of the batch went to another node, or cannot run on this one.
     rehearsals_elsewhere: usize,
     suitability: Suitability,
-    /// An older agent finds less. `false` ranks first.
-    has_older_agent: bool,
     /// For some operation of the batch, the preflight starts no temporary Kong on this node, so the
     /// node would start one only to rehearse. `false` ranks first.
     needs_extra_scratch_kong: bool,
@@ -74,7 +63,6 @@ struct Rank {
 
 impl Rank {
     fn of(
-        fleet: &Fleet,
         node: &NodeId,
         status: &NodeStatus,
         operation: &Operation,
@@ -87,7 +75,6 @@ impl Rank {
                 .filter(|sibling| rehearses_elsewhere(sibling, node, status))
                 .count(),
             suitability: Suitability::of(&status.kong),
-            has_older_agent: fleet.level(node) < Some(EXPLORING_AGENT_LEVEL),
             needs_extra_scratch_kong: batch.any(|part| !part.needs_scratch_kong_on(node)),
         }
     }
@@ -124,9 +111,7 @@ pub fn choose_node<'a>(
     let mut candidates = Vec::new();
     for node in nodes {
         match ensure_can_rehearse(state, fleet, now, operation, node) {
-            Ok(status) => {
-                candidates.push((Rank::of(fleet, node, status, operation, siblings), node))
-            }
+            Ok(status) => candidates.push((Rank::of(node, status, operation, siblings), node)),
             Err(obstacle) => closest = closest.max(obstacle),
         }
     }
@@ -150,16 +135,7 @@ fn ensure_can_rehearse<'a>(
     if !runs_former_release(operation, status) {
         return Err(RehearsalObstacle::OtherRelease);
     }
-    // An older agent would fail its preflight for a finding that the user has accepted.
-    let min_level = if operation.policy.accept.contains(&Accepted::Rehearsal) {
-        EXPLORING_AGENT_LEVEL
-    } else {
-        MIN_AGENT_LEVEL
-    };
-    match fleet.level(node) {
-        Some(level) if level >= min_level => Ok(status),
-        _ => Err(RehearsalObstacle::OldAgent),
-    }
+    Ok(status)
 }
 
 /// Whether the node runs the code that the operation replaces: kctl's former release, or else a
@@ -181,7 +157,6 @@ fn find_loaded_release(status: &NodeStatus, plugin: &PluginName) -> Option<Diges
 /// Orders the nodes for a change of configurations, as [`Rank`] does for an upgrade.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ConfigsRank {
-    has_older_agent: bool,
     is_held: bool,
     runs_other_releases: bool,
     suitability: Option<Suitability>,
@@ -198,7 +173,6 @@ pub fn sort_for_configs(
     nodes.sort_by_cached_key(|node| {
         let status = fleet.status(node);
         ConfigsRank {
-            has_older_agent: fleet.level(node) < Some(EXPLORING_AGENT_LEVEL),
             is_held: state.is_held(node),
             runs_other_releases: status
                 .is_none_or(|status| runs_other_releases(state, group, status)),

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::routes::MAX_OVERTIME_MS;
 use kctl_protocol::time::Timestamp;
@@ -48,8 +47,7 @@ impl RecentPart<'_> {
     }
 }
 
-/// Lists a watch for each ended part whose routes `node` should still report. Only an agent of
-/// feature level 6 understands such watches.
+/// Lists a watch for each ended part whose routes `node` should still report.
 pub fn list_watches<'a>(
     state: &'a ClusterState,
     fleet: &Fleet,
@@ -97,9 +95,6 @@ pub(crate) fn list_parts<'a>(
     still_worse: &BTreeSet<&str>,
     now: Timestamp,
 ) -> Vec<RecentPart<'a>> {
-    if state.feature_level < FeatureLevel::SIX {
-        return Vec::new();
-    }
     let own_group = state.nodes.get(node).map(|record| &record.group);
     // In hybrid mode, a data plane also serves the configurations of its control plane's group.
     let hybrid_cluster = fleet.status(node).map_or("", |status| &status.kong.cluster);

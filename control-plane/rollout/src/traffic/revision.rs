@@ -226,7 +226,7 @@ fn conclude(watch: &TrafficWatch<'_>, check: TrafficCheck, is_superseded: bool) 
     }
     WatchOutcome {
         checked: description.to_sentence(),
-        traffic_notes: description.into_notes(watch.state),
+        traffic_notes: Some(description.into_notes()),
         is_worse: watch.findings().any(TrafficFinding::is_clear),
         ..WatchOutcome::default()
     }

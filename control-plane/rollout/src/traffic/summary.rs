@@ -18,7 +18,6 @@ mod waves;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::evidence::format_latency;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural::count;
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic_notes::TrafficNotes;
@@ -28,14 +27,12 @@ use super::changed_node::ChangedNode;
 use super::verdict::finding::Harm;
 use super::watch::TrafficWatch;
 use super::{release, removal};
-use crate::older_releases;
 use crate::round::PlanningRound;
 pub(crate) use clauses::TrafficSummary;
 use measurements::{add_measurements, add_unknown_routes, add_unmeasured, add_unreadable_logs};
 use routes::RouteCoverage;
 
 pub(super) const UNCHECKED: &str = "not checked (--no-traffic-check)";
-pub const OLDER_MEMBER: &str = "not checked (a member runs an older kctl)";
 
 /// The sentence of the operation's latest wave; empty before the first one.
 pub fn latest(operation: &Operation) -> &str {
@@ -43,7 +40,7 @@ pub fn latest(operation: &Operation) -> &str {
         .steps
         .iter()
         .rev()
-        .find_map(of_step)
+        .find_map(|step| step.checked.as_deref())
         .unwrap_or_default()
 }
 
@@ -52,18 +49,11 @@ pub fn latest_notes(operation: &Operation) -> Option<&TrafficNotes> {
     let step = operation
         .steps
         .iter()
-        .rfind(|step| of_step(step).is_some())?;
+        .rfind(|step| step.checked.is_some())?;
     if step.kind == StepKind::Restore {
         return None;
     }
     step.traffic_notes.as_deref()
-}
-
-/// The sentence of a finished step, if it has one. Below feature level 5, only its summary has it.
-pub fn of_step(step: &OperationStep) -> Option<&str> {
-    step.checked
-        .as_deref()
-        .or_else(|| older_releases::parse_checked(&step.summary))
 }
 
 /// Words the sentence for `step`, if its kind has one.
@@ -91,10 +81,6 @@ fn describe_removal(round: &PlanningRound<'_>) -> TrafficSummary {
         // The removal returns to an earlier state, as when it undoes an install.
         None if round.operation.policy.purpose.goes_back() => {
             TrafficSummary::unchecked("not checked (the removal is a rescue)")
-        }
-        // The traffic was not watched: either the cluster cannot do so, or the user declined.
-        None if round.state.feature_level < FeatureLevel::FOUR => {
-            TrafficSummary::unchecked(OLDER_MEMBER)
         }
         None => TrafficSummary::unchecked(UNCHECKED),
     }
@@ -141,7 +127,7 @@ pub(super) fn describe_group_change(watch: &TrafficWatch<'_>) -> TrafficSummary 
     add_unreadable_logs(&mut summary, watch.fleet, measured);
     let all = watch.state.staying_nodes_of(watch.group);
     add_unmeasured(&mut summary, watch, all.map(|(node, _)| node));
-    routes.add_later_watch(&mut summary, watch.state);
+    routes.add_later_watch(&mut summary);
     summary
 }
 

@@ -10,7 +10,6 @@ use kctl_protocol::certificate::DAY_MS;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::ClusterState;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
@@ -89,8 +88,6 @@ impl MemberIdentity {
         let is_secured = self.consensus.with_state(|state| state.access.is_secured());
         let is_requested = is_secured && self.is_token_file_empty();
         if (is_locked_out || is_requested) && self.consensus.is_leader() {
-            // Members below this feature level cannot decode commands about tokens.
-            self.levels.require(FeatureLevel::TWO).await?;
             if is_secured {
                 self.create_admin_token().await?;
             } else {

@@ -183,11 +183,11 @@ pub(super) async fn record_failed_start(
     Ok(())
 }
 
-/// Whether this member knows a leader, has applied the log that it started with, and no longer
-/// has the empty state of a new member.
+/// Whether this member knows a leader, has applied the log that it started with, and has neither
+/// the empty state of a new member nor one that waits for its migration.
 fn is_current(consensus: &Consensus) -> bool {
     let has_leader = consensus.watch_leadership().borrow().leader.is_some();
-    has_leader && !consensus.is_replaying() && consensus.with_state(|state| !state.is_new())
+    has_leader && !consensus.is_replaying() && consensus.with_state(ClusterState::has_current_data)
 }
 
 /// Waits until a new join token has reached this member. That may need a leader, so a caller

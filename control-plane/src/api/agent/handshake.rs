@@ -15,7 +15,7 @@
 use kctl_inventory::{AgentRequest, SessionHandle};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::NodeStatus;
@@ -46,6 +46,7 @@ pub(super) struct Identity {
     pub nonce: String,
     /// Counts the starts of the agent.
     boot: u64,
+    format: Format,
 }
 
 impl AgentStream {
@@ -77,20 +78,15 @@ impl AgentStream {
             group,
             nonce: hello.install_nonce,
             boot: hello.boot_counter,
+            format: Format(hello.format),
         };
         if let Some(command) = add_ephemeral_node {
             self.member.propose_as_control_plane(*command).await?;
         }
         self.register(&node, &identity, &status).await?;
 
-        let level = match FeatureLevel::from_wire(hello.feature_level) {
-            // Old agents report no feature level. A certificate proves level 2, which added TLS.
-            None if certificate.is_some() => Some(FeatureLevel::TWO),
-            reported_level => reported_level,
-        };
         let build = AgentBuild {
             version: hello.agent_version.into(),
-            level,
             is_supervised: hello.ephemeral.is_some_and(|settings| settings.supervised),
         };
         self.open_session(node, identity, hello.instance, build, status)
@@ -266,6 +262,7 @@ impl AgentStream {
                 &identity.group,
                 &identity.nonce,
                 identity.boot,
+                identity.format,
                 &status.kong,
             )
         });

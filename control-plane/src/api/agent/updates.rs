@@ -1,13 +1,9 @@
-//! Sends an agent what has changed for it, in the form for its feature level.
-//!
-//! That level says which messages its version understands; the oldest agents report none. An agent
-//! gets the desired state of its node (spec), and the routes whose traffic it must count while a
-//! change is watched.
+//! Sends an agent what has changed for it: the desired state of its node (spec), and the routes
+//! whose traffic it must count while a change is watched.
 
 use std::sync::Arc;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::nonce;
 use kctl_protocol::proto::agent as pb;
@@ -44,13 +40,10 @@ impl AgentStream {
     /// Sends the agent the cluster's certificate authorities, if they changed.
     pub(super) async fn send_changed_trust(
         &self,
-        level: Option<FeatureLevel>,
         authorities: &Arc<str>,
         last_sent: &mut LastSent,
     ) -> Result<(), SessionEnded> {
-        // An agent of level 1 ends the session at a message that it does not know.
-        let can_read_trust = level >= Some(FeatureLevel::TWO);
-        if can_read_trust && *authorities != last_sent.trusted_authorities {
+        if *authorities != last_sent.trusted_authorities {
             last_sent.trusted_authorities.clone_from(authorities);
             let trusted = authorities.to_string();
             self.send(ToAgent::Trust(pb::Trust { trusted })).await?;
@@ -62,7 +55,6 @@ impl AgentStream {
     pub(super) async fn send_changes(
         &self,
         agent: &ConnectedAgent,
-        level: Option<FeatureLevel>,
         urls: Arc<[String]>,
         last_sent: &mut LastSent,
     ) -> Result<(), SessionEnded> {
@@ -81,9 +73,7 @@ impl AgentStream {
 
         // The agent must watch a change's routes before it makes the change. So the watches are
         // read after the spec, which makes them at least as new, and are sent before it.
-        let can_read_watches = level >= Some(FeatureLevel::FIVE);
-        if can_read_watches && let Some(watches) = self.take_changed_watches(node, level, last_sent)
-        {
+        if let Some(watches) = self.take_changed_watches(node, last_sent) {
             self.send(ToAgent::WatchRoutes((&watches).into())).await?;
         }
 
@@ -92,7 +82,7 @@ impl AgentStream {
             released_at: spec.released.then_some(spec.generation),
         };
         if last_sent.spec.as_ref() != Some(&key) {
-            self.send_spec(spec, &key.hash, level).await?;
+            self.send(ToAgent::Spec((&spec).into())).await?;
             last_sent.spec = Some(key);
         }
         Ok(())
@@ -111,7 +101,6 @@ impl AgentStream {
     fn take_changed_watches(
         &self,
         node: &NodeId,
-        level: Option<FeatureLevel>,
         last_sent: &mut LastSent,
     ) -> Option<RouteWatches> {
         let inventory = &self.member.inventory;
@@ -119,9 +108,7 @@ impl AgentStream {
             let changes = inventory.with_fleet(|fleet| {
                 let mut changes = route_watches::list_changes(state, fleet, node);
                 // The leader still judges the routes of a change for ten minutes after it.
-                if level >= Some(FeatureLevel::SIX) {
-                    changes.extend(recent::list_watches(state, fleet, node, Timestamp::now()));
-                }
+                changes.extend(recent::list_watches(state, fleet, node, Timestamp::now()));
                 changes
             });
             let versions = Some(changes.iter().map(WatchedChange::version).collect());
@@ -151,30 +138,5 @@ impl AgentStream {
             self.send(ToAgent::Refused(refused)).await?;
         }
         Err(SessionEnded)
-    }
-
-    /// Sends the spec in the form that an agent of `level` can read.
-    async fn send_spec(
-        &self,
-        spec: NodeSpec,
-        hash: &str,
-        level: Option<FeatureLevel>,
-    ) -> Result<(), SessionEnded> {
-        if let Some(level) = level {
-            return self
-                .send(ToAgent::Spec((&spec.at_level(level)).into()))
-                .await;
-        }
-
-        // An agent of kctl 0.1.0 reports no level, and has level 1 or 2 depending on its build.
-        // Send both forms; the agent keeps the first one that it can read.
-        let level_one = spec.clone().at_level(FeatureLevel::ONE);
-        let level_two = spec.at_level(FeatureLevel::TWO);
-        self.send(ToAgent::Spec((&level_two).into())).await?;
-        let uses_newer_features = level_one.hash() != hash;
-        if uses_newer_features {
-            self.send(ToAgent::Spec((&level_one).into())).await?;
-        }
-        Ok(())
     }
 }

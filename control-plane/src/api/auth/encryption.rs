@@ -4,14 +4,10 @@
 //! Once all have one, a later request makes credentials required.
 
 use kctl_net::tls::{Authority, Token, fingerprint};
-use kctl_protocol::attention::join_names;
-use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::access::{AccessChange, Role, TokenPurpose, TokenRecord};
-use kctl_views::ViewSources;
 
 use super::rotation::machines_without_newest_certificate;
 use super::{AuthApi, LOGIN_TTL_MS};
@@ -46,9 +42,6 @@ impl AuthApi {
     /// Creates the cluster's authority, without requiring credentials yet. Returns the first
     /// administrator's token.
     async fn begin_encryption(&self, reason: &str) -> Result<Token, Fault> {
-        self.member.levels.require(FeatureLevel::TWO).await?;
-        self.member.view(ensure_agents_support_tls)?;
-
         let predecessor = None;
         let authority = Authority::new(predecessor)?;
         let authority_fingerprint = fingerprint(&authority.certificate)?;
@@ -77,19 +70,4 @@ impl AuthApi {
         self.change_access(change, reason).await?;
         Ok(token)
     }
-}
-
-/// Rejects encryption while agents run a build without TLS, because it cannot be turned off
-/// again.
-fn ensure_agents_support_tls(sources: ViewSources<'_>) -> Result<(), Fault> {
-    let mut old_agents: Vec<_> = sources.state.nodes.keys().collect();
-    old_agents.retain(|node| sources.fleet.level(node) == Some(FeatureLevel::ONE));
-    if old_agents.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "encryption needs feature level 2, but the agents of {} have level 1",
-        join_names(&old_agents)
-    );
-    Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade these agents first"))
 }

@@ -14,7 +14,6 @@ use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1::RotateAuthorityRequest;
 use kctl_protocol::runtime::{Poller, TimedOut};
@@ -40,7 +39,6 @@ pub(super) async fn next_authority(
     if request.certificate.is_empty() {
         return Authority::new(Some(current));
     }
-    member.levels.require(FeatureLevel::THREE).await?;
     let next = Authority::from_pem(&request.certificate, request.key.clone())?;
 
     ensure_members_can_follow(member, artifacts, &next, request.force).await?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kctl_admission::change::steps::is_transient;
+use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_state::state::ClusterState;
@@ -86,9 +87,13 @@ impl StepDriver {
         let (group, change) = key;
         // Without the reports, admission would leave out checks such as the rehearsal.
         self.member.wait_for_reports(group).await;
-        let start = Instant::now();
+        let mut start = Instant::now();
         while let Err(fault) = self.try_advance(key, start.elapsed() > GIVE_UP_AFTER).await {
             tracing::warn!(%group, change, %fault, "cannot start the next step of a change yet");
+            // Upgrading the agents may take days.
+            if fault.code == Code::FORMAT_MISMATCH {
+                start = Instant::now();
+            }
             self.obstacles.lock().insert(key.clone(), fault);
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -10,16 +10,15 @@ use kctl_net::endpoint::is_encrypted;
 use kctl_net::network::Dialer;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::proto::v1::cluster_service_client::ClusterServiceClient;
 use kctl_protocol::proto::v1::{
     IdentifyRequest, IdentifyResponse, JoinRequest, MemberChange, MemberView, RemoveMemberRequest,
     TransferLeaderResponse,
 };
 use kctl_raft::PEER_TIMEOUTS;
+use kctl_state::state::Command;
 use kctl_state::state::members::MemberAddress;
-use kctl_state::state::{ClusterState, Command};
-use kctl_storage::member_report;
 
 use super::ClusterApi;
 use crate::membership::controller::with_members;
@@ -44,37 +43,14 @@ fn ensure_can_lead(view: MembershipView<'_>, id: u64) -> Result<(), Fault> {
 }
 
 impl ClusterApi {
-    /// Rejects a new member whose version of kctl is too old to decode the cluster's log.
-    async fn check_level(&self, member: &MemberView, url: &str) -> Result<(), Fault> {
-        let level = match FeatureLevel::from_wire(member.feature_level) {
-            Some(level) => level,
-            // Older members do not report their level, so probe it. Failing that, assume level 1.
-            None => member_report::probe_level(&self.member.publisher.dialer, url)
-                .await
-                .unwrap_or_default(),
-        };
-        let needed = self.member.with_state(ClusterState::level);
-        if level >= needed {
-            return Ok(());
-        }
-        let message = format!(
-            "member {} supports feature level {level}, but the cluster has {needed}",
-            member.id
-        );
-        Err(Fault::new(Code::FEATURE_LEVEL, message).hint("upgrade it, then start it again"))
-    }
-
     /// Checks that the member at the request's address can join, and records its admission.
     pub(super) async fn admit_member(&self, request: JoinRequest) -> Result<MemberChange, Fault> {
         let reason = request::parse_reason(&request.reason)?;
         let identity = identify(&self.member.publisher.dialer, &request.address).await?;
         let member = identity.member.unwrap_or_default();
-        self.check_level(&member, &request.address).await?;
-        // The new member needs the key that decrypts the cluster's secrets. Older members report
-        // neither their level nor their keys, so they cannot be checked.
-        if FeatureLevel::from_wire(member.feature_level).is_some() {
-            self.vault.check_joiner(member.id, &identity.sealing_keys)?;
-        }
+        ensure_same_format(&member)?;
+        // The new member needs the key that decrypts the cluster's secrets.
+        self.vault.check_joiner(member.id, &identity.sealing_keys)?;
 
         let address = MemberAddress {
             raft: member.raft,
@@ -201,7 +177,21 @@ impl ClusterApi {
     }
 }
 
-/// Asks the member at `url` for its id, addresses and feature level.
+/// Rejects a new member that could not talk to the others.
+fn ensure_same_format(member: &MemberView) -> Result<(), Fault> {
+    if Format(member.format) == Format::CURRENT {
+        return Ok(());
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    let message = format!(
+        "member {} runs kctl {}, which has another format than the cluster's {version}",
+        member.id, member.version
+    );
+    Err(Fault::new(Code::FORMAT_MISMATCH, message)
+        .hint(format!("install kctl {version} there, then start it again")))
+}
+
+/// Asks the member at `url` for its id, addresses and format.
 async fn identify(dialer: &Dialer, url: &str) -> Result<IdentifyResponse, Fault> {
     let mut client = ClusterServiceClient::new(dialer.channel(url, PEER_TIMEOUTS)?);
     let response =

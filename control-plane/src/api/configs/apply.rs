@@ -135,16 +135,14 @@ impl ConfigApi {
     ) -> Result<u32, Fault> {
         // Store the set before proposing the revision, which only refers to it.
         let bytes = compared.answer.set.to_json().map_err(internal_error)?;
-        let level = self.member.with_state(|state| state.feature_level);
-
         let (sealed_set, edits) = try_join(
             self.revisions.store_set(&update.group, &bytes),
             self.revisions
-                .store_edits(level, &update, compared, completed_changes),
+                .store_edits(&update, compared, completed_changes),
         )
         .await?;
         let group = update.group.clone();
-        let revision = update.into_revision(level, compared, sealed_set, edits, Timestamp::now());
+        let revision = update.into_revision(compared, sealed_set, edits, Timestamp::now());
 
         let command = Command::SetConfigs {
             group,

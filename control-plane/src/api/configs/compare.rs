@@ -8,9 +8,7 @@ use std::time::Duration;
 use kctl_admission::configs::compared::{ComparedRequest, add_warnings};
 use kctl_admission::configs::ensure_loaded_everywhere;
 use kctl_admission::configs::{question, suspended};
-use kctl_kong_config::edit::Conflict;
 use kctl_kong_config::exchange::{self, Assumptions, Listing, Question, RehearsalRequest};
-use kctl_kong_config::revert;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
@@ -55,7 +53,6 @@ impl ConfigApi {
     ) -> Result<ComparedRequest, Fault> {
         let (mut question, base) = self.build_question(&group, request, assumptions).await?;
         question.rehearsal = rehearsal;
-        let conflicts = self.adapt_to_older_agents(&group, &mut question).await?;
         // The configurations of a plugin are suspended from the start of its removal until it is
         // installed: the set keeps them, but nothing may write them to Kong. So hide them from the
         // agent, and put them back afterwards.
@@ -71,8 +68,7 @@ impl ConfigApi {
         }
         let rehearsal = question
             .rehearsal
-            .and_then(|request| RehearsalResult::read(&request, node, &answer));
-        answer.conflicts.extend(conflicts);
+            .and_then(|_| RehearsalResult::read(node, &answer));
         // Messages about problems name each requested configuration by its subject.
         if answer.subjects.is_empty() && !answer.comparison.problems.is_empty() {
             answer.subjects = question.request.list_subjects();
@@ -82,10 +78,7 @@ impl ConfigApi {
         suspended::add_deletions(&mut answer.comparison.changes, &stored, &plugins);
         suspended::put_back(&mut stored, &suspended_entries);
         suspended::put_back(&mut answer.set, &suspended_entries);
-        let former_harm = self
-            .revisions
-            .find_former_harm(&group, &stored, &answer)
-            .await?;
+        let former_harm = self.revisions.find_former_harm(&group, &answer).await?;
         Ok(ComparedRequest {
             group,
             base,
@@ -139,32 +132,6 @@ impl ConfigApi {
             .load_current_set(group, newest.as_ref())
             .await?;
         Ok((question, newest.map_or(0, |revision| revision.number)))
-    }
-
-    /// Agents below feature level 7 cannot revert single edits. If the group has one, replaces a
-    /// revert in the question with whole configurations. Returns the revert's conflicts, the values
-    /// that were changed again since.
-    async fn adapt_to_older_agents(
-        &self,
-        group: &GroupName,
-        question: &mut Question,
-    ) -> Result<Vec<Conflict>, Fault> {
-        let request = &mut question.request;
-        let revert = self
-            .member
-            .view(|sources| question::take_unsupported_revert(sources, group, request))?;
-        let Some(revert) = revert else {
-            return Ok(Vec::new());
-        };
-        let listing = Question {
-            stored: question.stored.clone(),
-            list: Some(Listing::UNMASKED),
-            ..Question::default()
-        };
-        let (_, answer) = self.comparisons.ask(group, &listing).await?;
-        let (request, conflicts) = revert::expand_without_agent(&revert, &answer.listed);
-        question.request = request;
-        Ok(conflicts)
     }
 
     /// Gives the agent time to finish writing revision `number`, so that the next attempt can

@@ -2,9 +2,8 @@
 //! the group's set of plugin configurations.
 //!
 //! The names of plugins, scopes and fields go into the log. The values go into an encrypted file,
-//! with secrets masked, because only the agent's comparison knows which fields are secret. For an
-//! older revision without such a record, the edits are derived from the sets of configurations
-//! before and after it.
+//! with secrets masked, because only the agent's comparison knows which fields are secret. A
+//! revision without that file shows all values masked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +16,9 @@ use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_kong_config::{Scope, revert};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
-use kctl_state::state::configs::{Configs, RevisionEdits, is_outdated};
+use kctl_state::state::configs::RevisionEdits;
 use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
 use kctl_views::secret_fields::mask_fields;
@@ -38,19 +36,14 @@ fn sealing_context(group: &GroupName) -> String {
 }
 
 impl RevisionStore {
-    /// Stores the values of the edits, and returns their record for the log. Returns `None` below
-    /// feature level 6, where a revision has no such record. `completes` has the numbers of earlier
-    /// changes that stopped halfway, and that this revision makes up for.
+    /// Stores the values of the edits, and returns their record for the log. `completes` has the
+    /// numbers of earlier changes that stopped halfway, and that this revision makes up for.
     pub(super) async fn store_edits(
         &self,
-        level: FeatureLevel,
         update: &ConfigUpdate,
         compared: &ComparedRequest,
         completes: BTreeSet<u32>,
-    ) -> Result<Option<RevisionEdits>, Fault> {
-        if level < FeatureLevel::SIX {
-            return Ok(None);
-        }
+    ) -> Result<RevisionEdits, Fault> {
         let group = &update.group;
         let variable_fields = self.copy_variable_fields(group);
         let changes = &compared.answer.comparison.changes;
@@ -62,8 +55,7 @@ impl RevisionStore {
             .vault
             .seal_and_store(&sealing_context(group), &values.encode_to_vec())
             .await?;
-        let edits = update.record_edits(level, compared, values, variable_fields, completes);
-        Ok(Some(edits))
+        Ok(update.record_edits(compared, values, variable_fields, completes))
     }
 
     /// Masks the values that may be secret although no schema or user says so: those that came from
@@ -96,11 +88,10 @@ impl RevisionStore {
             .revision(number)
             .and_then(|revision| revision.edits.as_ref())
         else {
-            let (before, after) = self
-                .load_sets_around(group, &configs, number)
+            let (edits, _) = self
+                .load_unmasked_edits(group, number)
                 .await?
                 .unwrap_or_default();
-            let edits = revert::derive_edits(&before, &after, &[]);
             return Ok(edits.iter().map(edit_view).collect());
         };
         let bytes = self
@@ -127,56 +118,7 @@ impl RevisionStore {
             return Ok(None);
         };
         let mut set = self.load_set(group, Some(revision.set)).await?;
-        // From feature level 7, a set carries its own edits. Otherwise they are derived.
-        if let Some(edits) = set.edits.take() {
-            return Ok(Some((edits, set)));
-        }
-        let Some((before, after)) = self.load_sets_around(group, &configs, number).await? else {
-            return Ok(None);
-        };
-        let masked_edits = match revision.edits {
-            Some(_) => self.load_edits(group, number).await?,
-            None => Vec::new(),
-        };
-        Ok(Some((
-            revert::derive_edits(&before, &after, &masked_edits),
-            after,
-        )))
-    }
-
-    /// The sets before and after revision `number`, if both are kept.
-    async fn load_sets_around(
-        &self,
-        group: &GroupName,
-        configs: &Configs,
-        number: u32,
-    ) -> Result<Option<(ConfigSet, ConfigSet)>, Fault> {
-        let Some(revision) = configs.revision(number) else {
-            return Ok(None);
-        };
-        let former = configs.revision_before(revision);
-        // Revision 1 starts from the empty set. Any other needs its predecessor.
-        if former.is_none() && number > 1 {
-            return Ok(None);
-        }
-        // Each stored set lists the ids that were still to be created in Kong. Load both sets
-        // with these lists unchanged: an id in both was created by `former`, not by `revision`.
-        let mut before = self
-            .load_set(group, former.map(|former| former.set))
-            .await?;
-        self.member.with_state(|state| {
-            if let Some((record, former)) = state.groups.get(group).zip(former) {
-                // Forget the configurations of plugins that were removed and installed again
-                // between the two revisions. They were already gone before `revision`.
-                let is_reinstalled_after = |plugin: &str, at| is_outdated(record, plugin, at);
-                before.forget(|entry| {
-                    is_reinstalled_after(&entry.name, former.at)
-                        && !is_reinstalled_after(&entry.name, revision.at)
-                });
-            }
-        });
-        let after = self.load_set(group, Some(revision.set)).await?;
-        Ok(Some((before, after)))
+        Ok(set.edits.take().map(|edits| (edits, set)))
     }
 
     /// Finds the newest edit of `revisions` for which `select` has a result. Returns that with the

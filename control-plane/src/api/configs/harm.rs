@@ -4,26 +4,23 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::edit::{ConfigEdit, Conflict};
-use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet};
-use kctl_kong_config::revert::{derive_edits, list_repeated};
+use kctl_kong_config::exchange::ConfigAnswer;
+use kctl_kong_config::revert::list_repeated;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_state::state::changes::harm::{self, TakenBack};
-use kctl_views::configs::change_view;
 
 use super::store::RevisionStore;
 
 impl RevisionStore {
-    /// Compares a planned change with the revisions that were taken back for harm. `stored` has
-    /// the configurations before the change, and the agent's `answer` has those after it.
+    /// Compares the change in the agent's `answer` with the revisions that were taken back for harm.
     ///
     /// Returns a sentence for each revision and plugin whose edits the change repeats, such as
     /// "this change of … was rolled back for harm in change 7", with how it was taken back.
     pub(super) async fn find_former_harm(
         &self,
         group: &GroupName,
-        stored: &ConfigSet,
         answer: &ConfigAnswer,
     ) -> Result<Vec<(String, TakenBack)>, Fault> {
         let changes = &answer.comparison.changes;
@@ -38,11 +35,7 @@ impl RevisionStore {
 
         let mut findings = Vec::new();
         for (revision, plugin, taken_back) in &harmful {
-            // If the agent has not listed the edits, derive them from the two sets.
-            let mut planned = answer.set.edits.clone().unwrap_or_else(|| {
-                let written: Vec<_> = changes.iter().map(change_view).collect();
-                derive_edits(stored, &answer.set, &written)
-            });
+            let mut planned = answer.set.edits.clone().unwrap_or_default();
             planned.retain(|edit| edit.entry.name == *plugin);
             let mut repeated = self.list_repeated_edits(group, *revision, &planned).await?;
 

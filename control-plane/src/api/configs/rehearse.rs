@@ -13,7 +13,6 @@ use kctl_admission::configs::parse_change;
 use kctl_admission::configs::update::ConfigUpdate;
 use kctl_kong_config::exchange::{Assumptions, RehearsalRequest};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::rehearsal::IntendedEffects;
@@ -57,8 +56,7 @@ impl ConfigApi {
         &self,
         update: &ConfigUpdate,
     ) -> Result<ComparedRequest, Fault> {
-        let level = self.member.with_state(|state| state.feature_level);
-        if !update.needs_rehearsal() || level < FeatureLevel::SIX {
+        if !update.needs_rehearsal() {
             return self.compare_update(update, None).await;
         }
         let conditions = self.read_conditions(&update.group, update.intended);

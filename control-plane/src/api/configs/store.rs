@@ -96,7 +96,7 @@ impl RevisionStore {
     }
 }
 
-pub(in crate::api) async fn load_set_json(
+pub(crate) async fn load_set_json(
     vault: &Vault,
     group: &GroupName,
     set: &Digest,

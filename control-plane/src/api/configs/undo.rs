@@ -11,7 +11,6 @@ use kctl_admission::revision::list_revertible_plugins;
 use kctl_admission::{max_watch, request};
 use kctl_kong_config::{exchange, revert};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -34,9 +33,6 @@ impl ConfigApi {
         let configs = self.revisions.copy_configs(&group);
         let not_found = || revision_not_found(&group, request.to);
         let newest = configs.newest().ok_or_else(not_found)?;
-        if request.overwrite {
-            self.member.levels.require(FeatureLevel::SEVEN).await?;
-        }
 
         let reverts_newest = request.to == UNSPECIFIED;
         let (target, restore) = if reverts_newest {

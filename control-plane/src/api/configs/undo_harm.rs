@@ -115,7 +115,8 @@ async fn undo_or_give_up(
         Ok(response) if response.revision == NO_REVISION => explain_missing_revision(response),
         // The undo was stored as a new revision.
         Ok(_) => return,
-        Err(fault) if is_last_try => fault.into(),
+        // The undo waits until an agent is upgraded.
+        Err(fault) if is_last_try && fault.code != Code::FORMAT_MISMATCH => fault.into(),
         Err(fault) => {
             return tracing::warn!(
                 %group,

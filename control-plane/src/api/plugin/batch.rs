@@ -27,7 +27,6 @@ impl PluginApi {
         &self,
         request: v1::InstallBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
-        self.member.confirm_leadership().await?;
         let batch = validate_batch(&request.request_id, request.installs.len())?;
         let parts: Vec<_> = request
             .installs
@@ -66,7 +65,6 @@ impl PluginApi {
         &self,
         request: v1::RemoveBatchRequest,
     ) -> Result<v1::BatchAccepted, Fault> {
-        self.member.confirm_leadership().await?;
         let batch = validate_batch(&request.request_id, request.removals.len())?;
         let parts: Vec<_> = request
             .removals

@@ -7,7 +7,6 @@ use kctl_admission::Decision;
 use kctl_admission::declared::list_warnings;
 use kctl_admission::migrations::{self, CheckedMigrations, IncomingRelease, MigrationsByRelease};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_rollout::migrations::has_migrations;
 use kctl_storage::artifacts::outline;
@@ -44,9 +43,8 @@ impl PluginApi {
         };
         let candidate = IncomingRelease::of_operation(operation, is_forced);
         let checked = self.check_migrations(&candidate, declared).await?;
-        let level = self.member.with_state(|state| state.feature_level);
-        // Older members cannot store the plan, and a mere rehearsal migrates nothing.
-        if level >= FeatureLevel::SIX && !operation.policy.rehearsal_only {
+        // A mere rehearsal migrates nothing.
+        if !operation.policy.rehearsal_only {
             operation.migrations = checked.plan.map(Box::new);
         }
         Ok(checked.warnings)

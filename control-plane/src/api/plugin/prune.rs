@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use kctl_admission::prune::{self, Pruning};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_storage::artifacts::Artifacts;
 
@@ -38,9 +37,7 @@ pub(super) async fn prune_releases(
 pub(crate) async fn enforce_retention(member: Arc<LocalMember>, keep: NonZeroUsize) {
     loop {
         tokio::time::sleep(RETENTION_INTERVAL).await;
-        let level = member.with_state(|state| state.level());
-        // Members below feature level 5 cannot decode the commands that prune.
-        if !member.consensus.is_leader() || level < FeatureLevel::FIVE {
+        if !member.consensus.is_leader() {
             continue;
         }
         let pruning = member.view(|sources| prune::plan_retention(sources, keep.get()));

@@ -4,7 +4,7 @@
 //! But a dry run uploads nothing. So it is checked with the release that the request describes, and
 //! with the release that the cluster stores. Each check is skipped if its release is missing.
 
-use kctl_admission::release::{fit_to_level, is_uploaded};
+use kctl_admission::release::is_uploaded;
 use kctl_admission::{Decision, declared, hybrid};
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
@@ -46,14 +46,11 @@ impl PluginApi {
         requests: &[v1::InstallRequest],
         start: Command,
     ) -> Result<(), Fault> {
-        let level = self.member.with_state(|state| state.level());
         let mut commands = Vec::new();
         for request in requests {
-            let Some(mut release) = declared::read_release(request)? else {
+            let Some(release) = declared::read_release(request)? else {
                 return Ok(());
             };
-            // Like a real upload, drop the fields that older members cannot store.
-            fit_to_level(&mut release, level)?;
             commands.push(Command::RegisterRelease { release });
         }
         commands.push(start);

@@ -117,8 +117,6 @@ struct HistoryPage<'a> {
     plugin: &'a str,
     changes: ChangeList<'a>,
     paging: Paging,
-    /// False below feature level 6, where the cluster keeps no history of changes.
-    records_changes: bool,
 }
 
 /// `/history`.
@@ -135,7 +133,6 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         plugin,
         changes: ChangeList::new(&changes, request),
         paging,
-        records_changes: request.records_changes(),
     };
     Ok(Content::new("History", &page))
 }

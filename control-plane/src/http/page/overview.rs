@@ -29,7 +29,6 @@ struct OverviewPage<'a> {
     /// The number of all problems, including those that are not shown.
     problems: usize,
     changes: ChangeList<'a>,
-    records_changes: bool,
     running: Vec<OperationCard<'a>>,
     more_running: usize,
 
@@ -66,7 +65,6 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         attention: Attention::of_causes(&causes, request),
         problems,
         changes: ChangeList::new(changes.take(MAX_CHANGES), request).brief(),
-        records_changes: request.records_changes(),
         running: request
             .running_operations()
             .take(MAX_RUNNING)

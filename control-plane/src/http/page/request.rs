@@ -11,7 +11,6 @@ use axum::response::{IntoResponse, Response};
 use kctl_net::network::MAX_MESSAGE;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::change_service_client::ChangeServiceClient;
 use kctl_protocol::proto::v1::config_service_client::ConfigServiceClient;
 use kctl_protocol::proto::v1::group_service_client::GroupServiceClient;
@@ -132,12 +131,6 @@ impl PageRequest {
     /// This member's local state.
     pub(super) fn reads(&self) -> &dyn MemberReads {
         &*self.shared.state.reads
-    }
-
-    /// Whether the cluster stores its changes, and so can undo them.
-    pub(super) fn records_changes(&self) -> bool {
-        let cluster = self.view.cluster.as_ref();
-        cluster.is_some_and(|cluster| FeatureLevel(cluster.feature_level) >= FeatureLevel::SIX)
     }
 
     /// The plugins that kctl configures in the groups that the viewer may read.

@@ -12,7 +12,6 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::configs::ConfigTask;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::EntityTask;
@@ -45,13 +44,11 @@ pub(super) fn config_task(
         revision: revision.number,
         set: revision.set,
         write: !counts_as_applied,
-        // To heal is to revert what others change. An older agent writes its file only with `heal`,
+        // To heal is to revert what others change. An agent writes its file only with `heal`,
         // so a file always gets it. If the group does not want healing, `keeps_edits` limits it to
         // adding the configurations that the file lacks.
         heal: group.configs.heal || has_own_file,
-        keeps_edits: has_own_file
-            && !group.configs.heal
-            && state.feature_level >= FeatureLevel::SEVEN,
+        keeps_edits: has_own_file && !group.configs.heal,
         except: suspended_plugins(state, group),
         // An applied revision lists the configurations that Kong has rejected.
         refused: revision.applied.clone().unwrap_or_default(),
@@ -66,16 +63,11 @@ pub(super) fn choose_entity_task<'a>(
     plugins: impl Iterator<Item = &'a Plugin>,
     node: &NodeId,
 ) -> Option<EntityTask> {
-    let mut tasks = plugins.filter_map(|plugin| {
+    let tasks = plugins.filter_map(|plugin| {
         let operation = state.running_operation(plugin)?;
         Some((operation, entity_task(operation, node)?))
     });
-    // Older members go by the order of `plugins` alone, and all members must derive the same spec.
-    let (_, task) = if entity_queue::is_ordered(state) {
-        tasks.min_by_key(|(operation, _)| entity_queue::rank(operation))?
-    } else {
-        tasks.next()?
-    };
+    let (_, task) = tasks.min_by_key(|(operation, _)| entity_queue::rank(operation))?;
     Some(task)
 }
 
@@ -87,9 +79,6 @@ pub(super) fn list_more_tasks(
     node: &NodeId,
     first: &EntityTask,
 ) -> Vec<EntityTask> {
-    if state.feature_level < FeatureLevel::SIX {
-        return Vec::new();
-    }
     group
         .plugins
         .values()

@@ -19,7 +19,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_protocol::audit::{AuditEntry, AuditSubject, GENESIS};
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 
 use super::catalogue;
@@ -138,12 +137,7 @@ pub(super) fn draft_records(state: &ClusterState, command: &Command) -> Vec<Audi
             .filter(|operation| !state.requests.contains_key(&operation.request_id))
             .map(describe_start)
             .collect(),
-        // An upload that only adds a signature gets a record from level 6 on. Older members treat
-        // it as a repetition, and all members must write the same records.
-        Command::RegisterRelease { release }
-            if state.feature_level >= FeatureLevel::SIX
-                && catalogue::adds_signature(state, release) =>
-        {
+        Command::RegisterRelease { release } if catalogue::adds_signature(state, release) => {
             Vec::from_iter(state.releases.get(&release.digest).map(describe_signing))
         }
         _ if is_repeated(state, command) || is_due_to_ephemeral_node(state, command) => Vec::new(),
@@ -179,7 +173,7 @@ fn is_subject_in_group(state: &ClusterState, subject: &AuditSubject, group: &Gro
 }
 
 fn draft_record(state: &ClusterState, command: &Command) -> AuditDraft {
-    let mut draft = describe_command(command, state.feature_level);
+    let mut draft = describe_command(command);
 
     // Most commands name only their operation, so add its plugin and group.
     let operation = state.operations.get(draft.subject.operation.as_str());

@@ -10,7 +10,6 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -83,8 +82,7 @@ fn find_plugins_with_same_waves(
     operation: &Operation,
     batch: &[Operation],
 ) -> Vec<PluginName> {
-    // Members below feature level 4 do not allow such a change, and all members must decide alike.
-    if state.feature_level < FeatureLevel::FOUR {
+    if !state.former_format.changes_shared_modules_together() {
         return Vec::new();
     }
     let waves = nodes_by_wave(operation);

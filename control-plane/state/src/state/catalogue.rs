@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::{Digest, FileEntry};
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::signature;
 
@@ -142,7 +141,7 @@ fn ensure_compatible(
     Err(Rejection::new(Code::MODULE_CONFLICT, message).hint(format!(
         "plugins that share a module change it together: \
          install releases of {plugin} and {other} with the same module in one \
-         command, on the same nodes. That needs feature level 4"
+         command, on the same nodes"
     )))
 }
 
@@ -210,7 +209,7 @@ pub(super) fn register_release(
     let lacks_signatures = !accepted_signatures.is_subset(&stored.signatures);
     if lacks_signatures {
         stored.signatures.extend(accepted_signatures);
-        if evicts_signatures(state.feature_level) {
+        if !state.former_format.keeps_stored_signatures() {
             evict_excess_signatures(stored);
         }
         // The desired state of a node includes the signatures of its releases.
@@ -227,16 +226,10 @@ pub(super) fn adds_signature(state: &ClusterState, release: &Release) -> bool {
     })
 }
 
-/// Whether a new signature evicts a stored one when a release has no room left. Only old feature
-/// levels evict, so that their Raft logs replay as before. Later ones drop the new signature.
-fn evicts_signatures(feature_level: FeatureLevel) -> bool {
-    feature_level < FeatureLevel::THREE
-}
-
 /// The signatures of an upload that the catalogue accepts. A release has limited room for them.
 fn select_accepted_signatures(state: &ClusterState, release: &Release) -> BTreeSet<String> {
     let mut signatures = release.signatures.clone();
-    if !evicts_signatures(state.feature_level) {
+    if state.former_format.keeps_stored_signatures() {
         signatures.retain(|signature| has_room_for_signature(state, release, signature));
     }
     signatures

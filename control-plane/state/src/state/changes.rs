@@ -15,13 +15,10 @@ pub mod effects;
 pub mod harm;
 pub mod incomplete;
 pub mod progress;
-mod recording;
-
-use std::borrow::Cow;
+pub(super) mod recording;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -29,7 +26,7 @@ use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
 use super::rejections::{id_reused, superseded, unknown_group};
 pub use super::stored::changes::{ChangeRecord, ChangeStep};
-pub(super) use recording::{record_earlier_changes, record_parts, record_repair};
+pub(super) use recording::{record_parts, record_repair};
 
 /// How many of its newest changes a group keeps, with all that their undo needs. Older ones stay
 /// while they run, or are being undone.
@@ -37,16 +34,6 @@ pub const KEPT_CHANGES: usize = 50;
 /// How many automatic repairs it keeps besides. If another tool keeps overwriting configurations,
 /// their repairs must not push out the changes that a person may want to undo.
 const KEPT_REPAIRS: usize = 10;
-
-/// The changes of a group, oldest first. Members below feature level 6 store none, so there they
-/// are derived from the operations and revisions.
-pub fn list<'a>(state: &'a ClusterState, group: &GroupName) -> Cow<'a, [ChangeRecord]> {
-    match state.groups.get(group) {
-        Some(record) if state.feature_level >= FeatureLevel::SIX => Cow::Borrowed(&record.changes),
-        Some(record) => Cow::Owned(recording::reconstruct(state, group, record)),
-        None => Cow::Borrowed(&[]),
-    }
-}
 
 pub fn not_found(group: &GroupName, number: u32) -> Fault {
     let message = format!("group {group} has no change {number}, or it is no longer kept");

@@ -252,7 +252,7 @@ pub(super) fn conclude_watch(
         return Err(not_watched());
     }
 
-    // From feature level 6 on, the leader judges a revision's routes for a while after the outcome.
+    // The leader judges a revision's routes for a while after the outcome.
     // Only such revisions have `edits`.
     let is_judged_after_outcome = record
         .configs

@@ -1,23 +1,16 @@
 //! Orders the operations that share an applier, the node that scans and changes their plugins'
 //! configurations in Kong. An applier normally works for all of them at once. It works only for the
-//! first if its agent or the cluster is below feature level 6, or if it is leaving.
+//! first if it is leaving.
 //!
 //! The operations of a batch succeed or fail together, and wait for each other before a wave. The
 //! one that is furthest behind comes first, or it would wait for the applier while the others wait
 //! for it. The order is the same for all appliers, which rules out a deadlock between batches.
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::time::Timestamp;
 
 use super::command::{Event, LogStamp};
 use super::model::ClusterState;
 use super::operation::{EntityWork, Operation, Phase, StepKind};
-
-/// Whether all members use the order of this module. Older ones go by the plugins' names, and two
-/// leaders must derive the same spec.
-pub fn is_ordered(state: &ClusterState) -> bool {
-    state.feature_level >= FeatureLevel::FIVE
-}
 
 /// An operation's place in the queue. The fields are compared in this order, and `false` is first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -50,13 +43,10 @@ pub(crate) fn rank(operation: &Operation) -> impl Ord {
 /// Marks the nodes' specs as changed if `events` may have reordered the queue. A spec names the
 /// applier's first task, and these events change nothing else in it.
 pub(super) fn mark_reordering(state: &mut ClusterState, at: LogStamp, events: &[Event]) {
-    let may_reorder = events.iter().any(|event| {
-        matches!(
-            event,
-            Event::Paused { .. } | Event::Intervened { .. } | Event::FeatureLevelRaised { .. }
-        )
-    });
-    if !may_reorder || !is_ordered(state) {
+    let may_reorder = events
+        .iter()
+        .any(|event| matches!(event, Event::Paused { .. } | Event::Intervened { .. }));
+    if !may_reorder {
         return;
     }
     let queued = state

@@ -12,7 +12,6 @@ mod resume;
 mod retry;
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Purpose;
 
@@ -113,8 +112,7 @@ pub fn has_room_for(
     if operation.interventions.notes.len() < MAX_NOTES {
         return true;
     }
-    // Members of an older kctl lack the exceptions below, and all must apply the log alike.
-    if state.feature_level < FeatureLevel::FIVE {
+    if !state.former_format.lets_way_back_exceed_notes() {
         return false;
     }
     match intervention {

@@ -163,7 +163,7 @@ fn last_use(state: &ClusterState, release: &Release) -> Timestamp {
         .fold(release.registered_at, Timestamp::max)
 }
 
-/// Applies `PruneReleases`, the older form of [`prune_batch`]: it has one plugin and no request id.
+/// Applies `PruneReleases`. Unlike [`prune_batch`], it has one plugin and no request id.
 /// `releases` maps digests to versions. Skips already deleted ones, so two requests may overlap.
 pub(super) fn prune(
     state: &mut ClusterState,

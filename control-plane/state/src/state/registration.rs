@@ -10,7 +10,7 @@
 //! A [`Mutant`] is a bug that only tests plant; in production, `is_planted` is always false.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::nonce;
@@ -29,10 +29,14 @@ pub fn plan_registration(
     group: &GroupName,
     nonce: &str,
     boot: u64,
+    agent_format: Format,
     kong: &KongFacts,
 ) -> Option<Command> {
     let existing = state.nodes.get(node);
-    let facts = NodeFacts::from_report(existing, kong);
+    let facts = NodeFacts {
+        other_format: (agent_format != Format::CURRENT).then_some(agent_format),
+        ..NodeFacts::from_report(existing, kong)
+    };
     let is_unchanged = existing.is_some_and(|record| {
         &record.group == group
             && record.nonce == nonce
@@ -120,8 +124,8 @@ fn validate_agent(
     ensure_not_decommissioned(state, id, nonce)?;
     let existing = state.nodes.get(id);
 
-    // Ephemeral nodes, such as containers, exist since level 3. Only their nonces name a group.
-    let is_ephemeral = state.feature_level >= FeatureLevel::THREE && nonce::group(nonce).is_some();
+    // Only the nonces of ephemeral nodes, such as containers, name a group.
+    let is_ephemeral = state.former_format.has_ephemeral_nodes() && nonce::group(nonce).is_some();
     // Such a node joins only through the command `EphemeralChange::Arrive`. It also needs that to
     // return once it is silent, that is, has stopped reporting.
     let is_unknown_or_silent = existing.is_none_or(|record| record.silent_since().is_some());

@@ -7,16 +7,15 @@
 //! # Rules of the format
 //!
 //! Values are MessagePack with names ([`crate::record`]). A member must read the data of every
-//! earlier release, and members of two releases run side by side during an upgrade.
+//! earlier release; [`super::format_migration`] converts it.
 //!
 //! 1. **The names of fields and variants are the format.** Keep them and their types, or keep the
 //!    stored name with `#[serde(rename)]`. The names of types and files are not stored.
 //! 2. **A new field needs `#[serde(default)]`**, because older data lacks it.
-//! 3. **A new command, variant or field needs a feature level** that no release has yet; see
-//!    [`command::Command::level`]. An older member stops at a variant that it cannot decode, and
-//!    silently drops a field that it does not know.
+//! 3. **A new command, variant, field or rule of `apply` needs a format** that no release has yet
+//!    ([`kctl_protocol::format`]). Members of different formats do not talk to each other.
 //! 4. **Audit texts count as format.** Every member computes the audit log's hash chain itself, so
-//!    the result of a `verb` or `detail` method changes only with a feature level.
+//!    a stored entry must replay with the `verb` and `detail` that it first had.
 //! 5. **Collections are ordered** (`BTreeMap`, never `HashMap`), so that the same log gives the
 //!    same state on every member.
 //!

@@ -114,7 +114,6 @@ fn to_strings(values: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
 pub fn sources<'a>(state: &'a ClusterState, fleet: &'a Fleet, now: Timestamp) -> ViewSources<'a> {
     static NO_WAITS: WaitingReport = WaitingReport::new();
     ViewSources {
-        masker: None,
         state,
         fleet,
         report: &NO_WAITS,

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::{RouteCounts, RouteReport, WatchedRoutes};
@@ -37,7 +36,6 @@ struct Gateway {
     world: World,
     index: u64,
     plugins: &'static [&'static str],
-    agent_level: FeatureLevel,
     status: NodeStatus,
     entities: BTreeSet<String>,
     loaded: BTreeSet<PluginName>,
@@ -52,7 +50,6 @@ impl Gateway {
             world: World::new(1, 1),
             index: 1_000,
             plugins,
-            agent_level: FeatureLevel::SUPPORTED,
             status: NodeStatus::default(),
             entities: BTreeSet::new(),
             loaded: BTreeSet::new(),
@@ -192,7 +189,7 @@ impl Gateway {
     }
 
     fn follow_spec(&mut self) {
-        let spec = node_spec(&self.world.state, &node(0)).at_level(self.agent_level);
+        let spec = node_spec(&self.world.state, &node(0));
         let reports: Vec<_> = spec.entity_tasks().map(|task| self.work_on(task)).collect();
         self.status.set_entity_reports(reports);
 
@@ -311,14 +308,4 @@ fn four_removed_plugins_return_in_about_the_time_of_one() {
     let one_ms = measure_undo(ONE);
     let four_ms = measure_undo(FOUR);
     assert!(four_ms * 10 <= one_ms * 13, "{four_ms} ms, {one_ms} ms");
-}
-
-#[test]
-fn an_older_agent_takes_the_plugins_in_turn() {
-    let together_ms = Gateway::with(FOUR).remove();
-    let mut gateway = Gateway::with(FOUR);
-    gateway.agent_level = FeatureLevel::FIVE;
-    assert!(gateway.remove() > together_ms);
-    assert_eq!(gateway.reloads, 1);
-    gateway.undo();
 }

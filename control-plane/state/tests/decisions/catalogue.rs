@@ -2,7 +2,6 @@
 
 use kctl_admission::prune;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::model::Release;
@@ -34,20 +33,14 @@ fn upload(world: &mut World, release: Release) -> Vec<String> {
 }
 
 #[test]
-fn a_new_signature_of_a_known_release_is_audited_once_from_level_six() {
-    for (level, expected) in [
-        (FeatureLevel::FIVE, vec![]),
-        (FeatureLevel::SIX, vec!["release.sign"]),
-    ] {
-        let mut world = World::new(1, 1);
-        world.state.feature_level = level;
-        let mut release = build_release(PLUGIN, "1.0.0");
-        assert_eq!(upload(&mut world, release.clone()), ["release.register"]);
+fn a_new_signature_of_a_known_release_is_audited_once() {
+    let mut world = World::new(1, 1);
+    let mut release = build_release(PLUGIN, "1.0.0");
+    assert_eq!(upload(&mut world, release.clone()), ["release.register"]);
 
-        release.signatures.insert("a signature".into());
-        assert_eq!(upload(&mut world, release.clone()), expected);
-        assert!(upload(&mut world, release).is_empty());
-    }
+    release.signatures.insert("a signature".into());
+    assert_eq!(upload(&mut world, release.clone()), ["release.sign"]);
+    assert!(upload(&mut world, release).is_empty());
 }
 
 fn prune_all() -> v1::PruneRequest {
@@ -97,43 +90,4 @@ fn the_retry_of_a_prune_that_found_nothing_deletes_nothing() {
     upload(&mut world, build_release(PLUGIN, "1.0.0"));
     let retry = prune::plan(world.sources(), &prune_all()).unwrap();
     assert!(retry.commands.is_empty());
-}
-
-#[test]
-fn a_prune_with_an_id_still_works_beside_older_members() {
-    let mut world = World::new(1, 1);
-    world.state.feature_level = FeatureLevel::FIVE;
-    upload(&mut world, build_release(PLUGIN, "1.0.0"));
-    let pruning = prune::plan(world.sources(), &prune_all()).unwrap();
-    assert_eq!(pruning.commands[0].level(), FeatureLevel::FIVE);
-}
-
-#[test]
-fn a_dry_run_rejects_a_compiled_library_for_an_old_agent_without_an_upload() {
-    let mut world = World::new(1, 1);
-    world.install("0.9.0");
-    world.finish();
-    let library = v1::FileView {
-        path: "zlib.so".into(),
-        sha256: digest_of("zlib").to_string(),
-        size: 1,
-    };
-    let request = v1::InstallRequest {
-        dry_run: true,
-        contents: Some(v1::DeclaredFiles {
-            files: Vec::new(),
-            modules: vec![library],
-        }),
-        ..world.request().install("1.0.0")
-    };
-    for (level, expected) in [
-        (FeatureLevel::FOUR, Some(Code::FEATURE_LEVEL)),
-        (FeatureLevel::FIVE, None),
-    ] {
-        for report in world.fleet.reports.values_mut() {
-            report.build.level = Some(level);
-        }
-        let rejection = kctl_admission::install(world.sources(), &request).err();
-        assert_eq!(rejection.map(|fault| fault.code), expected);
-    }
 }

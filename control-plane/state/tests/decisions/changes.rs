@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use kctl_admission::change::{ChangePlan, ensure_no_second_effect, ensure_valid_retry};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::spec::{Failure, Purpose};
 use kctl_state::state::changes::KEPT_CHANGES;
 use kctl_state::state::changes::progress::{Due, is_watched_by_next_step};
@@ -32,9 +31,8 @@ use leader::{config_step, requests_file};
 
 const ALL_PLUGINS: &[&str] = &[];
 
-fn world_at(level: FeatureLevel) -> World {
+fn world_with_plugin() -> World {
     let mut world = World::new(1, 2);
-    world.state.feature_level = level;
     world.install("1.0.0");
     world.finish();
     world
@@ -42,7 +40,7 @@ fn world_at(level: FeatureLevel) -> World {
 
 /// A world, and the plan of its change 2: an upgrade to 2.0.0, and then a revision.
 fn plan_upgrade() -> (World, ChangePlan) {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let install = upload_for_step(&mut world, "2.0.0");
     let plan = plan_apply(&world, vec![install, config_step()]);
     (world, plan)
@@ -101,7 +99,7 @@ fn with_watch(revision: ConfigRevision) -> ConfigRevision {
 
 #[test]
 fn each_command_is_one_change_even_if_it_is_retried() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let revision = next_revision(&world);
     write_revision(&mut world, revision.clone());
     propose_revision(&mut world, revision).unwrap();
@@ -126,7 +124,7 @@ fn each_command_is_one_change_even_if_it_is_retried() {
 
 #[test]
 fn a_revision_with_the_request_id_of_an_install_is_a_change_of_its_own() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let mut revision = next_revision(&world);
     revision.request.id = world.operation().request_id.clone();
     write_revision(&mut world, revision);
@@ -138,7 +136,7 @@ fn a_revision_with_the_request_id_of_an_install_is_a_change_of_its_own() {
 
 #[test]
 fn an_automatic_undo_belongs_to_the_harmful_change() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let harmful = with_watch(next_revision(&world));
     write_revision(&mut world, harmful);
     let outcome = WatchOutcome {
@@ -187,7 +185,7 @@ fn a_step_that_starts_early_violates_an_invariant() {
 
 #[test]
 fn a_failed_step_stops_the_change_which_names_what_is_missing() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let install = upload_for_step(&mut world, "2.0.0");
     let plan = plan_apply(&world, vec![config_step(), install, config_step()]);
     world.fail_once_in(StepKind::Enable);
@@ -300,7 +298,7 @@ fn the_same_undo_again_joins_the_running_one() {
 
 #[test]
 fn a_revision_that_kong_never_got_is_undone_by_a_revert_without_edits() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let revision = next_revision(&world);
     propose_revision(&mut world, revision).unwrap();
     let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
@@ -376,7 +374,7 @@ fn only_a_rescue_goes_on_while_its_revision_is_watched() {
 
 #[test]
 fn the_rescue_from_a_first_install_passes_a_closed_window() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     world.create_entity();
     // The world begins on a Thursday.
     let windows = vec!["Mon 00:00-00:01".parse().unwrap()];
@@ -421,7 +419,7 @@ fn no_undo_is_offered_once_the_former_release_is_pruned() {
 
 #[test]
 fn the_history_is_bounded_and_keeps_what_the_undo_of_its_oldest_change_needs() {
-    let mut world = world_at(FeatureLevel::SIX);
+    let mut world = world_with_plugin();
     let first_edits = next_revision(&world).edits.unwrap().values;
     // Kong gets none of them.
     for _ in 0..KEPT_CHANGES + 10 {
@@ -439,34 +437,6 @@ fn the_history_is_bounded_and_keeps_what_the_undo_of_its_oldest_change_needs() {
     propose_revision(&mut world, next).unwrap();
     let former = undo.change.steps[0].reverts.unwrap() - 1;
     assert!(world.state.artifacts().contains(&revision(former).set));
-}
-
-#[test]
-fn the_raise_to_level_6_stores_the_history_that_was_derived_before() {
-    let mut world = world_at(FeatureLevel::FIVE);
-    world.install("2.0.0");
-    world.finish();
-    write_revision(&mut world, revision(1));
-    assert!(stored_group(&world).changes.is_empty());
-    let derived = summarize(&world);
-    assert_eq!(
-        derived,
-        [
-            "install succeeded",
-            "install succeeded",
-            "configure succeeded"
-        ]
-    );
-
-    world
-        .try_propose(Command::RaiseFeatureLevel {
-            level: FeatureLevel::SIX,
-        })
-        .unwrap();
-    assert_eq!(summarize(&world), derived);
-    let undo = plan_undo_of(&world, 2, ALL_PLUGINS).unwrap();
-    run_change(&mut world, &undo);
-    assert_running_everywhere(&world, "1.0.0");
 }
 
 #[test]

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::{ConfigReport, ConfigTask, HealReport};
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::spec::{Failure, KongFacts, KongState, LatePlane};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, SLICE_MS, Slice};
@@ -76,7 +75,7 @@ pub fn revision(number: u32) -> ConfigRevision {
 impl Cluster {
     fn new() -> Self {
         let mut cluster = Self {
-            state: ClusterState::at_supported_level(),
+            state: ClusterState::default(),
             fleet: Fleet::default(),
             now: Timestamp(1_000_000),
             index: 0,
@@ -550,9 +549,15 @@ fn a_held_group_writes_nothing() {
 #[test]
 fn old_revisions_are_forgotten_if_no_change_refers_to_them() {
     let mut cluster = Cluster::new();
-    cluster.state.feature_level = FeatureLevel::FIVE;
     for number in 1..=30 {
         cluster.set_revision(revision(number)).unwrap();
+        cluster
+            .state
+            .groups
+            .get_mut(&group())
+            .unwrap()
+            .changes
+            .clear();
     }
 
     // A group keeps the newest 20.

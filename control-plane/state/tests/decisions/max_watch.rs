@@ -2,7 +2,6 @@
 
 use kctl_admission::{change, max_watch};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::traffic::LONGEST_WATCH_MS;
 use kctl_state::state::Command;
@@ -12,19 +11,15 @@ use crate::changes::leader::stored_group;
 use crate::world::World;
 
 #[test]
-fn a_limit_of_zero_keeps_the_check_and_needs_level_six() {
+fn a_limit_of_zero_keeps_the_check() {
     let mut world = World::new(1, 2);
     world.policy.traffic = TrafficCheck::Enforce;
     world.policy.max_watch_ms = Some(0);
     world.install("1.0.0");
 
-    let operation = Box::new(world.operation().clone());
+    let operation = world.operation();
     assert_eq!(operation.policy.max_watch_ms, Some(0));
     assert_eq!(operation.policy.traffic, TrafficCheck::Enforce);
-    assert_eq!(
-        Command::StartOperation { operation }.level(),
-        FeatureLevel::SIX
-    );
 }
 
 #[test]

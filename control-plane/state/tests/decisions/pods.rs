@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kctl_admission::Decision;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::nonce;
 use kctl_protocol::operation_id::OperationId;
@@ -111,7 +111,7 @@ pub fn fulfil(spec: PluginSpec) -> PluginStatus {
 impl Pods {
     pub fn new(names: &[&str]) -> Self {
         let mut pods = Self {
-            state: ClusterState::at_supported_level(),
+            state: ClusterState::default(),
             fleet: Fleet::default(),
             now: Timestamp(1_000_000),
             running: BTreeMap::new(),
@@ -233,6 +233,7 @@ impl Pods {
             &group(),
             &start.nonce,
             start.boot,
+            Format::CURRENT,
             &pod_kong(),
         );
         self.apply(command.unwrap()).unwrap();
@@ -296,8 +297,6 @@ impl Pods {
         self.report_all();
         let report = self.fleet.reports.get_mut(&node(name)).unwrap();
         report.status.found.push(copy);
-        report.build.level = Some(FeatureLevel::SUPPORTED);
-
         self.policy.rehearsal_only = true;
         self.policy.traffic = TrafficCheck::Enforce;
         let request = v1::InstallRequest {

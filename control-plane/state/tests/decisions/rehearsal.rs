@@ -2,7 +2,6 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::rehearsal::{
@@ -131,15 +130,14 @@ fn a_control_plane_is_preferred_to_data_planes() {
 }
 
 #[test]
-fn a_current_agent_with_the_groups_releases_rehearses_configurations() {
+fn a_node_with_the_groups_releases_rehearses_configurations() {
     let mut world = world_that_finds(1, &passed());
     let reports = &mut world.fleet.reports;
-    reports.get_mut(&node(0)).unwrap().build.level = Some(FeatureLevel::FIVE);
     reports.get_mut(&node(1)).unwrap().status.plugins = Default::default();
 
-    let mut nodes = [0, 1, 3].map(node);
+    let mut nodes = [1, 3].map(node);
     sort_for_configs(&world.state, &world.fleet, &group(), &mut nodes);
-    assert_eq!(nodes, [3, 1, 0].map(node));
+    assert_eq!(nodes, [3, 1].map(node));
 }
 
 #[test]
@@ -201,72 +199,12 @@ fn another_node_takes_over_from_one_that_drops_out() {
 }
 
 #[test]
-fn with_older_agents_the_report_says_why_nothing_was_rehearsed() {
-    let mut world = world_that_finds(1, &failed());
-    for report in world.fleet.reports.values_mut() {
-        report.build.level = Some(FeatureLevel::FOUR);
-    }
-    world.install("2.0.0");
-    world.finish();
-    assert_eq!(
-        *rehearsal(&world),
-        RehearsalState::skipped("the agents run an older kctl")
-    );
-    assert_running_everywhere(&world, "2.0.0");
-
-    let operation = Box::new(world.operation().clone());
-    assert_eq!(
-        Command::StartOperation { operation }.level(),
-        FeatureLevel::FIVE
-    );
-}
-
-#[test]
-fn only_a_current_agent_rehearses_if_the_findings_are_accepted() {
+fn the_rehearsing_agent_learns_that_the_findings_are_accepted() {
     let mut world = world_that_finds(1, &passed());
-    for n in 1..NODES {
-        world.fleet.reports.get_mut(&node(n)).unwrap().build.level = Some(FeatureLevel::FIVE);
-    }
     world.policy.accept = [Accepted::Rehearsal].into();
-    assert_eq!(upgrade_until_assigned(&mut world), node(0));
-    let spec = node_spec(&world.state, &node(0));
+    let rehearser = upgrade_until_assigned(&mut world);
+    let spec = node_spec(&world.state, &rehearser);
     assert!(spec.rehearsals.values().any(|task| task.intended.findings));
-
-    let operation = Box::new(world.operation().clone());
-    assert_eq!(
-        Command::StartOperation { operation }.level(),
-        FeatureLevel::SIX
-    );
-}
-
-#[test]
-fn an_older_agent_cannot_stop_an_upgrade_whose_findings_are_accepted() {
-    let mut world = world_that_finds(1, &failed());
-    for report in world.fleet.reports.values_mut() {
-        report.build.level = Some(FeatureLevel::FIVE);
-    }
-    world.policy.accept = [Accepted::Rehearsal].into();
-    world.install("2.0.0");
-    world.finish();
-    assert_running_everywhere(&world, "2.0.0");
-}
-
-#[test]
-fn the_stored_report_has_only_the_fields_that_all_members_know() {
-    let measured = RehearsalReport {
-        changed_lines: Some(ChangedLines::default()),
-        ..passed()
-    };
-    for (level, stored) in [
-        (FeatureLevel::FIVE, passed()),
-        (FeatureLevel::SIX, measured.clone()),
-    ] {
-        let mut world = world_that_finds(1, &measured);
-        world.state.feature_level = level;
-        world.install("2.0.0");
-        world.run_until("the first wave", has_reloaded);
-        assert_eq!(rehearsal(&world).report(), Some(&stored));
-    }
 }
 
 #[test]
@@ -411,17 +349,4 @@ fn a_batch_is_rehearsed_on_the_node_that_has_all_its_plugins() {
         nodes.iter(),
     );
     assert_eq!(choice, Ok(&node(3)));
-}
-
-#[test]
-fn an_upgrade_that_could_store_no_rehearsal_says_so_in_its_preflight() {
-    let mut world = World::new(1, NODES);
-    world.install("1.0.0");
-    world.finish();
-    world.state.feature_level = FeatureLevel::FOUR;
-    world.policy.traffic = TrafficCheck::Enforce;
-    world.install("2.0.0");
-    world.run_until("the first wave", has_reloaded);
-    let mut preflights = world.operation().steps_of(StepKind::Preflight);
-    assert!(preflights.any(|step| step.summary.contains("not rehearsed")));
 }

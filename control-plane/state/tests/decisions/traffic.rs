@@ -11,7 +11,6 @@
 //! `set_answers(node, a, b)` gives clients the answers `a` without the plugin, and `b` with it.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::spec::{KongFacts, KongState};
 use kctl_protocol::timeline::Counts;
 use kctl_protocol::traffic::{LuaError, WATCH_MS, WATCH_REQUESTS, Watch};
@@ -251,32 +250,19 @@ fn an_error_behind_a_barrier_stops_the_later_waves() {
 }
 
 #[test]
-fn resuming_accepts_the_harm_with_and_without_the_fields_of_level_five() {
-    for level in [FeatureLevel::FOUR, FeatureLevel::FIVE] {
-        let mut world =
-            install_with_watch(&watch_with_requests(WATCH_REQUESTS - 1), OnFailure::Pause);
-        world.state.feature_level = level;
-        let canary = pass_first_wave(&mut world);
-        world.set_watch(canary, watch_with_errors("golden"));
-        world.run_until("the pause", |world| world.phase() == Phase::Paused);
+fn resuming_accepts_the_harm() {
+    let mut world = install_with_watch(&watch_with_requests(WATCH_REQUESTS - 1), OnFailure::Pause);
+    let canary = pass_first_wave(&mut world);
+    world.set_watch(canary, watch_with_errors("golden"));
+    world.run_until("the pause", |world| world.phase() == Phase::Paused);
+    assert_eq!(
+        summary::latest(world.operation()),
+        format!("100 requests, no Lua errors{PROBE_HINT}")
+    );
 
-        // Level 5 stores what was checked and which node failed as fields. Level 4 has these facts
-        // only in the texts of the summary and the note.
-        let has_fields = level == FeatureLevel::FIVE;
-        let operation = world.operation();
-        let first_wave = operation.steps_of(StepKind::Enable).next().unwrap();
-        let pause = operation.interventions.notes.last().unwrap();
-        assert_eq!(first_wave.checked.is_some(), has_fields);
-        assert_eq!(pause.failure.is_some(), has_fields);
-        assert_eq!(
-            summary::latest(operation),
-            format!("100 requests, no Lua errors{PROBE_HINT}")
-        );
-
-        resume(&mut world).unwrap();
-        world.run(200);
-        assert_eq!(world.phase(), Phase::Succeeded);
-    }
+    resume(&mut world).unwrap();
+    world.run(200);
+    assert_eq!(world.phase(), Phase::Succeeded);
 }
 
 #[test]

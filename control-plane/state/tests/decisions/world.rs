@@ -143,7 +143,7 @@ impl World {
     /// A group of so many `nodes`, without the plugin. `seed` decides all random faults.
     pub fn new(seed: u64, nodes: usize) -> Self {
         let mut world = Self {
-            state: ClusterState::at_supported_level(),
+            state: ClusterState::default(),
             fleet: Fleet::default(),
             agents: BTreeMap::new(),
             entities: BTreeSet::new(),
@@ -178,6 +178,7 @@ impl World {
             has_admin_api: self.nodes_joined % 3 != 2,
             datastore: "d".into(),
             propagation_ms: 3_000,
+            other_format: None,
         };
         self.nodes_joined += 1;
         self.agents.insert(id.clone(), Agent::default());
@@ -196,6 +197,7 @@ impl World {
             has_admin_api: true,
             datastore: "d".into(),
             propagation_ms: 0,
+            other_format: None,
         };
         let node = NodeId::parse("outsider").unwrap();
         let group = GroupName::parse("other").unwrap();

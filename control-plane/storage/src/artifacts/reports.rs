@@ -1,7 +1,7 @@
 //! Makes this member's [`MemberReport`], and collects those of the others.
 //!
-//! The leader needs them to promote a learner, and to raise the feature level, the newest format
-//! that all members know. On the wire, a report is a `HoldingsResponse` of `PeerService`.
+//! The leader needs them to promote a learner, and for the cluster's status. On the wire, a report
+//! is a `HoldingsResponse` of `PeerService`.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,12 @@ use futures_util::future::join_all;
 use kctl_net::tls::Keys;
 use kctl_protocol::certificate::CertificateReport;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::proto::raft::{HoldingsRequest, HoldingsResponse};
 use kctl_protocol::spec::DiskSpace;
-use kctl_raft::MemberInfo;
 
 use super::{ASK_TIMEOUT, Artifacts, peer};
-use crate::member_report::{self, MemberReport, MemberReports};
+use crate::member_report::{MemberReport, MemberReports};
 
 /// How many missing artifacts a member names in its report.
 const MAX_NAMED_MISSING: usize = 100;
@@ -63,7 +62,7 @@ impl Artifacts {
             removed: false,
             epoch: self.consensus.epoch(),
             version: env!("CARGO_PKG_VERSION").into(),
-            feature_level: FeatureLevel::SUPPORTED.0,
+            format: Format::CURRENT.0,
             valid_from_ms: validity.from.0,
             valid_until_ms: validity.until.0,
             renewal_failure,
@@ -74,60 +73,13 @@ impl Artifacts {
     /// Collects each member's report about itself, including this member's. Omits members that do
     /// not answer.
     pub async fn collect_reports(&self) -> MemberReports {
-        let members = &self.consensus.members();
         let counts_missing = true;
         let mut answers = self.ask_peers(counts_missing).await;
         answers.push((self.consensus.id(), self.report(counts_missing)));
-
-        let conversions = answers.into_iter().map(|(id, answer)| async move {
-            let report = self.complete_report(answer, members.get(&id)).await;
-            report.map(|report| (id, report))
-        });
-        join_all(conversions).await.into_iter().flatten().collect()
-    }
-
-    /// Converts a member's answer. If the member is too old to report its feature level, finds the
-    /// level with another request, and returns `None` if that fails.
-    async fn complete_report(
-        &self,
-        answer: HoldingsResponse,
-        member: Option<&MemberInfo>,
-    ) -> Option<MemberReport> {
-        let (version, level) = match FeatureLevel::from_wire(answer.feature_level) {
-            Some(level) => (answer.version, level),
-            None => {
-                // A member that is not in the membership has no address to ask.
-                let member = member?;
-                let level = self.probe_level(member).await?;
-                (member_report::UNREPORTED_VERSION.to_owned(), level)
-            }
-        };
-        Some(MemberReport {
-            applied_index: answer.applied_index,
-            artifacts_missing: answer.artifacts_missing,
-            first_missing: answer
-                .first_missing
-                .iter()
-                .filter_map(|digest| digest.parse().ok())
-                .collect(),
-            disk: DiskSpace::new(answer.data_dir, answer.free_bytes, answer.total_bytes),
-            version,
-            level,
-            certificate: CertificateReport::from_fields(
-                answer.valid_from_ms,
-                answer.valid_until_ms,
-                answer.renewal_failure,
-            ),
-            sealing_keys: answer.sealing_keys,
-        })
-    }
-
-    async fn probe_level(&self, member: &MemberInfo) -> Option<FeatureLevel> {
-        let probe = member_report::probe_level(&self.dialer, &member.address.grpc);
-        tokio::time::timeout(ASK_TIMEOUT, probe)
-            .await
-            .ok()
-            .flatten()
+        answers
+            .into_iter()
+            .map(|(id, answer)| (id, parse_report(answer)))
+            .collect()
     }
 
     /// Asks every other member whether this one was removed from the cluster.
@@ -155,5 +107,26 @@ impl Artifacts {
             }
         });
         join_all(answers).await.into_iter().flatten().collect()
+    }
+}
+
+fn parse_report(answer: HoldingsResponse) -> MemberReport {
+    MemberReport {
+        applied_index: answer.applied_index,
+        artifacts_missing: answer.artifacts_missing,
+        first_missing: answer
+            .first_missing
+            .iter()
+            .filter_map(|digest| digest.parse().ok())
+            .collect(),
+        disk: DiskSpace::new(answer.data_dir, answer.free_bytes, answer.total_bytes),
+        version: answer.version,
+        format: answer.format,
+        certificate: CertificateReport::from_fields(
+            answer.valid_from_ms,
+            answer.valid_until_ms,
+            answer.renewal_failure,
+        ),
+        sealing_keys: answer.sealing_keys,
     }
 }

@@ -149,7 +149,7 @@ impl<'a> BackupReader<'a> {
             STATE_ENTRY if self.state.is_none() => {
                 self.record_part(&name, &bytes);
                 // A state from a newer kctl gets its own error, because it is not damaged.
-                ClusterState::check_level(&bytes)?;
+                ClusterState::check_format(&bytes)?;
                 let state = ClusterState::decoded(&bytes)
                     .map_err(|e| damaged(self.path, format!("cannot decode the state: {e}")))?;
                 self.state = Some(state);

@@ -8,7 +8,6 @@
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::Condition;
 use kctl_protocol::spec::Failure;
 use kctl_state::state::ClusterState;
@@ -16,9 +15,6 @@ use kctl_state::state::members::MemberState;
 
 use crate::artifacts::sealed::{id_of, missing_key_error, sealed_with};
 use crate::member_report::MemberReports;
-
-/// Members report their keys from this feature level on.
-const KEY_REPORTS_LEVEL: FeatureLevel = FeatureLevel::THREE;
 
 /// The id of the current key. Before the first rotation, that is the key that sealed the
 /// certificate authority, or else the key that the cluster created itself.
@@ -86,9 +82,7 @@ pub fn is_rotation_due(state: &ClusterState, reports: &MemberReports, id: &str) 
         .sealing
         .as_ref()
         .is_some_and(|sealing| sealing.key == id);
-    state.feature_level >= KEY_REPORTS_LEVEL
-        && !has_rotated_to_it
-        && members_not_ready_for(state, reports, id).is_empty()
+    !has_rotated_to_it && members_not_ready_for(state, reports, id).is_empty()
 }
 
 /// Warnings for the cluster's status: members that lack its key, and an unfinished rotation.
@@ -96,13 +90,11 @@ pub fn conditions(state: &ClusterState, reports: &MemberReports) -> Vec<Conditio
     let required_id = required_file_key_id(state);
     let mut conditions = Vec::new();
     for (member_id, report) in reports {
-        if report.level >= KEY_REPORTS_LEVEL
-            && let Err(fault) = ensure_has_key(
-                required_id.as_deref(),
-                &format!("member {member_id}"),
-                &report.sealing_keys,
-            )
-        {
+        if let Err(fault) = ensure_has_key(
+            required_id.as_deref(),
+            &format!("member {member_id}"),
+            &report.sealing_keys,
+        ) {
             conditions.push(Failure::from(fault).into());
         }
     }
@@ -115,7 +107,6 @@ fn pending_rotation(state: &ClusterState, reports: &MemberReports) -> Option<Con
     let current_id = current_key_id(state);
     let new_id = reports
         .values()
-        .filter(|report| report.level >= KEY_REPORTS_LEVEL)
         .filter_map(|report| report.sealing_keys.first())
         .find(|id| Some(*id) != current_id.as_ref())?;
     let members_behind = members_not_ready_for(state, reports, new_id);

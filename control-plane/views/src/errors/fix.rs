@@ -10,7 +10,6 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_state::state::changes;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
 
@@ -95,13 +94,9 @@ fn find_route_problems<'a>(sources: ViewSources<'a>, group: &'a GroupName) -> Ve
 fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) -> Option<Fix> {
     let state = sources.state;
     // The cause may be in the node's own group, or in that of its Kong control plane.
-    let groups: Vec<_> = list_configuring_groups(state, sources.fleet, incident.node)
+    let histories: Vec<_> = list_configuring_groups(state, sources.fleet, incident.node)
         .into_iter()
-        .map(|(name, group)| (name, group, changes::list(state, name)))
-        .collect();
-    let histories: Vec<_> = groups
-        .iter()
-        .map(|(name, group, changes)| sources.undo_planner(name, group, changes))
+        .map(|(name, group)| sources.undo_planner(name, group, &group.changes))
         .collect();
     choose_from(&histories, group, incident)
 }

@@ -178,7 +178,7 @@ impl<'a> Suspect<'a> {
         has_changed_plugin && !self.effect.cancels_any(&self.history.effects)
     }
 
-    /// A revision from below feature level 6 does not say which of its plugins it has changed.
+    /// A revision without a record of its edits does not say which of its plugins it has changed.
     fn is_plugin_certain(&self) -> bool {
         match self.effect.part {
             ChangePart::Release(_) => true,

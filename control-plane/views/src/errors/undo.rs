@@ -1,12 +1,11 @@
 //! Suggests a command that takes a suspect change back, and that the leader would accept.
 //!
 //! The first choice is `kctl undo`, then `plugin undo` or `config undo`, and last a look at the
-//! history. `kctl undo` takes a whole change back, and exists from feature level 6. The other two
+//! history. `kctl undo` takes a whole change back. The other two
 //! return a plugin, or the group's configurations, to an earlier revision.
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -27,8 +26,7 @@ pub(super) fn suggest_undo(
     incident: &Incident<'_>,
 ) -> Fix {
     let effects: Vec<_> = planner.list_effects(suspect.change.number).collect();
-    let has_kctl_undo = planner.state.feature_level >= FeatureLevel::SIX;
-    if has_kctl_undo && let Some(plugins) = select_plugins(planner, &effects, suspect, incident) {
+    if let Some(plugins) = select_plugins(planner, &effects, suspect, incident) {
         return format_undo(planner.name, suspect.change, plugins);
     }
     let command = effects
@@ -45,8 +43,7 @@ pub(super) fn suggest_undo(
             }
             // `kctl undo` exists but might be refused, as after a later edit of the same
             // configurations. `config undo` would overwrite that edit.
-            ChangePart::Configs(_) if has_kctl_undo => None,
-            ChangePart::Configs(revision) => format_config_undo(&planner.group.configs, revision),
+            ChangePart::Configs(_) => None,
         });
     let plugin = incident.plugin.unwrap_or(suspect.plugin);
     fall_back_to_history(planner.name, command, plugin)

@@ -174,11 +174,6 @@ impl Question {
             let has_conflict = conflicts.iter().any(|conflict| conflict.id == change.id);
             replayed.changed.contains(&change.id) && !has_conflict
         });
-        // A set from an older agent has no edits. Record its pending writes as edits now, because
-        // the edits of this request build on them.
-        if self.stored.edits.is_none() {
-            self.stored.record_edits(&changes, &LiveConfigs::new(kong));
-        }
         (changes, is_scope_taken || !conflicts.is_empty())
     }
 

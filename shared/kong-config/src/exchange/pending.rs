@@ -122,8 +122,7 @@ impl ConfigSet {
     }
 
     /// Takes the pending edits out of the set, replays them on Kong's present configurations, and
-    /// stores the results in `entries`. Returns the conflicts. A revision that an older agent
-    /// planned has no edits, so its entries stay unchanged and are written whole.
+    /// stores the results in `entries`. Returns the conflicts.
     pub(crate) fn rebase(&mut self, kong: &KongSnapshot) -> Vec<Conflict> {
         let mut edits = self.edits.take().unwrap_or_default();
         edits.splice(..0, self.earlier_edits.drain(..));

@@ -53,8 +53,7 @@ pub struct ConfigSet {
     /// deleted them, by id. They outlast a deletion, for its undo.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unknown_fields: BTreeMap<String, PackedJson>,
-    /// What this revision does to Kong. `None` if an agent or a leader below feature level 7 has
-    /// made it. Those versions do not know the fields below either, and drop them.
+    /// What this revision does to Kong. `None` once Kong has it, or if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<Vec<ConfigEdit>>,
     /// An agent makes these before `edits`. They come from earlier revisions that Kong may still

@@ -358,7 +358,8 @@ fn whole_states_mark_what_they_overwrite() {
 fn a_revision_without_edits_is_undone_field_by_field() {
     let mut gateway = Gateway::with_config(json!({"a": 1}));
     gateway.apply(json!({"a": 1, "b": 2}));
-    let derived = derive_edits(&gateway.revisions[0].0, &gateway.revisions[1].0, &[]);
+    let derived =
+        crate::migration::derive_edits(&gateway.revisions[0].0, &gateway.revisions[1].0, &[]);
     gateway.revisions[1].0.edits = Some(derived);
     gateway.entity()["config"]["a"] = 9.into();
 

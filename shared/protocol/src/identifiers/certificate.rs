@@ -138,8 +138,7 @@ pub struct CertificateReport {
 }
 
 impl CertificateReport {
-    /// The report in the fields of a message; `None` if the sender has no certificate or is of an
-    /// older version.
+    /// The report in the fields of a message; `None` if the sender has no certificate.
     pub fn from_fields(from_ms: u64, until_ms: u64, failure: Option<String>) -> Option<Self> {
         let validity = Validity {
             from: Timestamp(from_ms),

@@ -43,8 +43,8 @@ pub struct ConfigTask {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, Failure>,
     /// Limits `heal` to re-creating the configurations that kctl has created and the declarative
-    /// file lacks. A node with such a file always gets `heal`, because older agents write the file
-    /// only then, so this says that the group has turned healing off. From feature level 7.
+    /// file lacks. A node with such a file always gets `heal`, because agents write the file
+    /// only then, so this says that the group has turned healing off.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_edits: bool,
 }
@@ -84,7 +84,7 @@ pub struct ConfigReport {
     /// ends although Kong lacks them. Maps the configuration's id to its plugin.
     #[serde(default)]
     pub lacking: BTreeMap<String, String>,
-    /// The first few drifted configurations that the agent does not heal. From feature level 7.
+    /// The first few drifted configurations that the agent does not heal.
     #[serde(default)]
     pub drift: Vec<Drift>,
     /// The plugins with a configuration that another tool has written again, with the same values
@@ -144,7 +144,7 @@ pub struct HealReport {
     /// A sentence about each configuration. It quotes no configured value.
     pub what: Vec<String>,
     /// The plugins whose drift was healed. `what` may also name configurations that were written
-    /// only to catch up with an operation or a revision. From feature level 7.
+    /// only to catch up with an operation or a revision.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub plugins: BTreeSet<String>,
 }

@@ -1,24 +1,22 @@
 //! The desired state of a node, which the leader computes and sends to the node's agent.
 //!
 //! The agent recomputes [`NodeSpec::hash`] and rejects a spec whose hash differs. So a new field
-//! must stay out of the hash, or [`NodeSpec::at_level`] must remove it for older agents.
+//! must stay out of the hash while it is unset: an agent of another format still starts its pods,
+//! and undoes releases.
 //!
 //! A [`Grant`] is the position of the log entry that allowed the node to act. Grants are hashed,
 //! so a new grant makes the leader send the spec again. A field that changes only together with a
 //! grant therefore reaches the agent even if it is not hashed.
-//!
-//! An agent's [`FeatureLevel`] says which fields its version knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{Grant, Purpose, ReleaseRef, Runtime};
+use super::{Grant, Purpose, ReleaseRef};
 use crate::configs::{ConfigTask, Finishing, SecretFields};
 use crate::digest::Digest;
 use crate::fault::Fault;
-use crate::level::FeatureLevel;
 use crate::name::{NodeId, PluginName};
 use crate::operation_id::OperationId;
 use crate::probe::Probe;
@@ -40,8 +38,7 @@ pub struct NodeSpec {
     /// Deleting or re-creating a plugin's configurations in Kong, if this node does it for its
     /// group.
     pub task: Option<EntityTask>,
-    /// The tasks of other operations, to work on together with `task`. An agent below level 6 gets
-    /// them one after another, as `task`.
+    /// The tasks of other operations, to work on together with `task`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_tasks: Vec<EntityTask>,
     /// Set while a person blocks changes to the node.
@@ -167,36 +164,6 @@ impl NodeSpec {
         self.purposes.get(plugin).copied().unwrap_or_default()
     }
 
-    /// The spec without the parts that an agent of `level` does not know. It would compute another
-    /// hash and reject the spec.
-    #[must_use]
-    pub fn at_level(mut self, level: FeatureLevel) -> Self {
-        if level < FeatureLevel::TWO {
-            self.configs = None;
-            self.secrets = SecretFields::new();
-            self.signed = SignaturePolicy::default();
-            for plugin in self.plugins.values_mut() {
-                plugin.force_config = false;
-            }
-        }
-        if level < FeatureLevel::FOUR {
-            // These agents do not know `runtime`, so present every release as Lua. An agent then
-            // rejects only the artifact of a release in Go, and follows the rest of the spec.
-            for plugin in self.plugins.values_mut() {
-                plugin.mark_releases_as_lua();
-            }
-        }
-        if level < FeatureLevel::SIX {
-            self.more_tasks.clear();
-        }
-        if level < FeatureLevel::SEVEN
-            && let Some(task) = &mut self.configs
-        {
-            task.keeps_edits = false;
-        }
-        self
-    }
-
     /// The hash of the spec, in hex. It leaves out `generation`, `supersedes`, and the fields whose
     /// comments say so.
     pub fn hash(&self) -> String {
@@ -206,7 +173,7 @@ impl NodeSpec {
         hasher.update(serde_json::to_vec(&body).unwrap_or_default());
 
         // Later additions are hashed only if present, so that a spec without them keeps the hash
-        // that older releases compute.
+        // that an agent has stored.
         if let Some(hold) = &self.hold {
             hasher.update(serde_json::to_vec(hold).unwrap_or_default());
         }
@@ -251,21 +218,6 @@ pub struct PluginSpec {
     /// The preflight does not check the plugin's configurations in Kong against the new release.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force_config: bool,
-}
-
-impl PluginSpec {
-    fn mark_releases_as_lua(&mut self) {
-        let as_lua = |release| ReleaseRef {
-            runtime: Runtime::Lua,
-            ..release
-        };
-        self.enabled = self.enabled.take().map(as_lua);
-        self.preflight = self.preflight.take().map(as_lua);
-        self.staged = std::mem::take(&mut self.staged)
-            .into_iter()
-            .map(as_lua)
-            .collect();
-    }
 }
 
 /// Work on Kong's plugin entities for one node of a group: delete or re-create the listed ids, then

@@ -64,8 +64,7 @@ pub struct KongFacts {
     /// How often the agent has reloaded or restarted Kong since the agent started.
     #[serde(default)]
     pub reloads: u64,
-    /// The node's processor; see [`Architecture::native_name`]. Empty from agents that are too old
-    /// to run plugins in Go.
+    /// The node's processor; see [`Architecture::native_name`].
     #[serde(default)]
     pub architecture: String,
     /// Milliseconds until this Kong learns of an entity that another node has written.

@@ -3,8 +3,6 @@
 //! A rehearsal sends the same requests through the former and the new release of a plugin, in
 //! temporary Kongs without a network. One node of a group runs it before any node reloads.
 
-mod levels;
-
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -48,7 +46,7 @@ pub struct RehearsalReport {
     pub omitted: u32,
     /// What was not rehearsed; at most [`Self::MAX_GAPS`].
     pub gaps: Vec<RehearsalGap>,
-    /// `None` if they were not measured: for a plugin in Go, or by an older agent.
+    /// `None` if they were not measured, as for a plugin in Go.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_lines: Option<ChangedLines>,
     /// The time limit ended the rehearsal, so another one may find more.

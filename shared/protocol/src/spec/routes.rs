@@ -136,7 +136,7 @@ pub struct WatchedRoutes {
     pub total: SpanSeries,
     /// Routes that have had requests: those whose answers changed most, and then the busiest.
     pub listed: BTreeMap<RouteKey, RouteTraffic>,
-    /// Like `listed`, for [`Pool`]s. Empty from agents before 0.5.0.
+    /// Like `listed`, for [`Pool`]s.
     #[serde(default)]
     pub pools: BTreeMap<RouteKey, RouteTraffic>,
     /// More routes or pools have had requests than are listed.

@@ -44,12 +44,11 @@ pub struct NodeStatus {
     /// The node is out of its load balancer.
     #[serde(default)]
     pub drained: bool,
-    /// The agent is of a version that can compare and write plugin configurations.
+    /// The agent is ready to compare and write plugin configurations.
     #[serde(default)]
     pub configures: bool,
     #[serde(default)]
     pub configs: Option<ConfigReport>,
-    /// `None` from agents of older versions.
     #[serde(default)]
     pub traffic: Option<TrafficReport>,
     /// The file systems that the agent and Kong write to.
@@ -71,7 +70,7 @@ impl NodeStatus {
             .find(|report| report.operation == *operation)
     }
 
-    /// Takes the reports in the order of the spec's tasks. Older leaders read only the first.
+    /// Takes the reports in the order of the spec's tasks.
     pub fn set_entity_reports(&mut self, reports: impl IntoIterator<Item = EntityReport>) {
         let mut reports = reports.into_iter();
         self.task = reports.next();
@@ -129,7 +128,7 @@ word_enum! {
     /// may lack the memory or the licence for a scratch Kong, or start one because parsing failed.
     #[derive(Default, Serialize, Deserialize)]
     pub enum PreflightCheck {
-        /// No preflight has passed, or the agent is too old to say which.
+        /// No preflight has passed.
         #[default]
         Unknown = "",
         /// No check could run.

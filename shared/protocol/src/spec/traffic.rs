@@ -40,7 +40,6 @@ pub struct TrafficReport {
     /// Errors of the releases that run, and of their predecessors.
     pub errors: Vec<LuaError>,
     pub watches: BTreeMap<PluginName, Watch>,
-    /// Empty from agents before 0.3.0.
     #[serde(default)]
     pub timeline: Timeline,
     /// A sample of the warnings and errors that plugins logged themselves in the last minute.
@@ -53,7 +52,6 @@ pub struct TrafficReport {
     /// in its database.
     #[serde(default)]
     pub config_delay_ms: u64,
-    /// `None` from agents before 0.4.0.
     #[serde(default)]
     pub routes: Option<RouteReport>,
     #[serde(default)]
@@ -61,12 +59,11 @@ pub struct TrafficReport {
     /// The agent counts a request before it learns the status, from a buffered log or from metrics.
     #[serde(default)]
     pub are_statuses_delayed: bool,
-    /// The agent watches the routes of a change after its end. Not so with `--local`, or before
-    /// 0.5.0.
+    /// The agent watches the routes of a change after its end. Not so with `--local`.
     #[serde(default)]
     pub watches_later: bool,
     /// The counts have no gap from this time on, by the node's clock. Earlier, the agent or Kong
-    /// did not run, or a fault hid the logs. Zero from agents before 0.6.0.
+    /// did not run, or a fault hid the logs.
     #[serde(default)]
     pub complete_since: Timestamp,
     /// The fault that hides Kong's logs now, such as a full disk. Logs that Kong's settings turn

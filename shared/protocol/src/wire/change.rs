@@ -15,7 +15,7 @@ word_enum! {
         Configure = "configure",
         Remove = "remove",
         Undo = "undo",
-        /// Restores configurations that were changed without kctl. From feature level 7.
+        /// Restores configurations that were changed without kctl.
         Repair = "repair",
     }
 }
@@ -32,7 +32,7 @@ word_enum! {
         Return = "return",
         /// Reverts edits of configurations, in an undo.
         Revert = "revert",
-        /// An agent has restored configurations by itself. From feature level 7.
+        /// An agent has restored configurations by itself.
         Repair = "repair",
     }
 }

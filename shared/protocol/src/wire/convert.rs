@@ -250,8 +250,6 @@ message! {
     to_wire(status) {
         plugins: status.plugins.to_wire(),
         conditions: status.conditions.iter().map(condition_to_wire).collect(),
-        // Only agents before 0.3.0 send this; `traffic` has replaced it.
-        served: None,
     }
     from_wire(proto) {
         plugins: Arc::new(Wire::from_wire(proto.plugins)?),

@@ -19,7 +19,6 @@ word_enum! {
     }
 }
 
-/// Stored from feature level 7.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficNotes {
     /// The requests on the change's routes, or on whole nodes if those routes are not known.

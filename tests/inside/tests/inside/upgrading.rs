@@ -1,4 +1,4 @@
-//! Feature levels, and the data of released builds (docs/reference/upgrading.md).
+//! Formats, and the data of released builds (docs/reference/upgrading.md).
 
-mod levels;
+mod formats;
 mod released;

@@ -1,15 +1,11 @@
-//! Replaces the members and agents of a released build one by one, while operations run.
+//! Replaces the members and agents of a released build as the manual says, under traffic.
 //!
 //! `KCTL_TEST_RELEASED` names the released `kctl`. `tests/scripts/soak` builds it from git.
-//!
-//! The cluster's *feature level* rises only when all members support a higher one. Until then, a
-//! new leader must reject what the old members would not understand.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Command;
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_tests::clients::Clients;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::daemon::Daemon;
@@ -29,7 +25,17 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    /// Runs the released kctl, as scripts do during and after the upgrade.
+    /// Starts a cluster of the released build.
+    fn start(members: usize, nodes: usize) -> Option<Self> {
+        let released_kctl = PathBuf::from(std::env::var_os("KCTL_TEST_RELEASED")?);
+        Some(Self {
+            new_processes: Vec::new(),
+            cluster: Cluster::start_with_binary(&released_kctl, members, nodes, &["--no-restart"]),
+            released_kctl,
+        })
+    }
+
+    /// Runs the released kctl, as people do until the upgrade's last step.
     fn old_kctl(&self, command_line: &str) -> KctlOutput {
         let args: Vec<_> = command_line.split_whitespace().collect();
         self.cluster
@@ -39,10 +45,12 @@ impl Upgrade {
             .into()
     }
 
-    fn write_plugin(&self, name: &str) -> String {
-        plugins::working(self.cluster.temp(), name, "1.0.0")
-            .display()
-            .to_string()
+    fn old_install(&self, name: &str, version: &str, flags: &str) -> KctlOutput {
+        let source = plugins::working(self.cluster.temp(), name, version);
+        self.old_kctl(&format!(
+            "plugin install {} --all-nodes {flags}",
+            source.display()
+        ))
     }
 
     fn make_leader(&self, id: u64) {
@@ -51,12 +59,11 @@ impl Upgrade {
         });
     }
 
-    /// Restarts a member with the new build, and makes it the leader.
+    /// Restarts a member with the new build.
     fn replace_member(&mut self, id: u64) {
         stop(&self.cluster.members()[id as usize - 1]["pid"]);
         self.new_processes
             .push(Daemon::member(&self.cluster.member_config(id)));
-        self.make_leader(id);
     }
 
     fn replace_agent(&mut self, id: &str) {
@@ -69,133 +76,83 @@ impl Upgrade {
         });
     }
 
-    /// Lets the operations go on to their next wave.
-    fn promote(&self, operations: &[String]) {
-        for id in operations {
-            until(&format!("{id} to pause"), || {
-                (self.cluster.operation(id)["phase"] == "Paused").then_some(())
-            });
-        }
-        for id in operations {
-            self.old_kctl(&format!("operation promote {id} --detach"))
-                .ok();
-        }
+    fn count_reloads(&self) -> usize {
+        let nodes = self.cluster.nodes();
+        nodes
+            .iter()
+            .map(|node| self.cluster.sighup_count(node))
+            .sum()
     }
 
-    fn level(&self) -> u64 {
-        self.cluster.json(&["status"])["cluster"]["feature_level"]
-            .as_u64()
-            .unwrap()
+    /// Makes a write that only the audit log keeps.
+    fn write(&self, reason: &str) {
+        until("a leader that takes a write", || {
+            let hold = self.old_kctl(&format!("node hold kong-1 -m {reason}"));
+            (hold.code == 0).then_some(())
+        });
+        self.old_kctl("node unhold kong-1").ok();
     }
-}
-
-/// Installs a plugin through a new leader while two members are still old.
-fn install_on_mixed_cluster(upgrade: &Upgrade, former_level: u64) {
-    let cluster = &upgrade.cluster;
-    let source = upgrade.write_plugin("mixed");
-    let install = ["plugin", "install", source.as_str(), "--all-nodes"];
-    if former_level >= FeatureLevel::THREE.0.into() {
-        cluster.kctl(&install).ok();
-        assert_eq!(upgrade.level(), former_level);
-        return;
-    }
-
-    // Below level 3, a probe is rejected and the install goes without the traffic check.
-    cluster
-        .kctl(&[&install[..], &["--probe", "GET /r"]].concat())
-        .fails_with("but member 2 runs an older kctl");
-    let stdout = cluster.kctl(&install).ok();
-    assert!(
-        stdout.contains("not checked (a member runs an older kctl)"),
-        "{stdout}"
-    );
 }
 
 #[test]
 #[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/scripts/soak builds them"]
-fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
-    let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
+fn an_upgrade_under_traffic_reloads_nothing_and_keeps_every_write_and_paused_change() {
+    let Some(mut upgrade) = Upgrade::start(3, 2) else {
         return skip("KCTL_TEST_RELEASED names no executable");
     };
-    let cluster = Cluster::start_with_binary(&released_kctl, 3, 3, &["--no-restart"]);
-    let mut upgrade = Upgrade {
-        new_processes: Vec::new(),
-        cluster,
-        released_kctl,
-    };
-    upgrade
-        .old_kctl(&format!(
-            "plugin install {} --all-nodes",
-            upgrade.write_plugin("going")
-        ))
-        .ok();
-    use_on_route(&upgrade.cluster, "going");
-    // A route that reaches one node before the others would look like harm of the next install.
+    // Change 1 is in use. Changes 2 and 3 pause after their first node.
+    upgrade.old_install("serving", "1.0.0", "").ok();
+    use_on_route(&upgrade.cluster, "serving");
     wait_until_served(&upgrade.cluster.nodes(), Some("1.0.0"));
-
-    // Builds below level 3 report none.
-    let former_level = upgrade.level();
-    let reports_level = former_level >= FeatureLevel::THREE.0.into();
-    let _traffic = Clients::start(&upgrade.cluster.nodes());
-
-    // Start an install and a removal that pause after each wave, so that they span the upgrade.
-    let wave_flags = "--all-nodes --detach --waves 1,2,100% --pause-after 1,2,3";
-    let operations = [
-        format!("plugin install {}", upgrade.write_plugin("coming")),
-        "plugin remove going --yes".into(),
-    ]
-    .map(|command| {
-        let id = upgrade.old_kctl(&format!("{command} {wave_flags}")).ok();
-        id.trim().to_owned()
+    let traffic = Clients::start(&upgrade.cluster.nodes());
+    let pause = "--detach --waves 1,100% --pause-after 1";
+    let [promoted, undone] = ["promoted", "undone"].map(|name| {
+        let id = upgrade
+            .old_install(name, "1.0.0", pause)
+            .ok()
+            .trim()
+            .to_owned();
+        until(&format!("{name} to pause"), || {
+            (upgrade.cluster.operation(&id)["phase"] == "Paused").then_some(())
+        });
+        id
     });
+    let reloads = upgrade.count_reloads();
 
-    // A new leader with two old members, which must understand every entry for a quorum.
-    upgrade.replace_member(1);
-    install_on_mixed_cluster(&upgrade, former_level);
-
-    // Secret fields can be set only if the old build knows plugin configurations.
-    let has_configs = upgrade.old_kctl("config --help").code == 0;
-    let secret_fields = ["group", "set", "--secret-fields", "mixed=config.header"];
-    let output = upgrade.cluster.kctl(&secret_fields);
-    if has_configs {
-        output.ok();
-    } else {
-        output.fails_with("but member 2 runs kctl 0.1.0 with level 1");
-    }
-    upgrade.replace_agent("kong-1");
-
-    // An old leader with new members and agents.
-    upgrade.promote(&operations);
-    upgrade.replace_member(2);
+    // The first upgraded member is the leader. It waits, and the old majority goes on without it.
     upgrade.make_leader(3);
-    upgrade.replace_agent("kong-2");
-    assert!(upgrade.level() < FeatureLevel::SUPPORTED.0.into());
-
-    // New members with an old agent.
-    upgrade.promote(&operations);
     upgrade.replace_member(3);
-    until("the level to rise", || {
-        (upgrade.level() == u64::from(FeatureLevel::SUPPORTED.0)).then_some(())
-    });
-    upgrade.cluster.kctl(&secret_fields).ok();
-    upgrade
-        .old_kctl(&format!(
-            "plugin install {} --all-nodes",
-            upgrade.write_plugin("late")
-        ))
-        .ok();
-    upgrade.replace_agent("kong-3");
+    upgrade.write("<old-majority>");
+    // Only member 2 can bring that write into the new majority.
+    upgrade.replace_member(2);
+    upgrade.write("<new-majority>");
+    upgrade.replace_member(1);
 
-    // Everything runs the new build, and both operations finish.
-    upgrade.promote(&operations);
-    for id in &operations {
-        assert_eq!(upgrade.cluster.wait_until_ended(id)["phase"], "Succeeded");
+    // The agents still have the former format.
+    let source = plugins::working(upgrade.cluster.temp(), "late", "1.0.0");
+    upgrade
+        .cluster
+        .install(&source)
+        .fails_with("FORMAT_MISMATCH");
+    assert_contains(&upgrade.cluster.kctl(&["status"]).stdout, "FORMAT_MISMATCH");
+    for node in ["kong-1", "kong-2"] {
+        upgrade.replace_agent(node);
     }
+    traffic.wait_for_more_requests(100);
+    assert_eq!(upgrade.count_reloads(), reloads);
+
+    let cluster = &upgrade.cluster;
+    cluster.promote(&promoted);
+    assert_eq!(cluster.wait_until_ended(&promoted)["phase"], "Succeeded");
+    let change = cluster.operation(&undone)["change"].to_string();
+    cluster.kctl(&["undo", &change, "--yes"]).ok();
     assert_eq!(
-        upgrade.cluster.loaded_versions("coming"),
-        vec![Some("1.0.0".to_owned()); 3]
+        cluster.loaded_versions("promoted"),
+        vec![Some("1.0.0".to_owned()); 2]
     );
-    assert_eq!(upgrade.cluster.loaded_versions("going"), [None, None, None]);
+    assert_eq!(cluster.loaded_versions("undone"), [None, None]);
+    cluster.install(&source).ok();
+    assert_eq!(traffic.take_errors(), []);
     assert!(
         upgrade
             .new_processes
@@ -211,43 +168,66 @@ fn members_and_agents_are_replaced_during_an_install_and_a_removal() {
         };
         (BTreeSet::from([1, 2, 3].map(head)).len() == 1).then_some(())
     });
+    let audit_log = cluster.kctl(&["audit", "-o", "jsonl"]).ok();
+    for text in ["<old-majority>", "<new-majority>", "cluster.migrate"] {
+        assert_contains(&audit_log, text);
+    }
     until("nothing to need attention", || {
-        (upgrade.cluster.json(&["status"])["attention"] == serde_json::json!([])).then_some(())
+        (cluster.json(&["status"])["attention"] == json!([])).then_some(())
     });
 
-    // The released build must refuse to open the upgraded store.
+    // The released build must refuse to open the migrated store.
     upgrade.new_processes.clear();
+    let config = upgrade.cluster.member_config(1);
     Daemon::start(
         Command::new(&upgrade.released_kctl),
         "control-plane",
-        &upgrade.cluster.member_config(1),
+        &config,
     )
-    .fails_with(if reports_level {
-        "FEATURE_LEVEL"
-    } else {
-        "STORE_CORRUPT"
+    .fails_with("error");
+}
+
+#[test]
+#[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/scripts/soak builds them"]
+fn agents_of_the_released_build_undo_a_release_for_upgraded_members() {
+    let Some(mut upgrade) = Upgrade::start(1, 2) else {
+        return skip("KCTL_TEST_RELEASED names no executable");
+    };
+    for version in ["1.0.0", "2.0.0"] {
+        upgrade.old_install("hello", version, "").ok();
+    }
+    upgrade.replace_member(1);
+    let cluster = &upgrade.cluster;
+    until("the agents to connect", || {
+        let status = cluster.try_json(&["status"])?;
+        let nodes = status["nodes"].as_array()?;
+        nodes
+            .iter()
+            .all(|node| node["state"] == "Live")
+            .then_some(())
     });
+
+    cluster.kctl(&["undo", "2", "--yes"]).ok();
+    assert_eq!(
+        cluster.loaded_versions("hello"),
+        vec![Some("1.0.0".to_owned()); 2]
+    );
 }
 
 #[test]
 #[ignore = "needs a released executable: KCTL_TEST_RELEASED=FILE; tests/scripts/soak builds them"]
 fn a_value_in_a_stored_error_is_masked_after_the_upgrade() {
-    let Some(released_kctl) = std::env::var_os("KCTL_TEST_RELEASED").map(PathBuf::from) else {
+    let Some(mut upgrade) = Upgrade::start(1, 1) else {
         return skip("KCTL_TEST_RELEASED names no executable");
     };
-    let cluster = Cluster::start_with_binary(&released_kctl, 1, 1, &["--no-restart"]);
-    let mut upgrade = Upgrade {
-        new_processes: Vec::new(),
-        cluster,
-        released_kctl,
-    };
-    if upgrade.level() < FeatureLevel::THREE.0.into() {
+    if !upgrade
+        .old_kctl("plugin install --help")
+        .ok()
+        .contains("--no-traffic-check")
+    {
         return skip("this release reports no errors of plugins");
     }
-    let install = |source: &str| format!("plugin install {source} --all-nodes");
-    upgrade
-        .old_kctl(&install(&upgrade.write_plugin("leaky")))
-        .ok();
+    upgrade.old_install("leaky", "1.0.0", "").ok();
     create_entity(
         &upgrade.cluster,
         "/routes",
@@ -263,13 +243,10 @@ fn a_value_in_a_stored_error_is_masked_after_the_upgrade() {
     let code = "function Handler:access(conf) error('cannot open ' .. conf.header) end";
     let source = plugins::with_live_code(upgrade.cluster.temp(), "leaky", "2.0.0", code);
     upgrade
-        .old_kctl(&install(source.to_str().unwrap()))
-        .fails_with("cannot open sesame");
+        .old_kctl(&format!("plugin install {} --all-nodes", source.display()))
+        .fails_with("cannot open");
 
-    stop(&upgrade.cluster.members()[0]["pid"]);
-    upgrade
-        .new_processes
-        .push(Daemon::member(&upgrade.cluster.member_config(1)));
+    upgrade.replace_member(1);
     let operations = until("the new member", || {
         upgrade.cluster.try_json(&["operation", "list"])
     });

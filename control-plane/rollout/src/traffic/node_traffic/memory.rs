@@ -46,7 +46,7 @@ fn count_edits(configs: &Configs, revision: &ConfigRevision) -> usize {
         let by_plugin = edits.by_plugin.values();
         return by_plugin.map(|edits| edits.first.len() + edits.more).sum();
     }
-    // Below feature level 6, a revision records no edits, only the number of configurations.
+    // Without a record of the edits, only the number of configurations is known.
     let former_count = configs
         .revision_before(revision)
         .map_or(0, |former| former.count);

@@ -3,10 +3,8 @@
 //! be checked).
 
 use kctl_protocol::attention::join_names;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural::count;
 use kctl_protocol::traffic_notes::{TrafficNotes, TrafficVerdict};
-use kctl_state::state::model::ClusterState;
 
 #[derive(Debug, Default)]
 pub(crate) struct TrafficSummary {
@@ -75,13 +73,11 @@ impl TrafficSummary {
     }
 
     /// Finishes the notes. Without any doubt, "no Lua errors" becomes the stronger "no errors".
-    /// Returns `None` while a member is too old to store notes.
-    pub fn into_notes(mut self, state: &ClusterState) -> Option<Box<TrafficNotes>> {
+    pub fn into_notes(mut self) -> Box<TrafficNotes> {
         let has_doubts = self.has_doubtful_answers || !self.notes.warnings.is_empty();
         if self.notes.verdict == TrafficVerdict::NoLuaErrors && !has_doubts {
             self.notes.verdict = TrafficVerdict::NoErrors;
         }
-
-        (state.feature_level >= FeatureLevel::SEVEN).then(|| Box::new(self.notes))
+        Box::new(self.notes)
     }
 }

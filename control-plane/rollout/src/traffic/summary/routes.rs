@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::plural::count;
 use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel};
 use kctl_protocol::statistics::{Share, Significance};
@@ -153,13 +152,12 @@ impl<'a> RouteCoverage<'a> {
 
     /// Says whether the leader goes on judging the routes after the change. Adds nothing if every
     /// route has had requests and no finding awaits more, or if a node does not count by route.
-    pub fn add_later_watch(&self, summary: &mut TrafficSummary, state: &ClusterState) {
+    pub fn add_later_watch(&self, summary: &mut TrafficSummary) {
         let is_complete = self.visited.len() >= self.route_count as usize && !self.has_suspicion;
         if is_complete || self.has_requests_without_route {
             return;
         }
-        let can_leader_watch_later = state.feature_level >= FeatureLevel::SIX;
-        if self.is_watched_later && can_leader_watch_later {
+        if self.is_watched_later {
             summary
                 .clauses
                 .push("still watching the routes for 10 minutes".to_owned());

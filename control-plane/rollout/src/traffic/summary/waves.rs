@@ -7,7 +7,6 @@
 //! A summary is a list of `clauses`. Its `notes` repeat some of them by kind: as warnings, as
 //! remarks, or as gaps, which say what was not checked.
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::plural::count;
 use kctl_protocol::spec::KongRole;
@@ -22,7 +21,7 @@ use super::measurements::{
 };
 use super::protocols::describe_silence;
 use super::routes::RouteCoverage;
-use super::{OLDER_MEMBER, TrafficSummary, UNCHECKED};
+use super::{TrafficSummary, UNCHECKED};
 use crate::fleet::Liveness;
 use crate::round::PlanningRound;
 use crate::traffic::changed_node::ChangedNode;
@@ -50,10 +49,6 @@ pub(super) fn describe_release(round: &PlanningRound<'_>, wave: &OperationStep) 
     }
 
     let mut summary = match policy.traffic {
-        // Below this level, a member of the control plane is too old to check traffic.
-        TrafficCheck::Off if round.state.feature_level < FeatureLevel::THREE => {
-            TrafficSummary::unchecked(OLDER_MEMBER)
-        }
         TrafficCheck::Off => TrafficSummary::unchecked(UNCHECKED),
         TrafficCheck::Report | TrafficCheck::Enforce => {
             // The summary names the findings, what got worse, even if the policy ignores them.
@@ -125,7 +120,7 @@ fn describe_traffic(
 
     add_unknown_routes(&mut summary, &nodes);
     // Says whether the leader goes on watching the routes after the operation.
-    routes.add_later_watch(&mut summary, round.state);
+    routes.add_later_watch(&mut summary);
     // A probe helps if no request has surely run the plugin. But it speaks only HTTP.
     let would_probe_help = !routes.has_certain_requests() && !routes.has_only_stream_routes();
     if would_probe_help && could_add_probe(round, &nodes) {

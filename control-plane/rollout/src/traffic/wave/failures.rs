@@ -14,10 +14,10 @@ use kctl_state::state::operation::{NodeStep, NodeVerdict, OnFailure, Operation, 
 use kctl_state::state::progress::settle_command;
 
 use super::{find_agent_counts, passed_waves};
+use crate::on_failure;
 use crate::round::PlanningRound;
 use crate::traffic::lua_errors;
 use crate::traffic::watch::TrafficWatch;
-use crate::{older_releases, on_failure};
 
 /// Plans the reaction to harm and to failed probes, if there are any.
 pub(crate) fn plan_stop(
@@ -74,11 +74,8 @@ fn fail_for_earlier_wave(round: &PlanningRound<'_>, watch: &TrafficWatch<'_>) ->
 /// Whether the operation has paused before because `node` failed with `code`.
 fn was_paused_for(operation: &Operation, node: &NodeId, code: &Code) -> bool {
     let notes = &operation.interventions.notes;
-    notes.iter().any(|note| match &note.failure {
-        Some(failure) => failure.node == *node && failure.code == *code,
-        // An older kctl recorded the failure only in the text of the reason.
-        None => older_releases::is_pause_for(&note.reason, node, code),
-    })
+    let mut failures = notes.iter().flat_map(|note| &note.failure);
+    failures.any(|failure| failure.node == *node && failure.code == *code)
 }
 
 /// Finds the verified nodes of a wave on which the release does harm, or a probe has failed.

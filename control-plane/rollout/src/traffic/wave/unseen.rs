@@ -6,7 +6,6 @@
 //! - An agent cannot read Kong's logs. That lasts until a person acts, so the operation pauses.
 
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongState};
@@ -86,9 +85,7 @@ pub(crate) fn needs_evidence(round: &PlanningRound<'_>, wave: &OperationStep) ->
 
 /// Pauses once. A person who resumes without mending the fault goes on without the check.
 fn pause_for_log_fault(round: &PlanningRound<'_>, node: &NodeId, fault: &str) -> Option<Decision> {
-    // Each pause leaves a note in the operation. Below this level, the note lacks the cause, which
-    // `has_paused` needs.
-    if round.state.feature_level < FeatureLevel::FIVE || Mutant::BlindWavePasses.is_planted() {
+    if Mutant::BlindWavePasses.is_planted() {
         return None;
     }
     let notes = &round.operation.interventions.notes;

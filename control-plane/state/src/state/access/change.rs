@@ -8,7 +8,6 @@
 use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::time::Timestamp;
 
@@ -158,13 +157,10 @@ fn create_token(
 
 fn is_at_token_limit(state: &ClusterState, now: Timestamp, limit: usize) -> bool {
     let tokens = state.access.tokens.values();
-    match state.feature_level {
-        // Older versions of kctl had one fixed limit, and also counted ended tokens. Their logs
-        // must replay as they first did, so their feature levels keep that rule.
-        FeatureLevel::ONE | FeatureLevel::TWO => {
-            tokens.filter(|token| is_kept(token, now)).count() >= MAX_TOKENS
-        }
-        _ => tokens.filter(|token| token.is_valid(now)).count() >= limit,
+    if state.former_format.limits_only_valid_tokens() {
+        tokens.filter(|token| token.is_valid(now)).count() >= limit
+    } else {
+        tokens.filter(|token| is_kept(token, now)).count() >= MAX_TOKENS
     }
 }
 
@@ -175,8 +171,7 @@ fn is_kept(token: &TokenRecord, now: Timestamp) -> bool {
 
 fn forget_ended_tokens(state: &mut ClusterState, now: Timestamp) {
     // Only its record keeps the leader from registering a revoked token of `node_tokens` again.
-    // Logs of lower feature levels must replay as they first did.
-    let spares_unlimited = state.feature_level >= FeatureLevel::SEVEN;
+    let spares_unlimited = state.former_format.spares_revoked_unlimited_tokens();
     let goes_last = |token: &TokenRecord| spares_unlimited && token.revoked && token.is_unlimited();
 
     let tokens = &mut state.access.tokens;
@@ -253,6 +248,9 @@ fn record_join(
 
 #[cfg(test)]
 mod tests {
+    use kctl_protocol::format::Format;
+
+    use crate::state::format_migration::FormerFormat;
     use kctl_protocol::certificate::UNLIMITED_USES;
 
     use super::*;
@@ -283,7 +281,7 @@ mod tests {
     }
 
     fn state_with_tokens(count: usize, ttl_ms: u64) -> ClusterState {
-        let mut state = ClusterState::at_supported_level();
+        let mut state = ClusterState::default();
         state.access = AccessState {
             required: true,
             tokens: (0..count)
@@ -326,9 +324,9 @@ mod tests {
             revoked: true,
             ..token(purpose, VALID_TTL_MS)
         };
-        for (level, is_spared) in [(FeatureLevel::SIX, false), (FeatureLevel::SEVEN, true)] {
+        for (format, is_spared) in [(Format(6), false), (Format::CURRENT, true)] {
             let mut state = state_with_tokens(MAX_STORED_TOKENS, EXPIRED_TTL_MS);
-            state.feature_level = level;
+            state.former_format = FormerFormat::of(format);
             // Of tokens of equal age, this id comes first.
             state.access.tokens.insert("0".into(), revoked.clone());
 
@@ -345,34 +343,9 @@ mod tests {
     }
 
     #[test]
-    fn at_feature_level_one_expired_tokens_count_against_the_limit() {
+    fn in_format_one_expired_tokens_count_against_the_limit() {
         let mut state = state_with_tokens(MAX_TOKENS, EXPIRED_TTL_MS);
-        state.feature_level = FeatureLevel::ONE;
-        assert_eq!(
-            try_create(&mut state, ORDINARY),
-            Err(Code::TOO_MANY_TOKENS),
-            "as older members decide"
-        );
-    }
-
-    #[test]
-    fn the_audit_text_of_a_released_level_stays() {
-        let purpose = TokenPurpose::Members { uses: 1 };
-        let token = TokenRecord::new(Digest([0; 32]), purpose, String::new(), Timestamp(0), 99);
-        let change = AccessChange::CreateToken {
-            id: "t".into(),
-            token,
-        };
-
-        assert!(
-            change
-                .detail(FeatureLevel::THREE)
-                .starts_with("t: join as a member, 1 times, until")
-        );
-        assert!(
-            change
-                .detail(FeatureLevel::FOUR)
-                .starts_with("t: join as a member, 1 time, until")
-        );
+        state.former_format = FormerFormat::of(Format(1));
+        assert_eq!(try_create(&mut state, ORDINARY), Err(Code::TOO_MANY_TOKENS));
     }
 }

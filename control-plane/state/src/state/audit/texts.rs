@@ -6,8 +6,7 @@
 //! ```
 //!
 //! Every member of the control plane hashes these texts itself, so all must write the same ones. A
-//! text may therefore change only with a new feature level, the version of behaviour that all
-//! members have agreed on.
+//! text may therefore change only with a new [format](kctl_protocol::format).
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -15,7 +14,6 @@ use std::fmt::Display;
 use kctl_protocol::audit::AuditSubject;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 
@@ -124,9 +122,8 @@ pub(super) fn split_by_plugin(draft: AuditDraft, revision: &ConfigRevision) -> V
     }
 }
 
-/// Drafts the record of a command with the texts of feature level `level`. [`Command`] documents
-/// what each command does.
-pub(super) fn describe_command(command: &Command, level: FeatureLevel) -> AuditDraft {
+/// Drafts the record of a command. [`Command`] documents what each command does.
+pub(super) fn describe_command(command: &Command) -> AuditDraft {
     match command {
         Command::RegisterNode {
             node, group, boot, ..
@@ -211,7 +208,7 @@ pub(super) fn describe_command(command: &Command, level: FeatureLevel) -> AuditD
         } => AuditDraft::new(
             "operation.advance",
             operation_subject(operation),
-            describe_advance(*step, summary, level),
+            describe_advance(*step, summary),
         ),
         Command::Reroute {
             operation,
@@ -417,14 +414,12 @@ pub(super) fn describe_command(command: &Command, level: FeatureLevel) -> AuditD
         } => AuditDraft::new(change.verb(), group_subject(group), change.detail())
             .with_reason(reason),
         Command::ChangeAccess { change, reason } => {
-            AuditDraft::new(change.verb(), AuditSubject::default(), change.detail(level))
+            AuditDraft::new(change.verb(), AuditSubject::default(), change.detail())
                 .with_reason(reason)
         }
-        Command::RaiseFeatureLevel { level } => AuditDraft::new(
-            "cluster.feature-level",
-            AuditSubject::default(),
-            level.to_string(),
-        ),
+        Command::Migrate { .. } => {
+            AuditDraft::new("cluster.migrate", AuditSubject::default(), String::new())
+        }
         Command::ApproveNode {
             node,
             epoch,
@@ -462,9 +457,8 @@ fn describe_step(
     AuditDraft::new(verb, operation_subject(operation), detail)
 }
 
-fn describe_advance(step: usize, summary: &str, level: FeatureLevel) -> String {
-    // Members below level 4 write no colon, and the hash covers this text.
-    if level < FeatureLevel::FOUR || summary.is_empty() {
+fn describe_advance(step: usize, summary: &str) -> String {
+    if summary.is_empty() {
         format!("step {step} is over {summary}")
     } else {
         format!("step {step} is over: {summary}")

@@ -142,8 +142,8 @@ impl<'a> PartEffect<'a> {
         }
     }
 
-    /// The edits of the plugin's configurations. `None` for a release, and for a revision from
-    /// below feature level 6, which recorded none.
+    /// The edits of the plugin's configurations. `None` for a release, and for a revision that
+    /// recorded none.
     pub fn edits(&self) -> Option<&'a PluginEdits> {
         match self.part {
             ChangePart::Configs(revision) => revision.edits_of(self.plugin),

@@ -141,7 +141,7 @@ pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, 
 }
 
 /// Whether the rescue suspects `plugin` of the harm. It takes a whole change back, including
-/// harmless plugins. A rescue from below feature level 7 names no suspects, and blames all.
+/// harmless plugins. A rescue that names no suspects blames all.
 fn blames(rescue: &ChangeRecord, plugin: &str) -> bool {
     rescue.suspects.is_empty() || rescue.suspects.contains(plugin)
 }

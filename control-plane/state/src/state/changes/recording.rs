@@ -3,20 +3,15 @@
 //! A change is what one command did. Its steps refer to operations and revisions, its parts. A new
 //! part joins the step that lists its request id. Without such a step, it becomes a change of its
 //! own.
-//!
-//! The list is stored from feature level 6 on. For the time before, [`reconstruct`] derives it.
-
-use std::collections::BTreeMap;
 
 use kctl_protocol::attention::join_names;
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::configs::HealReport;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::Purpose;
 
 use super::effects::ChangePart;
-use super::{ChangeRecord, ChangeStep, KEPT_CHANGES, forget_oldest, next_number};
+use super::{ChangeRecord, ChangeStep, forget_oldest, next_number};
 use crate::state::LogStamp;
 use crate::state::command::Event;
 use crate::state::configs::{ConfigRevision, Configs};
@@ -25,7 +20,7 @@ use crate::state::operation::{Operation, OperationKind, RequestKey};
 
 /// Records the operations and revisions that a command of `author` has just added.
 pub(in crate::state) fn record_parts(state: &mut ClusterState, author: &str, events: &[Event]) {
-    if state.feature_level < FeatureLevel::SIX {
+    if !state.former_format.records_changes() {
         return;
     }
     for event in events {
@@ -90,63 +85,12 @@ pub(in crate::state) fn record_repair(
     forget_oldest(state, group);
 }
 
-/// Gives each group its history when the cluster reaches feature level 6.
-pub(in crate::state) fn record_earlier_changes(state: &mut ClusterState) {
-    let histories: Vec<_> = state
-        .groups
-        .iter()
-        .map(|(name, group)| reconstruct(state, name, group))
-        .collect();
-    for (group, changes) in state.groups.values_mut().zip(histories) {
-        group.changes = changes;
-    }
-}
-
-/// Derives changes from the kept operations and revisions, with the authors of the audit log. Each
-/// step of an earlier `apply` becomes a change of its own, because nothing links them.
-pub(super) fn reconstruct(
-    state: &ClusterState,
-    name: &GroupName,
-    group: &Group,
-) -> Vec<ChangeRecord> {
-    let operations = state
-        .operations
-        .values()
-        .filter(|operation| operation.group == *name);
-    let mut parts: Vec<_> = operations.map(ChangePart::Release).collect();
-    parts.extend(group.configs.revisions.iter().map(ChangePart::Configs));
-    parts.sort_by_key(ChangePart::began_at);
-
-    let authors: BTreeMap<_, _> = state
-        .audit
-        .recent
-        .iter()
-        .filter(|record| !record.request_id.is_empty())
-        .map(|record| (record.request_id.as_str(), record.who.as_str()))
-        .collect();
-    let author_of = |request_id: &str| authors.get(request_id).copied().unwrap_or_default();
-
-    let mut changes = Vec::new();
-    for part in parts {
-        match part {
-            ChangePart::Release(operation) => {
-                add_operation(&mut changes, operation, author_of(operation.command_id()));
-            }
-            ChangePart::Configs(revision) => {
-                add_revision(
-                    &mut changes,
-                    &group.configs,
-                    revision,
-                    author_of(&revision.request.id),
-                );
-            }
-        }
-    }
-    changes.split_off(changes.len().saturating_sub(KEPT_CHANGES))
-}
-
 /// Adds the operation to its step, after creating a change for it if it has no step.
-fn add_operation(changes: &mut Vec<ChangeRecord>, operation: &Operation, author: &str) {
+pub(in crate::state) fn add_operation(
+    changes: &mut Vec<ChangeRecord>,
+    operation: &Operation,
+    author: &str,
+) {
     // A rehearsal changes nothing.
     if operation.policy.rehearsal_only {
         return;
@@ -176,7 +120,7 @@ fn add_operation(changes: &mut Vec<ChangeRecord>, operation: &Operation, author:
 }
 
 /// Like [`add_operation`], for a revision.
-fn add_revision(
+pub(in crate::state) fn add_revision(
     changes: &mut Vec<ChangeRecord>,
     configs: &Configs,
     revision: &ConfigRevision,

@@ -14,7 +14,6 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::time::Timestamp;
 
@@ -94,14 +93,13 @@ pub fn is_suspended(state: &ClusterState, group: &Group, plugin: &str) -> bool {
     is_first_install || is_being_removed
 }
 
-/// Whether kctl manages configurations of the operation's plugin that are not outdated. Always
-/// false below feature level 5, where operations do not wait for configurations.
+/// Whether kctl manages configurations of the operation's plugin that are not outdated.
 pub(in crate::state) fn has_managed_configs(state: &ClusterState, operation: &Operation) -> bool {
     let Some(group) = state.groups.get(&operation.group) else {
         return false;
     };
     let plugin = operation.plugin.as_str();
-    state.feature_level >= FeatureLevel::FIVE
+    state.former_format.ties_operations_to_configs()
         && group.configs.newest().is_some_and(|newest| {
             newest.plugins.contains(plugin) && !is_outdated(group, plugin, newest.at)
         })
@@ -192,7 +190,7 @@ pub(in crate::state) fn end_operation(state: &mut ClusterState, operation: &Oper
     let plugin = operation.plugin.to_string();
     group.configs.finishing.remove(&plugin);
 
-    if state.feature_level >= FeatureLevel::FIVE
+    if state.former_format.ties_operations_to_configs()
         && let Some(at) = reinstalled_at(group, &plugin)
     {
         let Configs {

@@ -82,7 +82,6 @@ fn copy_excerpt(state: &ClusterState, node: &NodeId, group: &GroupName) -> Clust
         epoch: state.epoch,
         generation: state.generation,
         clock: state.clock,
-        feature_level: state.feature_level,
         approved: copy_entries(&state.approved, [node]),
         groups,
         operations,

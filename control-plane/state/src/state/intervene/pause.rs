@@ -80,8 +80,6 @@ fn describe_pause(
     failed_node: Option<NodeId>,
 ) -> InterventionNote {
     let reason = match cause {
-        // Keep this format. Older notes have no `failure` field, so
-        // `kctl_rollout::older_releases::is_pause_for` recognizes them by this text.
         PauseCause::Failure(failure) => format!("{} {}", failure.code, failure.message),
         PauseCause::Wave(wave) => format!("after wave {wave}"),
         PauseCause::Step(kind) => format!("after {}", kind.as_str()),

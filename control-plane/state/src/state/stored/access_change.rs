@@ -1,11 +1,10 @@
 //! The commands that change tokens and certificate authorities, and their texts in the audit log.
 
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::access::{SealedAuthority, TokenPurpose, TokenRecord};
+use super::access::{SealedAuthority, TokenRecord};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
@@ -60,15 +59,6 @@ pub enum AccessChange {
 }
 
 impl AccessChange {
-    /// Whether the change needs members that know ephemeral nodes and their tokens.
-    pub(in crate::state) fn is_for_ephemeral_nodes(&self) -> bool {
-        match self {
-            // Ephemeral nodes join with a token that has no limit on its uses.
-            Self::CreateToken { token, .. } => token.is_unlimited(),
-            other => matches!(other, Self::RedeemEphemeral { .. }),
-        }
-    }
-
     /// The verb of the audit record.
     pub(in crate::state) fn verb(&self) -> &'static str {
         match self {
@@ -83,15 +73,13 @@ impl AccessChange {
         }
     }
 
-    /// The detail of the audit record. The audit log hashes it, so all members must use the same
-    /// words: those of `level`, the feature level that the whole cluster supports.
-    pub(in crate::state) fn detail(&self, level: FeatureLevel) -> String {
+    /// The detail of the audit record.
+    pub(in crate::state) fn detail(&self) -> String {
         match self {
             Self::Secure { id, token, .. }
             | Self::CreateToken { id, token }
             | Self::ExchangeToken { id, token, .. } => {
-                let purpose = describe_purpose(&token.purpose, level);
-                format!("{id}: {purpose}, until {}", token.expires_at)
+                format!("{id}: {}, until {}", token.purpose, token.expires_at)
             }
             Self::RevokeToken { id } => id.clone(),
             Self::Redeem { id, subject, .. } => format!("{id}: {subject}"),
@@ -99,16 +87,4 @@ impl AccessChange {
             Self::Require | Self::AddAuthority { .. } | Self::RetireAuthorities => String::new(),
         }
     }
-}
-
-fn describe_purpose(purpose: &TokenPurpose, level: FeatureLevel) -> String {
-    let is_single_use = matches!(
-        purpose,
-        TokenPurpose::Nodes { uses: 1, .. } | TokenPurpose::Members { uses: 1 }
-    );
-    if level < FeatureLevel::FOUR && is_single_use {
-        // Older members write "1 times", so add an "s" to "1 time" to get the same hash.
-        return format!("{purpose}s");
-    }
-    purpose.to_string()
 }

@@ -23,7 +23,7 @@ pub struct ChangeRecord {
     /// A key for the result that the command asks for: a hash of the state that `kctl apply` wants,
     /// or the subject of an undo. A repeated command has the same key, and joins this change.
     pub intent: Option<String>,
-    /// Empty if the change is older than feature level 6, and the audit log had forgotten it.
+    /// Empty if it is not known.
     pub author: String,
     pub reason: String,
     pub at: Timestamp,
@@ -31,8 +31,8 @@ pub struct ChangeRecord {
     pub undoes: Option<u32>,
     /// It is an undo that began while clients were harmed.
     pub is_rescue: bool,
-    /// For a rescue: the plugins that may have caused the harm. If empty, as always below feature
-    /// level 7, all plugins of the undone change are suspected.
+    /// For a rescue: the plugins that may have caused the harm. If empty, all
+    /// plugins of the undone change are suspected.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub suspects: BTreeSet<String>,
     pub steps: Vec<ChangeStep>,
@@ -132,7 +132,7 @@ impl ChangeRecord {
 }
 
 impl ChangeStep {
-    pub(in crate::state) fn writes_configs(&self) -> bool {
+    pub fn writes_configs(&self) -> bool {
         matches!(
             self.kind,
             ChangeStepKind::Configure | ChangeStepKind::Revert

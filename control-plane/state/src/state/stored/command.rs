@@ -7,8 +7,6 @@
 //!
 //! A [`Grant`] is the log position of the command that allowed a node to act. The node quotes it in
 //! its report, and a field `answer` holds that quoted grant.
-//!
-//! A [`FeatureLevel`] is a version of behaviour that all members support.
 
 mod event;
 
@@ -17,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::configs::HealReport;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::rehearsal::RehearsalReport;
@@ -39,6 +36,7 @@ use super::operation::{
 };
 use super::pruning::PruneRecord;
 use super::sealing::Sealing;
+use crate::state::format_migration::Migration;
 
 pub use event::Event;
 
@@ -77,7 +75,7 @@ pub enum Command {
     },
     /// A majority of members has stored the release's files, so it enters the catalogue.
     RegisterRelease { release: Release },
-    /// Deletes releases of a plugin from the catalogue, all or none. From feature level 5.
+    /// Deletes releases of a plugin from the catalogue, all or none.
     PruneReleases {
         plugin: PluginName,
         /// Their versions, by digest.
@@ -86,19 +84,18 @@ pub enum Command {
         gives_up_undo: bool,
         reason: String,
     },
-    /// Like `PruneReleases`, but for all plugins of a request, whose id the state remembers. From
-    /// feature level 6.
+    /// Like `PruneReleases`, but for all plugins of a request, whose id the state remembers.
     PruneBatch {
         record: PruneRecord,
         gives_up_undo: bool,
         reason: String,
     },
-    /// Starts an operation. The leader has already expanded it into steps, so that members of
-    /// different versions cannot expand it differently.
+    /// Starts an operation. The leader has already expanded it into steps, so that a later
+    /// version replays the same steps.
     StartOperation { operation: Box<Operation> },
     /// Starts all of these operations, or none.
     StartBatch { operations: Vec<Operation> },
-    /// Records a change whose steps the leader will start. From feature level 6.
+    /// Records a change whose steps the leader will start.
     StartChange {
         group: GroupName,
         change: Box<ChangeRecord>,
@@ -150,10 +147,10 @@ pub enum Command {
         operation: OperationId,
         from: usize,
         summary: String,
-        /// The part of `summary` that says what was checked on traffic. From feature level 5.
+        /// The part of `summary` that says what was checked on traffic.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         checked: Option<String>,
-        /// The figures behind `checked`. From feature level 7.
+        /// The figures behind `checked`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         traffic_notes: Option<Box<TrafficNotes>>,
         /// The grant under which the applier scanned Kong and found no entity of the plugin. If the
@@ -226,7 +223,7 @@ pub enum Command {
         operation: OperationId,
         from: usize,
         cause: PauseCause,
-        /// The node whose failure is the cause. From feature level 5.
+        /// The node whose failure is the cause.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failed_node: Option<NodeId>,
     },
@@ -327,8 +324,8 @@ pub enum Command {
         change: Box<AccessChange>,
         reason: String,
     },
-    /// All members support this level. It never falls again.
-    RaiseFeatureLevel { level: FeatureLevel },
+    /// Brings the state of an earlier release to the current format.
+    Migrate { migration: Migration },
     /// All members have a new key in their `sealing_key_file`.
     ChangeSealingKey {
         sealing: Sealing,

@@ -75,10 +75,10 @@ pub struct ConfigRevision {
     /// Set once Kong has the set. Holds the configurations that Kong rejected, by id, with its
     /// messages.
     pub applied: Option<BTreeMap<String, Failure>>,
-    /// `None` below feature level 4.
+    /// `None` if kctl did not check the traffic yet when it made the revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<RevisionWatch>,
-    /// What the revision changes in Kong. This and the next fields are set from feature level 6.
+    /// What the revision changes in Kong. `None` if kctl did not record that yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edits: Option<RevisionEdits>,
     /// For an undo that takes back the edits of one revision and keeps later ones: that revision.
@@ -103,8 +103,7 @@ pub struct RevisionEdits {
     /// The revision only puts kctl's tag on configurations. No undo takes that back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_adopts: bool,
-    /// The revision restores kctl's values where others had changed them. This and the next fields
-    /// are set from feature level 7.
+    /// The revision restores kctl's values where others had changed them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_repair: bool,
     /// For an automatic undo: descriptions, without values, of what it did not take back because
@@ -194,18 +193,16 @@ pub struct RevisionWatch {
     pub written_at: Option<Timestamp>,
     pub outcome: Option<WatchOutcome>,
     /// The old and new scopes of the configurations that the revision creates, changes or deletes.
-    /// From feature level 5. Below level 6, it is empty once the watch has an outcome.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub scopes: BTreeSet<RouteScope>,
     /// The same scopes by [`EditSummary::scope`], if agents also report each on its own. That tells
-    /// which edits can have caused [`Denials`]. This and the next field are set from feature level
-    /// 6.
+    /// which edits can have caused [`Denials`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub separate_scopes: BTreeMap<String, RouteScope>,
     /// A person has said that denials are intended, before or after the watch.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_denials: bool,
-    /// Limits each wait for traffic, in place of the group's setting. From feature level 6.
+    /// Limits each wait for traffic, in place of the group's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_watch_ms: Option<u64>,
 }
@@ -214,7 +211,6 @@ pub struct RevisionWatch {
 pub struct WatchOutcome {
     /// What was checked, and what could not be.
     pub checked: String,
-    /// From feature level 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic_notes: Option<Box<TrafficNotes>>,
     /// Clients are served worse, in a way that may be intended.
@@ -223,7 +219,6 @@ pub struct WatchOutcome {
     pub harm: Option<Failure>,
     /// Why the leader has given up the undo.
     pub undo_failure: Option<Failure>,
-    /// From feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denials: Option<Denials>,
 }
@@ -246,17 +241,6 @@ impl ConfigRevision {
         self.edits.as_ref().is_some_and(|edits| edits.is_repair)
     }
 
-    pub(in crate::state) fn needs_level_seven(&self) -> bool {
-        self.edits.as_ref().is_some_and(|edits| {
-            edits.is_repair
-                || !edits.kept.is_empty()
-                || !edits.completes.is_empty()
-                || !edits.meets_drift.is_empty()
-                || edits.has_former_edits
-                || edits.lists_deleted
-        })
-    }
-
     pub fn edits_of(&self, plugin: &str) -> Option<&PluginEdits> {
         self.edits.as_ref()?.by_plugin.get(plugin)
     }
@@ -270,7 +254,6 @@ impl ConfigRevision {
     /// and no person has accepted denials. The watch of an undo is never enforced, because an undo
     /// may close a route that the undone change had opened.
     pub fn checks_denials(&self) -> bool {
-        // Only a revision of feature level 6 has edits.
         let has_edits = self
             .edits
             .as_ref()

@@ -1,4 +1,4 @@
-//! The migrations of plugins that have run in a group's database. From feature level 6.
+//! The migrations of plugins that have run in a group's database.
 //!
 //! A migration's first part runs before Kong loads its release. Its teardown, which deletes what
 //! former releases read, runs once all nodes have that release.

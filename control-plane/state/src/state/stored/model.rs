@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
@@ -36,6 +35,7 @@ use super::pruning::PruneRecord;
 use super::sealing::Sealing;
 use super::target::Target;
 use super::window::Window;
+use crate::state::format_migration::FormerFormat;
 
 pub use node::{
     Decommissioning, Ephemeral, Node, NodeFacts, NodeTombstone, has_admin_api,
@@ -84,13 +84,13 @@ pub struct ClusterState {
     pub gone: BTreeMap<NodeId, NodeTombstone>,
     #[serde(default)]
     pub access: AccessState,
-    /// The version of behaviour that all members support.
-    #[serde(default, skip_serializing_if = "FeatureLevel::is_first")]
-    pub feature_level: FeatureLevel,
+    /// A snapshot has the format in its first byte.
+    #[serde(skip)]
+    pub former_format: FormerFormat,
     /// Set once all members have the same key in a file. `sealing_key` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealing: Option<Sealing>,
-    /// The newest requests to delete releases, oldest first. From feature level 6.
+    /// The newest requests to delete releases, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prunes: Vec<PruneRecord>,
 }
@@ -133,7 +133,7 @@ impl Default for ClusterState {
             audit: Audit::default(),
             gone: BTreeMap::new(),
             access: AccessState::default(),
-            feature_level: FeatureLevel::ONE,
+            former_format: FormerFormat::default(),
             sealing: None,
             prunes: Vec::new(),
         }
@@ -169,14 +169,13 @@ pub struct Group {
     /// Public keys. If there are any, only releases that one of them signed may be installed.
     #[serde(default)]
     pub signers: BTreeSet<String>,
-    /// The migrations that have run in the database; removed plugins are included. From feature
-    /// level 6.
+    /// The migrations that have run in the database; removed plugins are included.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub migrations: BTreeMap<PluginName, Vec<AppliedMigration>>,
-    /// What the latest commands did, oldest first. From feature level 6.
+    /// What the latest commands did, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<ChangeRecord>,
-    /// Limits each wait for traffic, unless a change has its own limit. From feature level 6.
+    /// Limits each wait for traffic, unless a change has its own limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_watch_ms: Option<u64>,
 }
@@ -232,6 +231,11 @@ pub struct RequestRecord {
 }
 
 impl ClusterState {
+    /// Whether no command has changed the state yet.
+    pub fn is_new(&self) -> bool {
+        self.audit.count == 0
+    }
+
     /// Notes that the command at `at` may have changed the desired state of some node.
     pub(crate) fn mark_specs_changed(&mut self, at: LogStamp) {
         self.generation = at.index;

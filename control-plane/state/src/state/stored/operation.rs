@@ -114,10 +114,9 @@ pub struct Operation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub churn: Option<Churn>,
     /// The comparison of both releases on test requests in temporary Kongs, if one is needed.
-    /// Clusters below feature level 5 never set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsal: Option<RehearsalState>,
-    /// Set if a group with a database gets another release. From feature level 6.
+    /// Set if a group with a database gets another release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrations: Option<Box<MigrationPlan>>,
 }
@@ -350,6 +349,5 @@ impl Operation {
 }
 
 /// Separates the parts of an [`OperationStep::summary`] such as "1/1 node runs it; traffic: 250
-/// requests". Older members of the control plane split the summary at this text, so it must not
-/// change.
+/// requests".
 pub const TRAFFIC_SEPARATOR: &str = "; traffic: ";

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use kctl_admission::change::plan_undo;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1;
 use kctl_protocol::routes::{
     ROUTE_WATCH_MS, RouteCounts, RouteKey, RouteLabel, RouteLedger, RouteReport, RouteScope,
@@ -222,7 +221,6 @@ impl Gateway {
 
     fn sources(&self) -> ViewSources<'_> {
         ViewSources {
-            masker: None,
             state: &self.cluster.state,
             fleet: &self.cluster.fleet,
             report: &self.report,
@@ -343,32 +341,24 @@ fn accepted_denials_are_no_problem_and_their_undo_is_no_rescue() {
         revisions: BTreeSet::from([1]),
         reason: String::new(),
     };
-    assert_eq!(accept.level(), FeatureLevel::SIX);
     gateway.cluster.apply(accept).unwrap();
     assert!(gateway.list_fixes().is_empty());
     assert!(!gateway.is_undo_a_rescue());
 }
 
 #[test]
-fn a_group_can_have_denials_undone_from_level_six() {
+fn a_group_can_have_denials_undone() {
     let mut gateway = Gateway::new();
     let setting = Command::ChangeGroup {
         group: group(),
         change: GroupChange::UndoDenials(true),
         reason: String::new(),
     };
-    assert_eq!(setting.level(), FeatureLevel::SIX);
     gateway.cluster.apply(setting).unwrap();
 
-    let outcome = gateway.change(edit_shop(1), DENIES_SHOP);
+    gateway.change(edit_shop(1), DENIES_SHOP);
     assert_eq!(
         gateway.cluster.newest().undo_due().unwrap().code,
         Code::CONFIG_DENIES
     );
-    let conclusion = Command::ConcludeWatch {
-        group: group(),
-        revision: 1,
-        outcome,
-    };
-    assert_eq!(conclusion.level(), FeatureLevel::SIX);
 }

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use kctl_admission::Decision;
 use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
@@ -56,9 +55,7 @@ impl World {
         self.rehearses = true;
         for (node, agent) in &mut self.agents {
             agent.finds = report.clone();
-            if let Some(report) = self.fleet.reports.get_mut(node) {
-                report.build.level = Some(FeatureLevel::SUPPORTED);
-            }
+            if let Some(report) = self.fleet.reports.get_mut(node) {}
         }
     }
 

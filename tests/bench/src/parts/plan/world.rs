@@ -116,7 +116,6 @@ fn admit_install(state: &ClusterState, number: usize) -> Box<Operation> {
         ..Default::default()
     };
     let sources = ViewSources {
-        masker: None,
         state,
         fleet: &Fleet::default(),
         report: &Default::default(),

@@ -6,6 +6,7 @@
 //! The certificates and tokens in the data are never compared with the clock, so the tests outlive
 //! them.
 
+mod killed;
 mod local;
 mod paused;
 mod protocol;
@@ -24,7 +25,7 @@ use kctl_net::tls::{Alpn, Authority, CERTIFICATE_LIFETIME, Keys, Material, Token
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::certificate::CertificateSubject;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
+use kctl_protocol::format::Format;
 use kctl_protocol::proto::v1::{AuditRequest, ChangeView, ConfigComparison};
 use kctl_raft::{Consensus, ConsensusConfig, Sled};
 use kctl_state::state::{ClusterState, Command, LogStamp, apply};
@@ -236,7 +237,10 @@ fn decode_untyped(state: &[u8]) -> Value {
     }
 
     // The MessagePack value follows a header of one byte.
-    json(rmpv::decode::read_value(&mut &state[1..]).unwrap())
+    let mut fields = json(rmpv::decode::read_value(&mut &state[1..]).unwrap());
+    // The header says the same.
+    fields.as_object_mut().unwrap().remove("\"feature_level\"");
+    fields
 }
 
 #[test]
@@ -253,6 +257,7 @@ fn a_backup_opens_and_loses_no_field() {
             .unwrap();
 
         let state = inspect(&backup.path(file)).unwrap().state;
+        assert_eq!(state.encoded().unwrap()[0], stored[0], "{commit}");
         assert_no_field_lost(
             &decode_untyped(&stored),
             &decode_untyped(&state.encoded().unwrap()),
@@ -281,9 +286,8 @@ async fn every_log_replays_to_the_state_that_the_release_had() {
 fn operations_history_and_audit_show_what_the_release_showed() {
     for commit in RELEASES {
         let released = ReleaseArchive::unpack(commit);
-        let state = &inspect(&released.path("backup.tar")).unwrap().state;
+        let state = &migrate(inspect(&released.path("backup.tar")).unwrap().state);
         let sources = ViewSources {
-            masker: None,
             state,
             fleet: &Default::default(),
             report: &Default::default(),
@@ -311,11 +315,9 @@ fn operations_history_and_audit_show_what_the_release_showed() {
             .lines()
             .map(|line| serde_json::from_str::<Value>(line).unwrap())
             .collect();
-        assert_no_field_lost(
-            &recorded,
-            &kctl_views::audit(state, state.clock, &AuditRequest::default()).records,
-            commit,
-        );
+        let mut records = kctl_views::audit(state, state.clock, &AuditRequest::default()).records;
+        assert_eq!(records.pop().unwrap().verb, "cluster.migrate");
+        assert_no_field_lost(&recorded, &records, commit);
 
         let file = released.path("audit.jsonl");
         kctl_tests::daemon::Workstation::default()
@@ -326,7 +328,6 @@ fn operations_history_and_audit_show_what_the_release_showed() {
 
 fn list_changes(state: &ClusterState) -> Vec<ChangeView> {
     let sources = ViewSources {
-        masker: None,
         state,
         fleet: &Default::default(),
         report: &Default::default(),
@@ -335,43 +336,30 @@ fn list_changes(state: &ClusterState) -> Vec<ChangeView> {
     sources.changes(&"default".parse().unwrap(), |_| true)
 }
 
-/// Raises the feature level, as the leader does once all members run this build.
-fn raise_to_supported_level(state: &mut ClusterState) {
-    let level = FeatureLevel::SUPPORTED;
-    if state.feature_level == level {
-        return;
-    }
+/// Migrates the state as its first leader does, except for the encrypted files.
+fn migrate(mut state: ClusterState) -> ClusterState {
     let at = LogStamp {
         index: state.generation + 1,
         offset: 0,
         proposed_at: state.clock,
     };
-    apply(state, at, Command::RaiseFeatureLevel { level }).unwrap();
+    let migration = Default::default();
+    apply(&mut state, at, Command::Migrate { migration }).unwrap();
+    state
 }
 
 #[test]
-fn the_data_of_every_release_shows_the_same_changes_before_and_after_the_upgrade() {
+fn after_the_migration_all_that_a_release_did_belongs_to_a_change() {
     for (commit, file) in list_backups() {
         let released = ReleaseArchive::unpack(commit);
-        let mut state = inspect(&released.path(file)).unwrap().state;
-        let released_level = state.feature_level;
-        let before = list_changes(&state);
-        let removal = before
+        let state = migrate(inspect(&released.path(file)).unwrap().state);
+        let changes = list_changes(&state);
+        let removal = changes
             .iter()
             .find(|change| change.kind == "remove" && change.touches("gamma"))
             .expect(commit);
         assert_ne!(removal.author, "", "{commit}");
-
-        raise_to_supported_level(&mut state);
-        let mut after = list_changes(&state);
-        assert!(after.iter().any(|change| change.undoable), "{commit}");
-        // Below level 6, changes are derived from other records, and none can be undone.
-        if released_level < FeatureLevel::SIX {
-            for change in &mut after {
-                change.undoable = false;
-            }
-        }
-        assert_eq!(after, before, "{commit}");
+        assert!(removal.undoable, "{commit}");
 
         for group in state.groups.values() {
             for revision in group.history.values().flatten() {
@@ -421,8 +409,8 @@ async fn sealed_data_opens_and_tokens_keep_their_validity() {
                 "configurations",
             );
 
-            let has_level_six = state.feature_level >= FeatureLevel::SIX;
-            assert_eq!(revision.edits.is_some(), has_level_six, "{commit}");
+            let records_edits = state.format() >= Format(6);
+            assert_eq!(revision.edits.is_some(), records_edits, "{commit}");
             if let Some(edits) = &revision.edits {
                 let values = vault
                     .load_and_unseal("default/edits", &edits.values)

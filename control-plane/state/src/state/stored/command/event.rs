@@ -4,7 +4,6 @@
 //! an *applier* is the node that changes them. `refused` counts the entities that Kong rejected.
 //! `verb` names the action that was taken, such as "pause".
 
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::operation_id::OperationId;
 use serde::{Deserialize, Serialize};
@@ -158,7 +157,5 @@ pub enum Event {
     AccessChanged {
         verb: String,
     },
-    FeatureLevelRaised {
-        level: FeatureLevel,
-    },
+    Migrated,
 }

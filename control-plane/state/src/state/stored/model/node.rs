@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kctl_protocol::format::Format;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::{Grant, KongFacts, KongState};
 use kctl_protocol::time::Timestamp;
@@ -140,7 +141,7 @@ impl Node {
     }
 }
 
-/// The facts about a node's Kong that decisions need. They are replicated; data that changes often
+/// The facts about a node's Kong and agent that decisions need. They are replicated; data that changes often
 /// stays in memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
@@ -149,6 +150,9 @@ pub struct NodeFacts {
     pub datastore: String,
     /// For how long a read replica of the database may still show a deleted entity; 0 without one.
     pub propagation_ms: u64,
+    /// The format of the node's agent, if the members have another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_format: Option<Format>,
 }
 
 impl NodeFacts {
@@ -161,6 +165,7 @@ impl NodeFacts {
                 has_admin_api: kong.has_admin_api,
                 datastore: kong.datastore.clone(),
                 propagation_ms: kong.propagation_ms,
+                other_format: existing.and_then(|existing| existing.facts.other_format),
             },
         }
     }

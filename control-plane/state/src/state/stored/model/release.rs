@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kctl_protocol::digest::{Digest, FileEntry};
 use kctl_protocol::name::PluginName;
 use kctl_protocol::nginx::NginxSetting;
-use kctl_protocol::spec::{Runtime, SERVER_FILE};
+use kctl_protocol::spec::Runtime;
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,6 @@ pub struct Release {
     /// undo.
     pub retained: bool,
     /// Only dry runs have uploaded or used it. While none runs, other content may take its version.
-    /// From feature level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub provisional: bool,
     /// Modules outside of the plugin's own directory. Their paths are relative to a Lua root.
@@ -50,17 +49,6 @@ impl Release {
             .chain(&self.extras)
             .map(|file| file.size)
             .sum()
-    }
-
-    /// The path of the options for a Go plugin's server, or of a compiled library. Members and
-    /// agents below feature level 5 reject an artifact with either.
-    pub fn find_server_options_or_compiled_library(&self) -> Option<&str> {
-        let server_options = self
-            .files
-            .iter()
-            .find(|file| file.path == SERVER_FILE && !self.runtime().is_lua());
-        let library = self.extras.iter().find(|file| !file.path.ends_with(".lua"));
-        server_options.or(library).map(|file| file.path.as_str())
     }
 
     pub fn runtime(&self) -> Runtime {

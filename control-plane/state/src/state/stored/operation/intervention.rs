@@ -128,7 +128,7 @@ pub struct InterventionNote {
     pub verb: String,
     pub node: Option<NodeId>,
     pub reason: String,
-    /// Set if the policy paused the operation because a node failed. From feature level 5.
+    /// Set if the policy paused the operation because a node failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<NodeFailure>,
 }

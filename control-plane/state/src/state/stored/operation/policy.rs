@@ -63,14 +63,13 @@ pub struct Policy {
     #[serde(default, skip_serializing_if = "Purpose::is_change")]
     pub purpose: Purpose,
     /// `--dry-run --rehearse`: the operation deletes the release's files after the preflight, and
-    /// its success changes nothing in the group. From feature level 5.
+    /// its success changes nothing in the group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearsal_only: bool,
-    /// Configurations may lose the values that the release's schema has no field for. From feature
-    /// level 5.
+    /// Configurations may lose the values that the release's schema has no field for.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drops_values: bool,
-    /// Limits each wait for traffic, in place of the group's setting. From feature level 6.
+    /// Limits each wait for traffic, in place of the group's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_watch_ms: Option<u64>,
 }
@@ -94,9 +93,9 @@ word_enum! {
         /// More answers with 4xx.
         Rejections = "4xx",
         Slower = "slower",
-        /// Requests pass that the former release denied. From feature level 5.
+        /// Requests pass that the former release denied.
         Open = "open",
-        /// Every finding of the rehearsal, but no effect on traffic. From feature level 6.
+        /// Every finding of the rehearsal, but no effect on traffic.
         Rehearsal = "rehearsal",
         /// The user installs it again although it was undone for harm. Only the check of the
         /// request reads this, so no policy stores it.

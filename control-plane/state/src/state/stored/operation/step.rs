@@ -27,10 +27,10 @@ pub struct OperationStep {
     /// To save memory, nodes with equal progress may share one entry.
     pub nodes: BTreeMap<NodeId, Arc<NodeStep>>,
     pub summary: String,
-    /// The part of `summary` that says what was checked on traffic. From feature level 5.
+    /// The part of `summary` that says what was checked on traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<String>,
-    /// The figures behind `checked`. From feature level 7.
+    /// The figures behind `checked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic_notes: Option<Box<TrafficNotes>>,
     /// Number of nodes whose entries were dropped long after the operation ended, because nothing

@@ -5,14 +5,13 @@ use kctl_control_plane::access::{
     Caller, Privilege, caller, ensure_command_allowed, ensure_group_allowed, ensure_role,
 };
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_state::state::access::Role;
 use kctl_state::state::{ClusterState, Command};
 
 /// Checks for a role, for a group, for a command, and for any caller at all, in this order.
 fn run_checks() -> [Result<(), Code>; 4] {
-    let change = Command::RaiseFeatureLevel {
-        level: FeatureLevel::SUPPORTED,
+    let change = Command::Migrate {
+        migration: Default::default(),
     };
     let results = [
         ensure_role(Role::Viewer, "reading"),

@@ -1,72 +1,85 @@
-//! The gRPC protocol only grows: every released method and field keeps its name, number and type.
-//! The names matter too, because the JSON of the REST API uses them.
+//! The public gRPC API of the latest release still works, except for what CHANGELOG.md names. Each
+//! method and field keeps its name too, because the JSON of the REST API uses it.
 
 use std::collections::BTreeSet;
 
 use prost::Message as _;
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-use super::{RELEASES, ReleaseArchive};
+use super::ReleaseArchive;
+use super::local::V0_6;
 
-/// One line for each method and field.
-fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
-    let mut lines = BTreeSet::new();
-    let files = FileDescriptorSet::decode(descriptors).unwrap().file;
-    for file in files
-        .iter()
-        .filter(|file| file.package().starts_with("kctl"))
-    {
+const CHANGELOG: &str = include_str!("../../../../../../CHANGELOG.md");
+
+/// Each method as `Service/Method` and each field as `Message.field`, with its signature.
+type Declarations = BTreeSet<(String, String)>;
+
+/// Leaves out the messages in `skipped`.
+fn list_declarations(files: &[FileDescriptorProto], skipped: &BTreeSet<&str>) -> Declarations {
+    let mut declarations = Declarations::new();
+    for file in files {
         for service in &file.service {
-            lines.extend(service.method.iter().map(|method| {
+            declarations.extend(service.method.iter().map(|method| {
                 let input = (method.client_streaming(), method.input_type());
                 let output = (method.server_streaming(), method.output_type());
-                format!(
-                    "rpc {}.{}/{} {input:?} {output:?}",
-                    file.package(),
-                    service.name(),
-                    method.name()
-                )
+                let name = format!("{}/{}", service.name(), method.name());
+                (name, format!("{input:?} {output:?}"))
             }));
         }
         for message in &file.message_type {
-            add_fields(file.package(), message, &mut lines);
+            if !skipped.contains(message.name()) {
+                add_fields(message, &mut declarations);
+            }
         }
         assert!(file.enum_type.is_empty(), "list the values of enums too");
     }
-    lines
+    declarations
 }
 
-fn add_fields(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<String>) {
-    let name = format!("{scope}.{}", message.name());
-    lines.extend(message.field.iter().map(|field| {
+fn add_fields(message: &DescriptorProto, declarations: &mut Declarations) {
+    declarations.extend(message.field.iter().map(|field| {
         let oneof = field
             .oneof_index
             .map(|index| message.oneof_decl[index as usize].name());
-        format!(
-            "{name}.{} = {}: {:?} {:?} {} {oneof:?}",
-            field.name(),
+        let signature = (
             field.number(),
             field.label(),
             field.r#type(),
-            field.type_name()
-        )
+            field.type_name(),
+            oneof,
+        );
+        let name = format!("{}.{}", message.name(), field.name());
+        (name, format!("{signature:?}"))
     }));
-
     for nested in &message.nested_type {
-        add_fields(&name, nested, lines);
+        add_fields(nested, declarations);
     }
 }
 
+fn decode_public_files(descriptors: &[u8]) -> Vec<FileDescriptorProto> {
+    let mut files = FileDescriptorSet::decode(descriptors).unwrap().file;
+    files.retain(|file| file.package() == "kctl.v1");
+    files
+}
+
+fn list_messages(files: &[FileDescriptorProto]) -> BTreeSet<&str> {
+    let messages = files.iter().flat_map(|file| &file.message_type);
+    messages.map(DescriptorProto::name).collect()
+}
+
 #[test]
-fn the_protocol_only_grows() {
-    let current = declarations(kctl_protocol::proto::DESCRIPTORS);
-    for commit in RELEASES {
-        let recorded = declarations(
-            &std::fs::read(ReleaseArchive::unpack(commit).path("protocol.bin")).unwrap(),
-        );
-        // Guard against a comparison with nothing.
-        assert!(recorded.len() > 400, "{}", recorded.len());
-        let lost: Vec<_> = recorded.difference(&current).collect();
-        assert!(lost.is_empty(), "of {commit}: {lost:#?}");
-    }
+fn the_changelog_names_each_method_and_field_that_went() {
+    let recorded = std::fs::read(ReleaseArchive::unpack(V0_6).path("protocol.bin")).unwrap();
+    let recorded = decode_public_files(&recorded);
+    let current = decode_public_files(kctl_protocol::proto::DESCRIPTORS);
+
+    // A message goes with the last method or field that has it, and the changelog names that one.
+    let gone_messages = &list_messages(&recorded) - &list_messages(&current);
+    let recorded = list_declarations(&recorded, &gone_messages);
+    // Guard against a comparison with nothing.
+    assert!(recorded.len() > 400, "{}", recorded.len());
+
+    let mut lost = &recorded - &list_declarations(&current, &gone_messages);
+    lost.retain(|(name, _)| !CHANGELOG.contains(&format!("`{name}`")));
+    assert!(lost.is_empty(), "{lost:#?}");
 }

@@ -1,8 +1,5 @@
-//! Supports an undo across versions. Before feature level 7, kctl knew only whole configurations
-//! (entries), and no edits of single fields:
-//!
-//! - Such a revision has no edits to invert, so [`derive_edits`] reconstructs them.
-//! - Such an agent cannot revert edits, so [`expand_without_agent`] turns them into entries.
+//! Migrates the stored sets of configurations. Before format 7, a set had only whole configurations
+//! (entries). An undo needs the edits of single fields, so [`derive_edits`] reconstructs them.
 //!
 //! A [`ConfigSet`] has a group's entries at one revision. It lists the ids that kctl manages
 //! (`owned`), has to write (`changed`) and has to create (`created`). `adopted` has the original of
@@ -12,19 +9,16 @@
 use std::collections::BTreeMap;
 
 use kctl_protocol::proto::v1::{ConfigChange, ConfigFieldChange};
-use serde_json::Value;
 
 use crate::ConfigEntry;
-use crate::compare::{FieldChange, TAG, diff};
-use crate::edit::{ConfigEdit, ConfigSettings, Conflict, EditKind, FieldEdit, force, replay};
-use crate::exchange::pending::group_by_id;
-use crate::exchange::{ConfigRequest, ConfigSet, ListedConfig, Revert, SyncState};
+use crate::edit::{ConfigEdit, ConfigSettings, EditKind, FieldEdit};
+use crate::exchange::ConfigSet;
 use crate::review::overlap;
-use crate::secret::{Secrets, contains_mask};
+use crate::secret::contains_mask;
 
 /// Derives the edits of the revision that turned the set `before` into `after`. Both must be as
 /// they were stored, with `changed` and `created`. `history` has the changes that were shown for
-/// the revision; it is empty below feature level 6.
+/// the revision; it is empty before format 6.
 pub fn derive_edits(
     before: &ConfigSet,
     after: &ConfigSet,
@@ -142,82 +136,4 @@ fn parse_unmasked(field: &ConfigFieldChange) -> Option<FieldEdit> {
         before: Some(parse(&field.old)?),
         after: Some(parse(&field.new)?),
     })
-}
-
-/// Lists all fields of a derived edit for display, and marks the secret ones. There is no schema
-/// here, so all of `config` counts as secret.
-pub fn list_secret_fields(edit: &ConfigEdit) -> Vec<FieldChange> {
-    let mut values = serde_json::json!(edit.entry);
-    if let Some(fields) = values.as_object_mut() {
-        fields.retain(|name, _| !matches!(name.as_str(), "id" | "name" | "scope"));
-    }
-    let describe = |field: &FieldEdit| FieldChange {
-        path: field.path.join("."),
-        old: field.before.clone().unwrap_or_default(),
-        new: field.after.clone().unwrap_or_default(),
-        secret: Secrets::all().overlaps_secret(&field.path),
-    };
-    match &edit.kind {
-        EditKind::Create => diff(&Value::Null, &values, &Secrets::all()),
-        EditKind::Delete => diff(&values, &Value::Null, &Secrets::all()),
-        EditKind::Update(fields) => fields.iter().map(describe).collect(),
-    }
-}
-
-/// Applies the edits of `revert` in place of an agent that is too old to do so. Returns a request
-/// that writes or deletes whole entries, and the conflicts with later changes.
-///
-/// `listed` is that agent's list of all configurations, with secrets. There are no schemas here, so
-/// a field that is left at its default never conflicts.
-pub fn expand_without_agent(
-    revert: &Revert,
-    listed: &[ListedConfig],
-) -> (ConfigRequest, Vec<Conflict>) {
-    let live: BTreeMap<_, _> = listed
-        .iter()
-        .filter(|listed| !matches!(listed.state, SyncState::Foreign | SyncState::Missing))
-        .filter_map(|listed| Some((listed.entry.id.as_deref()?, &listed.entry)))
-        .collect();
-    let mut request = ConfigRequest::default();
-    let mut conflicts = Vec::new();
-    for (id, edits) in group_by_id(&revert.edits) {
-        // A listing omits kctl's tag and may spell the scope differently. Neither is a conflict.
-        let in_kong = live.get(id).map(|live| {
-            let mut entry = ConfigEntry::clone(live);
-            entry.scope.clone_from(&edits[0].entry.scope);
-            entry.tags.insert(TAG.to_owned());
-            entry
-        });
-        let mut outcome = replay(&edits, in_kong.as_ref(), None);
-        // If a later revision has deleted or re-created the configuration, report one conflict for
-        // all of it. It then stays as it is, unless the undo overwrites conflicts.
-        if revert.replaced_ids.contains(id) && outcome.result != in_kong {
-            outcome.conflicts = vec![Conflict::new(&edits[0].entry, &[])];
-            outcome.result.clone_from(&in_kong);
-        }
-        // Without drift, no other tool has written, so a later revision has caused the conflict.
-        let has_drifted = listed.iter().any(|listed| {
-            listed.entry.id.as_deref() == Some(id) && listed.state != SyncState::InSync
-        });
-        conflicts.extend(outcome.conflicts.into_iter().map(|conflict| Conflict {
-            is_from_kctl: !has_drifted,
-            ..conflict
-        }));
-        if revert.overwrites {
-            outcome.result = force(&edits, in_kong.as_ref(), None);
-        }
-        if outcome.result == in_kong {
-            continue;
-        }
-        match outcome.result {
-            Some(mut entry) => {
-                entry.tags.remove(TAG);
-                let parents = request.parents.get_or_insert_default();
-                parents.insert(id.to_owned(), edits[edits.len() - 1].parents.clone());
-                request.entries.push(entry);
-            }
-            None => drop(request.delete.insert(id.to_owned())),
-        }
-    }
-    (request, conflicts)
 }

@@ -7,14 +7,13 @@ use flate2::bufread::MultiGzDecoder;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 
-use super::error::{packing_error, read_error};
+use super::error::{packing_error, quote_name, read_error};
 use super::tree::Tree;
+use super::ustar::BLOCK;
 use super::{tar, zip};
 
-/// Bytes of a tar header.
-const BLOCK: usize = 512;
 /// The path for a read error that concerns the archive itself, and none of its entries.
-const NO_ENTRY: &str = "";
+pub(super) const NO_ENTRY: &str = "";
 /// The set-user-id and set-group-id bits of a Unix mode.
 pub(super) const SET_ID_BITS: u32 = 0o6000;
 
@@ -105,6 +104,20 @@ fn not_an_archive(head: &[u8]) -> Fault {
         None if head.is_empty() => packing_error(Code::NOT_AN_ARCHIVE, "the file is empty"),
         None => packing_error(Code::NOT_AN_ARCHIVE, "the file is neither a zip nor a tar"),
     }
+}
+
+pub(super) fn quote_path(path: &[u8]) -> String {
+    quote_name(&String::from_utf8_lossy(path))
+}
+
+/// Rejects a file that is set-user-id or set-group-id. `name` is quoted for messages.
+pub(super) fn check_mode(mode: u32, name: &str, is_directory: bool) -> Result<(), Fault> {
+    // Shared directories often carry set-group-id; only a file's bit would ever take effect.
+    if mode & SET_ID_BITS != 0 && !is_directory {
+        let message = format!("{name} is set-user-id or set-group-id");
+        return Err(packing_error(Code::MODE_NOT_ALLOWED, message));
+    }
+    Ok(())
 }
 
 /// Reads until the buffer is full or the input ends.

@@ -264,7 +264,7 @@ impl Tree {
         path::normalize(raw_path)
     }
 
-    fn check_entry_count(entry_count: usize) -> Result<(), Fault> {
+    pub fn check_entry_count(entry_count: usize) -> Result<(), Fault> {
         if entry_count <= MAX_ENTRIES {
             return Ok(());
         }

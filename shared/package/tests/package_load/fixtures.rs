@@ -198,6 +198,10 @@ impl<'a> Header<'a> {
         bytes[156] = self.kind;
         bytes[157..157 + self.link.len()].copy_from_slice(self.link);
         bytes[257..265].copy_from_slice(b"ustar\x0000");
+        if self.kind == entry_type::GNU_SPARSE {
+            bytes[257..265].copy_from_slice(b"ustar  \0");
+            bytes[483..495].copy_from_slice(b"00000000000\0"); // The size with holes.
+        }
 
         // The checksum is computed with blanks in its own field.
         bytes[148..156].copy_from_slice(b"        ");

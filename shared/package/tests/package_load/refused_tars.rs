@@ -322,10 +322,12 @@ fn oversized_entries_are_rejected() {
         ),
         (
             "a name of 10 GB",
-            Tar::default().header(&Header {
-                kind: GNU_LONG_NAME,
-                ..Header::file(b"x", 10 << 30)
-            }),
+            Tar::default()
+                .header(&Header {
+                    kind: GNU_LONG_NAME,
+                    ..Header::file(b"x", 10 << 30)
+                })
+                .data(&vec![b'a'; 1 << 20]),
             "ARCHIVE_CORRUPT",
         ),
         (
@@ -571,7 +573,14 @@ fn harmless_oddities_are_accepted() {
             kind: DIRECTORY,
             ..Header::file(b"kong/plugins/", 0)
         })
-        .pax("mtime", b"1.5")
+        .extension(
+            PAX,
+            &[
+                record("mtime", b"1.5"),
+                record("SCHILY.xattr.a", b"\x01\n\x02"),
+            ]
+            .concat(),
+        )
         .file(b"kong/plugins/probe/._handler.lua", b"\0\x05\x16\x07")
         .extension(GNU_LONG_NAME, b"kong/plugins/probe/deep.lua\0")
         .file(b"short", b"return 1")

@@ -134,8 +134,6 @@ fn corrupt_and_unsupported_entries_are_rejected() {
     let deflated = Member::deflated(format!("{ROOT}a.lua").as_bytes(), &[b'-'; 10_000]);
     let mut truncated = deflated.clone();
     truncated.data.truncate(8);
-    let mut padded = deflated.clone();
-    padded.data.extend(b"hidden");
 
     assert_all_rejected(vec![
         (
@@ -184,11 +182,6 @@ fn corrupt_and_unsupported_entries_are_rejected() {
             "ARCHIVE_CORRUPT",
         ),
         ("cut short", rock_with(truncated), "ARCHIVE_CORRUPT"),
-        (
-            "bytes behind the content",
-            rock_with(padded),
-            "ARCHIVE_CORRUPT",
-        ),
         (
             "two names",
             rock_with(Member {

@@ -279,9 +279,8 @@ fn is_private(file: &std::fs::Metadata) -> bool {
 
 /// Parses lines of 64 hex digits. Returns `None` if a line is invalid, or if there is no key.
 fn parse_sealing_keys(text: &str) -> Option<Vec<SealingKey>> {
-    const BYTE_ORDER_MARK: char = '\u{feff}';
     let mut keys = Vec::new();
-    for line in text.trim_start_matches(BYTE_ORDER_MARK).split_whitespace() {
+    for line in text.split_whitespace() {
         let bytes = hex::decode(line).ok()?;
         keys.push(SealingKey(bytes.try_into().ok()?));
     }

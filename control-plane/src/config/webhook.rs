@@ -11,7 +11,6 @@ use reqwest::Url;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
 const DEFAULT_STALLED_AFTER: Duration = Duration::from_mins(15);
 
 #[derive(Clone, Deserialize)]
@@ -48,9 +47,7 @@ pub(crate) fn invalid(why: impl fmt::Display) -> Fault {
 }
 
 fn read_file(key: &str, path: &Path) -> Result<String, Fault> {
-    let text = kctl_net::file::read_settings(path)
-        .map_err(|e| invalid(format!("cannot read {key}: {e}")))?;
-    Ok(text.trim_start_matches(BYTE_ORDER_MARK).into())
+    kctl_net::file::read_settings(path).map_err(|e| invalid(format!("cannot read {key}: {e}")))
 }
 
 impl WebhookConfig {

@@ -244,9 +244,11 @@ pub fn load(path: &Path) -> Result<SavedPlan, Fault> {
         Fault::at_path(Code::CONFIG_PLAN_INVALID, path, why)
             .hint("make a plan: kctl diff -f FILE --plan-out PLAN")
     };
-    let text = kctl_net::file::read(path, MAX_PLAN_BYTES).map_err(|e| invalid(e.to_string()))?;
+    let text = kctl_net::file::read(path, MAX_PLAN_BYTES)
+        .and_then(kctl_net::file::decode)
+        .map_err(|e| invalid(e.to_string()))?;
     let plan: SavedPlan =
-        serde_json::from_slice(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
+        serde_json::from_str(&text).map_err(|e| invalid(format!("not a plan of kctl: {e}")))?;
     if [FINGERPRINT_FORMAT, CHANGES_FORMAT].contains(&plan.kctl_plan) {
         Ok(plan)
     } else {

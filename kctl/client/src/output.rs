@@ -186,7 +186,7 @@ impl Printer {
             OutputFormat::Markdown => text(),
             OutputFormat::Json | OutputFormat::Sarif => to_pretty_json(value) + "\n",
             OutputFormat::Jsonl => to_json(value) + "\n",
-            OutputFormat::Yaml => serde_norway::to_string(value).unwrap_or_default(),
+            OutputFormat::Yaml => to_yaml(value),
             OutputFormat::Name => format!("{name}\n"),
         })
     }
@@ -264,6 +264,13 @@ pub fn warn(warnings: impl IntoIterator<Item: Display>) {
     for warning in warnings {
         note!("▲ {warning}");
     }
+}
+
+fn to_yaml<T: Serialize>(value: &T) -> String {
+    // With a JSON value between, the executable has the YAML serializer for one type only.
+    let value = serde_json::to_value(value).unwrap_or_default();
+    let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
+    serde_saphyr::to_string_with_options(&value, options).unwrap_or_default()
 }
 
 fn to_json<T: Serialize>(value: &T) -> String {

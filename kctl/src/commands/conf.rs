@@ -193,9 +193,7 @@ fn read(args: &ConfFileArgs, grammar: Grammar, subcommand: &str) -> CommandOutco
     let error = other_format.error(&args.conf);
     let conf = args.conf.display();
     let hint = match other_format {
-        WrongFileKind::Utf16(encoding) => {
-            format!("iconv -f {encoding} -t UTF-8 {conf} > {conf}.utf8")
-        }
+        WrongFileKind::Utf16 => format!("iconv -f UTF-16 -t UTF-8 {conf} > {conf}.utf8"),
         WrongFileKind::Nginx => format!("kctl conf {subcommand} --conf /etc/kong/kong.conf"),
     };
     Err(Fault::new(error.code, error.message).hint(hint).into())

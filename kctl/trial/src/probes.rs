@@ -38,8 +38,9 @@ fn read_body(argument: &str) -> Result<String, Fault> {
     let Some(path) = argument.strip_prefix('@') else {
         return Ok(argument.to_owned());
     };
+    // A body is sent byte for byte, with a byte order mark too, so it is not decoded.
     file::read(path, MAX_BODY_BYTES)
-        .and_then(file::decode)
+        .and_then(|bytes| String::from_utf8(bytes).map_err(std::io::Error::other))
         .map_err(|error| {
             Fault::new(
                 Code::SOURCE_UNREADABLE,

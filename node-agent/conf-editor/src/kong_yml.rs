@@ -23,7 +23,8 @@ use std::path::PathBuf;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
-use serde_norway::{Mapping, Value};
+use serde_json::{Map, Value};
+use serde_saphyr::{DuplicateKeyPolicy, serde_yaml};
 
 use super::kong_conf::{ConfChange, MARK, MAX_BYTES, ManagedLuaPath, too_large};
 use crate::dialect::YmlKey;
@@ -34,7 +35,7 @@ use lines::ListNotation;
 pub struct KongYml {
     text: String,
     key: YmlKey,
-    values: Mapping,
+    values: Map<String, Value>,
 }
 
 impl KongYml {
@@ -54,15 +55,19 @@ impl KongYml {
             )
         })?;
         lines::check(text)?;
-        let value: Value = serde_norway::from_str(text).map_err(|error| {
+        let options = serde_yaml! {
+            duplicate_keys: DuplicateKeyPolicy::Error,
+            with_snippet: false,
+        };
+        let value: Value = serde_saphyr::from_str_with_options(text, options).map_err(|error| {
             Failure::new(
                 Code::CONF_UNPARSABLE,
                 format!("the file is not valid YAML: {error}"),
             )
         })?;
         let values = match value {
-            Value::Mapping(values) => values,
-            Value::Null => Mapping::new(),
+            Value::Object(values) => values,
+            Value::Null => Map::new(),
             _ => return Err(unsafe_yaml("the file is not a list of `key: value` lines")),
         };
         Ok(Self {
@@ -107,7 +112,7 @@ impl KongYml {
         };
         match self.values.get(key) {
             None | Some(Value::Null) => Ok(Vec::new()),
-            Some(Value::Sequence(items)) => items
+            Some(Value::Array(items)) => items
                 .iter()
                 .map(|item| item.as_str().map(str::to_owned).ok_or_else(unmanaged))
                 .collect(),
@@ -169,7 +174,7 @@ impl KongYml {
     }
 
     /// Everything apart from the list of plugins and the Lua path.
-    fn other_settings(&self) -> Mapping {
+    fn other_settings(&self) -> Map<String, Value> {
         let mut values = self.values.clone();
         values.remove(self.key.as_str());
         if let Some(Value::String(nginx)) = values.get_mut("nginx") {

@@ -184,7 +184,7 @@ fn match_field(key: &str, expected: &Value, actual: &Value, ids: &mut IdMap) -> 
 }
 
 fn parse_yaml(text: &Value) -> Value {
-    serde_norway::from_str(text.as_str().unwrap_or_default()).unwrap()
+    serde_saphyr::from_str(text.as_str().unwrap_or_default()).unwrap()
 }
 
 /// Compares lists in any order, because their order follows from random ids.

@@ -45,7 +45,7 @@ use self::known::HEADER_FIELDS;
 use self::lines::LineTree;
 use self::nested::{Entities, PluginNode};
 use self::node::Node;
-use self::problem::{DeckProblems, FileLine, NO_PATH};
+use self::problem::{DeckProblems, NO_PATH};
 use crate::ConfigEntry;
 use crate::scope::DeclaredObject;
 
@@ -250,14 +250,7 @@ fn parse_file(
     budget: &mut Budget,
     problems: &mut DeckProblems,
 ) -> Option<Node> {
-    let text = match text::decode(bytes) {
-        Ok(text) => text,
-        Err(error) => {
-            let line = error.line;
-            problems.add_to_line(FileLine { file, line }, error.message, error.hint);
-            return None;
-        }
-    };
+    let text = text::decode(file, bytes, problems)?;
     let rendered = template::render(file, text, env, problems);
     let root = yaml::parse(file, &rendered, budget, problems)?;
     // This call only reports a root that is no map.

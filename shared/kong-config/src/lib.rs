@@ -11,7 +11,6 @@
 //! |---|---|
 //! | `deck` | What does a user's file say about plugins? |
 //! | `declarative` | How does a node's declarative file change, and is it what Kong runs? |
-//! | `yaml_limits` | Can serde read this YAML in modest time and memory? |
 //! | `schema` | Which fields does a plugin have? |
 //! | `check` | Does a configuration fit the schema? |
 //! | `fit` | Which values does a release lack the fields for? |
@@ -70,7 +69,6 @@ pub mod secret;
 pub mod unknown_fields;
 pub mod variables;
 pub mod writes;
-pub mod yaml_limits;
 
 pub use entry::ConfigEntry;
 pub use packed::PackedJson;

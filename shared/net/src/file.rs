@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use kctl_protocol::encoding;
 use tempfile::NamedTempFile;
 
 const MIB: u64 = 1 << 20;
@@ -42,9 +43,11 @@ pub fn read_settings(path: impl AsRef<Path>) -> io::Result<String> {
     read(path, MAX_SETTINGS_BYTES).and_then(decode)
 }
 
-/// Takes the bytes that were read for a text in UTF-8.
+/// [`encoding::decode`] with the error type of [`read`].
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    encoding::decode(&bytes)
+        .map(String::from)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn check_size(size: u64, limit: u64) -> io::Result<()> {

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use kctl_protocol::codes::Code;
+use kctl_protocol::encoding;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::nginx::{MAX_SETTINGS, NginxSetting, find_contradiction};
 use serde::Deserialize;
@@ -70,8 +71,8 @@ fn parse_declaration(bytes: &[u8]) -> Result<Vec<NginxSetting>, Fault> {
     if bytes.len() > MAX_BYTES {
         return Err(invalid(&format!("it has more than {MAX_BYTES} bytes")));
     }
-    let text = std::str::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8 text"))?;
-    let declared: Declaration = toml::from_str(text).map_err(|e| invalid(e.message()))?;
+    let text = encoding::decode(bytes).map_err(|e| invalid(&e.to_string()))?;
+    let declared: Declaration = toml::from_str(&text).map_err(|e| invalid(e.message()))?;
     let mut settings = Vec::new();
     for (key, values) in declared.nginx {
         let values = match values {

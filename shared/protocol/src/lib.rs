@@ -11,6 +11,7 @@
 //! `kctl_protocol::name::NodeId`. The other modules stand alone:
 //!
 //! - [`audit`]: records of changes, chained by hashes.
+//! - [`encoding`]: the bytes of a user's file as text.
 //! - [`export`]: the manifest of a directory of exported plugins.
 //! - [`time`], [`runtime`]: timestamps, and the clock and threads that a simulation can replace.
 //! - [`mutant`]: bugs that tests plant.
@@ -18,6 +19,7 @@
 //! May use: no other crate of this workspace.
 
 pub mod audit;
+pub mod encoding;
 pub mod errors;
 pub mod export;
 pub mod identifiers;

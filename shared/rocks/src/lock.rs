@@ -121,9 +121,7 @@ impl Lock {
     /// # Errors
     /// Why the text is no lock.
     pub fn parse(text: &str) -> Result<Self, String> {
-        const BYTE_ORDER_MARK: char = '\u{feff}';
-        let lock: Self = toml::from_str(text.trim_start_matches(BYTE_ORDER_MARK))
-            .map_err(|e| e.message().to_owned())?;
+        let lock: Self = toml::from_str(text).map_err(|e| e.message().to_owned())?;
         if lock.format != FORMAT {
             return Err(format!(
                 "it has format {}, and this kctl reads format {FORMAT}",

@@ -12,6 +12,7 @@ use std::io::{Cursor, Read as _};
 
 use kctl_package::lua::visit_strings;
 use kctl_package::{rock, strip_kong_prefix};
+use kctl_protocol::encoding::decode_lossy;
 use serde_json::{Map, Value, json};
 
 use crate::{RockVersion, is_name};
@@ -104,12 +105,15 @@ impl ServerManifest {
     /// # Errors
     /// Why the bytes are no manifest.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-        match bytes.trim_ascii_start() {
-            // The signature of a zip file.
-            [b'P', b'K', 3, 4, ..] => Self::from_lua(&unzip(bytes)?),
-            [b'{', ..] => Self::from_json(bytes),
-            _ => Self::from_lua(bytes),
+        // The signature of a zip file.
+        if bytes.starts_with(b"PK\x03\x04") {
+            return Self::from_lua(&unzip(bytes)?);
+        }
+        let text = decode_lossy(bytes);
+        if text.trim_start().starts_with('{') {
+            Self::from_json(&text)
+        } else {
+            Self::from_lua(text.as_bytes())
         }
     }
 
@@ -130,8 +134,8 @@ impl ServerManifest {
         }
     }
 
-    fn from_json(bytes: &[u8]) -> Result<Self, String> {
-        let json: Value = serde_json::from_slice(bytes).map_err(|e| e.to_string())?;
+    fn from_json(text: &str) -> Result<Self, String> {
+        let json: Value = serde_json::from_str(text).map_err(|e| e.to_string())?;
         // Lua's encoders write an empty table as an array.
         let is_table =
             |value: &&Value| value.is_object() || value.as_array().is_some_and(Vec::is_empty);

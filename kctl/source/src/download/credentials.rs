@@ -54,7 +54,7 @@ impl RocksCredentials {
                 .hint("a file of [rocks.credentials] has one line: USER:PASSWORD, or a token")
         };
         let text = kctl_net::file::read_settings(file).map_err(|e| invalid(e.to_string()))?;
-        let secret = text.trim_start_matches('\u{feff}').trim();
+        let secret = text.trim();
         if secret.is_empty() || secret.contains(char::is_control) {
             return Err(invalid("it is empty or has several lines".into()));
         }

@@ -89,7 +89,8 @@ fn read_lock_file(path: Option<&Path>) -> Result<Option<RockLockFile>, Fault> {
 /// `bytes` is the result of reading the lock, so that a failed read gets the same error.
 pub(super) fn parse_lock(label: &str, bytes: Result<Vec<u8>, String>) -> Result<Lock, Fault> {
     bytes
-        .and_then(|bytes| Lock::parse(&String::from_utf8_lossy(&bytes)))
+        .and_then(|bytes| kctl_net::file::decode(bytes).map_err(|e| e.to_string()))
+        .and_then(|text| Lock::parse(&text))
         .map_err(|why| {
             Fault::new(
                 Code::LOCK_MISMATCH,

@@ -10,6 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use kctl_protocol::codes::Code;
+use kctl_protocol::encoding::decode_lossy;
 use kctl_protocol::fault::Fault;
 use kctl_rocks::{MAX_MANIFEST, ServerManifest};
 use reqwest::header::HeaderMap;
@@ -373,11 +374,10 @@ fn ensure_success(url: &Url, answer: &DownloadResponse) -> Result<(), DownloadFa
 
 /// Whether the answer looks like HTML. No rock, rockspec or manifest begins with `<`.
 pub(super) fn is_web_page(answer: &DownloadResponse) -> bool {
-    let body = answer
-        .body
-        .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(&answer.body);
-    body.trim_ascii_start().starts_with(b"<")
+    /// Enough for the blank lines before a page's first tag.
+    const HEAD_BYTES: usize = 4096;
+    let head = &answer.body[..answer.body.len().min(HEAD_BYTES)];
+    decode_lossy(head).trim_start().starts_with('<')
 }
 
 /// Classifies a web page that came in place of a file. After a redirect, kctl takes it for a login

@@ -338,8 +338,10 @@ fn print_deck_file(ctx: &CommandContext, yaml: &str) -> CommandOutcome {
     if ctx.printer.is_table() {
         return ctx.printer.print_text(yaml);
     }
-    let file: Value =
-        serde_norway::from_str(yaml).map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
+    // kctl has written this text, and a large gateway would exceed the default budget.
+    let options = serde_saphyr::serde_yaml! { budget: None };
+    let file: Value = serde_saphyr::from_str_with_options(yaml, options)
+        .map_err(|e| Fault::new(Code::INTERNAL, e.to_string()))?;
     let no_text_for_tables = String::new;
     ctx.printer.print_value(&file, "config", no_text_for_tables)
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use kctl_client::output::replace_controls;
 use kctl_client::{CommandOutcome, file};
 use kctl_protocol::codes::Code;
+use kctl_protocol::encoding;
 use kctl_protocol::fault::Fault;
 use kctl_rehearsal::behaviour::format::{Behaviour, VERSION};
 use kctl_rehearsal::behaviour::{FileError, is_behaviour_file};
@@ -61,7 +62,8 @@ pub fn read(path: &Path) -> Result<Behaviour, Fault> {
         )
         .hint(format!("to write it: kctl plugin try … --save {name}"))
     })?;
-    let text = String::from_utf8(bytes).map_err(|_| invalid("is not a text in UTF-8"))?;
+    let text =
+        encoding::decode(&bytes).map_err(|error| invalid(&format!("cannot be read: {error}")))?;
     Behaviour::parse(&text).map_err(|error| match error {
         FileError::OtherKind => invalid("is neither a release nor a file of --save"),
         FileError::Damaged(reason) => {
@@ -111,5 +113,5 @@ pub fn write(path: &Path, behaviour: &Behaviour) -> CommandOutcome {
 fn read_head(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(HEAD_BYTES).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy_owned(bytes))
+    Ok(encoding::decode_lossy(&bytes).into_owned())
 }

@@ -6,32 +6,27 @@ use std::path::Path;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
-/// To count as UTF-16 without a byte order mark, more than one in this many bytes must be zero.
-const BYTES_PER_ZERO: usize = 8;
-/// Such text must also have this many times more zeros at odd offsets than at even ones, or the
-/// reverse.
-const ZERO_IMBALANCE: usize = 8;
-
 /// What a file is instead of a kong.conf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WrongFileKind {
-    /// UTF-16 text, with `iconv`'s name for the encoding.
-    Utf16(&'static str),
+    /// Text that begins with the byte order mark of UTF-16.
+    Utf16,
     /// Directives of nginx. Kong writes such files itself, from kong.conf.
     Nginx,
 }
 
 impl WrongFileKind {
     pub fn of(text: &[u8]) -> Option<Self> {
-        detect_utf16(text)
-            .map(Self::Utf16)
-            .or_else(|| is_nginx(text).then_some(Self::Nginx))
+        match text {
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some(Self::Utf16),
+            _ => is_nginx(text).then_some(Self::Nginx),
+        }
     }
 
     pub fn error(self, path: &Path) -> Failure {
         let path = path.display();
         match self {
-            Self::Utf16(_) => Failure::new(
+            Self::Utf16 => Failure::new(
                 Code::CONF_UTF16,
                 format!(
                     "{path} is UTF-16 text, and Kong reads no settings from it; save it as UTF-8"
@@ -45,32 +40,6 @@ impl WrongFileKind {
                 ),
             ),
         }
-    }
-}
-
-fn detect_utf16(text: &[u8]) -> Option<&'static str> {
-    let has_byte_order_mark = text.starts_with(&[0xff, 0xfe]) || text.starts_with(&[0xfe, 0xff]);
-    if has_byte_order_mark {
-        return Some("UTF-16");
-    }
-    // In UTF-16, `a` is `61 00` (LE) or `00 61` (BE), so zeros stand either at odd or at even
-    // offsets. A file with zeros at both is damaged, not UTF-16.
-    let count_zeros = |from| {
-        text.iter()
-            .skip(from)
-            .step_by(2)
-            .filter(|b| **b == 0)
-            .count()
-    };
-    let even = count_zeros(0);
-    let odd = count_zeros(1);
-    let threshold = 1 + text.len() / BYTES_PER_ZERO;
-    if odd > threshold && odd > ZERO_IMBALANCE * even {
-        Some("UTF-16LE")
-    } else if even > threshold && even > ZERO_IMBALANCE * odd {
-        Some("UTF-16BE")
-    } else {
-        None
     }
 }
 
@@ -111,40 +80,12 @@ fn is_setting(line: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn little_endian(text: &str) -> Vec<u8> {
-        text.encode_utf16().flat_map(u16::to_le_bytes).collect()
-    }
-
-    fn big_endian(text: &str) -> Vec<u8> {
-        text.encode_utf16().flat_map(u16::to_be_bytes).collect()
-    }
-
     #[test]
-    fn utf_16_is_known_with_and_without_a_mark() {
-        let text = "# Einstellungen für Kong\r\nplugins = bundled,audit\r\n\
-            # настройки базы данных\r\ndatabase = off";
-        for (text, encoding) in [
-            (little_endian(&format!("\u{feff}{text}")), "UTF-16"),
-            (big_endian(&format!("\u{feff}{text}")), "UTF-16"),
-            (little_endian(text), "UTF-16LE"),
-            (big_endian(text), "UTF-16BE"),
-            (little_endian("plugins=a"), "UTF-16LE"),
-        ] {
-            assert_eq!(
-                WrongFileKind::of(&text),
-                Some(WrongFileKind::Utf16(encoding)),
-                "{text:?}"
-            );
+    fn utf_16_is_known_by_its_mark() {
+        for text in [b"\xff\xfea\0", b"\xfe\xff\0a"] {
+            assert_eq!(WrongFileKind::of(text), Some(WrongFileKind::Utf16));
         }
-        for text in [
-            text.as_bytes(),
-            b"a = 1\n\0",
-            b"a = 1\n\0\0\0\0\0\0\0\0\0\0\0\0",
-            b"",
-            b"\0",
-        ] {
-            assert_eq!(WrongFileKind::of(text), None, "{text:?}");
-        }
+        assert_eq!(WrongFileKind::of(b"a = 1\n\0"), None);
     }
 
     #[test]

@@ -3,8 +3,8 @@
 
 use std::sync::LazyLock;
 
-use kctl_kong_config::yaml_limits;
 use regex::Regex;
+use serde_saphyr::{SerializeError, budget, ser_options, serde_yaml};
 
 use super::compile;
 use super::format::{Behaviour, SavedRequest, SavedRequestGroup, VERSION};
@@ -21,11 +21,15 @@ const MAX_ADDED_BYTES: usize = 512 << 20;
 /// so each may still grow by 1.5 MB, for a large `--probe-body`. Bodies that kctl generates are far
 /// smaller.
 const MAX_ADDED_BYTES_PER_BYTE: usize = 16 << 10;
-const BYTE_ORDER_MARK: char = '\u{feff}';
+/// Keys and values of a file, including the copies that aliases make. As many as for decK files.
+const MAX_VALUES: usize = 5_000_000;
 
 /// Finds the file's version without parsing the YAML, which may be damaged or of a later format.
-static VERSION_LINE: LazyLock<Regex> =
-    LazyLock::new(|| compile(r"(?m)^\x{feff}?kctl_behaviour: *([0-9]+)"));
+static VERSION_LINE: LazyLock<Regex> = LazyLock::new(|| compile(r"(?m)^kctl_behaviour: *([0-9]+)"));
+
+/// A Unicode line separator with the indentation that kctl 0.6 and earlier wrote after it, as YAML
+/// 1.1 demands. In YAML 1.2, that indentation would be part of the text.
+static INDENTED_SEPARATOR: LazyLock<Regex> = LazyLock::new(|| compile(r"([\u2028\u2029]) +"));
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum FileError {
@@ -41,8 +45,10 @@ pub fn is_behaviour_file(text: &str) -> bool {
 }
 
 impl Behaviour {
-    pub fn to_yaml(&self) -> Result<String, serde_norway::Error> {
-        Ok(format!("{HEADING}{}", serde_norway::to_string(self)?))
+    pub fn to_yaml(&self) -> Result<String, SerializeError> {
+        let options = ser_options! { folded_wrap_chars: usize::MAX };
+        let yaml = serde_saphyr::to_string_with_options(self, options)?;
+        Ok(format!("{HEADING}{yaml}"))
     }
 
     pub fn parse(text: &str) -> Result<Self, FileError> {
@@ -52,10 +58,13 @@ impl Behaviour {
         {
             return Err(FileError::NewerVersion(version));
         }
-        let text = text.trim_start_matches(BYTE_ORDER_MARK);
-        yaml_limits::check(text).map_err(|error| FileError::Damaged(error.to_string()))?;
-        let mut behaviour: Self =
-            serde_norway::from_str(text).map_err(|error| FileError::Damaged(error.to_string()))?;
+        let options = serde_yaml! {
+            budget: budget! { max_nodes: MAX_VALUES, max_events: 2 * MAX_VALUES },
+            with_snippet: false,
+        };
+        let yaml = INDENTED_SEPARATOR.replace_all(text, "$1");
+        let mut behaviour: Self = serde_saphyr::from_str_with_options(&yaml, options)
+            .map_err(|error| FileError::Damaged(error.to_string()))?;
         if let Some(reason) = behaviour.find_damage(text.len()) {
             return Err(FileError::Damaged(reason.to_owned()));
         }

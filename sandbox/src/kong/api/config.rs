@@ -46,7 +46,7 @@ fn show(worker: &WorkerState) -> Answer {
             root.insert(kind.to_owned(), Value::Array(entities));
         }
     }
-    let yaml = serde_norway::to_string(&Value::Object(root)).map_err(|_| ApiError::unexpected())?;
+    let yaml = serde_saphyr::to_string(&Value::Object(root)).map_err(|_| ApiError::unexpected())?;
     Ok((200, json!({"config": yaml})))
 }
 

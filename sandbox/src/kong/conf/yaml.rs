@@ -12,17 +12,16 @@
 //!   lua_package_path '/opt/plugins/?.lua;;';
 //! ```
 
-use serde_norway::{Mapping, Value};
+use serde_json::Value;
+use serde_saphyr::serde_yaml;
 
 use crate::kong::directives::quoted_argument;
 use crate::kong::version;
 
 /// The settings, with their names in kong.conf. The error is Kong's.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
-    let root: Value = serde_norway::from_str(text)
-        .map_err(|error| format!("Could not parse configuration: {error}"))?;
-    let empty = Mapping::new();
-    let root = root.as_mapping().unwrap_or(&empty);
+    let root =
+        &parse_yaml(text).map_err(|error| format!("Could not parse configuration: {error}"))?;
 
     let prefix =
         scalar_at(root, "nginx_working_dir").unwrap_or_else(|| "/usr/local/kong/".to_owned());
@@ -52,8 +51,12 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
         .collect())
 }
 
+fn parse_yaml(text: &str) -> Result<Value, serde_saphyr::Error> {
+    serde_saphyr::from_str_with_options(text, serde_yaml! { with_snippet: false })
+}
+
 /// The address of a listener. The file has either the whole address or only the port.
-fn listen_address(root: &Mapping, address_key: &str, port_key: &str, default_port: &str) -> String {
+fn listen_address(root: &Value, address_key: &str, port_key: &str, default_port: &str) -> String {
     scalar_at(root, address_key).unwrap_or_else(|| {
         let port = scalar_at(root, port_key).unwrap_or_else(|| default_port.to_owned());
         format!("0.0.0.0:{port}")
@@ -61,7 +64,7 @@ fn listen_address(root: &Mapping, address_key: &str, port_key: &str, default_por
 }
 
 /// The plugins that the file lists, joined by commas.
-fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
+fn plugin_list(root: &Value) -> Result<Option<String>, String> {
     let key = if version::is_at_least(0, 6, 0) {
         "custom_plugins"
     } else {
@@ -69,7 +72,7 @@ fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
     };
     match root.get(key) {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::Sequence(items)) => {
+        Some(Value::Array(items)) => {
             let names: Vec<String> = items.iter().filter_map(scalar_text).collect();
             Ok(Some(names.join(",")))
         }
@@ -79,7 +82,7 @@ fn plugin_list(root: &Mapping) -> Result<Option<String>, String> {
 }
 
 /// The first host of the selected database, Postgres or Cassandra.
-fn database_host(root: &Mapping) -> Option<String> {
+fn database_host(root: &Value) -> Option<String> {
     let database = scalar_at(root, "database").unwrap_or_else(|| "cassandra".to_owned());
     // The database's section is at the top level, or below `databases_available`.
     let properties = match root.get(&*database) {
@@ -101,11 +104,11 @@ fn database_host(root: &Mapping) -> Option<String> {
 
 /// The nginx configuration that the file carries.
 pub fn nginx_conf(text: &str) -> String {
-    let root: Value = serde_norway::from_str(text).unwrap_or_default();
+    let root = parse_yaml(text).unwrap_or_default();
     root.get("nginx").and_then(scalar_text).unwrap_or_default()
 }
 
-fn scalar_at(root: &Mapping, key: &str) -> Option<String> {
+fn scalar_at(root: &Value, key: &str) -> Option<String> {
     root.get(key).and_then(scalar_text)
 }
 

@@ -10,12 +10,15 @@ mod flattened;
 mod ids;
 mod tree;
 
-use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
+use serde_saphyr::{MergeKeyPolicy, budget, serde_yaml};
 
 use super::{Data, KINDS, lua_text};
 use crate::kong::encoding;
 use tree::EntityTree;
+
+/// As deep as `serde_json` reads the stored entities back.
+const MAX_DEPTH: usize = 128;
 
 /// Why a declarative configuration was refused.
 #[derive(Debug)]
@@ -169,13 +172,23 @@ fn parse_top_level_object(text: &str) -> Result<Value, Box<ParseError>> {
 }
 
 /// Kong accepts a byte order mark and merge keys, and ignores further documents.
-fn first_document(text: &str) -> Result<Value, serde_norway::Error> {
-    let mut documents = serde_norway::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
-    let first = documents.next().map(Value::deserialize).transpose()?;
-    // Only a YAML value can resolve merge keys (`<<`), so the JSON is converted there and back.
-    let mut merged = serde_norway::to_value(first)?;
-    merged.apply_merge()?;
-    serde_norway::from_value(merged)
+fn first_document(text: &str) -> Result<Value, serde_saphyr::Error> {
+    let options = serde_yaml! {
+        merge_keys: MergeKeyPolicy::Merge,
+        // Kong takes a file of any size. The limits on depth and on copies stay.
+        budget: budget! {
+            max_events: usize::MAX,
+            max_nodes: usize::MAX,
+            max_aliases: usize::MAX,
+            max_anchors: usize::MAX,
+            max_merge_keys: usize::MAX,
+            max_depth: MAX_DEPTH,
+            enforce_alias_anchor_ratio: false,
+        },
+        with_snippet: false,
+    };
+    let mut documents = serde_saphyr::iter_from_str_with_options(text, options);
+    documents.next().unwrap_or(Ok(Value::Null))
 }
 
 /// Checks the top-level keys of the file.

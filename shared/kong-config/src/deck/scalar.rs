@@ -92,45 +92,6 @@ fn apply_sign(integer: u64, negative: bool) -> Option<Number> {
     }
 }
 
-/// Whether text can stand without quotes as far as its type goes: no reader of YAML takes it for
-/// anything else.
-pub(super) fn is_surely_text(text: &str) -> bool {
-    let without_underscores = text.replace('_', "");
-    let keywords = ["yes", "no", "on", "off", "true", "false", "null", "<<"];
-    // To be safe, mixed spellings such as `nO` count too. `<<` is the merge key.
-    let is_keyword = keywords
-        .iter()
-        .any(|keyword| text.eq_ignore_ascii_case(keyword));
-    // YAML 1.1 ignores `_` in numbers, so test both spellings.
-    let is_read_as_text = [text, &without_underscores]
-        .iter()
-        .all(|text| matches!(interpret_scalar(text), Meaning::Plain(Value::String(_))));
-    // Other readers know more notations than `interpret_scalar`, such as `0x1.8p1`.
-    let may_be_number = without_underscores.is_empty()
-        || without_underscores.starts_with("0x")
-        || is_time(&without_underscores);
-
-    is_read_as_text && !is_keyword && !may_be_number && !is_date(text)
-}
-
-/// `12:30` is a number to the base of 60 for Kong.
-fn is_time(text: &str) -> bool {
-    text.contains(':')
-        && text
-            .bytes()
-            .all(|b| b.is_ascii_digit() || b":.+-".contains(&b))
-}
-
-/// Whether the text begins like `2026-12-17`, which YAML 1.1 reads as a timestamp.
-fn is_date(text: &str) -> bool {
-    let mut parts = text
-        .splitn(3, '-')
-        .map(|part| part.bytes().take_while(u8::is_ascii_digit).count());
-    parts.next() == Some(4)
-        && matches!(parts.next(), Some(1 | 2))
-        && matches!(parts.next(), Some(1..))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -192,37 +153,6 @@ mod tests {
                 matches!(interpret_scalar(text), Meaning::Ambiguous(_)),
                 "{text}"
             );
-        }
-    }
-
-    #[test]
-    fn text_that_some_reader_takes_for_something_else_is_not_safe() {
-        for text in [
-            "",
-            "y",
-            "nO",
-            "12:30",
-            "2026-12-17",
-            "2026-1-2T3",
-            "_1",
-            "1_0",
-            "0x1.8p1",
-            "1e5",
-            "~",
-            "_",
-        ] {
-            assert!(!is_surely_text(text), "{text}");
-        }
-        for text in [
-            "a",
-            "1.2.3",
-            "4726a05a-d550-537e-9fc3-a07c7a1188c7",
-            "10.0.0.1",
-            "5 minutes",
-            "a:b",
-            "nope",
-        ] {
-            assert!(is_surely_text(text), "{text}");
         }
     }
 }

@@ -15,7 +15,7 @@ use super::text::normalize_line_ends;
 /// Looks up an environment variable.
 pub(super) type Env<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
-const OPEN: &str = "${{";
+pub(super) const OPEN: &str = "${{";
 const CLOSE: &str = "}}";
 
 /// Values longer than this in total are rejected: a variable holds at most 128 KiB, but a file can

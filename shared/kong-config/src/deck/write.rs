@@ -1,37 +1,34 @@
 //! Writes entries as a decK file. Entries and keys are sorted, so that diffs between exports stay
 //! small. [`crate::declarative`] uses the same YAML writer for the entries that it inserts.
 
-mod quote;
-
 use std::collections::BTreeSet;
-use std::fmt::Write;
 
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
+use serde_saphyr::{DoubleQuoted, SingleQuoted, ser_options};
 
-use self::quote::{format_block_scalar, needs_escape, quote_if_needed};
 use super::PluginRequirement;
+use super::template::OPEN;
 use crate::ConfigEntry;
 
-/// Longer keys need YAML's explicit form `? key`.
-const MAX_KEY: usize = 1000;
+/// [`OPEN`] with an escape, which YAML resolves only after decK has evaluated the expressions.
+const ESCAPED_OPEN: &str = r"\x24{{";
 
 /// Writes entries in a stable order, all at the top level, for `_format_version` 3.0.
 ///
 /// Reading the file gives the same entries, with `select_tags` added to each.
 pub fn write(entries: &[ConfigEntry], select_tags: &BTreeSet<String>) -> String {
-    let mut out = String::from("_format_version: \"3.0\"\n");
+    let mut file = json!({"_format_version": "3.0"});
     if !select_tags.is_empty() {
-        let info = Map::from_iter([("select_tags".to_owned(), json!(select_tags))]);
-        write_field(&mut out, 0, "_info", &Value::Object(info));
+        file["_info"] = json!({"select_tags": select_tags});
     }
     let mut entries: Vec<&ConfigEntry> = entries.iter().collect();
     entries.sort_by_key(|entry| (&entry.name, &entry.scope, &entry.instance_name, &entry.id));
-    let plugins = entries
+    file["plugins"] = entries
         .into_iter()
         .map(|entry| Value::Object(to_fields(entry, select_tags)))
         .collect();
-    write_field(&mut out, 0, "plugins", &Value::Array(plugins));
-    out
+    to_yaml(&file)
 }
 
 /// Writes the section `_kctl`, which can follow the output of [`write()`].
@@ -47,16 +44,16 @@ pub fn write_requirements(plugins: &[PluginRequirement]) -> String {
         .collect()
     };
     let list: Value = plugins.iter().map(to_value).collect();
-    let mut out = String::new();
-    write_field(&mut out, 0, "_kctl", &json!({"plugins": list}));
-    out
+    to_yaml(&json!({"_kctl": {"plugins": list}}))
 }
 
 /// Formats a YAML list whose dashes have this indentation.
 pub(crate) fn format_block_list(indent: usize, elements: &[Value]) -> String {
-    let mut out = " ".repeat(indent);
-    write_list(&mut out, indent, elements);
-    out
+    let indent_line = |line| match line {
+        "" => "\n".to_owned(),
+        _ => format!("{:indent$}{line}\n", ""),
+    };
+    to_yaml(&elements.into()).lines().map(indent_line).collect()
 }
 
 /// Formats a value in one line that is both JSON and YAML.
@@ -108,66 +105,46 @@ fn to_fields(entry: &ConfigEntry, select_tags: &BTreeSet<String>) -> Map<String,
         .collect()
 }
 
-/// Writes `key: value`. The cursor is where the key belongs, after the indentation.
-fn write_field(out: &mut String, indent: usize, key: &str, value: &Value) {
-    if key.len() > MAX_KEY {
-        let _ = write!(out, "? {}\n{:indent$}:", quote_if_needed(key), "");
-    } else {
-        let _ = write!(out, "{}:", quote_if_needed(key));
-    }
-    match value {
-        Value::Object(map) if !map.is_empty() => {
-            out.push('\n');
-            write_indent(out, indent + 2);
-            write_map(out, indent + 2, map);
-        }
-        Value::Array(elements) if !elements.is_empty() => {
-            out.push('\n');
-            write_indent(out, indent);
-            write_list(out, indent, elements);
-        }
-        other => {
-            out.push(' ');
-            write_scalar(out, indent, other);
-        }
-    }
+/// Characters that some readers reject, drop or take for a line end.
+fn needs_escape(c: char) -> bool {
+    c.is_control()
+        || matches!(
+            c,
+            '\u{a0}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'
+        )
 }
 
-/// Writes a map. The caller has written the indentation of its first line.
-fn write_map(out: &mut String, indent: usize, map: &Map<String, Value>) {
-    for (index, (key, value)) in map.iter().enumerate() {
-        if index > 0 {
-            write_indent(out, indent);
-        }
-        write_field(out, indent, key, value);
-    }
+fn to_yaml(value: &Value) -> String {
+    let options = ser_options! { folded_wrap_chars: usize::MAX };
+    // Every JSON value has a form in YAML, so this cannot fail.
+    serde_saphyr::to_string_with_options(&WithQuotes(value), options)
+        .unwrap_or_default()
+        .replace(OPEN, ESCAPED_OPEN)
 }
 
-/// Writes a list. The caller has written the indentation of its first line.
-fn write_list(out: &mut String, indent: usize, elements: &[Value]) {
-    for (index, element) in elements.iter().enumerate() {
-        if index > 0 {
-            write_indent(out, indent);
-        }
-        out.push_str("- ");
-        match element {
-            Value::Object(map) if !map.is_empty() => write_map(out, indent + 2, map),
-            Value::Array(elements) if !elements.is_empty() => write_list(out, indent + 2, elements),
-            other => write_scalar(out, indent, other),
+/// Chooses the quotes of two kinds of text, and leaves all others to the serializer.
+struct WithQuotes<'a>(&'a Value);
+
+impl Serialize for WithQuotes<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            // Only double quotes allow `ESCAPED_OPEN`. A key with a brace gets them anyway.
+            Value::String(text) if text.contains(OPEN) => DoubleQuoted(text).serialize(serializer),
+            Value::String(text) if reads_better_in_single_quotes(text) => {
+                SingleQuoted(text).serialize(serializer)
+            }
+            Value::Array(list) => serializer.collect_seq(list.iter().map(Self)),
+            Value::Object(map) => {
+                serializer.collect_map(map.iter().map(|(key, value)| (key, Self(value))))
+            }
+            other => other.serialize(serializer),
         }
     }
 }
 
-/// Writes a value without children, and the line end. `indent` is that of the key or dash before
-/// it.
-fn write_scalar(out: &mut String, indent: usize, value: &Value) {
-    *out += &match value {
-        Value::String(text) => format_block_scalar(text, indent + 2)
-            .unwrap_or_else(|| format!("{}\n", quote_if_needed(text))),
-        other => format!("{other}\n"),
-    };
-}
-
-fn write_indent(out: &mut String, indent: usize) {
-    out.extend(std::iter::repeat_n(' ', indent));
+/// Whether the text needs quotes, and double ones would turn a pattern such as `\d` into `\\d`.
+fn reads_better_in_single_quotes(text: &str) -> bool {
+    text.contains(['\\', '"'])
+        && !text.contains(|c| c == '\'' || needs_escape(c))
+        && serde_saphyr::to_string(&text).is_ok_and(|yaml| yaml.starts_with('"'))
 }

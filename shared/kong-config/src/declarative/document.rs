@@ -61,10 +61,7 @@ pub(super) enum Form {
 
 impl<'a> Document<'a> {
     pub fn parse(text: &'a str) -> Result<Self, DeclarativeError> {
-        // The parser gets the text without a byte order mark, but offsets refer to the whole text.
-        let body = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let body_start = text.len() - body.len();
-        let offset = |marker: Marker| body_start + marker.byte_offset().unwrap_or_default();
+        let offset = |marker: Marker| marker.byte_offset().unwrap_or_default();
         let to_error = |line, FatalError { message, hint }| DeclarativeError {
             line,
             message,
@@ -78,7 +75,7 @@ impl<'a> Document<'a> {
             root: None,
         };
 
-        for event in parser(body) {
+        for event in parser(text) {
             let (event, span) = event
                 .map_err(|error| to_error(error.marker().line(), reason::explain(error.kind())))?;
             loader

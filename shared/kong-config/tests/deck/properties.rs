@@ -64,6 +64,11 @@ fn any_text() -> impl Strategy<Value = String> {
         "<<",
         "=",
         "1e5",
+        "_1",
+        "0X1F",
+        "0755",
+        "5.",
+        "${{ a }}",
         ".inf",
         "-",
         "?",
@@ -81,7 +86,9 @@ fn any_text() -> impl Strategy<Value = String> {
     prop_oneof![
         pieces.prop_map(|pieces| pieces.concat()),
         words.prop_map(str::to_owned),
-        any::<String>()
+        any::<String>(),
+        // YAML limits the length of a key without `?`.
+        "[a \\\\]{1020,1030}",
     ]
 }
 

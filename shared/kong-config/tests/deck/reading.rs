@@ -264,6 +264,7 @@ fn a_file_means_the_same_however_it_was_saved() {
     for bytes in [
         format!("\u{feff}{text}").into_bytes(),
         text.replace('\n', "\r\n").into_bytes(),
+        text.replace('\n', "\r").into_bytes(),
         utf16(&format!("\u{feff}{}", text.replace('\n', "\r\n"))),
         format!("---\n{text}...\n").into_bytes(),
         format!("%YAML 1.1\n---\n{text}---\n").into_bytes(),

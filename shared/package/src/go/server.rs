@@ -14,6 +14,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use kctl_protocol::codes::Code;
+use kctl_protocol::encoding;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::spec::{DUMP_FILE, SERVER_FILE};
 use serde::Deserialize;
@@ -63,12 +64,11 @@ impl ServerOptions {
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Fault> {
-        let options: Self = toml::from_slice(bytes).map_err(|error| {
-            Fault::new(
-                Code::DECLARATION_INVALID,
-                format!("{SERVER_FILE}: {}", error.message()),
-            )
-            .hint(
+        let invalid =
+            |why: &str| Fault::new(Code::DECLARATION_INVALID, format!("{SERVER_FILE}: {why}"));
+        let text = encoding::decode(bytes).map_err(|error| invalid(&error.to_string()))?;
+        let options: Self = toml::from_str(&text).map_err(|error| {
+            invalid(error.message()).hint(
                 r#"its lines look like: args = ["-mode", "on"], priority = 900, files = ["data"]"#,
             )
         })?;

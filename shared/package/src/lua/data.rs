@@ -19,9 +19,9 @@ pub fn visit_strings(
     source: &[u8],
     visit: impl FnMut(&[&str], &str),
 ) -> Result<Vec<String>, usize> {
-    let text = String::from_utf8_lossy(source);
+    let text = kctl_protocol::encoding::decode_lossy(source);
     let mut reader = Reader {
-        rest: text.trim_start_matches('\u{feff}'),
+        rest: &text,
         keys: Vec::new(),
         visit,
     };

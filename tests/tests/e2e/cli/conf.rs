@@ -337,10 +337,6 @@ fn files_that_are_no_kong_conf_are_rejected() {
         .as_bytes()
         .to_vec();
     let template = b"> if database == 'off' then\nlua_shared_dict x 1m;\n> end\n".to_vec();
-    let utf16: Vec<u8> = "plugins = bundled\r\n"
-        .encode_utf16()
-        .flat_map(u16::to_be_bytes)
-        .collect();
     let utf16_with_bom: Vec<u8> = "\u{feff}plugins = bundled\r\n"
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
@@ -358,12 +354,6 @@ fn files_that_are_no_kong_conf_are_rejected() {
             template,
             "CONF_IS_NGINX",
             "--conf /etc/kong/kong.conf",
-        ),
-        (
-            "kong.conf",
-            utf16,
-            "CONF_UTF16",
-            "iconv -f UTF-16BE -t UTF-8",
         ),
         (
             "kong.conf",

@@ -377,7 +377,10 @@ fn only_ignored_settings_cause_warnings() {
     );
 
     // A file that Kong cannot read at all is an error.
-    let utf16: Vec<u8> = before.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16: Vec<u8> = format!("\u{feff}{before}")
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
     fs::write(node.conf(), utf16).unwrap();
     assert_eq!(
         expect_first_finding(&node, "CONF_UTF16")["severity"],

@@ -14,9 +14,6 @@ use kctl_protocol::spec::Failure;
 
 use crate::kong_yml::unsafe_yaml;
 
-/// The YAML parser needs quadratic time for nested brackets. Kong's own file has far fewer.
-const MAX_BRACKETS: usize = 1000;
-
 /// A line with its range. `is_yaml` is false inside block scalars, where the text is not YAML.
 pub struct YamlLine<'a> {
     pub range: Range<usize>,
@@ -133,12 +130,6 @@ pub fn check(text: &str) -> Result<(), Failure> {
         return Err(unsafe_yaml(
             "the file has line breaks that not every YAML parser recognizes",
         ));
-    }
-
-    if text.matches(['[', '{']).count() > MAX_BRACKETS {
-        return Err(unsafe_yaml(&format!(
-            "the file has more than {MAX_BRACKETS} opening brackets"
-        )));
     }
 
     let mut has_content = false;

@@ -35,9 +35,38 @@ fn a_file_of_version_1_matches_its_plugin() {
 }
 
 #[test]
-fn line_ends_and_a_byte_order_mark_do_not_matter() {
-    let text = format!("\u{feff}{}", FIXTURE.replace('\n', "\r\n"));
+fn line_ends_do_not_matter() {
+    let text = FIXTURE.replace('\n', "\r\n");
     assert_eq!(Behaviour::parse(&text), Behaviour::parse(FIXTURE));
+}
+
+/// Releases up to 0.6 wrote their files with `serde_norway`.
+#[test]
+fn texts_survive_the_former_writer_and_the_current_one() {
+    let mut behaviour = Behaviour::parse(FIXTURE).unwrap();
+    behaviour.version = 2;
+    let texts = "|no|y|~|null|0755|1_000|0X1f|1e3|.inf|12:30|<<|=|a: b| a |a\n|\n| a\nb\n\n|a\tb|\0|\
+        \u{85}|\u{feff}a|a\u{2028}b|a\u{2029}|a\nb\u{2028}c";
+    for text in texts.split('|') {
+        behaviour.groups[0].requests[0].body = text.into();
+        behaviour.background_outputs = [(text.into(), text.into())].into();
+        let former = serde_norway::to_string(&behaviour).unwrap();
+        for file in [former, behaviour.to_yaml().unwrap()] {
+            assert_eq!(Behaviour::parse(&file).as_ref(), Ok(&behaviour), "{file}");
+        }
+    }
+}
+
+#[test]
+fn a_file_whose_aliases_copy_too_much_is_damaged() {
+    let long_text = "x".repeat(1 << 20);
+    let copies = "*a, ".repeat(99);
+    let text = format!("kctl_behaviour: 2\narguments:\n  fields: [&a {long_text}, {copies}]\n");
+    let Err(FileError::Damaged(reason)) = Behaviour::parse(&text) else {
+        panic!("the file is not damaged");
+    };
+    assert!(reason.contains("budget"), "{reason}");
+    assert!(reason.contains("line 3"), "{reason}");
 }
 
 #[test]

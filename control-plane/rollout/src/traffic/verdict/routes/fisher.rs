@@ -1,8 +1,7 @@
 //! Fisher's exact test. Unlike the G-test, it does not overstate what three or four answers show.
 
-use std::f64::consts::TAU;
-
 use kctl_protocol::statistics::Share;
+use statrs::function::factorial::ln_binomial;
 
 /// The sum of the tail ends at a term that adds less than this part of it.
 const PRECISION: f64 = 1e-4;
@@ -13,8 +12,9 @@ pub(super) fn find_chance(sample: Share, base: Share) -> f64 {
     if base.total == 0 || sample.ratio() <= base.ratio() {
         return 1.0;
     }
-    let ln_ways = ln_choose(sample.total, sample.hits) + ln_choose(base.total, base.hits);
-    let mut term = (ln_ways - ln_choose(sample.total + base.total, sample.hits + base.hits)).exp();
+    let ln_ways = ln_binomial(sample.total, sample.hits) + ln_binomial(base.total, base.hits);
+    let mut term =
+        (ln_ways - ln_binomial(sample.total + base.total, sample.hits + base.hits)).exp();
     let mut chance = term;
 
     // Each further term moves one more hit from `base` to `sample`.
@@ -29,19 +29,6 @@ pub(super) fn find_chance(sample: Share, base: Share) -> f64 {
         }
     }
     chance
-}
-
-fn ln_choose(total: u64, chosen: u64) -> f64 {
-    ln_factorial(total) - ln_factorial(chosen) - ln_factorial(total - chosen)
-}
-
-/// Stirling's series. It is off by less than 0.001.
-fn ln_factorial(n: u64) -> f64 {
-    if n < 2 {
-        return 0.0;
-    }
-    let n = n as f64;
-    n * n.ln() - n + (TAU * n).ln() / 2.0 + 1.0 / (12.0 * n)
 }
 
 #[cfg(test)]

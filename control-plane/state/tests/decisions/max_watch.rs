@@ -4,7 +4,6 @@ use kctl_admission::{change, max_watch};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1;
 use kctl_protocol::traffic::LONGEST_WATCH_MS;
-use kctl_state::state::Command;
 use kctl_state::state::operation::TrafficCheck;
 
 use crate::changes::leader::stored_group;

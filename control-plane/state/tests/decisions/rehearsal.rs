@@ -5,7 +5,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::rehearsal::{
-    ChangedLines, Difference, DifferenceKind, RehearsalReport, Severity,
+     Difference, DifferenceKind, RehearsalReport, Severity,
 };
 use kctl_protocol::spec::{KongFacts, KongRole, KongState, NodeSpec};
 use kctl_rollout::rehearsal::{choose_node, sort_for_configs};
@@ -15,7 +15,7 @@ use kctl_state::state::ephemeral::boot_spec;
 use kctl_state::state::maintenance::{GroupChange, NodeChange};
 use kctl_state::state::model::Release;
 use kctl_state::state::operation::{
-    Accepted, Intervention, OnFailure, Phase, RehearsalState, StepKind, TrafficCheck,
+    Accepted, Intervention, OnFailure, Phase, RehearsalState, StepKind, 
 };
 use kctl_state::state::target::Target;
 

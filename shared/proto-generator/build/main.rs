@@ -129,6 +129,7 @@ fn configure_generator() -> tonic_prost_build::Builder {
         );
     }
     for field in [
+        ".kctl.v1.AuditRecord.change",
         ".kctl.v1.Condition.facts",
         ".kctl.v1.FoundPluginView.server",
         ".kctl.v1.NodePluginView.facts",

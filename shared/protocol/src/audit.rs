@@ -152,6 +152,7 @@ impl From<&AuditEntry> for v1::AuditRecord {
             detail: record.detail.to_string(),
             previous: record.previous.to_string(),
             hash: record.hash.to_string(),
+            ..Self::default()
         }
     }
 }

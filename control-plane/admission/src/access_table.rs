@@ -226,8 +226,6 @@ pub const TABLE: &[AccessRule] = &[
     viewer("GET /plugins").and_browsers(),
     viewer("GET /plugins/{name}").and_browsers(),
     viewer("GET /plugins/{name}/diff").and_browsers(),
-    viewer("GET /operations").and_browsers(),
-    viewer("GET /operations/{id}").and_browsers(),
     viewer("GET /groups").and_browsers(),
     viewer("GET /audit").and_browsers(),
     viewer("GET /codes/{name}").and_browsers(),
@@ -254,8 +252,6 @@ pub const TABLE: &[AccessRule] = &[
     open("POST /logout"),
     // The dashboard's buttons: a preview, then the change. The caller must also satisfy the rule
     // of the gRPC method behind the button.
-    operator("GET /operations/{id}/{verb}").and_browsers(),
-    operator("POST /operations/{id}/{verb}").and_browsers(),
     operator("GET /history/{id}/{verb}").and_browsers(),
     operator("POST /history/{id}/{verb}").and_browsers(),
     operator("GET /nodes/{id}/{verb}").and_browsers(),

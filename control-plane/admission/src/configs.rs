@@ -226,10 +226,11 @@ pub fn ensure_not_busy<'a>(
             && let Some(running) = sources.state.operation_on(group, &plugin)
         {
             let message = format!(
-                "operation {} changes {name}, so its configurations have to wait",
-                running.id
+                "{} changes {name}, so its configurations have to wait",
+                sources.state.label(running)
             );
-            return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(suggest_wait_or_abort(running)));
+            return Err(Fault::new(Code::PLUGIN_BUSY, message)
+                .hint(suggest_wait_or_abort(sources.state, running)));
         }
     }
     Ok(())

@@ -190,21 +190,23 @@ impl OperationRequest {
             None => Ok(()),
             Some(running) => {
                 let message = format!(
-                    "operation {} ({}) is changing {} in group {}",
-                    running.id,
+                    "{} ({}) is changing {} in group {}",
+                    state.label(running),
                     running.kind.as_str(),
                     self.plugin,
                     self.group
                 );
-                Err(Fault::new(Code::PLUGIN_BUSY, message).hint(suggest_wait_or_abort(running)))
+                Err(Fault::new(Code::PLUGIN_BUSY, message)
+                    .hint(suggest_wait_or_abort(state, running)))
             }
         }
     }
 }
 
-fn suggest_wait_or_abort(running: &Operation) -> String {
-    let status = format!("kctl operation status {}", running.id);
-    let abort = format!("to take it back: kctl operation abort {}", running.id);
+fn suggest_wait_or_abort(state: &ClusterState, running: &Operation) -> String {
+    let label = state.label(running);
+    let status = label.suggest("status");
+    let abort = format!("to take it back: {}", label.suggest_abort());
     match running.phase {
         Phase::RollingBack => format!("{status} -w"),
         // It waits for a person, so watching it would not end it.

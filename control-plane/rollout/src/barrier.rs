@@ -78,7 +78,7 @@ fn judge(
     }
 
     // The hold is checked before the deadline, so that a held node cannot time out.
-    if let Some(hold) = limits::check_node_hold(joined.node, joined.record, &round.operation.id) {
+    if let Some(hold) = limits::check_node_hold(round, joined.node, joined.record) {
         return Err(hold);
     }
 

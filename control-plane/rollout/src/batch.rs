@@ -51,9 +51,8 @@ pub(crate) fn check_siblings_ready(round: &PlanningRound<'_>) -> Option<WaitingO
     }
     let other = batch::find_unready_sibling(round.state, round.operation)?;
     let message = format!(
-        "this operation finishes together with the one for {}, \
-         which is not ready yet (operation {})",
-        other.plugin, other.id
+        "this operation finishes together with the one for {}, which is not ready yet",
+        other.plugin
     );
     Some(waiting_on_batch(round.operation, message))
 }

@@ -44,7 +44,7 @@ pub(super) fn decide(
     if records.values().any(|record| record.hold.is_some()) {
         for node in nodes.iter().chain(&new_nodes) {
             let record = records.get(node);
-            waits.extend(limits::check_node_hold(node, record, &operation.id));
+            waits.extend(limits::check_node_hold(round, node, record));
         }
         nodes.retain(|node| !round.state.is_held(node));
         new_nodes.retain(|node| !round.state.is_held(node));

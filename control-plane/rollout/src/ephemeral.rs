@@ -249,9 +249,8 @@ pub(super) fn check_nodes_remain(round: &PlanningRound<'_>) -> Option<WaitingOn>
         return None;
     }
     let message = format!(
-        "the operation has no nodes left and waits for a new node to start; to give up: \
-         kctl operation abort {}",
-        operation.id
+        "the operation has no nodes left and waits for a new node to start; to give up: {}",
+        round.state.label(operation).suggest_abort()
     );
     let since = operation.last_progress_at();
     Some(WaitingOn::new(None, Code::NO_NODES, message, since))

@@ -90,8 +90,9 @@ fn check_bake(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<Waiting
         return None;
     }
     let message = format!(
-        "wave {} has to stay healthy until {until}; to skip the wait: kctl operation promote {}",
-        wave.wave, operation.id
+        "wave {} has to stay healthy until {until}; to skip the wait: {}",
+        wave.wave,
+        round.state.label(operation).suggest("promote")
     );
     let since = wave.last_verdict_at().unwrap_or(round.now);
     Some(WaitingOn::new(None, Code::BAKING, message, since))
@@ -198,47 +199,49 @@ fn find_plugin_problem(
 }
 
 /// What a paused operation waits for, and what can be done.
-pub(crate) fn describe_pause(operation: &Operation, pause: &OperationPause) -> WaitingOn {
-    let id = &operation.id;
+pub(crate) fn describe_pause(round: &PlanningRound<'_>, pause: &OperationPause) -> WaitingOn {
+    let label = round.state.label(round.operation);
+    let resume = label.suggest("resume");
+    let abort = label.suggest_abort();
     let (reason, message) = match &pause.cause {
-        PauseCause::Wave(1) => (Code::CANARY_PAUSED, describe_wave_pause(operation, 1)),
-        PauseCause::Wave(wave) => (Code::WAVE_PAUSED, describe_wave_pause(operation, *wave)),
+        PauseCause::Wave(1) => (Code::CANARY_PAUSED, describe_wave_pause(round, 1)),
+        PauseCause::Wave(wave) => (Code::WAVE_PAUSED, describe_wave_pause(round, *wave)),
         PauseCause::Person { reason } => {
             let why = waiting::format_reason(reason);
             (
                 Code::PAUSED,
-                format!("paused by a person{why}; to continue: kctl operation resume {id}"),
+                format!("paused by a person{why}; to continue: {resume}"),
             )
         }
         PauseCause::Step(kind) => (
             Code::STEP_DONE,
             format!(
                 "the removal stops after {kind}, as requested; to finish it and delete the files: \
-                 kctl operation resume {id}; to undo it: kctl operation abort {id}"
+                 {resume}; to undo it: {abort}"
             ),
         ),
         PauseCause::Failure(failure) if failure.code == Code::TRAFFIC_UNSEEN => (
             Code::TRAFFIC_UNSEEN,
             format!(
-                "paused, because {}; mend that, then: kctl operation resume {id}; \
-                 to undo it: kctl operation abort {id}",
+                "paused, because {}; mend that, then: {resume}; to undo it: {abort}",
                 failure.message
             ),
         ),
         PauseCause::Failure(failure) => (
             Code::FAILURE_PAUSED,
             format!(
-                "paused because of {} {}; fix the cause, \
-                 then kctl operation retry {id} --failed-only; to give up: \
-                 kctl operation abort {id}",
-                failure.code, failure.message
+                "paused because of {} {}; fix the cause, then {}; to give up: {abort}",
+                failure.code,
+                failure.message,
+                label.suggest("retry").arg("--failed-only")
             ),
         ),
     };
     WaitingOn::new(None, reason, message, pause.since)
 }
 
-fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
+fn describe_wave_pause(round: &PlanningRound<'_>, wave: u32) -> String {
+    let operation = round.operation;
     // Ephemeral nodes may leave while the operation is paused.
     let have_nodes_gone = operation.has_ephemeral_nodes()
         && operation
@@ -251,6 +254,10 @@ fn describe_wave_pause(operation: &Operation, wave: u32) -> String {
     } else {
         format!("wave {wave} is done; to continue")
     };
-    let id = &operation.id;
-    format!("{next}: kctl operation promote {id}; to undo it: kctl operation abort {id}")
+    let label = round.state.label(operation);
+    format!(
+        "{next}: {}; to undo it: {}",
+        label.suggest("promote"),
+        label.suggest_abort()
+    )
 }

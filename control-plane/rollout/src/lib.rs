@@ -189,7 +189,7 @@ fn decide(round: &PlanningRound<'_>, busy_nodes: &mut BusyNodes) -> Decision {
     }
     if let Some(pause) = &operation.interventions.pause {
         // Nodes that already act may finish; nothing else is decided.
-        return Decision::wait([gate::describe_pause(operation, pause)])
+        return Decision::wait([gate::describe_pause(round, pause)])
             .or_else(|| barrier::decide_verdicts(round, step));
     }
     if let Some(abort) = traffic::removal::plan_abort(round) {

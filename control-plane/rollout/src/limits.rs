@@ -11,11 +11,9 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
-use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::{Failure, Grant, KongState, NodeStatus, PluginStatus, Purpose, Stage};
 use kctl_state::desired::node_spec;
 use kctl_state::state::command::Command;
-use kctl_state::state::intervene::suggest_excuse;
 use kctl_state::state::maintenance::NodeChange;
 use kctl_state::state::model::{ClusterState, Node};
 use kctl_state::state::operation::StepKind;
@@ -55,12 +53,12 @@ pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Opt
 
 /// Why the node may not be changed, if so.
 pub(crate) fn check_node_hold(
+    round: &PlanningRound<'_>,
     node: &NodeId,
     record: Option<&Node>,
-    operation: &OperationId,
 ) -> Option<WaitingOn> {
     let hold = record?.hold.as_ref()?;
-    let excuse = suggest_excuse(operation, node.as_str());
+    let excuse = round.state.label(round.operation).suggest_excuse(node);
     let message = format!(
         "node {node} is held{}; to continue: kctl node unhold {node}; \
          to go on without it: {excuse}",

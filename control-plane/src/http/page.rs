@@ -31,7 +31,6 @@ mod moment;
 mod node;
 mod nodes;
 mod operation;
-mod operations;
 mod overview;
 mod paging;
 mod plugin;
@@ -46,7 +45,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::routing::get;
 
-use self::action::{Action, ChangeAction, HoldAction, OperationAction, PluginAction};
+use self::action::{Action, ChangeAction, HoldAction, PluginRemoval};
 use self::advice::Advice;
 use self::code::CodeLink;
 use super::state::HandlerState;
@@ -80,16 +79,7 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
             get(|request| show(request, plugin::Plugin::default())),
         )
         .route("/plugins/{name}/diff", get(diff::show))
-        .route("/plugins/{name}/{verb}", action_route::<PluginAction>())
-        .route(
-            "/operations",
-            get(|request| show(request, operations::render)),
-        )
-        .route(
-            "/operations/{id}",
-            get(|request| show(request, timeline::render)),
-        )
-        .route("/operations/{id}/{verb}", action_route::<OperationAction>())
+        .route("/plugins/{name}/{verb}", action_route::<PluginRemoval>())
         .route("/groups", get(|request| show(request, groups::render)))
         .route("/groups/{name}/{verb}", action_route::<HoldAction>())
         .route("/audit", get(|request| show(request, audit::render)))
@@ -118,11 +108,11 @@ impl_html_safe!(
     moment::Moment,
     nodes::StateCounts<'_>,
     operation::OperationCard<'_>,
-    operations::OperationTable<'_>,
     paging::Paging,
     quorum::Quorum<'_>,
     report::ReportCard,
     evidence::AnswerChart,
+    timeline::OperationDetails<'_>,
     timeline::Timeline<'_>,
 );
 

@@ -62,9 +62,9 @@ impl Event {
             ..
         } = operation;
         let text = format!(
-            "kctl: {kind} {} {version} in group {group} {summary}\nkctl operation status {}",
+            "kctl: {kind} {} {version} in group {group} {summary}\n{}",
             plugins.join(", "),
-            operation.id
+            operation.label().suggest("status")
         );
         // Otherwise a plugin's error message could mention a whole channel or hide a link.
         let text = text

@@ -13,7 +13,7 @@ use kctl_protocol::spec::{PluginStatus, StepWord};
 use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
-use kctl_state::state::intervene::{can_excuse, suggest_excuse};
+use kctl_state::state::intervene::can_excuse;
 use kctl_state::state::operation::{
     NodeStep, NodeVerdict, Operation, OperationStep, StepKind, StepPhase,
 };
@@ -64,7 +64,7 @@ impl ViewSources<'_> {
                 && !self.state.is_ephemeral(node)
                 && can_excuse(operation, node)
             {
-                let excuse = suggest_excuse(&operation.id, node.as_str());
+                let excuse = self.state.label(operation).suggest_excuse(node);
                 let told_to_load = operation.dispatched_nodes(&[StepKind::Enable]);
                 if told_to_load.contains(node) {
                     view.message += "; it may still serve the release";
@@ -134,12 +134,7 @@ impl ViewSources<'_> {
             new_traffic: traffic.new,
             routes: traffic.routes,
             rehearsal: rehearsal(self.fleet, operation),
-            change: self
-                .state
-                .groups
-                .get(&operation.group)
-                .and_then(|group| group.change_of_operation(&operation.id))
-                .map_or(0, |change| change.number),
+            change: self.state.label(operation).change.unwrap_or_default(),
         };
 
         // Stored errors of older agents may quote secrets.

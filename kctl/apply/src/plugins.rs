@@ -36,6 +36,7 @@ use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::PluginView;
+use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_source::find_installed;
 
 use crate::args::FilePluginsArgs;
@@ -312,13 +313,19 @@ impl PluginChanges {
 
     fn warn_of_operations(&mut self) {
         for PluginView {
-            name, operation, ..
+            name,
+            group,
+            operation,
+            ..
         } in &self.installed
         {
             if !operation.is_empty() && self.listed.contains(name) {
+                let status = SuggestedCommand::new("operation status")
+                    .arg(name)
+                    .group(group);
                 self.warnings.push(format!(
                     "an operation is still changing {name}, so the nodes may not run what the \
-                     files say: kctl operation status {operation}"
+                     files say: {status}"
                 ));
             }
         }

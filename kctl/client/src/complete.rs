@@ -19,6 +19,7 @@ use crate::client::{
 use crate::context_choice::choose_context;
 use crate::global_flags::Global;
 use crate::output::replace_controls;
+use crate::request::group_name;
 
 /// How long a key press may wait for a cluster that accepts no connection or does not answer.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -95,12 +96,10 @@ fn read_line() -> impl Iterator<Item = String> {
 /// What may stand for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operations {
-    /// Ids and plugins of running operations.
+    /// Changes and plugins of running operations.
     Running,
-    /// Ids and plugins of the newest operations.
+    /// Changes and plugins of the newest operations.
     Recent,
-    /// Only the ids of the newest operations.
-    RecentIds,
 }
 
 pub fn operations(which: Operations) -> ArgValueCandidates {
@@ -111,17 +110,18 @@ pub fn operations(which: Operations) -> ArgValueCandidates {
             running,
             ..ListOperationsRequest::default()
         };
-        let list = OperationApi::over(connection)
+        let mut list = OperationApi::over(connection)
             .list(request)
             .await?
             .into_inner()
             .operations;
 
-        let plugins = if which == Operations::RecentIds {
-            Vec::new()
-        } else {
-            to_sorted_candidates(list.iter().flat_map(|operation| operation.plugins.clone()))
-        };
+        let plugins =
+            to_sorted_candidates(list.iter().flat_map(|operation| operation.plugins.clone()));
+        // A number counts within the group that the unfinished command names.
+        let group = find_group(read_line());
+        list.retain(|operation| operation.change != 0 && operation.group == group_name(&group));
+        list.dedup_by_key(|operation| operation.change);
         let ids = list.iter().map(|operation| {
             let help = format!(
                 "{} {} {}, {}",
@@ -130,7 +130,7 @@ pub fn operations(which: Operations) -> ArgValueCandidates {
                 operation.version,
                 operation.phase
             );
-            CompletionCandidate::new(&operation.id).help(Some(help.into()))
+            CompletionCandidate::new(operation.change.to_string()).help(Some(help.into()))
         });
         Ok(plugins.into_iter().chain(ids).collect())
     })

@@ -217,7 +217,7 @@ pub struct FlowArgs {
     /// Validate the request and show the plan; change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Start the operation, print its id and return.
+    /// Start the change, print its number and return.
     #[arg(long)]
     pub detach: bool,
     /// Stop watching after this time; the operation continues.

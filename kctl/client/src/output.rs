@@ -21,6 +21,7 @@ use std::sync::{Mutex, PoisonError};
 
 use console::Term;
 use kctl_protocol::attention::MAX_NAMED;
+use kctl_protocol::proto::v1::OperationView;
 use kctl_protocol::report::{Report, ReportDetail};
 use serde::Serialize;
 
@@ -39,7 +40,7 @@ pub use terminal::print_to_stderr;
 #[macro_export]
 macro_rules! note {
     ($($argument:tt)*) => {
-        $crate::plain_note!("{}", $crate::output::adapt_for_people(&format!($($argument)*)))
+        $crate::plain_note!("{}", $crate::output::adapt_suggestions(&format!($($argument)*)))
     };
 }
 
@@ -78,9 +79,19 @@ pub fn render(report: &Report) -> String {
     join_lines(&report.to_rows())
 }
 
+/// Prints what `--detach` prints: the number of the operation's change, or `value` for scripts.
+pub fn print_started<T: Serialize>(
+    printer: &Printer,
+    value: &T,
+    operation: &OperationView,
+) -> CommandOutcome {
+    let number = operation.label().to_argument();
+    printer.print_value(value, &number, || format!("{number}\n"))
+}
+
 /// Prints a report to standard error.
 pub fn show_report(report: &Report) {
-    print_to_stderr(&adapt_for_people(&render(report)));
+    print_to_stderr(&adapt_suggestions(&render(report)));
 }
 
 /// Joins lines that may have users' text.
@@ -167,7 +178,7 @@ impl Printer {
         name: &str,
         text: impl FnOnce() -> String,
     ) -> CommandOutcome {
-        self.print_data(value, name, || adapt_for_people(&text()))
+        self.print_data(value, name, || adapt_suggestions(&text()))
     }
 
     /// Like [`Self::print_value`], for a text with users' data, such as reasons.

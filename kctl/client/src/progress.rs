@@ -26,9 +26,7 @@ use kctl_protocol::report::change::describe_pause;
 
 use crate::client::OperationApi;
 use crate::options::ProgressStyle;
-use crate::output::{
-    adapt_suggestions, print_to_stderr, remember_changes, render, show_detail, terminal, warn,
-};
+use crate::output::{adapt_suggestions, print_to_stderr, render, show_detail, terminal, warn};
 use crate::{CliError, Client, CommandOutcome, note};
 use lines::ProgressLines;
 pub use lines::describe_progress;
@@ -156,12 +154,7 @@ pub async fn follow_all(
     let Some(first) = operations.first() else {
         return Ok(Vec::new());
     };
-    let id = if operations.len() > 1 {
-        &first.batch
-    } else {
-        &first.id
-    };
-    let watch_again = format!("kctl operation status {id} -w");
+    let watch_again = first.label().suggest_watch();
     let lines = RefCell::new(ProgressLines::new(operations, style, timeout));
     let watches = operations
         .iter()
@@ -214,7 +207,6 @@ async fn watch(
                 // The stream has ended or broken, so open a new one at the current leader.
                 break;
             };
-            remember_changes([&view]);
             // `note!` adapts commands for `--local` too, but JSON bypasses it.
             for wait in &mut view.waiting_on {
                 wait.message = adapt_suggestions(&wait.message);
@@ -226,7 +218,7 @@ async fn watch(
             // With --local, only one command runs at a time, so none could resume the operation.
             if client.is_local && view.phase == Phase::Paused {
                 if describe_pause(&view).is_none() {
-                    note!("paused; to see why: kctl operation status {id}");
+                    note!("paused; to see why: {}", view.label().suggest("status"));
                 }
                 return Err(CliError::Unfinished);
             }

@@ -13,7 +13,6 @@ use kctl_protocol::spec::KongLibraries;
 use kctl_protocol::version::kong_numbers;
 
 use crate::client::{AuthApi, ChangeApi, ClusterApi, ConfigApi, NodeApi, OperationApi, PluginApi};
-use crate::output::remember_changes;
 use crate::{Client, CommandContext, CommandOutcome};
 
 /// The installed plugins of all groups.
@@ -124,9 +123,7 @@ pub async fn who_am_i(client: &Client) -> Result<CallerView, Fault> {
 
 pub async fn fetch_operation(ctx: &CommandContext, id: &str) -> CommandOutcome<OperationView> {
     let request = GetOperationRequest { id: id.to_owned() };
-    let view = ctx.client.unary(OperationApi::get, request).await?;
-    remember_changes([&view]);
-    Ok(view)
+    Ok(ctx.client.unary(OperationApi::get, request).await?)
 }
 
 pub async fn fetch_operations(

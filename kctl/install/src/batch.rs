@@ -4,7 +4,7 @@
 //! batch: they start together and are shown together.
 
 use kctl_client::options::FlowArgs;
-use kctl_client::output::prefix_lines;
+use kctl_client::output::print_started;
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{self, verdict};
 use kctl_client::{CommandContext, CommandOutcome};
@@ -31,7 +31,7 @@ pub fn collect_started(operations: Vec<OperationAccepted>) -> (BatchAccepted, Ve
     (BatchAccepted { batch, operations }, names)
 }
 
-/// Ends a command: prints the plan of a dry run, prints the ids with `--detach`, or follows all
+/// Ends a command: prints the plan of a dry run, prints the number with `--detach`, or follows all
 /// operations to their end. Fails if one of them fails.
 ///
 /// `accepted.operations` has the leader's answer for each of `plugins`, in the same order.
@@ -51,7 +51,7 @@ pub(crate) async fn finish(
             });
     }
     if flow.detach {
-        return print_ids(ctx, &accepted);
+        return print_number(ctx, &accepted);
     }
 
     let operations = follow_operations(ctx, &accepted.operations, flow).await?;
@@ -82,16 +82,18 @@ pub fn resource_names(plugins: &[String]) -> String {
     names.join("\n")
 }
 
-fn print_ids(ctx: &CommandContext, accepted: &BatchAccepted) -> CommandOutcome {
+fn print_number(ctx: &CommandContext, accepted: &BatchAccepted) -> CommandOutcome {
     let operations: Vec<_> = accepted
         .operations
         .iter()
         .flat_map(|answer| &answer.operation)
         .collect();
-    let ids: Vec<&str> = operations.iter().map(|view| view.id.as_str()).collect();
     let output = json!({"batch": accepted.batch, "operations": operations});
-    ctx.printer
-        .print_value(&output, &ids.join("\n"), || prefix_lines("", &ids))
+    match operations.first() {
+        Some(first) => print_started(&ctx.printer, &output, first),
+        // Every plugin is as requested already.
+        None => ctx.printer.print_value(&output, "", String::new),
+    }
 }
 
 pub fn plan_to_json(accepted: &BatchAccepted) -> Value {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_client::options::FlowArgs;
-use kctl_client::output::adapt_suggestions;
+use kctl_client::output::{adapt_suggestions, print_started};
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{self, verdict};
 use kctl_client::query::all_nodes;
@@ -42,9 +42,7 @@ pub async fn finish(
         });
     }
     if flow.detach {
-        return ctx
-            .printer
-            .print_value(&view, &view.id, || format!("{}\n", view.id));
+        return print_started(&ctx.printer, view, view);
     }
 
     let view = progress::follow(

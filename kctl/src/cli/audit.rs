@@ -22,13 +22,13 @@ pub struct AuditArgs {
         takes_name = NameKind::Plugin
     )]
     pub plugin: String,
-    /// Only records of this operation.
+    /// Only records of the changes with this number, in any group. The id of an operation works too.
     #[arg(
         long,
         value_name = "ID",
         default_value = "",
         hide_default_value = true,
-        add = complete::operations(complete::Operations::RecentIds)
+        add = complete::changes()
     )]
     pub operation: String,
     /// Only records of the last hours or days, e.g. 1h.

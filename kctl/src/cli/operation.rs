@@ -72,10 +72,10 @@ pub enum OperationCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct OperationName {
-    /// Number of a change, name of a plugin, or id of an operation or a batch.
+    /// Number of a change, or name of a plugin.
     ///
-    /// A name means the plugin's running operation, else its newest. A unique prefix of an id is
-    /// enough. A batch is the operations that one command started together.
+    /// A name means the plugin's running operation, else its newest. The `id` or `batch` of an
+    /// operation's JSON works too.
     #[arg(takes_name = NameKind::Operation, add = complete::operations(complete::Operations::Recent))]
     pub id: String,
     /// Group of the change or the plugin. A number without it is a change of the default group.

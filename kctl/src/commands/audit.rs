@@ -10,12 +10,13 @@ use std::path::Path;
 use kctl_client::client::ClusterApi;
 use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Printer, Table, build_wide_table, format_time, replace_controls};
+use kctl_client::request::group_name;
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::audit::{AuditEntry, verify};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
-use kctl_protocol::proto::v1::{AuditRecord, AuditRequest};
+use kctl_protocol::proto::v1::{AuditRecord, AuditRequest, AuditedChange};
 use kctl_protocol::time::millis;
 use serde::Serialize;
 
@@ -73,12 +74,21 @@ pub(crate) async fn run(
 
     let any_age = 0;
     let since_ms = args.since.map_or(any_age, millis);
+    // `--operation` takes the number of a change, or the id of an operation.
+    let number: Option<u32> = args.operation.parse().ok();
     let request = AuditRequest {
         plugin: args.plugin.clone(),
-        operation: args.operation,
+        operation: if number.is_some() {
+            String::new()
+        } else {
+            args.operation
+        },
         since_ms,
     };
-    let records = client.unary(ClusterApi::audit, request).await?.records;
+    let mut records = client.unary(ClusterApi::audit, request).await?.records;
+    if number.is_some() {
+        records.retain(|record| record.change.as_ref().map(|change| change.id) == number);
+    }
     if records.is_empty() {
         explain_empty_list(&ctx, NameKind::Plugin, &args.plugin).await;
     }
@@ -150,14 +160,19 @@ fn verify_and_print(
     })
 }
 
+fn name_change(change: &AuditedChange) -> String {
+    let AuditedChange { group, id, .. } = change;
+    if group == group_name("") {
+        format!("change {id}")
+    } else {
+        format!("change {id} of {group}")
+    }
+}
+
 fn table(records: &[AuditRecord], wide: bool) -> Table {
     let row = |record: &AuditRecord| {
-        let subjects = [
-            &record.plugin,
-            &record.node,
-            &record.operation,
-            &record.member,
-        ];
+        let change = record.change.as_ref().map(name_change).unwrap_or_default();
+        let subjects = [&record.plugin, &record.node, &change, &record.member];
         let subjects: Vec<_> = subjects
             .into_iter()
             .filter(|s| !s.is_empty())
@@ -171,15 +186,14 @@ fn table(records: &[AuditRecord], wide: bool) -> Table {
             subjects.join(" "),
             record.reason.clone(),
             // It may quote names of routes and consumers, which must not control the terminal.
-            replace_controls(&record.detail),
-            record.request_id.clone(),
+            replace_controls(&record.describe()),
             record.index.to_string(),
             record.hash.clone(),
         ]
     };
     build_wide_table(
         &["SEQ", "TIME", "WHO", "WHAT", "ON", "REASON", "DETAIL"],
-        &["REQUEST", "INDEX", "HASH"],
+        &["INDEX", "HASH"],
         wide,
         records.iter().map(row),
     )

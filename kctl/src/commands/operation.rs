@@ -5,27 +5,20 @@ mod intervention;
 mod logs;
 mod lookup;
 
-use std::time::Duration;
-
 use kctl_client::options::ProgressStyle;
-use kctl_client::output::{Table, build_wide_table, format_time, remember_changes};
+use kctl_client::output::{Table, build_wide_table, format_time, or_dash};
 use kctl_client::progress::outcome::print_remainder;
 use kctl_client::progress::{self, description, verdict};
 use kctl_client::query::{fetch_change, fetch_operations};
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
-use kctl_protocol::suggestion::find_commands;
 
 use crate::cli::{OperationCommand, OperationName};
 use intervention::FollowedIntervention;
 use lookup::Purpose;
 
-/// An error waits no longer than this for a better hint, because the members may be what has
-/// failed.
-const MENTION_TIMEOUT: Duration = Duration::from_secs(1);
-
 pub(crate) async fn run(ctx: &CommandContext, mut command: OperationCommand) -> CommandOutcome {
-    // The user may have typed a plugin's name or a change's number. From here on, it is a full id.
+    // The user has typed a change's number or a plugin's name. From here on, it is an id.
     if let Some((name, purpose)) = id_argument(&mut command) {
         name.id = lookup::resolve(ctx, name, purpose).await?;
     }
@@ -91,28 +84,6 @@ async fn mention_other_steps(ctx: &CommandContext, views: &[OperationView]) {
     }
 }
 
-/// Fetches the running operations if an error's `hint` has a command such as `kctl operation abort
-/// ID`. The printed hint then shows the short number of the change instead of the id.
-pub(crate) async fn remember_mentioned(ctx: &CommandContext, hint: &str) {
-    let mut commands = find_commands(hint).filter_map(|mention| mention.parse());
-    // Every verb but `list` takes an id.
-    let has_id = commands
-        .any(|command| matches!(command.noun_and_verb(), ("operation", verb) if verb != "list"));
-    if !has_id {
-        return;
-    }
-
-    let request = ListOperationsRequest {
-        limit: u32::MAX,
-        running: true,
-        batch: String::new(),
-    };
-    let call = fetch_operations(ctx, request);
-    if let Ok(Ok(running)) = tokio::time::timeout(MENTION_TIMEOUT, call).await {
-        remember_changes(&running);
-    }
-}
-
 /// The argument that names the command's operation.
 fn id_argument(command: &mut OperationCommand) -> Option<(&mut OperationName, Purpose)> {
     match command {
@@ -139,15 +110,17 @@ async fn list(ctx: &CommandContext, limit: u32, running: bool) -> CommandOutcome
     let operations = fetch_operations(ctx, request).await?;
     ctx.printer.print_list(
         &operations,
-        |operation| operation.id.clone(),
+        |operation| operation.label().to_argument(),
         |wide| table(&operations, wide),
     )
 }
 
 fn table(operations: &[OperationView], wide: bool) -> Table {
     let row = |operation: &OperationView| {
+        let number = operation.label().change.map(|number| number.to_string());
         vec![
-            operation.id.clone(),
+            or_dash(&number.unwrap_or_default()),
+            operation.group.clone(),
             operation.verb().to_owned(),
             operation.plugins.join(","),
             operation.version.clone(),
@@ -157,14 +130,17 @@ fn table(operations: &[OperationView], wide: bool) -> Table {
                 operation.phase
             ),
             format_time(operation.created_at.as_ref()),
-            operation.batch.clone(),
             operation.reason.clone(),
         ]
     };
     build_wide_table(
-        &["ID", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED"],
-        &["BATCH", "REASON"],
+        &[
+            "CHANGE", "GROUP", "KIND", "PLUGIN", "VERSION", "PHASE", "CREATED",
+        ],
+        &["REASON"],
         wide,
         operations.iter().map(row),
     )
 }
+
+pub(crate) async fn remember_mentioned(_: &CommandContext, _: &str) {}

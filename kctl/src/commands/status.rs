@@ -3,7 +3,7 @@
 mod text;
 
 use kctl_client::client::ClusterApi;
-use kctl_client::output::{adapt_suggestions, remember_changes};
+use kctl_client::output::adapt_suggestions;
 use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_protocol::attention;
 use kctl_protocol::codes::Code;
@@ -48,8 +48,6 @@ fn print(ctx: &CommandContext, view: &StatusView) -> CommandOutcome {
             item.message = adapt_suggestions(&item.message);
         }
     }
-    // The text then names the numbers of the changes instead of the operations' ids.
-    remember_changes(&view.operations);
     // The embedded member of `--local` is of no interest to the user.
     if ctx.client.is_local {
         view.cluster = None;

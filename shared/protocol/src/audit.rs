@@ -132,6 +132,27 @@ fn check_record(record: &AuditEntry, previous: Option<&AuditEntry>) -> Result<()
     Ok(())
 }
 
+impl v1::AuditRecord {
+    /// Most records of an operation have no group of their own, but their change has one.
+    pub fn find_group(&self) -> &str {
+        self.change
+            .as_ref()
+            .map_or(&self.group, |change| &change.group)
+    }
+
+    /// The detail for people. Where the stored one has the internal number of a revision of
+    /// configurations, this says what the history says, if anything.
+    pub fn describe(&self) -> String {
+        match self.verb.as_str() {
+            "config.set" | "config.watched" | "config.accept" => {
+                let what = self.change.as_ref().map(|change| change.what.join("; "));
+                what.unwrap_or_default()
+            }
+            _ => self.detail.clone(),
+        }
+    }
+}
+
 impl From<&AuditEntry> for v1::AuditRecord {
     fn from(record: &AuditEntry) -> Self {
         let subject = record.subject.clone();
@@ -152,7 +173,8 @@ impl From<&AuditEntry> for v1::AuditRecord {
             detail: record.detail.to_string(),
             previous: record.previous.to_string(),
             hash: record.hash.to_string(),
-            ..Self::default()
+            // Only a member knows it, from its history.
+            change: None,
         }
     }
 }

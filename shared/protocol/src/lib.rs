@@ -31,8 +31,8 @@ pub mod wire;
 pub use errors::{codes, fault};
 pub use identifiers::{certificate, digest, name, nonce, operation_id, signature, version};
 pub use presentation::{
-    attention, blind_spots, evidence, operation_log, plural, preview, reach, rehearsal_text,
-    report, route_table, size, spelling, suggestion, text, word,
+    attention, blind_spots, evidence, operation_label, operation_log, plural, preview, reach,
+    rehearsal_text, report, route_table, size, spelling, suggestion, text, word,
 };
 pub use spec::{configs, method, nginx, probe, rehearsal, routes, statistics, timeline, traffic};
 pub use wire::{

@@ -7,6 +7,7 @@
 //! - [`attention`]: the problems of a cluster, each with its fix.
 //! - [`reach`]: on how many nodes a plugin runs now.
 //! - [`preview`]: what a removal would do.
+//! - [`operation_label`]: the number by which people and commands name an operation.
 //! - [`operation_log`], [`evidence`]: what an operation did, and how it affected traffic.
 //! - [`route_table`]: both releases on the plugin's routes.
 //! - [`blind_spots`]: what kctl cannot see of requests.
@@ -21,6 +22,7 @@ pub mod attention;
 pub mod blind_spots;
 pub mod evidence;
 mod older_releases;
+pub mod operation_label;
 pub mod operation_log;
 pub mod plural;
 pub mod preview;

@@ -94,8 +94,9 @@ fn explain_skipped_scan(operation: &Operation) -> &'static str {
 
 fn wait_for_scan(round: &PlanningRound<'_>, applier: &NodeId) -> Decision {
     let message = match find_operation_ahead(round) {
-        Some(Operation { id, plugin, .. }) => {
-            format!("{applier} first works for {plugin}: kctl operation status {id}")
+        Some(ahead) => {
+            let status = round.state.label(ahead).suggest("status");
+            format!("{applier} first works for {}: {status}", ahead.plugin)
         }
         None => format!("{applier} is scanning Kong's plugin configurations"),
     };

@@ -40,7 +40,7 @@ use crate::waiting::WaitingOn;
 /// began at most this long before `written_at`.
 const MAX_WRITING_MS: u64 = 30_000;
 /// The figures of a superseded revision include the effects of the next.
-const SUPERSEDED_NOTE: &str = "a newer revision came during the watch";
+const SUPERSEDED_NOTE: &str = "a newer change came during the watch";
 
 /// Whether a watch goes on, and why, or how it has ended.
 pub(crate) enum Progress {

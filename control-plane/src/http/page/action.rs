@@ -33,8 +33,7 @@ use crate::http::viewer::check_csrf_token;
 
 pub(super) use self::change::ChangeAction;
 pub(super) use self::hold::HoldAction;
-pub(super) use self::operation::OperationAction;
-pub(super) use self::plugin::PluginAction;
+pub(super) use self::plugin::PluginRemoval;
 
 /// A change that the path and the query of a request describe.
 pub(super) trait Action: Sized + Send + Sync + 'static {

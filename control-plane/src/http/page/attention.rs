@@ -13,7 +13,6 @@ use kctl_protocol::proto::v1::{AttentionView, StatusView};
 use kctl_protocol::report::ReportLine;
 use kctl_protocol::report::status::{RootProblem, list_causes};
 use kctl_protocol::suggestion;
-use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::advice::Advice;
 use super::badge::StateBadge;
@@ -92,10 +91,6 @@ impl<'a> Row<'a> {
         request: &PageRequest,
     ) -> Self {
         let problem = cause.problem;
-        let advise = |text: &str| match cause.operation {
-            Some(operation) => Advice::new(&suggestion::use_change_number(text, operation)),
-            None => Advice::new(text),
-        };
         let fix = cause
             .fix()
             .map(|fix| suggestion::shorten(fix, MAX_FIX_BYTES));
@@ -103,14 +98,16 @@ impl<'a> Row<'a> {
             problem,
             badge: severity_badge(problem),
             nodes: first_nodes(problem),
-            message: advise(&clip(&problem.message)),
+            message: Advice::new(&clip(&problem.message)),
             symptoms: cause.describe_symptoms(),
             is_fix_truncated: fix.is_some_and(|fix| fix.len() < problem.fix.len()),
-            fix: fix.map(advise),
-            operation: (problem.code == Code::OPERATION_WAITING)
-                .then(|| link::operation(&problem.subject)),
+            fix: fix.map(Advice::new),
+            operation: request
+                .running_operations()
+                .find(|operation| operation.id == problem.subject)
+                .map(link::operation),
             subjects: link_subjects(problem, configured, request),
-            buttons: choose_buttons(cause, request),
+            buttons: choose_buttons(problem, request),
         }
     }
 }
@@ -173,21 +170,13 @@ fn link_subjects(
     links
 }
 
-fn choose_buttons(cause: &RootProblem<'_>, request: &PageRequest) -> Buttons {
-    let problem = cause.problem;
+fn choose_buttons(problem: &AttentionView, request: &PageRequest) -> Buttons {
     let mut buttons = Vec::new();
-    if let Some(operation) = cause.operation
-        && problem.is_error()
-        && let abort = SuggestedCommand::new("operation abort").arg(&operation.id)
-        && problem.fix == abort.to_string()
-        && request.viewer.may_change(&operation.group)
-    {
-        buttons.push(("abort", format!("{}/abort", link::operation(&operation.id))));
-    }
     if let Some(undo) = &problem.undo
         && request.viewer.may_change(&undo.group)
     {
-        let address = link::change_action(&undo.group, undo.id, "undo", &undo.plugins);
+        let plugins = undo.plugins.join(",");
+        let address = link::change_action(&undo.group, undo.id, "undo", &[("plugin", &plugins)]);
         // Overwriting is a decision for the command line.
         if !undo.overwrite {
             buttons.push(("undo", address));

@@ -52,11 +52,12 @@ impl<'a> Filter<'a> {
 
 /// The author matches by substring, the other fields exactly.
 fn matches_query(record: &AuditRecord, query: &Parameters) -> bool {
+    let number = record.change.as_ref().map(|change| change.id.to_string());
     record.who.contains(query.who.trim())
-        && matches_filter(query.group.trim(), &record.group)
+        && matches_filter(query.group.trim(), record.find_group())
         && matches_filter(query.plugin.trim(), &record.plugin)
         && matches_filter(query.node.trim(), &record.node)
-        && matches_filter(query.operation.trim(), &record.operation)
+        && matches_filter(query.change.trim(), &number.unwrap_or_default())
 }
 
 fn is_by_machine(record: &AuditRecord) -> bool {
@@ -84,8 +85,7 @@ fn name_replacement(operation: Option<&OperationView>) -> &str {
 }
 
 fn rename_upgrades(records: &mut [AuditRecord], request: &PageRequest) {
-    let all_nodes = None;
-    let operations = request.reads().operation_outlines(usize::MAX, all_nodes);
+    let operations = request.operation_outlines();
     for record in records
         .iter_mut()
         .filter(|record| record.verb == OperationKind::Upgrade)
@@ -132,7 +132,7 @@ pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
         Filter::new("group", "Group", &query.group),
         Filter::new("plugin", "Plugin", &query.plugin),
         Filter::new("node", "Node", &query.node),
-        Filter::new("operation", "Operation", &query.operation),
+        Filter::new("change", "Change", &query.change),
     ];
     let mut parameters: Vec<_> = filters
         .iter()

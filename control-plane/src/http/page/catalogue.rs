@@ -103,9 +103,9 @@ struct PluginsPage<'a> {
 
 /// `/plugins`.
 pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
-    let ended = request.ended_operations();
+    let operations = request.operation_outlines();
     let mut former = BTreeSet::new();
-    for operation in &ended {
+    for operation in operations.iter().filter(|operation| operation.has_ended()) {
         for name in &operation.plugins {
             former.insert((name, &operation.group));
         }

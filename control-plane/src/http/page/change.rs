@@ -1,14 +1,19 @@
-//! `/history/{id}?group=G`: the page of one change, with its steps, results and problems.
+//! `/history/{id}?group=G`: the page of one change, with its steps, progress, results and
+//! problems. It has the timeline of one operation, which `?plugin=` chooses.
 //!
 //! The change comes from this member's state, so the page works without a leader. The values of
 //! configurations come from the leader, which masks the secret ones.
+
+use std::borrow::Cow;
 
 use askama::Template;
 use kctl_admission::request::parse_group;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
-use kctl_protocol::proto::v1::{ChangeDetails, ChangeView, GetChangeRequest};
+use kctl_protocol::proto::v1::{
+    ChangeDetails, ChangeView, ErrorView, GetChangeRequest, OperationView,
+};
 use kctl_protocol::proto::v1::{ConfigHistoryRequest, ConfigHistoryResponse, ConfigRevisionView};
 use kctl_protocol::rehearsal_text::list_upgrade_findings;
 use kctl_protocol::report::change::{Achievement, is_blamed};
@@ -31,7 +36,9 @@ use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
 use super::report::ReportCard;
-use super::request::Cached;
+use super::request::{Cached, matches_filter};
+use super::timeline::OperationDetails;
+use crate::http::lookup;
 
 /// Most problems, and most running operations, that get a card.
 const MAX_CARDS: usize = 5;
@@ -60,6 +67,30 @@ impl ChangeId {
     pub fn address(&self) -> String {
         link::change(self.group.as_str(), self.number)
     }
+
+    /// The change's operation on `plugin`. If that is empty, it prefers a running operation, and
+    /// then the one that made the change fail.
+    pub fn find_operation<'a>(
+        &self,
+        request: &'a PageRequest,
+        plugin: &str,
+    ) -> Option<Cow<'a, OperationView>> {
+        let outlines = request.operation_outlines();
+        let operation = request
+            .running_operations()
+            .chain(&outlines)
+            .filter(|view| view.group == self.group.as_str() && view.change == self.number)
+            .filter(|view| view.plugins.iter().any(|name| matches_filter(plugin, name)))
+            // `false` sorts first.
+            .min_by_key(|view| (view.has_ended(), !has_own_error(view)))?;
+        lookup::operation(&request.shared.state, &request.view, &operation.id).ok()
+    }
+}
+
+/// Whether the operation has failed, and not only rolled back with another one of its batch.
+fn has_own_error(operation: &OperationView) -> bool {
+    let error = operation.error.as_ref();
+    error.is_some_and(|error| error.code != Code::BATCH_WENT_BACK)
 }
 
 /// The cache that a live page keeps between renderings.
@@ -77,7 +108,9 @@ struct ChangePage<'a> {
     badge: StateBadge<'a>,
     buttons: Buttons,
     problems: Attention<'a>,
-    running: Vec<OperationCard<'a>>,
+    /// The change's error, unless a card shows it.
+    error: Option<&'a ErrorView>,
+    cards: Vec<OperationCard<'a>>,
     /// The findings and the result, as the command line prints them.
     report: ReportCard,
     /// The responses that clients got on the routes of the change.
@@ -85,6 +118,9 @@ struct ChangePage<'a> {
     /// Uncaught Lua errors, which may begin after kctl has stopped watching the traffic.
     error_charts: Vec<Chart<'a>>,
     steps: ChangeSteps,
+    /// Address of its audit records.
+    audit: String,
+    progress: Option<OperationDetails<'a>>,
     /// Why the values of its configurations are not shown.
     values_fault: Option<&'a Fault>,
     command: Advice,
@@ -92,7 +128,9 @@ struct ChangePage<'a> {
 
 impl Page for Change {
     async fn render(&mut self, request: &PageRequest) -> Result<Content, Fault> {
-        let ChangeId { group, number } = ChangeId::from_request(request)?;
+        let id = ChangeId::from_request(request)?;
+        let operation = id.find_operation(request, request.query.plugin.trim());
+        let ChangeId { group, number } = id;
         request.viewer.ensure_may_read(group.as_str())?;
         let local_changes = request.reads().changes(group.as_str());
         let local = local_changes.into_iter().find(|change| change.id == number);
@@ -123,7 +161,7 @@ impl Page for Change {
                     .cloned(),
             );
         }
-        let page = ChangePage::new(&change, details, revisions, request);
+        let page = ChangePage::new(&change, details, revisions, operation.as_deref(), request);
         let title = format!(
             "{} {}, {}",
             page.badge.symbol,
@@ -139,6 +177,7 @@ impl<'a> ChangePage<'a> {
         change: &'a ChangeView,
         details: &'a Result<ChangeDetails, Fault>,
         revisions: Vec<ConfigRevisionView>,
+        operation: Option<&'a OperationView>,
         request: &'a PageRequest,
     ) -> Self {
         let problems = request
@@ -168,6 +207,12 @@ impl<'a> ChangePage<'a> {
             ..Achievement::default()
         };
         let badge = outcome_badge(change, request);
+        let running = request
+            .running_operations()
+            .filter(|view| view.group == change.group && view.change == change.id);
+        let failed = operation.filter(|view| view.has_ended() && view.error.is_some());
+        let code_on_card = operation.and_then(|view| Some(&view.error.as_ref()?.code));
+        let number = change.id.to_string();
         Self {
             // A ✔ would contradict a problem that blames the change.
             report: ReportCard(report_result(&done, badge.tone == Tone::Good)),
@@ -180,15 +225,18 @@ impl<'a> ChangePage<'a> {
             badge,
             buttons: undo_button(change, request),
             problems: Attention::new(problems.take(MAX_CARDS), request),
-            running: request
-                .running_operations()
-                .filter(|operation| {
-                    operation.group == change.group && operation.change == change.id
-                })
+            error: change
+                .error
+                .as_ref()
+                .filter(|error| Some(&error.code) != code_on_card),
+            cards: running
                 .take(MAX_CARDS)
+                .chain(failed)
                 .map(|operation| OperationCard::new(operation, request))
                 .collect(),
             steps: ChangeSteps::new(change, step_details, request),
+            audit: link::with_query("/audit", &[("group", &change.group), ("change", &number)]),
+            progress: operation.map(|operation| OperationDetails::new(operation, request)),
             values_fault: if has_configs(change) {
                 details.as_ref().err()
             } else {

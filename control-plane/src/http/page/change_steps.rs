@@ -36,7 +36,7 @@ struct Step {
 #[derive(Debug)]
 struct ReleaseLinks {
     plugin: String,
-    operation: String,
+    progress: String,
     diff: Option<String>,
 }
 
@@ -46,7 +46,7 @@ impl ChangeSteps {
         let unknown = ChangeStepDetails::default();
         let steps = change.steps.iter().enumerate().map(|(index, view)| {
             let details = details.get(index).unwrap_or(&unknown);
-            Step::new(view, details, &change.group, request)
+            Step::new(view, details, change, request)
         });
         Self {
             group: change.group.clone(),
@@ -59,15 +59,15 @@ impl Step {
     fn new(
         view: &ChangeStepView,
         details: &ChangeStepDetails,
-        group: &str,
+        change: &ChangeView,
         request: &PageRequest,
     ) -> Self {
         let releases = view.releases.iter().map(|release| ReleaseLinks {
             plugin: release.plugin.clone(),
-            operation: link::operation(&release.operation),
+            progress: link::progress(&change.group, change.id, &release.plugin),
             diff: request.link_diff(
                 &release.plugin,
-                group,
+                &change.group,
                 &release.from_digest,
                 &release.to_digest,
             ),

@@ -24,12 +24,11 @@ use crate::http::viewer::Viewer;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The entries of the navigation: name and address.
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 7] = [
     ("Overview", "/"),
     ("History", "/history"),
     ("Nodes", "/nodes"),
     ("Plugins", "/plugins"),
-    ("Operations", "/operations"),
     ("Groups", "/groups"),
     ("Audit", "/audit"),
     ("Members", "/members"),

@@ -4,6 +4,7 @@
 use std::fmt::Display;
 
 use askama::Template;
+use kctl_protocol::proto::v1::OperationView;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -34,7 +35,7 @@ pub(super) fn nodes(filter: &str, value: &str) -> String {
     with_query("/nodes", &[(filter, value)])
 }
 
-/// What people did to a node, plugin or operation.
+/// What people did to a node or plugin.
 pub(super) fn audit(filter: &str, value: &str) -> String {
     with_query("/audit", &[(filter, value)])
 }
@@ -49,11 +50,15 @@ pub(super) fn change(group: &str, id: impl Display) -> String {
     with_query(&format!("/history/{id}"), &[("group", group)])
 }
 
-pub(super) fn change_action(group: &str, id: u32, verb: &str, plugins: &[String]) -> String {
-    let plugins = plugins.join(",");
+pub(super) fn change_action(
+    group: &str,
+    id: u32,
+    verb: &str,
+    parameters: &[(&str, &str)],
+) -> String {
     with_query(
         &format!("/history/{id}/{verb}"),
-        &[("group", group), ("plugin", plugins.as_str())],
+        &[&[("group", group)], parameters].concat(),
     )
 }
 
@@ -61,12 +66,22 @@ pub(super) fn code(code: &str) -> String {
     format!("/codes/{}", encode(code))
 }
 
-pub(super) fn operation(id: &str) -> String {
-    format!("/operations/{}", encode(id))
+/// The page of the operation's change, with the progress of this operation. One that belongs to no
+/// change, such as a mere rehearsal, is on its plugin's page.
+pub(super) fn operation(operation: &OperationView) -> String {
+    let label = operation.label();
+    match label.change {
+        Some(id) => progress(&label.group, id, &label.plugin),
+        None => plugin(&label.plugin, &label.group),
+    }
 }
 
-pub(super) fn operations(plugin: &str, group: &str) -> String {
-    with_query("/operations", &[("plugin", plugin), ("group", group)])
+/// The page of a change, with the progress of its operation on `plugin`.
+pub(super) fn progress(group: &str, id: u32, plugin: &str) -> String {
+    with_query(
+        &format!("/history/{id}"),
+        &[("group", group), ("plugin", plugin)],
+    )
 }
 
 pub(super) fn plugin(name: &str, group: &str) -> String {

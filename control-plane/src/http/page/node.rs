@@ -72,8 +72,8 @@ struct RunningOperation<'a> {
 
 struct Event {
     at: Option<Timestamp>,
-    /// Id of the operation; empty for a person's change of the node.
-    operation: String,
+    /// Address of the operation's progress; `None` for a person's change of the node.
+    address: Option<String>,
     /// The operation in words, or the author.
     source: String,
     what: String,
@@ -176,7 +176,7 @@ fn describe_progress(operation: &OperationView, node: &str) -> String {
 fn summarize_operation(operation: &OperationView, node: &str) -> Event {
     let mut event = Event {
         at: operation.finished_at.or(operation.created_at),
-        operation: operation.id.clone(),
+        address: Some(link::operation(operation)),
         source: operation_title(operation),
         what: phase_badge(operation).text.to_owned(),
         code: String::new(),
@@ -227,7 +227,7 @@ fn list_audit_events(request: &PageRequest, node: &str) -> Vec<Event> {
     {
         events.push(Event {
             at: record.created_at,
-            operation: String::new(),
+            address: None,
             source: record.who,
             what: record.verb,
             code: String::new(),

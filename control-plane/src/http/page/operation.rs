@@ -14,7 +14,6 @@ use kctl_protocol::evidence::describe_rollback;
 use kctl_protocol::operation::{NodeResult, StepKind, StepPhase};
 use kctl_protocol::proto::v1::{OperationView, PluginView, StepView, WaitingOn};
 use kctl_protocol::report::Mark;
-use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::{operation_log, plural};
 
 use super::PageRequest;
@@ -123,8 +122,9 @@ fn build_progress_bar(steps: &[&StepView]) -> Bar {
 
 impl<'a> OperationCard<'a> {
     pub fn new(operation: &'a OperationView, request: &PageRequest) -> Self {
-        let may_change = request.viewer.may_change(&operation.group);
+        // A mere rehearsal belongs to no change, and the buttons act on changes.
         let has_change = operation.change > 0 && request.viewer.may_read(&operation.group);
+        let may_change = has_change && request.viewer.may_change(&operation.group);
 
         Self {
             operation,
@@ -134,7 +134,7 @@ impl<'a> OperationCard<'a> {
             duration: format_elapsed(&operation.created_at, &operation.finished_at),
             waits: group_waits(operation),
             buttons: if may_change {
-                actions::choose_buttons(operation, request)
+                actions::choose_buttons(operation)
             } else {
                 Buttons::default()
             },
@@ -150,9 +150,12 @@ impl<'a> OperationCard<'a> {
     /// Why the operation waits, without the commands that the card has buttons for.
     fn advice(&self, wait: &WaitingOn) -> Advice {
         let mut advice = Advice::new(&clip(&wait.message));
+        let label = self.operation.label();
         for (verb, _) in &self.buttons.0 {
-            let command =
-                SuggestedCommand::new(&format!("operation {verb}")).arg(&self.operation.id);
+            let command = match *verb {
+                "abort" => label.suggest_abort(),
+                verb => label.suggest(verb),
+            };
             advice = advice.with_button(&command, verb);
         }
         advice

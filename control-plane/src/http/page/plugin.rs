@@ -1,18 +1,13 @@
-//! The dashboard's page `/plugins/{name}`: a plugin in one group, with its versions, history,
-//! configurations and errors. A plugin that kctl only configures has no releases or revisions.
-//!
-//! The history has one revision for each install, upgrade or removal. If the files of its release
-//! were deleted, it can be neither restored nor compared.
+//! The dashboard's page `/plugins/{name}`: a plugin in one group, with its versions, changes,
+//! configurations and errors. A plugin that kctl only configures has no releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
     ChangeView, OperationView, PluginView, ReleaseView, ReleasesRequest, ReleasesResponse,
-    RevisionView,
 };
 use kctl_protocol::reach::{NodeReach, state_on};
 use kctl_protocol::report::Mark;
@@ -30,7 +25,6 @@ use super::history::{ChangeList, list_changes};
 use super::link::{self, Buttons};
 use super::moment::Moment;
 use super::operation::OperationCard;
-use super::operations::OperationTable;
 use super::request::Cached;
 
 /// The newest rollouts get a chart, if they have errors.
@@ -62,13 +56,10 @@ struct PluginPage<'a> {
     buttons: Buttons,
     problems: Option<Attention<'a>>,
     running: Option<OperationCard<'a>>,
-    /// The newest operation, if it failed. The history has only successes.
-    failed: Option<OperationTable<'a>>,
     on_nodes: Vec<NodeCount<'a>>,
     charts: Vec<Chart<'a>>,
     configs: Configs,
     changes: ChangeList<'a>,
-    history: Vec<RevisionRow<'a>>,
     /// Newest first.
     releases: Result<Vec<ReleaseRow<'a>>, &'a Fault>,
 }
@@ -88,21 +79,10 @@ struct ReleaseRow<'a> {
     diff: Option<String>,
 }
 
-struct RevisionRow<'a> {
-    revision: &'a RevisionView,
-    verb: &'a str,
-    /// Address of its differences to the revision before.
-    diff: Option<String>,
-    /// Address of the page that restores this revision, if the viewer may do that now.
-    undo: Option<String>,
-}
-
 /// The plugin and group that a request names. The plugin may have been removed since.
 pub(super) struct PluginInGroup<'a> {
     pub group: String,
     pub installed: Option<&'a PluginView>,
-    /// Oldest first.
-    pub history: Vec<RevisionView>,
     /// Newest first, without their nodes.
     operations: Vec<OperationView>,
     /// Newest first.
@@ -118,10 +98,7 @@ impl<'a> PluginInGroup<'a> {
     pub fn from_request(request: &'a PageRequest) -> Result<Self, Fault> {
         let name = &request.name;
         let requested_group = &request.query.group;
-        let all_groups = None;
-        let all_nodes = None;
-        let mut history = request.reads().history(all_groups, name);
-        let mut operations = request.reads().operation_outlines(usize::MAX, all_nodes);
+        let mut operations = request.operation_outlines();
         operations.retain(|operation| operation.plugins.contains(name));
         let installations: Vec<&PluginView> = request
             .view
@@ -137,7 +114,6 @@ impl<'a> PluginInGroup<'a> {
         let mut candidates: Vec<&String> = Vec::new();
         candidates.extend(installations.iter().map(|plugin| &plugin.group));
         candidates.extend(configured.iter().map(|plugin| &plugin.group));
-        candidates.extend(history.iter().map(|revision| &revision.group));
         candidates.extend(operations.iter().map(|operation| &operation.group));
         candidates.extend(changes.iter().map(|change| &change.group));
         let groups = candidates.iter().copied().cloned().collect();
@@ -147,7 +123,6 @@ impl<'a> PluginInGroup<'a> {
             .cloned()
             .ok_or_else(|| not_installed(request, name, requested_group))?;
 
-        history.retain(|revision| revision.group == group);
         operations.retain(|operation| operation.group == group);
         changes.retain(|change| change.group == group);
         Ok(Self {
@@ -156,7 +131,6 @@ impl<'a> PluginInGroup<'a> {
                 .into_iter()
                 .find(|plugin| plugin.group == group),
             group,
-            history,
             operations,
             changes,
             groups,
@@ -208,8 +182,7 @@ impl Page for Plugin {
         let installed = NodeReach::all(&request.view.plugins, &request.view.nodes)
             .into_iter()
             .find(|reach| reach.plugin.name == name && reach.plugin.group == group);
-        let has_releases =
-            installed.is_some() || !subject.history.is_empty() || !subject.operations.is_empty();
+        let has_releases = installed.is_some() || !subject.operations.is_empty();
         let page = PluginPage {
             name,
             group,
@@ -229,31 +202,16 @@ impl Page for Plugin {
             },
             problems: problems(request, group),
             running: running.map(|operation| OperationCard::new(operation, request)),
-            failed: last_failure(&subject.operations),
             on_nodes: count_nodes(request, group),
             charts: error_charts(&subject.operations, request),
             configs,
             changes: ChangeList::new(subject.changes.iter().take(MAX_CHANGES), request),
-            history: history_rows(name, &subject, may_change),
             releases: releases
                 .as_ref()
                 .map(|response| release_rows(name, &subject, &response.releases)),
         };
         Ok(Content::new(name, &page))
     }
-}
-
-/// A table with only the newest operation, if that has failed.
-fn last_failure(operations: &[OperationView]) -> Option<OperationTable<'_>> {
-    let newest = operations.first()?;
-    let has_failed = newest.has_ended() && newest.error.is_some();
-    if !has_failed {
-        return None;
-    }
-    Some(OperationTable {
-        operations: std::slice::from_ref(newest),
-        plugins: &[],
-    })
 }
 
 fn error_charts<'a>(operations: &'a [OperationView], request: &PageRequest) -> Vec<Chart<'a>> {
@@ -281,47 +239,6 @@ fn release_rows<'a>(
             }),
         })
         .collect()
-}
-
-/// The revisions, newest first.
-fn history_rows<'a>(
-    name: &str,
-    subject: &'a PluginInGroup<'_>,
-    may_change: bool,
-) -> Vec<RevisionRow<'a>> {
-    let group = &subject.group;
-    let mut rows = Vec::new();
-    for (index, revision) in subject.history.iter().enumerate().rev() {
-        let diff = match subject.history[..index].last() {
-            Some(previous) if !previous.pruned && !revision.pruned => {
-                link::diff(name, group, &previous.digest, &revision.digest)
-            }
-            _ => None,
-        };
-        let undo = (may_change && can_restore(revision, subject.installed)).then(|| {
-            let number = revision.revision.to_string();
-            link::plugin_subpage(name, group, "undo", &[("to", &number)])
-        });
-        rows.push(RevisionRow {
-            revision,
-            verb: revision.verb(&subject.history),
-            diff,
-            undo,
-        });
-    }
-    rows
-}
-
-/// Whether the revision has a release to return to, and returning would change something.
-fn can_restore(revision: &RevisionView, installed: Option<&PluginView>) -> bool {
-    if revision.what == OperationKind::Remove || revision.pruned {
-        return false;
-    }
-    match installed {
-        // The method is how the files get onto a node, for example with LuaRocks.
-        Some(plugin) => plugin.digest != revision.digest || plugin.method != revision.method,
-        None => true,
-    }
 }
 
 /// Offers only `remove`. The buttons to undo are in the list of changes.

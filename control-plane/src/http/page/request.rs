@@ -64,14 +64,15 @@ pub(super) struct Parameters {
     pub version: String,
     pub code: String,
     pub node: String,
-    pub operation: String,
+    /// The number of a change.
+    pub change: String,
     /// A part of an audit record's author.
     pub who: String,
     /// `people` hides the audit records of machines; `all` shows them.
     pub by: String,
     /// The digest of the older release in a diff.
     pub from: String,
-    /// The digest of the newer release in a diff, or the revision that an undo returns to.
+    /// The digest of the newer release in a diff.
     pub to: String,
 }
 
@@ -167,19 +168,10 @@ impl PageRequest {
         self.view.running_operations()
     }
 
-    /// The operations that have ended, newest first, without their nodes.
-    pub(super) fn ended_operations(&self) -> Vec<OperationView> {
+    /// All kept operations, newest first, without their nodes.
+    pub(super) fn operation_outlines(&self) -> Vec<OperationView> {
         let of_any_node = None;
-        let mut ended = self.reads().operation_outlines(usize::MAX, of_any_node);
-        ended.retain(|operation| operation.finished_at.is_some());
-        // The status view may be older than the local state. Leave out an operation that it still
-        // shows as running, so that no page lists it twice.
-        ended.retain(|operation| {
-            self.running_operations()
-                .all(|running| running.id != operation.id)
-        });
-
-        ended
+        self.reads().operation_outlines(usize::MAX, of_any_node)
     }
 }
 

@@ -268,7 +268,7 @@ fn operations_tile(view: &StatusView) -> Tile {
     };
     Tile {
         label: "Operations",
-        address: "/operations",
+        address: "/history",
         value,
         note,
         tone,

@@ -1,5 +1,5 @@
-//! The dashboard's page `/operations/{id}`: an operation's steps and nodes on a time axis, and its
-//! log.
+//! The part of a change's page that shows one operation: its steps and nodes on a time axis, and
+//! its log.
 //!
 //! Each wave of nodes is a step. A node that blocks the current step gets a link to go on without
 //! it.
@@ -10,7 +10,6 @@ use std::ops::Range;
 use alphanumeric_sort::compare_str;
 use askama::Template;
 use kctl_protocol::codes::Code;
-use kctl_protocol::fault::Fault;
 use kctl_protocol::operation::{NodeResult, OperationKind, Phase, StepKind, StepPhase};
 use kctl_protocol::operation_log::{self, EventLine};
 use kctl_protocol::proto::v1::{NodeStepView, OperationView, StepView};
@@ -18,19 +17,16 @@ use kctl_protocol::report::{Mark, Report, ReportDetail};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::{plural, rehearsal_text};
 
-use super::advice::Advice;
 use super::badge::{self, StateBadge, Tone, urgency};
 use super::bar::Bar;
 use super::code::CodeLink;
-use super::frame::Content;
 use super::moment::{Moment, format_duration, format_elapsed, millis};
-use super::operation::{OperationCard, current_step, phase_badge, verified_count};
+use super::operation::{current_step, verified_count};
 use super::paging::Paging;
 use super::report::ReportCard;
 use super::request::matches_filter;
 use super::summary::operation_title;
 use super::{PageRequest, link};
-use crate::http::lookup;
 
 /// Nodes that a step lists. The others are counted.
 const MAX_NODES_PER_STEP: usize = 20;
@@ -53,10 +49,9 @@ const REMOVAL_STEPS: [(StepKind, &str); 3] = [
 ];
 
 #[derive(Template)]
-#[template(path = "operation_page.html")]
-struct OperationPage<'a> {
+#[template(path = "operation_details.html")]
+pub(super) struct OperationDetails<'a> {
     operation: &'a OperationView,
-    card: OperationCard<'a>,
     /// Empty unless the operation is a removal.
     removal: Vec<RemovalStep<'a>>,
     /// The node to which the page is filtered; empty for all.
@@ -64,9 +59,6 @@ struct OperationPage<'a> {
     timeline: Timeline<'a>,
     log: Vec<EventLine>,
     paging: Paging,
-    command: Advice,
-    /// Address of the differences to the release before.
-    diff: Option<String>,
 }
 
 struct RemovalStep<'a> {
@@ -75,29 +67,22 @@ struct RemovalStep<'a> {
     phase: StateBadge<'a>,
 }
 
-pub(super) fn render(request: &PageRequest) -> Result<Content, Fault> {
-    let operation = &*lookup::operation(&request.shared.state, &request.view, &request.name)?;
-    let node = request.query.node.trim();
-    let mut log = operation_log::collect_lines(std::slice::from_ref(operation));
-    log.retain(|line| matches_filter(node, &line.node));
-    log.reverse();
-    let (log, paging) = Paging::paginate(log, PAGE_SIZE, request);
-
-    let page = OperationPage {
-        operation,
-        card: OperationCard::new(operation, request),
-        removal: removal_steps(operation),
-        node,
-        timeline: Timeline::new(operation, node, request.viewer.may_change(&operation.group)),
-        log,
-        paging,
-        diff: diff_link(operation, request),
-        command: Advice::new(&format!("kctl operation status {}", operation.id)),
-    };
-    let phase = phase_badge(operation);
-    let title = operation_title(operation);
-    let title = format!("{} {title}: {}", phase.symbol, phase.text);
-    Ok(Content::new(title, &page))
+impl<'a> OperationDetails<'a> {
+    pub fn new(operation: &'a OperationView, request: &'a PageRequest) -> Self {
+        let node = request.query.node.trim();
+        let mut log = operation_log::collect_lines(std::slice::from_ref(operation));
+        log.retain(|line| matches_filter(node, &line.node));
+        log.reverse();
+        let (log, paging) = Paging::paginate(log, PAGE_SIZE, request);
+        Self {
+            operation,
+            removal: removal_steps(operation),
+            node,
+            timeline: Timeline::new(operation, node, request.viewer.may_change(&operation.group)),
+            log,
+            paging,
+        }
+    }
 }
 
 fn removal_steps(operation: &OperationView) -> Vec<RemovalStep<'_>> {
@@ -112,28 +97,6 @@ fn removal_steps(operation: &OperationView) -> Vec<RemovalStep<'_>> {
             phase: combined_phase(operation, *kind),
         })
         .collect()
-}
-
-/// The address of the differences between the operation's release and the one before it.
-fn diff_link(operation: &OperationView, request: &PageRequest) -> Option<String> {
-    let plugin = operation.plugins.first()?;
-    let history = request.reads().history(Some(&operation.group), plugin);
-    let position = history
-        .iter()
-        .position(|revision| revision.operation == operation.id);
-    let previous = match position {
-        Some(index) => history[..index].last()?,
-        // A running operation has no revision yet.
-        None if operation.finished_at.is_none() => history.last()?,
-        // The rollout has failed. kctl deletes such a release, so there is nothing to compare.
-        None => return None,
-    };
-    request.link_diff(
-        plugin,
-        &operation.group,
-        &previous.digest,
-        &operation.digest,
-    )
 }
 
 /// One phase for all steps of this kind, of which there is one for each wave.
@@ -228,8 +191,9 @@ impl<'a> ExcuseLinks<'a> {
 
     fn link_for(&self, step: &StepView, node: &NodeStepView) -> Option<String> {
         if self.viewer_may_change && self.is_blocking(node) && self.is_current(step) {
-            let path = format!("{}/excuse", link::operation(&self.operation.id));
-            return Some(link::with_query(&path, &[("node", node.node.as_str())]));
+            let OperationView { group, change, .. } = self.operation;
+            let parameters = [("node", node.node.as_str())];
+            return Some(link::change_action(group, *change, "excuse", &parameters));
         }
         None
     }

@@ -31,6 +31,7 @@ use texts::{
 };
 
 pub use super::stored::audit::Audit;
+pub use texts::restate_watch;
 
 /// How many of the newest records the state keeps.
 pub const KEPT: usize = 2_000;

@@ -29,11 +29,11 @@ pub(super) fn operation_at_step<'a>(
 ) -> Result<&'a Operation, Rejection> {
     let operation = state.operation(id)?;
     if operation.phase.has_ended() {
-        return Err(superseded_in(id, "it has ended"));
+        return Err(superseded("the operation has ended"));
     }
     let has_moved = operation.cursor != step && !Mutant::GuardOnlyAtPropose.is_planted();
     if has_moved || step >= operation.steps.len() {
-        return Err(superseded_in(id, "its cursor has moved"));
+        return Err(superseded("the operation has moved on"));
     }
     Ok(operation)
 }

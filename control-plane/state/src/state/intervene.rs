@@ -14,6 +14,7 @@ mod retry;
 use kctl_protocol::codes::Code;
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::operation_label::OperationLabel;
 use kctl_protocol::spec::Purpose;
 
 use super::command::{Event, LogStamp, Rejection};
@@ -21,7 +22,7 @@ use super::model::{ClusterState, RequestRecord};
 use super::operation::{Intervention, InterventionNote, MAX_NOTES, Operation, RequestKey};
 use super::rejections::id_reused;
 
-pub use excuse::{can_excuse, suggest_excuse};
+pub use excuse::can_excuse;
 pub(super) use pause::pause_by_policy;
 
 /// Applies a person's intervention, and notes it in the operation.
@@ -89,15 +90,17 @@ fn ensure_may_intervene(
     operation: &Operation,
     intervention: &Intervention,
 ) -> Result<(), Rejection> {
-    let id = &operation.id;
+    let label = state.label(operation);
     if operation.phase.has_ended() {
-        let message = format!("operation {id} has ended: {}", operation.phase.as_str());
-        return Err(reject(id, Code::OPERATION_ENDED, message));
+        let message = format!(
+            "{label} has ended for {}: {}",
+            operation.plugin, operation.phase
+        );
+        return Err(reject(&label, Code::OPERATION_ENDED, message));
     }
     if !has_room_for(state, operation, intervention) {
-        let message = format!("operation {id} has had {MAX_NOTES} interventions, the maximum");
-        return Err(Rejection::new(Code::RESOURCE_EXHAUSTED, message)
-            .hint(format!("kctl operation abort {id}")));
+        let message = format!("{label} has had {MAX_NOTES} interventions, the maximum");
+        return Err(Rejection::new(Code::RESOURCE_EXHAUSTED, message).hint(label.suggest_abort()));
     }
     Ok(())
 }
@@ -125,6 +128,10 @@ pub fn has_room_for(
 }
 
 /// A rejection whose hint points to the operation's status.
-fn reject(id: &OperationId, code: Code, message: String) -> Rejection {
-    Rejection::new(code, message).hint(format!("kctl operation status {id}"))
+fn reject(label: &OperationLabel, code: Code, message: String) -> Rejection {
+    Rejection::new(code, message).hint(label.suggest("status"))
+}
+
+pub fn suggest_excuse(id: &OperationId, node: &str) -> String {
+    format!("kctl operation excuse {id} --node {node} -m REASON")
 }

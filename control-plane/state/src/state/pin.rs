@@ -50,8 +50,8 @@ pub(super) fn pin(
     let installed = record
         .filter(|installed| installed.release.is_some())
         .ok_or_else(|| not_installed(plugin, group))?;
-    if let Some(operation) = &installed.operation {
-        return Err(locked(operation, plugin, group));
+    if installed.operation.is_some() {
+        return Err(locked(plugin, group));
     }
     installed.pinned.clone_from(&version);
     Ok(vec![Event::Pinned {

@@ -9,7 +9,7 @@ use std::fmt;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
-use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::operation_label::OperationLabel;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::Timestamp;
 
@@ -27,7 +27,7 @@ const KEPT_PRUNES: usize = 100;
 /// Why a release must stay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeepReason {
-    Operation(OperationId),
+    Operation(OperationLabel),
     Group(GroupName),
     /// A later step of this change installs it.
     Change(GroupName, u32),
@@ -39,7 +39,7 @@ pub enum KeepReason {
 impl fmt::Display for KeepReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Operation(id) => write!(f, "operation {id} uses it"),
+            Self::Operation(label) => write!(f, "{label} uses it"),
             Self::Group(group) => write!(f, "group {group} runs it"),
             Self::Change(group, number) => {
                 write!(f, "change {number} of group {group} will install it")
@@ -56,7 +56,7 @@ impl KeepReason {
             plugin, version, ..
         } = release;
         let hint = match self {
-            Self::Operation(id) => format!("wait for its end: kctl operation status {id} -w"),
+            Self::Operation(label) => format!("wait for its end: {}", label.suggest_watch()),
             Self::Group(group) => format!(
                 "first install another release, or: {}",
                 SuggestedCommand::new("plugin remove")
@@ -100,7 +100,7 @@ pub fn find_keep_reason(
         if let Some(operation) = state.running_operation(record)
             && (operation.release == *digest || operation.previous == Some(*digest))
         {
-            return Some(KeepReason::Operation(operation.id.clone()));
+            return Some(KeepReason::Operation(state.label(operation)));
         }
         if record.release == Some(*digest) {
             return Some(KeepReason::Group(name.clone()));

@@ -3,7 +3,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::{GroupName, PluginName};
-use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::command::Rejection;
 
@@ -22,14 +22,12 @@ pub fn not_installed(plugin: &PluginName, group: &GroupName) -> Rejection {
     Rejection::new(Code::PLUGIN_NOT_INSTALLED, message).hint("kctl plugin list")
 }
 
-pub(super) fn locked(
-    lock_holder: &OperationId,
-    plugin: &PluginName,
-    group: &GroupName,
-) -> Rejection {
-    let message = format!("operation {lock_holder} holds {plugin} in group {group}");
-    Rejection::new(Code::PLUGIN_BUSY, message)
-        .hint(format!("kctl operation status {lock_holder} -w"))
+pub(super) fn locked(plugin: &PluginName, group: &GroupName) -> Rejection {
+    let message = format!("an operation is changing {plugin} in group {group}");
+    let watch = SuggestedCommand::new("operation status")
+        .arg(plugin)
+        .arg("-w");
+    Rejection::new(Code::PLUGIN_BUSY, message).hint(watch.group(group))
 }
 
 pub fn id_reused(id: &str) -> Rejection {

@@ -92,9 +92,8 @@ fn ensure_can_roll_back(
     operation: &Operation,
     steps: &[OperationStep],
 ) -> Result<(), Rejection> {
-    let id = &operation.id;
-    ensure_not_rolling_back(operation)?;
-    ensure_reversible(operation)?;
+    ensure_not_rolling_back(state, operation)?;
+    ensure_reversible(state, operation)?;
     batch::ensure_batch_can_roll_back(state, operation)?;
 
     // The leader expanded the steps from an earlier state, so check that they still undo the
@@ -105,29 +104,29 @@ fn ensure_can_roll_back(
         operation.is_valid_rollback(steps)
     };
     if !are_steps_valid {
-        return Err(superseded(format!(
-            "operation {id} has moved on, so these steps no longer undo it"
-        )));
+        return Err(superseded(
+            "the operation has moved on, so these steps no longer undo it",
+        ));
     }
     Ok(())
 }
 
 /// Rejects the rollback of an operation that has gone too far for one.
-fn ensure_reversible(operation: &Operation) -> Result<(), Rejection> {
-    let Operation { id, plugin, .. } = operation;
+fn ensure_reversible(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
+    let plugin = &operation.plugin;
+    let label = state.label(operation);
     let is_removal = operation.kind == OperationKind::Remove;
     if is_removal
         && operation.is_past_point_of_no_return()
         && !Mutant::AbortDuringPurge.is_planted()
     {
-        let message = format!("operation {id} has already begun to delete the files of {plugin}");
+        let message = format!("{label} has already begun to delete the files of {plugin}");
         let hint = format!("wait until it ends, then install {plugin} again");
         return Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint));
     }
     // An install that undoes a removal attaches too. Those configurations need the plugin to stay.
     if !is_removal && operation.has_begun_to_recreate_entities() {
-        let message =
-            format!("operation {id} has already begun to re-create configurations of {plugin}");
+        let message = format!("{label} has already begun to re-create configurations of {plugin}");
         let remove = SuggestedCommand::new("plugin remove")
             .arg(plugin)
             .all_nodes()
@@ -171,11 +170,16 @@ fn undoes_removal(state: &ClusterState, operation: &Operation, steps: &[Operatio
         && !steps.iter().any(OperationStep::is_over)
 }
 
-pub(super) fn ensure_not_rolling_back(operation: &Operation) -> Result<(), Rejection> {
+pub(super) fn ensure_not_rolling_back(
+    state: &ClusterState,
+    operation: &Operation,
+) -> Result<(), Rejection> {
     if operation.phase == Phase::RollingBack {
-        let message = format!("operation {} is already rolling back", operation.id);
-        return Err(Rejection::new(Code::OPERATION_ROLLING_BACK, message)
-            .hint(format!("kctl operation status {} -w", operation.id)));
+        let label = state.label(operation);
+        let message = format!("{label} is already rolling back");
+        return Err(
+            Rejection::new(Code::OPERATION_ROLLING_BACK, message).hint(label.suggest_watch())
+        );
     }
     Ok(())
 }

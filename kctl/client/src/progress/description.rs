@@ -83,17 +83,11 @@ fn describe_heading(view: &OperationView) -> String {
         out.push_str(&format!("↺ {line}\n"));
     }
     if !view.id.is_empty() {
-        out.push_str(&format!(
-            "id {}   created {}\n",
-            view.id,
-            format_time(view.created_at.as_ref())
-        ));
+        let created = format_time(view.created_at.as_ref());
+        out.push_str(&format!("{}   created {created}\n", view.label()));
     }
     if !view.batch.is_empty() {
-        out.push_str(&format!(
-            "takes effect only together with the other operations of batch {}\n",
-            view.batch
-        ));
+        out.push_str("takes effect only together with the other plugins of its step\n");
     }
     if let Some(error) = &view.error {
         let mark = Mark::of_error(&error.code);

@@ -23,7 +23,7 @@ use super::{is_done, render_traffic_table, show_new_lines};
 use crate::note;
 use crate::options::ProgressStyle;
 use crate::output::{
-    adapt_for_people, detail, group_by_key, prefix_lines, print_to_stderr, show_report, terminal,
+    adapt_suggestions, detail, group_by_key, prefix_lines, print_to_stderr, show_report, terminal,
 };
 use crate::progress::is_routine_wait;
 
@@ -155,7 +155,7 @@ impl ProgressLines {
         if first.phase == Phase::Paused {
             self.show_pause(&(*first).clone(), finished_steps);
         } else if self.style == ProgressStyle::Auto {
-            terminal::show_status(&adapt_for_people(&describe_progress(first)));
+            terminal::show_status(&adapt_suggestions(&describe_progress(first)));
         }
     }
 

@@ -15,7 +15,7 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::{evidence, rehearsal_text};
 
 use super::{is_paused_as_requested, show_new_lines};
-use crate::output::{detail, group_by_key, remember_changes, set_next_command, show_report};
+use crate::output::{detail, group_by_key, set_next_command, show_report};
 use crate::{CliError, Client, CommandOutcome, note, plain_note};
 
 /// Applies [`ensure_succeeded`] to every operation; fails if one of them failed.
@@ -85,14 +85,13 @@ pub fn ensure_succeeded(client: &Client, view: &OperationView) -> CommandOutcome
         return Ok(());
     }
 
-    remember_changes([view]);
     print_failures(view);
     print_rejected_configs(view);
     print_final_state(view);
     print_leftover_files(client, view);
     let details = match view.change {
-        // The operation belongs to no recorded change, as in a cluster with older members.
-        0 => SuggestedCommand::new("operation status").arg(&view.id),
+        // A mere rehearsal belongs to no change.
+        0 => view.label().suggest("status"),
         change => SuggestedCommand::new("history")
             .arg(change)
             .group(&view.group),

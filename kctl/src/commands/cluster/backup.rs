@@ -126,10 +126,9 @@ fn describe_backup(path: &Path, bytes: u64, manifest: &BackupManifest) -> String
             plugin.name, plugin.version, plugin.group, plugin.digest
         ));
     }
-    for id in &manifest.live_operations {
-        out.push_str(&format!(
-            "  operation {id} had not ended; restoring aborts it\n"
-        ));
+    if !manifest.live_operations.is_empty() {
+        let operations = plural::count(manifest.live_operations.len(), "unfinished operation");
+        out.push_str(&format!("  restoring aborts {operations}\n"));
     }
     out
 }
@@ -154,8 +153,9 @@ pub fn restore(printer: &Printer, args: &RestoreArgs) -> CommandOutcome {
             result.epoch,
             result.former_epoch
         );
-        for id in &result.aborted {
-            out.push_str(&format!("  operation {id} had not ended and is aborted\n"));
+        if !result.aborted.is_empty() {
+            let operations = plural::count(result.aborted.len(), "unfinished operation");
+            out.push_str(&format!("  aborted {operations}: kctl history\n"));
         }
         if result.members.len() > 1 {
             out.push_str(&format!(

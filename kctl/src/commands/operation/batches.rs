@@ -1,7 +1,6 @@
 //! Finds and prints the operations that an id stands for: one operation, or all of a
 //! batch. A batch is the set of operations of one command with several plugins.
 
-use kctl_client::output::remember_changes;
 use kctl_client::progress::description::describe;
 use kctl_client::query::{fetch_operation, fetch_operations};
 use kctl_client::{CliError, CommandContext, CommandOutcome};
@@ -59,14 +58,15 @@ pub fn show_as(
     views: &[OperationView],
     text: impl FnOnce() -> String,
 ) -> CommandOutcome {
-    // The text then names the numbers of the changes instead of the operations' ids.
-    remember_changes(views);
+    let name = views
+        .first()
+        .map(|view| view.label().to_argument())
+        .unwrap_or_default();
     match views {
-        [view] => ctx.printer.print_value(view, &view.id, text),
+        [view] => ctx.printer.print_value(view, &name, text),
         _ => {
-            let ids: Vec<_> = views.iter().map(|v| v.id.as_str()).collect();
             let output = json!({"batch": id, "operations": views});
-            ctx.printer.print_value(&output, &ids.join("\n"), text)
+            ctx.printer.print_value(&output, &name, text)
         }
     }
 }

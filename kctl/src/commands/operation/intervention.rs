@@ -3,7 +3,7 @@
 //! operations that one command started together.
 
 use kctl_client::client::OperationApi;
-use kctl_client::output::{prefix_lines, remember_changes, warn};
+use kctl_client::output::{prefix_lines, warn};
 use kctl_client::progress::description::describe;
 use kctl_client::progress::{self, verdict};
 use kctl_client::request::choose_request_id;
@@ -39,7 +39,7 @@ pub(crate) async fn pause(ctx: &CommandContext, args: InterventionArgs) -> Comma
         .client
         .unary(OperationApi::pause, build_request(&args)?)
         .await?;
-    let effect = format!("paused; continue: kctl operation resume {}", args.name.id);
+    let effect = format!("paused; continue: {}", view.label().suggest("resume"));
     print_effect(ctx, &view, &args, &effect)
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn excuse(
         )]);
     }
     let next = if view.phase == Phase::Paused {
-        format!("; continue: kctl operation resume {}", args.name.id)
+        format!("; continue: {}", view.label().suggest("resume"))
     } else {
         String::new()
     };
@@ -96,15 +96,14 @@ fn print_effect(
     args: &InterventionArgs,
     effect: &str,
 ) -> CommandOutcome {
-    // Suggested commands then name the change's number instead of the operation's id.
-    remember_changes([view]);
-    let text = || match view.change {
-        _ if args.change.dry_run => describe(&ctx.printer, view),
-        // The operation belongs to no recorded change.
-        0 => format!("operation {} {effect}\n", args.name.id),
-        change => format!("change {change} {effect}\n"),
-    };
-    ctx.printer.print_value(view, &view.id, text)
+    let label = view.label();
+    ctx.printer.print_value(view, &label.to_argument(), || {
+        if args.change.dry_run {
+            describe(&ctx.printer, view)
+        } else {
+            format!("{label} {effect}\n")
+        }
+    })
 }
 
 /// Sends the intervention and follows the operation. An abort succeeds if the operation ends as

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use kctl_client::client::{OperationApi, PluginApi};
 use kctl_client::options::FlowArgs;
+use kctl_client::output::print_started;
 use kctl_client::progress::description::describe;
 use kctl_client::query::{self, fetch_operation, get_plugin};
 use kctl_client::request::choose_request_id;
@@ -81,9 +82,7 @@ async fn abort_removal(
             .print_value(&view, &resource_name, || describe(&ctx.printer, &view));
     }
     if flow.detach {
-        return ctx
-            .printer
-            .print_value(&view, &view.id, || format!("{}\n", view.id));
+        return print_started(&ctx.printer, &view, &view);
     }
 
     let describe_success = |view: &OperationView| {
@@ -144,7 +143,7 @@ async fn find_nodes_with_release(
 
 /// Checks that `view` is a paused removal, as `disable` leaves it, and is not part of a batch.
 fn ensure_single_paused_removal(view: &OperationView) -> CommandOutcome<()> {
-    let id = &view.id;
+    let label = view.label();
     let plugins = view.plugins.join(" ");
     if view.kind != OperationKind::Remove || !progress::is_paused_as_requested(view) {
         let message = format!(
@@ -152,7 +151,7 @@ fn ensure_single_paused_removal(view: &OperationView) -> CommandOutcome<()> {
             view.kind
         );
         return Err(Fault::new(Code::PLUGIN_BUSY, message)
-            .hint(format!("kctl operation status {id} -w"))
+            .hint(label.suggest_watch())
             .into());
     }
     let is_part_of_batch = !view.batch.is_empty();
@@ -160,7 +159,7 @@ fn ensure_single_paused_removal(view: &OperationView) -> CommandOutcome<()> {
         let message = format!(
             "{plugins} was disabled together with other plugins and can only be enabled with them"
         );
-        let hint = format!("kctl operation abort {}", view.batch);
+        let hint = label.suggest_abort();
         return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(hint).into());
     }
     Ok(())

@@ -39,13 +39,12 @@ pub fn plugin_table(plugins: &[PluginView], nodes: &[NodeView], wide: bool) -> T
             plugin.group.clone(),
             with_symbol(reach.stage()),
             reach.versions().unwrap_or(share),
-            plugin.operation.clone(),
             plugin.digest.clone(),
         ]
     };
     build_wide_table(
         &["NAME", "VERSION", "GROUP", "STAGE", "NODES"],
-        &["OPERATION", "DIGEST"],
+        &["DIGEST"],
         wide,
         NodeReach::all(plugins, nodes).into_iter().map(row),
     )

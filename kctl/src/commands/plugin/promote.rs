@@ -204,9 +204,11 @@ async fn collect_source_warnings(
 
     if let Some(failed) = find_failed_rollout(ctx, source).await? {
         warnings.push(format!(
-            "the rollout of {name} {} in {group} ended as {} (operation {}); this promotes \
+            "the rollout of {name} {} in {group} ended as {} ({}); this promotes \
              {version}, which {group} still has",
-            failed.version, failed.phase, failed.id
+            failed.version,
+            failed.phase,
+            failed.label()
         ));
     }
     if nodes_enabled < nodes_total || *nodes_total == 0 {

@@ -153,7 +153,7 @@ fn describe_running(view: &StatusView) -> String {
             before_commands(&progress)
         );
         running += &render(&Report {
-            next: vec![format!("follow it: kctl operation status {} -w", first.id)],
+            next: vec![format!("follow it: {}", first.label().suggest_watch())],
             ..Report::of_result(Mark::Running, text)
         });
     }

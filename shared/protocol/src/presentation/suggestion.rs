@@ -8,7 +8,6 @@ mod notation;
 
 use std::fmt::{self, Display};
 
-use crate::proto::v1::OperationView;
 pub use notation::{CommandMention, before_commands, find_commands, shorten};
 
 /// The top-level commands that need a second word, as in `plugin install`.
@@ -176,49 +175,6 @@ impl From<SuggestedCommand> for String {
     }
 }
 
-/// Rewrites the commands and phrases that name the operation by its id, so that they name the
-/// number of its change. This is only for display: the members' own texts keep the id, because
-/// scripts read them.
-pub fn use_change_number(text: &str, operation: &OperationView) -> String {
-    // Old operations, and those of old clusters, belong to no change.
-    if operation.change == 0 {
-        return text.to_owned();
-    }
-    // A quoted command is a user's own text.
-    let mentions: Vec<_> = find_commands(text).filter(|m| !m.is_quoted).collect();
-    let mut rewritten = text.to_owned();
-    // Go backwards, so that a replacement does not shift the ranges of the remaining commands.
-    for mention in mentions.into_iter().rev() {
-        if let Some(command) = mention.parse()
-            && let Some(command) = redirect_to_change(command, operation)
-        {
-            rewritten.replace_range(mention.range, &command.to_string());
-        }
-    }
-    rewritten.replace(
-        &format!("operation {}", operation.id),
-        &format!("change {}", operation.change),
-    )
-}
-
-/// Makes the command name the operation's change. `None` if it names neither the operation nor its
-/// batch, the operations that started together with it.
-fn redirect_to_change(
-    mut command: SuggestedCommand,
-    operation: &OperationView,
-) -> Option<SuggestedCommand> {
-    let id = command
-        .arguments
-        .iter_mut()
-        .chain(&mut command.arguments_after_target)
-        // `batch` is empty for an operation that started alone.
-        .filter(|word| !word.is_empty())
-        .find(|word| **word == operation.id || **word == operation.batch)?;
-    *id = operation.change.to_string();
-    // The undo of a running change aborts its operations.
-    if command.subcommand == "operation abort" {
-        command.subcommand = "undo".to_owned();
-    }
-    // Each group numbers its changes separately.
-    Some(command.group(&operation.group))
+pub fn use_change_number(text: &str, _: &crate::proto::v1::OperationView) -> String {
+    text.to_owned()
 }

@@ -1,5 +1,5 @@
-//! The dashboard's buttons `undo` and `accept` of a change, at `/history/{id}/{verb}`. They make the
-//! same gRPC calls as `kctl undo` and `kctl config accept`.
+//! The dashboard's buttons of a change, at `/history/{id}/{verb}`. `undo` and `accept` make the same
+//! gRPC calls as `kctl undo` and `kctl config accept`. The others are an [`Intervention`].
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
@@ -9,6 +9,7 @@ use kctl_protocol::report::ReportLine;
 use kctl_protocol::report::plan::{describe_step, title_undo};
 use kctl_protocol::suggestion::SuggestedCommand;
 
+use super::operation::Intervention;
 use super::{Action, Mode, Preview, no_such_verb, request_id};
 use crate::http::page::change::ChangeId;
 use crate::http::page::frame::clip;
@@ -29,6 +30,7 @@ enum Verb {
     Undo,
     /// Accepts that configurations of the group have turned successful requests into 4xx (denials).
     Accept,
+    Intervene(Intervention),
 }
 
 impl ChangeAction {
@@ -171,7 +173,9 @@ impl Action for ChangeAction {
         let verb = match request.verb.as_str() {
             "undo" => Verb::Undo,
             "accept" => Verb::Accept,
-            _ => return Err(no_such_verb(request)),
+            verb => {
+                Verb::Intervene(Intervention::parse(verb).ok_or_else(|| no_such_verb(request))?)
+            }
         };
         Ok(Self {
             verb,
@@ -189,6 +193,7 @@ impl Action for ChangeAction {
         match self.verb {
             Verb::Undo => self.preview_undo(request).await,
             Verb::Accept => self.preview_accept(request).await,
+            Verb::Intervene(verb) => verb.preview(request, &self.change).await,
         }
     }
 
@@ -203,6 +208,11 @@ impl Action for ChangeAction {
             }
             Verb::Accept => {
                 self.send_accept(request, reason, Mode::Commit).await?;
+                Ok(self.change.address())
+            }
+            Verb::Intervene(verb) => {
+                verb.send(request, &self.change, reason, Mode::Commit)
+                    .await?;
                 Ok(self.change.address())
             }
         }

@@ -1,20 +1,21 @@
-//! The dashboard's buttons that intervene in a running operation, at `/operations/{id}/{verb}`.
+//! The dashboard's buttons that intervene in the running operations of a change.
 //!
 //! Each makes the same gRPC call as `kctl operation VERB`: first as a dry run for the preview, and
 //! again after the person has confirmed.
 
+use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ExcuseRequest, OperationView, RetryRequest, StepInRequest};
-use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::word_enum;
 
-use super::{Action, Mode, Preview, no_such_verb, request_id};
+use super::{Mode, Preview, request_id};
+use crate::http::page::PageRequest;
+use crate::http::page::change::ChangeId;
 use crate::http::page::request::into_message;
 use crate::http::page::summary::operation_title;
-use crate::http::page::{PageRequest, link};
 
 word_enum! {
-    pub(in crate::http::page) enum OperationAction {
+    pub(super) enum Intervention {
         Pause = "pause",
         Resume = "resume",
         Promote = "promote",
@@ -24,16 +25,22 @@ word_enum! {
     }
 }
 
-impl OperationAction {
-    async fn send(
+impl Intervention {
+    pub async fn send(
         self,
         request: &PageRequest,
+        change: &ChangeId,
         reason: String,
         mode: Mode,
     ) -> Result<OperationView, Fault> {
+        let operation = change.find_operation(request, "").ok_or_else(|| {
+            let message = format!("change {} installs and removes no plugin", change.number);
+            Fault::new(Code::OPERATION_NOT_FOUND, message)
+        })?;
         let message = StepInRequest {
             request_id: request_id(),
-            id: target_id(request).into(),
+            // Operations that were started together move together.
+            id: operation.batch_or_id().to_owned(),
             reason,
             dry_run: mode == Mode::DryRun,
         };
@@ -62,16 +69,45 @@ impl OperationAction {
         })
     }
 
-    /// Returns a text that must be the same at preview and confirmation; empty if nothing must.
+    pub async fn preview(self, request: &PageRequest, change: &ChangeId) -> Result<Preview, Fault> {
+        // An excuse needs a reason, even in a dry run.
+        let plan = self
+            .send(request, change, "preview".into(), Mode::DryRun)
+            .await?;
+        let verb = self.as_str();
+        let node = &request.query.node;
+        let is_excuse = self == Self::Excuse;
+        let (command, node_prefix) = if is_excuse {
+            (plan.label().suggest_excuse(node), format!("{node} from "))
+        } else {
+            (plan.label().suggest(verb), String::new())
+        };
+
+        Ok(Preview {
+            warnings: batch_warning(request, &plan).into_iter().collect(),
+            title: format!("{verb} {node_prefix}{}", operation_title(&plan)),
+            text: self.describe_effect().into(),
+            command: command.to_string(),
+            back: change.address(),
+            terms: self.confirmation_terms(&plan),
+            needs_reason: is_excuse,
+            plan: Some(plan),
+            ..Preview::default()
+        })
+    }
+
+    /// Returns a text that must be the same at preview and confirmation. It names the operation,
+    /// because the change may have gone on to its next one.
     ///
     /// `promote` and `resume` approve the current wave of nodes. If another person approves it
     /// first, the number of finished steps changes, so this confirmation cannot approve the next.
     fn confirmation_terms(self, plan: &OperationView) -> String {
+        let id = plan.batch_or_id();
         if !matches!(self, Self::Promote | Self::Resume) {
-            return String::new();
+            return id.to_owned();
         }
         let finished_steps = plan.steps.iter().filter(|step| step.finished_at.is_some());
-        finished_steps.count().to_string()
+        format!("{id} {}", finished_steps.count())
     }
 
     fn describe_effect(self) -> &'static str {
@@ -95,15 +131,6 @@ impl OperationAction {
     }
 }
 
-/// The id that a verb applies to. Operations that were started together move together, so this is
-/// the id of their batch, if they have one, and otherwise the id in the URL.
-fn target_id(request: &PageRequest) -> &str {
-    let operation = request
-        .running_operations()
-        .find(|operation| operation.id == request.name);
-    operation.map_or(&request.name, OperationView::batch_or_id)
-}
-
 /// A warning if the verb also reaches other operations of the plan's batch.
 fn batch_warning(request: &PageRequest, plan: &OperationView) -> Option<String> {
     let titles: Vec<_> = request
@@ -118,43 +145,4 @@ fn batch_warning(request: &PageRequest, plan: &OperationView) -> Option<String> 
         "This applies to each operation of the batch that allows it: {}.",
         titles.join(", ")
     ))
-}
-
-impl Action for OperationAction {
-    fn from_request(request: &PageRequest) -> Result<Self, Fault> {
-        Self::parse(&request.verb).ok_or_else(|| no_such_verb(request))
-    }
-
-    async fn preview(&self, request: &PageRequest) -> Result<Preview, Fault> {
-        // An excuse needs a reason, even in a dry run.
-        let plan = self.send(request, "preview".into(), Mode::DryRun).await?;
-        let verb = &request.verb;
-        let node = &request.query.node;
-        let is_excuse = *self == Self::Excuse;
-        let mut command =
-            SuggestedCommand::new(&format!("operation {verb}")).arg(target_id(request));
-        let mut node_prefix = String::new();
-        if is_excuse {
-            command = command.node(node).arg("-m").arg("REASON");
-            node_prefix = format!("{node} from ");
-        }
-
-        Ok(Preview {
-            warnings: batch_warning(request, &plan).into_iter().collect(),
-            title: format!("{verb} {node_prefix}{}", operation_title(&plan)),
-            text: self.describe_effect().into(),
-            command: command.to_string(),
-            back: link::operation(&request.name),
-            terms: self.confirmation_terms(&plan),
-            needs_reason: is_excuse,
-            plan: Some(plan),
-            ..Preview::default()
-        })
-    }
-
-    async fn perform(&self, request: &PageRequest, reason: String) -> Result<String, Fault> {
-        self.send(request, reason, Mode::Commit)
-            .await
-            .map(|_| link::operation(&request.name))
-    }
 }

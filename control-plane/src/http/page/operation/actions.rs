@@ -8,29 +8,22 @@ use kctl_protocol::operation::{NodeResult, Phase};
 use kctl_protocol::proto::v1::OperationView;
 
 use super::current_step;
-use crate::http::page::PageRequest;
-use crate::http::page::history::undo_button;
 use crate::http::page::link::{self, Buttons};
 
 /// The buttons that make sense now, the likeliest first.
-pub(super) fn choose_buttons(operation: &OperationView, request: &PageRequest) -> Buttons {
+pub(super) fn choose_buttons(operation: &OperationView) -> Buttons {
     let verbs: &[&str] = match Phase::parse(&operation.phase) {
         Some(Phase::Paused) => verbs_while_paused(operation),
         Some(Phase::Progressing) if waits_for(operation, &[Code::BAKING]) => {
             &["promote", "pause", "abort"]
         }
         Some(Phase::Pending | Phase::Progressing) => &["pause", "abort"],
-        Some(Phase::Succeeded) => {
-            let changes = request.reads().changes(&operation.group);
-            let own = changes.iter().find(|change| change.id == operation.change);
-            return own
-                .map(|change| undo_button(change, request))
-                .unwrap_or_default();
-        }
         _ => &[],
     };
-    let page = link::operation(&operation.id);
-    let buttons = verbs.iter().map(|verb| (*verb, format!("{page}/{verb}")));
+    let buttons = verbs.iter().map(|verb| {
+        let address = link::change_action(&operation.group, operation.change, verb, &[]);
+        (*verb, address)
+    });
     Buttons(buttons.collect())
 }
 

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use kctl_protocol::audit::AuditSubject;
+use kctl_protocol::audit::{AuditEntry, AuditSubject};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::level::FeatureLevel;
@@ -388,7 +388,7 @@ pub(super) fn describe_command(command: &Command, level: FeatureLevel) -> AuditD
         } => AuditDraft::new(
             "config.watched",
             group_subject(group),
-            format!("revision {revision}: {}", describe_watch(outcome)),
+            describe_watch_of(*revision, outcome),
         ),
         Command::AcceptDenials {
             group,
@@ -436,6 +436,16 @@ pub(super) fn describe_command(command: &Command, level: FeatureLevel) -> AuditD
         )
         .with_reason(reason),
     }
+}
+
+fn describe_watch_of(revision: u32, outcome: &WatchOutcome) -> String {
+    format!("revision {revision}: {}", describe_watch(outcome))
+}
+
+/// If `record` is the one that the revision's watch ended with, returns the result of that watch.
+pub fn restate_watch(record: &AuditEntry, revision: &ConfigRevision) -> Option<String> {
+    let outcome = revision.outcome()?;
+    (*record.detail == describe_watch_of(revision.number, outcome)).then(|| describe_watch(outcome))
 }
 
 /// The result of watching the traffic after a change of configurations: the code of the worst

@@ -221,12 +221,12 @@ pub fn explain_failure(state: &ClusterState, group: &Group, step: &ChangeStep) -
     // any other fault (`false` is less than `true`).
     operations_of(state, step)
         .filter(|operation| operation_state(operation) != ChangeStepState::Succeeded)
-        .map(explain_operation)
+        .map(|operation| explain_operation(state, operation))
         .min_by_key(|fault| fault.code == Code::BATCH_WENT_BACK)
         .unwrap_or_else(|| Fault::new(Code::CHANGE_INCOMPLETE, "a step has not succeeded"))
 }
 
-fn explain_operation(operation: &Operation) -> Fault {
+fn explain_operation(state: &ClusterState, operation: &Operation) -> Fault {
     let plugin = &operation.plugin;
     let fault = match &operation.error {
         _ if operation.is_partial() => {
@@ -239,5 +239,5 @@ fn explain_operation(operation: &Operation) -> Fault {
             format!("{plugin}: the operation was aborted"),
         ),
     };
-    fault.hint(format!("kctl operation status {}", operation.id))
+    fault.hint(state.label(operation).suggest("status"))
 }

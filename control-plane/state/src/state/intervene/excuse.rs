@@ -6,7 +6,6 @@
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::operation_id::OperationId;
-use kctl_protocol::suggestion::SuggestedCommand;
 
 use super::reject;
 use crate::state::command::{LogStamp, Rejection};
@@ -15,16 +14,7 @@ use crate::state::entities;
 use crate::state::model::ClusterState;
 use crate::state::operation::{Excuse, NodeVerdict, Operation};
 
-/// The command line with which a person lets the operation go on without `node`.
-pub fn suggest_excuse(operation: &OperationId, node: &str) -> SuggestedCommand {
-    SuggestedCommand::new("operation excuse")
-        .arg(operation)
-        .node(node)
-        .arg("-m")
-        .arg("REASON")
-}
-
-/// Whether the command of [`suggest_excuse`] would succeed.
+/// Whether excusing the node would succeed.
 pub fn can_excuse(operation: &Operation, node: &NodeId) -> bool {
     is_waited_for(operation, node) && !operation.is_last_unexcused_node(node)
 }
@@ -37,20 +27,20 @@ pub(super) fn excuse(
     reason: String,
 ) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
+    let label = state.label(operation);
     if !operation.nodes().contains(node) {
-        let message = format!("node {node} is not part of operation {id}");
-        return Err(reject(id, Code::NODE_NOT_FOUND, message));
+        let message = format!("node {node} is not part of {label}");
+        return Err(reject(&label, Code::NODE_NOT_FOUND, message));
     }
     if !is_waited_for(operation, node) {
-        let message = format!("operation {id} does not wait for {node}");
-        return Err(reject(id, Code::NOTHING_TO_EXCUSE, message));
+        let message = format!("{label} does not wait for {node}");
+        return Err(reject(&label, Code::NOTHING_TO_EXCUSE, message));
     }
     if operation.is_last_unexcused_node(node) {
         let message = format!(
-            "{node} is the last node of operation {id}; without it, the operation has nothing to do"
+            "{node} is the last node of {label}; without it, the operation has nothing to do"
         );
-        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message)
-            .hint(format!("kctl operation abort {id}")));
+        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message).hint(label.suggest_abort()));
     }
 
     let operation = operation_mut(state, id)?;

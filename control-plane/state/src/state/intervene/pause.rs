@@ -21,11 +21,11 @@ pub(super) fn pause(
     reason: String,
 ) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
-    ensure_not_rolling_back(operation)?;
+    ensure_not_rolling_back(state, operation)?;
     if operation.phase == Phase::Paused {
-        let message = format!("operation {id} is paused already");
-        return Err(Rejection::new(Code::OPERATION_PAUSED, message)
-            .hint(format!("kctl operation resume {id}")));
+        let label = state.label(operation);
+        let message = format!("{label} is paused already");
+        return Err(Rejection::new(Code::OPERATION_PAUSED, message).hint(label.suggest("resume")));
     }
     // This lookup fails if all steps are over. Then nothing is left to pause.
     operation_at_step(state, id, operation.cursor)?;

@@ -8,9 +8,10 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::operation_label::OperationLabel;
 
 use super::pause::unpause;
-use super::{reject, suggest_excuse};
+use super::reject;
 use crate::state::command::Rejection;
 use crate::state::cursor::{operation_at_step, operation_mut};
 use crate::state::model::ClusterState;
@@ -18,11 +19,12 @@ use crate::state::operation::{Operation, OperationStep, PauseCause, Phase, StepK
 
 pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), Rejection> {
     let operation = state.operation(id)?;
+    let label = state.label(operation);
     let Some(pause) = operation.interventions.pause.clone() else {
-        let message = format!("operation {id} is not paused");
-        return Err(reject(id, Code::OPERATION_NOT_PAUSED, message));
+        let message = format!("{label} is not paused");
+        return Err(reject(&label, Code::OPERATION_NOT_PAUSED, message));
     };
-    ensure_failures_are_tolerated(operation)?;
+    ensure_failures_are_tolerated(operation, &label)?;
 
     let operation = operation_mut(state, id)?;
     // Without an approval, the policy would pause the operation again at once.
@@ -33,20 +35,22 @@ pub(super) fn resume(state: &mut ClusterState, id: &OperationId) -> Result<(), R
     Ok(())
 }
 
-fn ensure_failures_are_tolerated(operation: &Operation) -> Result<(), Rejection> {
-    let id = &operation.id;
+fn ensure_failures_are_tolerated(
+    operation: &Operation,
+    label: &OperationLabel,
+) -> Result<(), Rejection> {
     if let Some(step) = operation.current_step()
         && operation.reaction_to_failures(step).is_some()
         && let Some((node, failure)) = step.failed_nodes().next()
     {
         let message = format!(
-            "operation {id} cannot continue because {node} failed: {}",
+            "{label} cannot continue because {node} failed: {}",
             failure.message
         );
-        let excuse = suggest_excuse(id, node.as_str());
-        return Err(Rejection::new(Code::FAILED_NODES, message).hint(format!(
-            "kctl operation retry {id} --failed-only, {excuse}, or kctl operation abort {id}"
-        )));
+        let retry = label.suggest("retry").arg("--failed-only");
+        let excuse = label.suggest_excuse(node);
+        let hint = format!("{retry}, {excuse}, or {}", label.suggest_abort());
+        return Err(Rejection::new(Code::FAILED_NODES, message).hint(hint));
     }
     Ok(())
 }
@@ -58,8 +62,9 @@ pub(super) fn promote(
 ) -> Result<(), Rejection> {
     let operation = operation_at_step(state, id, step_index)?;
     if !can_promote(operation, step_index) {
-        let message = format!("operation {id} is not waiting after a wave");
-        return Err(reject(id, Code::NOTHING_TO_PROMOTE, message));
+        let label = state.label(operation);
+        let message = format!("{label} is not waiting after a wave");
+        return Err(reject(&label, Code::NOTHING_TO_PROMOTE, message));
     }
     let operation = operation_mut(state, id)?;
     approve_step_unless_unverified(operation);

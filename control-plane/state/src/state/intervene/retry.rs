@@ -27,7 +27,7 @@ pub(super) fn retry(
     mut steps: Vec<OperationStep>,
 ) -> Result<(), Rejection> {
     let operation = operation_at_step(state, id, from)?;
-    ensure_can_retry(operation, from, &steps)?;
+    ensure_can_retry(state, operation, from, &steps)?;
 
     interning::intern_steps(&state.nodes, &mut steps);
     let operation = operation_mut(state, id)?;
@@ -48,32 +48,31 @@ pub(super) fn retry(
 }
 
 fn ensure_can_retry(
+    state: &ClusterState,
     operation: &Operation,
     from: usize,
     steps: &[OperationStep],
 ) -> Result<(), Rejection> {
-    let id = &operation.id;
+    let label = state.label(operation);
     if operation.phase != Phase::Paused {
-        return Err(Rejection::new(
-            Code::OPERATION_NOT_PAUSED,
-            format!("operation {id} is not paused"),
-        )
-        .hint(format!(
-            "kctl operation pause {id}, or wait until it ends and install again"
-        )));
+        return Err(
+            Rejection::new(Code::OPERATION_NOT_PAUSED, format!("{label} is not paused")).hint(
+                format!(
+                    "{}, or wait until it ends and install again",
+                    label.suggest("pause")
+                ),
+            ),
+        );
     }
     let resets_any_entry = steps
         .first()
         .is_some_and(|first| first.nodes != operation.steps[from].nodes);
     if !resets_any_entry {
-        let message = format!("no node of operation {id} needs a retry");
-        return Err(Rejection::new(Code::NOTHING_TO_RETRY, message)
-            .hint(format!("kctl operation resume {id}")));
+        let message = format!("no node of {label} needs a retry");
+        return Err(Rejection::new(Code::NOTHING_TO_RETRY, message).hint(label.suggest("resume")));
     }
     if !is_valid_retry(operation, from, steps) {
-        return Err(
-            superseded(format!("operation {id} has moved on in the meantime")).hint("try again"),
-        );
+        return Err(superseded(format!("{label} has moved on in the meantime")).hint("try again"));
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub(super) fn validate(
     if state.operations.contains_key(&operation.id) {
         return Err(Rejection::new(
             Code::REQUEST_ID_REUSED,
-            format!("operation {} already exists", operation.id),
+            "an operation with this request id already exists",
         ));
     }
 
@@ -46,8 +46,8 @@ fn ensure_plugin_unchanged(state: &ClusterState, operation: &Operation) -> Resul
     let Operation { plugin, group, .. } = operation;
     // The lock comes first: while an operation runs, the installed release may be about to change.
     let record = state.plugin(group, plugin);
-    if let Some(lock_holder) = record.and_then(|installed| installed.operation.as_ref()) {
-        return Err(locked(lock_holder, plugin, group));
+    if record.is_some_and(|installed| installed.operation.is_some()) {
+        return Err(locked(plugin, group));
     }
     let release = record.and_then(|installed| installed.release);
     let is_removal = operation.kind == OperationKind::Remove;

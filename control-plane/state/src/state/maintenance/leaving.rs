@@ -36,16 +36,12 @@ pub(super) fn decommission(
         .live_operations()
         .find(|operation| operation.group == *group && is_indispensable(state, operation, node))
     {
+        let label = state.label(operation);
         let message = format!(
-            "{node} is the last node of operation {}; without it, the operation has nothing to do",
-            operation.id
+            "{node} is the last node of {label}; without it, the operation has nothing to do"
         );
-        return Err(
-            Rejection::new(Code::EXCUSE_LAST_NODE, message).hint(format!(
-                "wait until it ends, or kctl operation abort {}",
-                operation.id
-            )),
-        );
+        let hint = format!("wait until it ends, or {}", label.suggest_abort());
+        return Err(Rejection::new(Code::EXCUSE_LAST_NODE, message).hint(hint));
     }
 
     if attested {
@@ -137,14 +133,13 @@ fn ensure_no_operation(
     else {
         return Ok(());
     };
+    let label = state.label(operation);
     let message = format!(
-        "operation {} is changing {} in the group of node {node}",
-        operation.id, operation.plugin
+        "{label} is changing {} in the group of node {node}",
+        operation.plugin
     );
-    Err(Rejection::new(Code::PLUGIN_BUSY, message).hint(format!(
-        "repeat this when it has ended: kctl operation status {} -w",
-        operation.id
-    )))
+    let hint = format!("repeat this when it has ended: {}", label.suggest_watch());
+    Err(Rejection::new(Code::PLUGIN_BUSY, message).hint(hint))
 }
 
 /// Checks the report on which the leader forgets a leaving node. It is identified by the number of

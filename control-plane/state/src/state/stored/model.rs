@@ -19,6 +19,7 @@ use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::method::Method;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
 use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::operation_label::OperationLabel;
 use kctl_protocol::spec::Grant;
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -365,6 +366,17 @@ impl ClusterState {
     pub fn running_change(&self, plugin: &Plugin) -> Option<&Operation> {
         self.running_operation(plugin)
             .filter(|operation| !operation.policy.rehearsal_only)
+    }
+
+    /// How messages and suggested commands name the operation.
+    pub fn label(&self, operation: &Operation) -> OperationLabel {
+        let group = self.groups.get(&operation.group);
+        let change = group.and_then(|group| group.change_of_operation(&operation.id));
+        OperationLabel {
+            group: operation.group.to_string(),
+            plugin: operation.plugin.to_string(),
+            change: change.map(|change| change.number),
+        }
     }
 
     /// Looks up a running or ended operation.

@@ -8,6 +8,7 @@ use super::Remedy;
 use crate::codes::{Code, Topic};
 use crate::name::is_bundled;
 use crate::node_state::NodeState;
+use crate::operation_label::OperationLabel;
 use crate::proto::v1::{FailedStartView, NodeView, PluginView, ProblemFacts};
 use crate::suggestion::SuggestedCommand;
 
@@ -82,20 +83,29 @@ pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> 
 
 /// The fix for an operation that waits for `reason`.
 pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
-    match reason {
-        Code::NODE_HELD => followed_by_nodes("kctl node unhold"),
-        Code::CANARY_PAUSED | Code::WAVE_PAUSED => format!(
-            "kctl operation promote {operation}, or roll back: kctl operation abort {operation}"
-        )
-        .into(),
-        Code::PAUSED | Code::STEP_DONE | Code::TRAFFIC_UNSEEN => format!(
-            "kctl operation resume {operation}, or roll back: kctl operation abort {operation}"
-        )
-        .into(),
+    let label = OperationLabel {
+        group: String::new(),
+        plugin: operation.to_owned(),
+        change: None,
+    };
+    let verb = match reason {
+        Code::NODE_HELD => return followed_by_nodes("kctl node unhold"),
+        Code::CANARY_PAUSED | Code::WAVE_PAUSED => "promote",
+        Code::PAUSED | Code::STEP_DONE | Code::TRAFFIC_UNSEEN => "resume",
         _ => {
-            format!("kctl explain {reason}; follow it: kctl operation status {operation} -w").into()
+            return format!(
+                "kctl explain {reason}; follow it: {}",
+                label.suggest_watch()
+            )
+            .into();
         }
-    }
+    };
+    format!(
+        "{}, or roll back: {}",
+        label.suggest(verb),
+        label.suggest_abort()
+    )
+    .into()
 }
 
 /// The command that checks the group's plugins against `kong_version`, which is empty if unknown.

@@ -31,10 +31,7 @@ pub fn list_causes<'a>(
 ) -> Vec<RootProblem<'a>> {
     let mut causes: Vec<RootProblem<'_>> = Vec::new();
     for problem in problems {
-        // A fix is a command line, so it names its operation by id.
-        let operation = operations
-            .iter()
-            .find(|view| problem.fix.contains(&view.id));
+        let operation = operations.iter().find(|view| acts_on(&problem.fix, view));
         let known_cause = causes
             .iter_mut()
             .find(|cause| cause.explains(problem, operation));
@@ -48,6 +45,13 @@ pub fn list_causes<'a>(
         }
     }
     causes
+}
+
+/// Whether the fix has the command that aborts or follows the operation.
+fn acts_on(fix: &str, operation: &OperationView) -> bool {
+    let label = operation.label();
+    let commands = [label.suggest_abort(), label.suggest_watch()].map(String::from);
+    find_commands(fix).any(|mention| commands.iter().any(|command| command == mention.text))
 }
 
 /// Keeps at most `limit` causes. The first of each code has priority, so that a frequent problem

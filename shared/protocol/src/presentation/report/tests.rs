@@ -2,7 +2,6 @@ use super::ReportDetail;
 use super::change::{Achievement, name_outcome};
 use super::status::list_causes;
 use crate::proto::v1::{AttentionView, ChangeView, OperationView, SuggestedUndo, TrafficNotesView};
-use crate::suggestion::use_change_number;
 
 fn build_problem(code: &str, fix: &str, undo: Option<u32>) -> AttentionView {
     AttentionView {
@@ -82,7 +81,11 @@ fn the_whole_sentence_stands_in_for_the_notes_of_an_older_leader() {
 
 #[test]
 fn problems_with_one_way_back_are_one_cause() {
-    let mut paused = build_problem("OPERATION_WAITING", "kctl operation promote op-1", None);
+    let mut paused = build_problem(
+        "OPERATION_WAITING",
+        "kctl operation promote 7, or roll back: kctl undo 7",
+        None,
+    );
     paused.severity = "warning".into();
     let problems = [
         build_problem("PLUGIN_THROWS", "kctl undo 3", Some(3)),
@@ -90,7 +93,7 @@ fn problems_with_one_way_back_are_one_cause() {
         build_problem("ERRORS_ROSE", "kctl undo 2", Some(2)),
         build_problem("KONG_DOWN", "start it", None),
         build_problem("KONG_DOWN", "start it", None),
-        build_problem("PLUGIN_THROWS", "kctl operation abort op-1", None),
+        build_problem("PLUGIN_THROWS", "kctl undo 7", Some(7)),
         paused,
     ];
     let operations = [build_upgrade(None)];
@@ -111,20 +114,4 @@ fn a_blamed_change_is_suspected() {
 
     assert_eq!(name_outcome(&change, &problems).1, "suspected");
     assert_eq!(name_outcome(&change, &[]).1, "succeeded");
-}
-
-#[test]
-fn commands_name_the_change_and_its_group_but_quoted_text_stays() {
-    let mut operation = build_upgrade(None);
-    operation.group = "eu".into();
-    let text = "held (\"see kctl operation logs op-1\"); kctl operation retry op-1 --failed-only; \
-                or kctl operation abort op-1; kctl operation abort op-2";
-
-    assert_eq!(
-        use_change_number(text, &operation),
-        "held (\"see kctl operation logs op-1\"); kctl operation retry 7 --failed-only --group eu; \
-         or kctl undo 7 --group eu; kctl operation abort op-2"
-    );
-    operation.change = 0;
-    assert_eq!(use_change_number(text, &operation), text);
 }

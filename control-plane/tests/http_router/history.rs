@@ -84,7 +84,7 @@ async fn without_a_leader_a_change_shows_all_but_its_values() {
     for expected in [
         "▲</span> partial",
         "<li>remove legacy</li>",
-        "/operations/op-rate-guard",
+        "/history/7?group=default&#38;plugin=rate-guard",
         "key-auth, service shop: key_names",
         "The values are not known",
     ] {

@@ -70,11 +70,11 @@ async fn the_progress_bar_puts_pending_nodes_last() {
 }
 
 #[tokio::test]
-async fn the_page_of_operations_shows_the_ended_ones() {
+async fn the_page_of_a_change_shows_its_ended_operation() {
     // The fixture's fake member has one failed install, whatever the view says.
     let page = Server::start(StatusView::default())
         .await
-        .text("/operations")
+        .text("/history/7")
         .await;
     assert!(page.contains("install broken 0.0.1"));
     assert!(page.contains("MISSING_DEPENDENCY"));
@@ -122,8 +122,7 @@ async fn markup_in_names_is_escaped() {
     let filters = ["name", "state", "node", "who", "page"]
         .map(|key| format!("{key}={query}"))
         .join("&");
-    let paths_with_markup =
-        ["nodes", "plugins", "operations"].map(|kind| format!("/{kind}/{query}"));
+    let paths_with_markup = ["nodes", "plugins", "history"].map(|kind| format!("/{kind}/{query}"));
     let pages = [
         "/",
         "/problems",
@@ -131,11 +130,10 @@ async fn markup_in_names_is_escaped() {
         "/nodes/kong-a1",
         "/plugins",
         "/plugins/rate-guard",
-        "/operations",
-        "/operations/op-1",
+        "/history/7",
         "/members",
     ];
-    let filtered = ["/nodes", "/operations/op-1", "/audit"].map(|path| format!("{path}?{filters}"));
+    let filtered = ["/nodes", "/history/7", "/audit"].map(|path| format!("{path}?{filters}"));
     for path in pages.into_iter().chain(
         paths_with_markup
             .iter()
@@ -193,7 +191,6 @@ async fn a_missing_resource_gets_a_404_page_with_its_code() {
         ("/nodes/none", "NODE_NOT_FOUND"),
         ("/plugins/none", "PLUGIN_NOT_INSTALLED"),
         ("/plugins/rate-guard?group=none", "PLUGIN_NOT_INSTALLED"),
-        ("/operations/none", "OPERATION_NOT_FOUND"),
         ("/codes/NONE", "CODE_UNKNOWN"),
     ] {
         let response = server.get(path).await;
@@ -205,14 +202,9 @@ async fn a_missing_resource_gets_a_404_page_with_its_code() {
 #[tokio::test]
 async fn without_credentials_no_form_changes_anything() {
     let server = Server::start(view()).await;
-    assert!(
-        !server
-            .text("/operations/op-1")
-            .await
-            .contains("/operations/op-1/abort")
-    );
+    assert!(!server.text("/history/7").await.contains("/history/7/abort"));
 
-    let post = client().post(format!("{}/operations/op-1/abort", server.url));
+    let post = client().post(format!("{}/history/7/abort", server.url));
     let response = post
         .header("content-type", "application/x-www-form-urlencoded")
         .body("form=")
@@ -314,7 +306,7 @@ async fn pages_stay_small_with_ten_thousand_nodes_and_show_exceptions_first() {
         "/nodes",
         "/nodes/kong-1",
         "/plugins/plugin-1",
-        "/operations/op-1",
+        "/history/7",
         "/groups",
     ] {
         let bytes = server.text(path).await.len();

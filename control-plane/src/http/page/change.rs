@@ -207,10 +207,12 @@ impl<'a> ChangePage<'a> {
             ..Achievement::default()
         };
         let badge = outcome_badge(change, request);
-        let running = request
+        let mut on_cards: Vec<_> = request
             .running_operations()
-            .filter(|view| view.group == change.group && view.change == change.id);
-        let failed = operation.filter(|view| view.has_ended() && view.error.is_some());
+            .filter(|view| view.group == change.group && view.change == change.id)
+            .take(MAX_CARDS)
+            .collect();
+        on_cards.extend(operation.filter(|shown| on_cards.iter().all(|view| view.id != shown.id)));
         let code_on_card = operation.and_then(|view| Some(&view.error.as_ref()?.code));
         let number = change.id.to_string();
         Self {
@@ -229,9 +231,8 @@ impl<'a> ChangePage<'a> {
                 .error
                 .as_ref()
                 .filter(|error| Some(&error.code) != code_on_card),
-            cards: running
-                .take(MAX_CARDS)
-                .chain(failed)
+            cards: on_cards
+                .into_iter()
                 .map(|operation| OperationCard::new(operation, request))
                 .collect(),
             steps: ChangeSteps::new(change, step_details, request),

@@ -67,7 +67,7 @@ fn completion_is_silent_when_the_cluster_does_not_answer() {
 }
 
 #[test]
-fn names_and_prefixes_stand_for_operations_and_are_completed() {
+fn numbers_names_and_ids_stand_for_operations_and_are_completed() {
     let cluster = Cluster::start(1, 2);
     let ids = [
         "abcd1111-0000-4000-8000-000000000000",
@@ -86,7 +86,7 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
             .ok();
     };
 
-    // Two operations whose ids share a prefix. The second one stays paused.
+    // The second operation stays paused.
     install("1.0.0", &["--request-id", ids[0]]);
     install(
         "2.0.0",
@@ -109,22 +109,37 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         ("kctl node hold kong-1 ko", vec!["kong-1", "kong-2"]),
         ("kctl plugin remove ", vec!["probe"]),
         ("kctl plugin remove probe --group ", vec!["default"]),
-        ("kctl operation promote ", vec!["probe", ids[1]]),
-        ("kctl operation logs ab", vec![ids[1], ids[0]]),
+        ("kctl operation promote ", vec!["probe", "2"]),
+        ("kctl operation logs ", vec!["probe", "2", "1"]),
     ] {
         until(line, || {
             (complete_in_bash(&cluster.dir.join("kctl.toml"), line) == names).then_some(())
         });
     }
 
-    // A prefix of an id works if it is unambiguous.
-    assert_eq!(cluster.operation("abcd1")["id"], ids[0]);
-    let ambiguous = cluster.kctl(&["operation", "abort", "abcd"]);
-    assert_error(&ambiguous, exit_code::NOT_FOUND, "ambiguous");
-    assert!(
-        ids.iter().all(|id| ambiguous.stderr.contains(id)),
-        "{ambiguous:?}"
-    );
+    // People see the number of a change, and only JSON has the id.
+    assert_eq!(cluster.operation("1")["id"], ids[0]);
+    for line in [
+        "status -v",
+        "history 2",
+        "audit -o wide",
+        "plugin list -o wide",
+        "plugin remove probe --all-nodes --yes",
+        "operation list -o wide",
+        "operation status 2",
+        "operation logs 2",
+        "operation pause 2",
+        "operation resume 1",
+    ] {
+        let output = cluster.kctl(&Vec::from_iter(line.split(' ')));
+        let text = output.stdout + &output.stderr;
+        assert!(
+            text.contains("probe") || text.contains("change 2"),
+            "{line}: {text}"
+        );
+        assert!(!text.contains("abcd1111"), "{line}: {text}");
+        assert!(!text.contains("abcd2222"), "{line}: {text}");
+    }
     assert_error(
         &cluster.kctl(&["operation", "abort", ""]),
         exit_code::NOT_FOUND,
@@ -142,10 +157,10 @@ fn names_and_prefixes_stand_for_operations_and_are_completed() {
         "OPERATION_ENDED",
     );
 
-    // With `--no-headers`, every line begins with an id.
+    // With `--no-headers`, every line begins with a name or a number.
     for (noun, first_column) in [
         ("node", vec!["kong-1", "kong-2"]),
-        ("operation", vec![ids[1], ids[0]]),
+        ("operation", vec!["2", "1"]),
     ] {
         let output = cluster.kctl(&[noun, "list", "--no-headers"]);
         assert_eq!(

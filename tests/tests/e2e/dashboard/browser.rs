@@ -55,7 +55,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Starts an install on all nodes, and returns the id of its operation.
+/// Starts an install on all nodes, and returns the number of its change.
 fn start_install(cluster: &Cluster, sources: &Path, flags: &[&str]) -> String {
     let install = [
         "plugin",
@@ -254,14 +254,14 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
         &plugins::with_live_code(cluster.temp(), "moody", "2.0.0", throwing_code),
         &["--on-failure", "pause"],
     );
-    browser.open_path(&format!("/operations/{id}"));
+    browser.open_path(&format!("/history/{id}"));
     browser.wait_for_text(".timeline", "PLUGIN_THROWS");
     browser.wait_for_text(BUTTONS, "retry abort excuse");
     browser.check_layout("failing");
     browser.click("changed files");
     browser.wait_for_text(".diff .added", throwing_code);
     browser.check_layout("diff");
-    browser.open_path(&format!("/operations/{id}"));
+    browser.open_path(&format!("/history/{id}"));
     browser.click("abort");
     confirm(&browser, "rolls back", "");
     browser.wait_for_text(".operation header", "Aborted");
@@ -295,7 +295,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     browser.wait_for_text("[data-key=configs]", "route r yes others");
 
     // Its chart has counted errors during the aborted upgrade.
-    let sums = browser.text(&format!("[data-key='chart-{id}'] .sums"));
+    let sums = browser.text(&format!("[data-key='chart-{id}-moody'] .sums"));
     let (_, count_during_upgrade) = sums.split_once("during ").unwrap();
     let is_above_zero = count_during_upgrade.starts_with(|digit| ('1'..='9').contains(&digit));
     assert!(is_above_zero, "{sums}");
@@ -312,14 +312,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     assert_eq!(events.matches("upgrade moody 2.0.0").count(), 1, "{events}");
     assert!(!events.contains("config.applier"), "{events}");
     browser.check_layout("node");
-    for page in [
-        "nodes",
-        "plugins",
-        "operations",
-        "groups",
-        "members",
-        "problems",
-    ] {
+    for page in ["nodes", "plugins", "groups", "members", "problems"] {
         browser.open_path(&format!("/{page}"));
         assert!(browser.text("h1").to_lowercase().starts_with(page));
         browser.check_layout(page);
@@ -345,7 +338,7 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     // A removal needs the plugin's name typed in.
     browser.submit("input[name=typed]", "another");
     browser.wait_for_text(".banner", "Nothing was changed");
-    assert_eq!(cluster.newest_operation()["id"], id);
+    assert_eq!(cluster.newest_operation()["change"].to_string(), id);
     browser.submit("input[name=typed]", "moody");
     browser.wait_for_text(".removal", "3 purge ✔ Done");
     browser.check_layout("removal");
@@ -365,7 +358,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         &sources,
         &["--waves", "1,2,3", "--pause-after", "each"],
     );
-    let page = format!("/operations/{id}");
+    let page = format!("/history/{id}");
     let reload_until = |path: &str, selector: &str, expected_text: &str| {
         until(expected_text, || {
             browser.open_path(path);
@@ -383,9 +376,8 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         );
         assert!(browser.text("#link").contains("not live"));
 
-        reload_until(&page, ".waits", "_PAUSED");
+        reload_until("/", ".waits", "_PAUSED");
         for path in [
-            &page,
             "/",
             "/nodes/kong-1",
             "/plugins/shown",
@@ -410,6 +402,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
             browser.open_path(path);
             let shows_change = browser.text("main").contains("Change 1");
             assert_eq!(shows_change, role == ["viewer"], "{role:?} {path}");
+            assert_eq!(browser.text(BUTTONS), "", "{role:?} {path}");
         }
         browser.open_path("/");
         browser.click("Log out");
@@ -441,7 +434,7 @@ fn buttons_follow_the_role_and_work_without_javascript() {
 
     browser.click("promote");
     confirm(&browser, "the next step begins", "");
-    browser.wait_for_text("h1", "Operation");
+    browser.wait_for_text("h1", "Change 1");
     reload_until(&page, BUTTONS, "excuse");
     browser.click("excuse");
     confirm(
@@ -449,11 +442,10 @@ fn buttons_follow_the_role_and_work_without_javascript() {
         "No barrier waits for this node",
         "it is replaced tomorrow",
     );
-    browser.wait_for_text("h1", "Operation");
+    browser.wait_for_text("h1", "Change 1");
     reload_until(&page, ".operation header", "▲ Succeeded in part");
 
     // The undo of a first install is a removal. The follower shows the new change at once.
-    browser.click("change 1");
     reload_until("/history/1", "[data-key=missing]", "kong-3");
     browser.click("undo");
     confirm(&browser, "- shown 1.0.0", "");

@@ -97,6 +97,10 @@ fn every_change_has_one_record_and_tampering_is_detected() {
             .all(|r| r["operation"] == operation.as_str())
     );
     assert_eq!(
+        cluster.json(&["audit", "--operation", "1"]),
+        operation_records
+    );
+    assert_eq!(
         cluster.json(&["audit", "--plugin", "other"]),
         serde_json::json!([])
     );

@@ -35,7 +35,7 @@ fn a_lost_node_is_announced_and_holds_up_no_rollback() {
     let plan = install("--dry-run");
     assert!(
         plan.stderr.contains(&format!(
-            "kctl operation excuse ID --node {}",
+            "kctl operation excuse golden --node {}",
             id(&lost_node)
         )),
         "{plan:?}"

@@ -121,7 +121,7 @@ fn a_removal_of_more_plugins_than_nodes_reloads_each_node_once() {
 fn a_configuration_that_returns_does_not_block_a_batch_with_one_applier() {
     let cluster = Cluster::start(1, 1);
     install(&cluster, &["alpha", "beta"], &[]).ok();
-    let ids = cluster
+    cluster
         .kctl(&[
             "plugin",
             "remove",
@@ -133,19 +133,21 @@ fn a_configuration_that_returns_does_not_block_a_batch_with_one_applier() {
             "--detach",
         ])
         .ok();
-    for id in ids.lines() {
+    let plugins = ["alpha", "beta"];
+    for plugin in plugins {
         until("the pause after the detach step", || {
-            (cluster.operation(id)["phase"] == "Paused").then_some(())
+            (cluster.operation(plugin)["phase"] == "Paused").then_some(())
         });
     }
     use_on_route(&cluster, "alpha");
 
     until("both removals to end", || {
-        for id in ids.lines() {
-            cluster.kctl(&["operation", "resume", id, "--detach"]);
+        for plugin in plugins {
+            cluster.kctl(&["operation", "resume", plugin, "--detach"]);
         }
-        ids.lines()
-            .all(|id| cluster.operation(id)["phase"] == "Succeeded")
+        plugins
+            .iter()
+            .all(|plugin| cluster.operation(plugin)["phase"] == "Succeeded")
             .then_some(())
     });
     assert_eq!(cluster.loaded_versions("alpha"), [None]);

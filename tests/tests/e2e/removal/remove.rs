@@ -313,10 +313,10 @@ fn remove_up_to_step(cluster: &Cluster, step: &str) -> String {
     let id = operation["id"].as_str().unwrap();
     let message = operation["waiting_on"][0]["message"].to_string();
     assert!(
-        message.contains(&format!("kctl operation resume {id}")),
+        message.contains(&format!("kctl operation resume {}", operation["change"])),
         "{message}"
     );
-    assert!(message.contains("kctl operation abort"), "{message}");
+    assert!(message.contains("kctl undo"), "{message}");
 
     for node in &cluster.nodes() {
         assert!(

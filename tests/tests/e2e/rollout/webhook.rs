@@ -78,9 +78,13 @@ impl WebhookReceiver {
 }
 
 #[track_caller]
-fn assert_event(event: &Value, kind: &str, operation: &str) {
+fn assert_event(event: &Value, kind: &str, change: &str) {
     assert_eq!(str_field(event, "event"), kind, "{event:#}");
-    assert_eq!(str_field(&event["operation"], "id"), operation, "{event:#}");
+    assert_eq!(
+        event["operation"]["change"].to_string(),
+        change,
+        "{event:#}"
+    );
 }
 
 #[test]
@@ -159,12 +163,15 @@ fn each_event_arrives_once_although_the_leader_changes() {
     // Skip other events from here on: on a slow machine, any step may stall for a second.
     cluster.kctl(&["group", "unhold", "default"]).ok();
     let is_end = |event: &Value| event["event"] == "operation.ended";
-    let ended_ids = [
+    let ended_changes = [
         hook.next_event_matching(is_end),
         hook.next_event_matching(is_end),
     ]
-    .map(|event| str_field(&event["operation"], "id").to_owned());
-    assert_eq!(BTreeSet::from(ended_ids), BTreeSet::from([first, second]));
+    .map(|event| event["operation"]["change"].to_string());
+    assert_eq!(
+        BTreeSet::from(ended_changes),
+        BTreeSet::from([first, second])
+    );
 
     // The next leader does not repeat these events, if it saw the operations end as a follower.
     for member in cluster.members() {

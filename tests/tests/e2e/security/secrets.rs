@@ -219,9 +219,8 @@ impl Scene {
             self.run_as(token, &format!("{line} -o json"));
         }
 
-        let pages = ",problems,history,nodes/kong-1,operations,audit?by=all,metrics,events";
+        let pages = ",problems,history,nodes/kong-1,audit?by=all,metrics,events";
         let mut paths = Vec::from_iter(pages.split(',').map(str::to_owned));
-        paths.extend(ids.iter().map(|id| format!("operations/{id}")));
         paths.extend((1..=changes).map(|id| format!("history/{id}")));
         for path in paths {
             self.read_page(token, &path);

@@ -158,7 +158,7 @@ fn with_full_log_disks_a_rollout_pauses_unless_a_probe_passes() {
     let paused = cluster.wait_for_reason(&id, "TRAFFIC_UNSEEN");
     assert_contains(
         &paused["waiting_on"].to_string(),
-        &format!("kctl operation resume {id}"),
+        &format!("kctl operation resume {}", cluster.operation(&id)["change"]),
     );
     assert_eq!(paused["new_traffic"]["incomplete"], true, "{paused:#}");
     fs::remove_file(ballast).unwrap();

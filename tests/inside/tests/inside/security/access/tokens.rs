@@ -227,7 +227,7 @@ fn the_cookie_of_the_dashboard_is_no_token() {
     // The session can submit forms, until the logout ends it.
     let overview = send_request(&leader, "/", &cookie, "");
     let form = format!("form={}", form_token(&overview));
-    let response = send_request(&follower, "/operations/none/pause", &cookie, &form);
+    let response = send_request(&follower, "/history/99/pause", &cookie, &form);
     assert!(
         response.contains("OPERATION_NOT_FOUND"),
         "a button still acts for the person: {response}"

@@ -22,7 +22,6 @@ mod operation;
 mod plugin;
 mod release;
 mod rocks;
-mod undo;
 
 use std::path::PathBuf;
 
@@ -45,7 +44,6 @@ pub use operation::*;
 pub use plugin::*;
 pub use release::*;
 pub use rocks::*;
-pub use undo::*;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -69,24 +67,26 @@ pub enum CliCommand {
     /// Configure plugins: for which services, routes and consumers they run, with which values.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Show what `apply` would change.
+    /// Show what `apply` would change: releases, files, fields and values.
     ///
-    /// Short for `kctl config diff`.
+    /// It lints changed plugins, and validates the values with their new schemas.
     Diff(DiffArgs),
     /// Make Kong's plugins and configurations match decK files.
     ///
-    /// Short for `kctl config apply`.
+    /// It checks the whole plan first. Then it installs releases, writes configurations, and
+    /// removes plugins. Waves, bakes and probes apply to releases only.
     Apply(ApplyArgs),
     /// List what each command changed, newest first; or show one change.
     ///
     /// A change has the releases, configurations and removals of one command. Secret values are
     /// masked. `-o wide` shortens nothing.
     History(HistoryArgs),
-    /// Take a whole change back, and keep later ones.
+    /// Take a change back and keep later ones, or return to an earlier state.
     ///
-    /// kctl prints the plan first, and asks on a terminal. Without a terminal it needs an ID or
-    /// --yes. It never returns to a state that was taken back because it harmed clients.
-    Undo(ChangeUndoArgs),
+    /// kctl prints the plan first, and asks on a terminal. Without a terminal it needs an ID, --to
+    /// or --yes. Only --to returns to a state that was taken back because it harmed clients. Waves,
+    /// bakes and probes apply to releases only.
+    Undo(Box<UndoArgs>),
     /// Follow, pause, retry and abort operations.
     #[command(subcommand)]
     Operation(OperationCommand),

@@ -14,6 +14,7 @@ pub(crate) mod config;
 mod context;
 mod dashboard;
 mod dev;
+mod diff;
 mod doctor;
 mod explain;
 mod group;
@@ -37,7 +38,7 @@ use kctl_client::{CliError, Client, CommandContext, CommandOutcome, names, progr
 use kctl_protocol::codes::Code;
 use kctl_setup::local;
 
-use crate::cli::{Cli, CliCommand, ConfigCommand, PluginCommand};
+use crate::cli::{Cli, CliCommand, PluginCommand};
 use crate::{local_options, usage};
 
 pub fn run(args: Vec<OsString>) -> ExitCode {
@@ -90,10 +91,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         ));
     }
 
-    let is_diff = matches!(
-        cli.command,
-        CliCommand::Diff(_) | CliCommand::Config(ConfigCommand::Diff(_))
-    );
+    let is_diff = matches!(cli.command, CliCommand::Diff(_));
     if printer.format == OutputFormat::Markdown && !is_diff {
         return Err(CliError::usage(
             Code::FORMAT_UNKNOWN,
@@ -117,10 +115,10 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         CliCommand::Manual { dir, .. } => manual::write_man_pages(&dir),
         CliCommand::Conf(command) => conf::run(&printer, &command),
         CliCommand::Config(command) => config::run(&ctx()?, command).await,
-        CliCommand::Diff(args) => config::diff::run(&ctx()?, args).await,
+        CliCommand::Diff(args) => diff::run(&ctx()?, args).await,
         CliCommand::Apply(args) => apply::run(&ctx()?, args).await,
         CliCommand::History(args) => change::history::run(&ctx()?, args).await,
-        CliCommand::Undo(args) => change::undo::run(&ctx()?, args).await,
+        CliCommand::Undo(args) => change::undo::run(&ctx()?, *args).await,
         CliCommand::Dashboard(args) => dashboard::run(&ctx()?, args).await,
         CliCommand::Dev(args) => dev::run(args).await,
         CliCommand::Doctor(args) if args.local => doctor::local::run(&printer, &args).await,

@@ -11,7 +11,7 @@ use kctl_client::{CliError, CommandOutcome};
 use kctl_protocol::codes::Code;
 use kctl_setup::local::LocalRequest;
 
-use crate::cli::{Cli, CliCommand, ConfigCommand, PluginCommand};
+use crate::cli::{Cli, CliCommand, PluginCommand};
 
 /// Options that make no sense with `--local`: their ids, and how users type them.
 const CLUSTER_OPTIONS: [(&str, &str); 6] = [
@@ -53,7 +53,7 @@ pub fn read_request(cli: &mut Cli, matches: &ArgMatches) -> CommandOutcome<Optio
         changes_plugins: line.noun == "plugin" && usual_effect == CommandEffect::Changes,
         may_rehearse: line.may_rehearse(usual_effect),
         is_watched: effect == CommandEffect::Changes && line.compares_traffic(),
-        is_undo: line.noun == "undo" || line.verb == "undo",
+        is_undo: line.noun == "undo",
         retry_key: build_retry_key(&mut cli.command),
     }))
 }
@@ -124,7 +124,7 @@ impl<'a> CommandLine<'a> {
             // `kctl node …` only adopts or repairs what exists.
             ("node", _) => false,
             // An undo must not wait for a measurement.
-            ("undo", _) | (_, "undo") => false,
+            ("undo", _) => false,
             _ => !self.has_option("no_traffic_check"),
         }
     }
@@ -138,11 +138,6 @@ fn usage_error(message: &str, hint: &str) -> CliError {
 /// killed undo or removal must get the same id when it is repeated, or it would act twice.
 fn identify_undo_or_removal(command: &mut CliCommand) -> Option<(String, &mut FlowArgs)> {
     match command {
-        CliCommand::Plugin(PluginCommand::Undo(args)) => {
-            let names = args.names().join(" ");
-            let key = format!("undo {names} {:?} {:?}", args.to, args.rollout);
-            Some((key, &mut args.flow))
-        }
         CliCommand::Plugin(PluginCommand::Remove(args)) => {
             let removal = &mut args.removal;
             let key = format!(
@@ -153,11 +148,10 @@ fn identify_undo_or_removal(command: &mut CliCommand) -> Option<(String, &mut Fl
         }
         CliCommand::Undo(args) => {
             let overrides = [args.force_config, args.force_migrations, args.configs_gone];
-            let key = format!("change undo {:?} {:?} {overrides:?}", args.id, args.plugins);
-            Some((key, &mut args.flow))
-        }
-        CliCommand::Config(ConfigCommand::Undo(args)) => {
-            let key = format!("config undo {:?}", args.to);
+            let key = format!(
+                "change undo {:?} {:?} {:?} {overrides:?} {:?}",
+                args.id, args.to, args.plugins, args.rollout
+            );
             Some((key, &mut args.flow))
         }
         _ => None,

@@ -120,6 +120,22 @@ pub struct AuditRecord {
     pub previous: ::prost::alloc::string::String,
     #[prost(string, tag = "16")]
     pub hash: ::prost::alloc::string::String,
+    /// Not covered by the hash. Absent if the record is about no change that is still kept.
+    #[prost(message, optional, tag = "17")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: ::core::option::Option<AuditedChange>,
+}
+/// The change that an audit record is about.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditedChange {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub id: u32,
+    /// For "config.set": what was written, in the words of the history.
+    #[prost(string, repeated, tag = "3")]
+    pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -620,46 +636,6 @@ pub struct RockOrigin {
     /// URL of the rocks server.
     #[prost(string, tag = "3")]
     pub server: ::prost::alloc::string::String,
-}
-/// The state that a successful operation left a plugin of a group in.
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevisionView {
-    #[prost(uint32, tag = "1")]
-    pub revision: u32,
-    /// "install", "upgrade", "remove" or "undo".
-    #[prost(string, tag = "2")]
-    pub what: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub plugin: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub group: ::prost::alloc::string::String,
-    /// For a removal: the removed version.
-    #[prost(string, tag = "5")]
-    pub version: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub digest: ::prost::alloc::string::String,
-    #[prost(string, tag = "7")]
-    pub method: ::prost::alloc::string::String,
-    #[prost(string, tag = "8")]
-    pub place: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "9")]
-    #[serde(with = "crate::time::rfc3339", default)]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    #[prost(string, tag = "10")]
-    pub operation: ::prost::alloc::string::String,
-    #[prost(string, tag = "11")]
-    pub reason: ::prost::alloc::string::String,
-    /// For an undo: the revision that it restored; else 0.
-    #[prost(uint32, tag = "12")]
-    pub undo_to: u32,
-    /// Number of configurations that the removal deleted and an undo would re-create.
-    #[prost(uint32, tag = "13")]
-    pub entities: u32,
-    /// Its release was deleted, so no undo can return to it.
-    #[prost(bool, tag = "14")]
-    #[serde(default)]
-    pub pruned: bool,
 }
 /// A release in the catalogue.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1248,6 +1224,9 @@ pub struct ChangeView {
     #[prost(bool, tag = "17")]
     #[serde(default)]
     pub incomplete: bool,
+    /// For an undo with `to`: the change whose state it restores; else 0.
+    #[prost(uint32, tag = "18")]
+    pub returns_to: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1647,20 +1626,6 @@ pub struct BatchAccepted {
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HistoryRequest {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub group: ::prost::alloc::string::String,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HistoryResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub revisions: ::prost::alloc::vec::Vec<RevisionView>,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasesRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -1721,6 +1686,7 @@ pub struct NeededRelease {
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
+/// The return of one plugin to a former release, as the leader stores it in the steps of an undo.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UndoRequest {
@@ -2464,57 +2430,6 @@ pub mod plugin_service_client {
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "PreviewRemove"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// The revisions of a plugin, oldest first: one for each operation that succeeded. They are kept after the plugin is
-        /// removed.
-        pub async fn history(
-            &mut self,
-            request: impl tonic::IntoRequest<super::HistoryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HistoryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.PluginService/History",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.PluginService", "History"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
-        /// Installs the release of an earlier revision and re-creates the configurations that the newest removal deleted.
-        pub async fn undo(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UndoRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OperationAccepted>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.PluginService/Undo",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.PluginService", "Undo"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
         /// Pins a plugin to a version: operations to any other version are rejected until it is unpinned.
         pub async fn pin(
             &mut self,
@@ -2666,27 +2581,6 @@ pub mod plugin_service_server {
         ) -> impl Future<
             Output = std::result::Result<
                 tonic::Response<super::RemovePreview>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// The revisions of a plugin, oldest first: one for each operation that succeeded. They are kept after the plugin is
-        /// removed.
-        fn history(
-            &self,
-            request: tonic::Request<super::HistoryRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::HistoryResponse>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// Installs the release of an earlier revision and re-creates the configurations that the newest removal deleted.
-        fn undo(
-            &self,
-            request: tonic::Request<super::UndoRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::OperationAccepted>,
                 tonic::Status,
             >,
         > + Send;
@@ -3103,97 +2997,6 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreviewRemoveSvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/kctl.v1.PluginService/History" => {
-                    #[allow(non_camel_case_types)]
-                    struct HistorySvc<T: PluginService>(pub Arc<T>);
-                    impl<
-                        T: PluginService,
-                    > tonic::server::UnaryService<super::HistoryRequest>
-                    for HistorySvc<T> {
-                        type Response = super::HistoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HistoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PluginService>::history(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HistorySvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/kctl.v1.PluginService/Undo" => {
-                    #[allow(non_camel_case_types)]
-                    struct UndoSvc<T: PluginService>(pub Arc<T>);
-                    impl<
-                        T: PluginService,
-                    > tonic::server::UnaryService<super::UndoRequest> for UndoSvc<T> {
-                        type Response = super::OperationAccepted;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UndoRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PluginService>::undo(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UndoSvc(inner);
                         let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7407,27 +7210,6 @@ pub struct ConfigRevisionView {
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UndoConfigsRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    /// The revision to restore whole; 0: take back the edits of the newest.
-    #[prost(uint32, tag = "2")]
-    pub to: u32,
-    #[prost(string, tag = "3")]
-    pub request_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub reason: ::prost::alloc::string::String,
-    #[prost(bool, tag = "5")]
-    pub dry_run: bool,
-    /// As in RolloutPolicy.
-    #[prost(uint64, optional, tag = "6")]
-    pub max_watch_ms: ::core::option::Option<u64>,
-    /// As in UndoChangeRequest.
-    #[prost(bool, tag = "7")]
-    pub overwrite: bool,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcceptConfigsRequest {
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
@@ -7703,31 +7485,6 @@ pub mod config_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "History"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Stores an earlier revision as the newest one.
-        pub async fn undo(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UndoConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfigsAccepted>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.ConfigService/Undo",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.ConfigService", "Undo"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
         /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
         pub async fn accept(
             &mut self,
@@ -7827,16 +7584,6 @@ pub mod config_service_server {
         ) -> impl Future<
             Output = std::result::Result<
                 tonic::Response<super::ConfigHistoryResponse>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// Stores an earlier revision as the newest one.
-        fn undo(
-            &self,
-            request: tonic::Request<super::UndoConfigsRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::ConfigsAccepted>,
                 tonic::Status,
             >,
         > + Send;
@@ -8205,52 +7952,6 @@ pub mod config_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/kctl.v1.ConfigService/Undo" => {
-                    #[allow(non_camel_case_types)]
-                    struct UndoSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::UndoConfigsRequest>
-                    for UndoSvc<T> {
-                        type Response = super::ConfigsAccepted;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UndoConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::undo(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UndoSvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/kctl.v1.ConfigService/Accept" => {
                     #[allow(non_camel_case_types)]
                     struct AcceptSvc<T: ConfigService>(pub Arc<T>);
@@ -8427,6 +8128,7 @@ pub struct ChangeStepRequest {
     pub configs: ::core::option::Option<ConfigStepRequest>,
     #[prost(message, repeated, tag = "3")]
     pub removals: ::prost::alloc::vec::Vec<RemoveRequest>,
+    /// Only the leader sets this, in the steps of an undo.
     #[prost(message, repeated, tag = "4")]
     pub undos: ::prost::alloc::vec::Vec<UndoRequest>,
 }
@@ -8458,6 +8160,9 @@ pub struct ConfigStepRequest {
     /// Set by the leader in the steps of an undo; as in UndoChangeRequest.
     #[prost(bool, tag = "9")]
     pub overwrite: bool,
+    /// Set by the leader in an undo with `to`: the revision to restore. 0 is the time before the first.
+    #[prost(uint32, optional, tag = "10")]
+    pub to_revision: ::core::option::Option<u32>,
 }
 /// A field whose changes a plan cannot foresee, because an install changes it in the plugin's schema.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -8470,13 +8175,13 @@ pub struct UnplannedField {
     pub path: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UndoChangeRequest {
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub group: ::prost::alloc::string::String,
-    /// 0: the newest change.
+    /// 0: the newest change; with `plugins`, the newest that touched one of them.
     #[prost(uint32, tag = "3")]
     pub id: u32,
     /// Take back only what the change did to these plugins; empty: all.
@@ -8486,15 +8191,16 @@ pub struct UndoChangeRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "6")]
     pub dry_run: bool,
-    /// As in UndoRequest.
+    /// Go back even if a former release rejects configurations that its plugin has in Kong.
     #[prost(bool, tag = "7")]
     pub force_config: bool,
+    /// As in InstallRequest.
     #[prost(bool, tag = "8")]
     pub force_migrations: bool,
     /// As in RemoveRequest, for the undo of a first install.
     #[prost(bool, tag = "9")]
     pub configs_gone: bool,
-    /// As in RolloutPolicy.
+    /// As in RolloutPolicy; `policy` overrides it.
     #[prost(uint64, optional, tag = "10")]
     pub max_watch_ms: ::core::option::Option<u64>,
     /// Take the change back even where later changes or other tools have set other values or releases. Needs feature level 7.
@@ -8503,6 +8209,16 @@ pub struct UndoChangeRequest {
     /// Fail with CONSENT_REQUIRED rather than delete configurations that kctl has not created, unless the undo is a rescue.
     #[prost(bool, tag = "12")]
     pub spare_foreign_configs: bool,
+    /// Instead of `id`: return to the state after this change. That takes all later changes back, and overwrites what other
+    /// tools have set in the configurations of their plugins.
+    #[prost(uint32, tag = "13")]
+    pub to: u32,
+    /// For the installs and removals of the undo. Its checks on traffic also apply to configurations.
+    #[prost(message, optional, tag = "14")]
+    pub policy: ::core::option::Option<RolloutPolicy>,
+    /// Bring a removed plugin back on all nodes of the group, instead of those that had it.
+    #[prost(bool, tag = "15")]
+    pub all_nodes: bool,
 }
 /// Generated client implementations.
 pub mod change_service_client {
@@ -8665,7 +8381,7 @@ pub mod change_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ChangeService", "Start"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Begins a change that takes another one back and keeps later ones. Needs feature level 6.
+        /// Begins a change that takes another one back and keeps later ones, or that returns to the state after an earlier one.
         pub async fn undo(
             &mut self,
             request: impl tonic::IntoRequest<super::UndoChangeRequest>,
@@ -8732,7 +8448,7 @@ pub mod change_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Begins a change that takes another one back and keeps later ones. Needs feature level 6.
+        /// Begins a change that takes another one back and keeps later ones, or that returns to the state after an earlier one.
         fn undo(
             &self,
             request: tonic::Request<super::UndoChangeRequest>,

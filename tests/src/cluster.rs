@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{LazyLock, OnceLock};
 
+use kctl_protocol::proto::v1::ChangeView;
 use reqwest::header::HeaderMap;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -218,6 +219,27 @@ impl Cluster {
 
     pub fn remove(&self, name: &str) -> KctlOutput {
         self.kctl(&["plugin", "remove", name, "--all-nodes", "--yes"])
+    }
+
+    /// Undoes the plugin's last install, upgrade or removal that has not failed. Later changes of
+    /// its configurations stay.
+    pub fn undo_release(&self, name: &str, flags: &[&str]) -> KctlOutput {
+        let changes = self.json(&["history", "--plugin", name]);
+        let changes: Vec<ChangeView> = serde_json::from_value(changes).unwrap();
+        let has_release = |change: &&ChangeView| {
+            let mut releases = change.steps.iter().flat_map(|step| &step.releases);
+            change.outcome != "failed" && releases.any(|release| release.plugin == name)
+        };
+        let id = changes.iter().find(has_release).unwrap().id.to_string();
+        self.kctl(&[&["undo", &id, "--plugin", name, "--yes"], flags].concat())
+    }
+
+    /// Whether Kong has the configurations of change `id`, and what the check on traffic saw.
+    pub fn config_result(&self, id: &str) -> Value {
+        let change = self.json(&["history", id]);
+        let steps = change["steps"].as_array().unwrap().iter();
+        let mut results = steps.map(|step| step["result"].clone());
+        results.find(Value::is_object).unwrap_or_default()
     }
 
     /// The current `dev.json`. A process that has ended has the pid 0, even before the supervisor

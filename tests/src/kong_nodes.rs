@@ -148,9 +148,7 @@ pub fn install_upgrade_and_undo(cluster: &Cluster, name: &str, configure_plugin:
     assert_ne!(output.code, 0, "{output:?}");
     wait_until_served(&cluster.nodes(), Some("2.0.0"));
 
-    cluster
-        .kctl(&["plugin", "undo", name, "--all-nodes", "--yes"])
-        .ok();
+    cluster.undo_release(name, &[]).ok();
     wait_until_served(&cluster.nodes(), Some("1.0.0"));
 }
 

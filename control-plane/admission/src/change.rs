@@ -23,9 +23,8 @@ use kctl_state::state::changes::{ChangeRecord, ChangeStep};
 use kctl_state::state::operation::RequestKey;
 
 pub use self::consent::ensure_spares_foreign_configs;
-pub use self::rescue::is_harm_seen;
 pub use self::retry::{ensure_no_second_effect, ensure_valid_retry};
-pub use self::undo::{advise_revert_of_commit, conflict, plan_undo, repeat_undo};
+pub use self::undo::{conflict, plan_undo, repeat_undo};
 use crate::request;
 
 const MAX_STEPS: usize = 64;
@@ -65,15 +64,16 @@ pub fn plan(request: v1::StartChangeRequest) -> Result<ChangePlan, Fault> {
             .clone()
             .unwrap_or_else(|| request::body_hash(&request)),
     };
-    let only_undoes = request.steps.iter().all(|step| !step.undos.is_empty());
-    let kind = if only_undoes {
-        ChangeKind::Undo
-    } else {
-        ChangeKind::Apply
-    };
+    if request.steps.iter().any(|step| !step.undos.is_empty()) {
+        return Err(invalid("only ChangeService/Undo makes steps with undos"));
+    }
     let change = ChangeRecord {
         intent,
-        ..ChangeRecord::new(kind, key, request::parse_reason(&request.reason)?)
+        ..ChangeRecord::new(
+            ChangeKind::Apply,
+            key,
+            request::parse_reason(&request.reason)?,
+        )
     };
 
     let mut plan = ChangePlan::new(request::parse_group(&request.group)?, change);
@@ -169,7 +169,7 @@ fn describe_step(step: &v1::ChangeStepRequest) -> Result<ChangeStep, Fault> {
             undos.iter().map(|undo| &undo.plugin),
         ),
         _ => Err(invalid(
-            "a step has exactly one of installs, configs, removals and undos",
+            "a step has exactly one of installs, configs and removals",
         )),
     }
 }

@@ -1,4 +1,5 @@
-//! Validates a request to undo a plugin's last change, and builds its operation.
+//! Validates the step of an undo that returns a plugin to a former release, and builds its
+//! operation.
 //!
 //! An undo installs the release of an earlier revision in the plugin's history. It also restores
 //! the plugin's configurations in Kong, if the last removal deleted any.
@@ -26,7 +27,7 @@ use crate::{Decision, hybrid, recognize_retry, request};
 
 pub use self::obstacle::{BlockingOperation, obstacle_to_undo};
 
-/// The value of `UndoRequest::to` if the user named no revision. Real numbers begin at 1.
+/// The value of `UndoRequest::to` for the revision before the newest. Real numbers begin at 1.
 pub(crate) const UNSPECIFIED: u32 = 0;
 
 /// Decides on an undo, by turning it into the request that installs the earlier revision.
@@ -57,10 +58,10 @@ pub fn undo(sources: ViewSources<'_>, request: &v1::UndoRequest) -> Result<Decis
     )?;
 
     ensure_not_pruned(state, &group, &plugin, revision)?;
-    // A rescue is an undo that ended harm. Only an explicit `--to` may bring its release back.
+    // A rescue is an undo that ended harm. Only an explicit target may bring its release back.
     let has_harmed = find_rescue(state, &record, &plugin, revision.release).is_some();
     if has_harmed && request.to == UNSPECIFIED {
-        return Err(return_to_harm(request, &group, revision));
+        return Err(return_to_harm(&plugin, revision));
     }
     let install_request = to_install_request(request, revision);
     let decision = install_revision(sources, &install_request, Some(revision.number))?;
@@ -92,10 +93,8 @@ fn find_revision<'a>(
     })?;
     let revision = match to {
         UNSPECIFIED => find_undo_target(history).ok_or_else(|| {
-            let message = format!(
-                "{plugin} has no revision before {}; only a removal takes its install back",
-                newest.number
-            );
+            let message =
+                format!("{plugin} has no former release; only a removal takes its install back");
             Fault::new(Code::NOTHING_TO_UNDO, message).hint(removal_hint)
         })?,
         number => find_by_number(history, plugin, number)?,
@@ -103,7 +102,7 @@ fn find_revision<'a>(
     // Going back to an earlier removal would remove the plugin, but an undo only installs.
     // The newest removal is different: undoing it installs the release that it removed.
     if revision.is_removal() && revision.number != newest.number {
-        let message = format!("revision {} is a removal of {plugin}", revision.number);
+        let message = format!("{plugin} was not installed before its last install");
         return Err(Fault::new(Code::UNDO_REMOVES, message).hint(removal_hint));
     }
     Ok(revision)
@@ -117,8 +116,9 @@ fn find_by_number<'a>(
     if let Some(revision) = history.iter().find(|revision| revision.number == number) {
         return Ok(revision);
     }
-    let message = format!("{plugin} has no revision {number}, or it is no longer kept");
-    Err(Fault::new(Code::REVISION_NOT_FOUND, message).hint(format!("kctl plugin history {plugin}")))
+    let message = format!("kctl no longer keeps the former release of {plugin}");
+    let hint = format!("kctl history --plugin {plugin}");
+    Err(Fault::new(Code::REVISION_NOT_FOUND, message).hint(hint))
 }
 
 fn ensure_not_pruned(
@@ -128,38 +128,25 @@ fn ensure_not_pruned(
     revision: &HistoryEntry,
 ) -> Result<(), Fault> {
     if !state.releases.contains_key(&revision.release) {
-        let message = format!(
-            "{plugin} {} of revision {} was pruned",
-            revision.version, revision.number
-        );
-        let history = SuggestedCommand::new("plugin history")
+        let message = format!("{plugin} {} was pruned", revision.version);
+        let history = SuggestedCommand::new("history")
+            .arg("--plugin")
             .arg(plugin)
             .group(group);
         let hint =
-            format!("install it from its sources, or choose another revision for --to: {history}");
+            format!("install it from its sources, or choose another change for --to: {history}");
         return Err(Fault::new(Code::ARTIFACT_NOT_FOUND, message).hint(hint));
     }
     Ok(())
 }
 
-fn return_to_harm(request: &v1::UndoRequest, group: &GroupName, revision: &HistoryEntry) -> Fault {
-    let plugin = &request.plugin;
+fn return_to_harm(plugin: &PluginName, revision: &HistoryEntry) -> Fault {
     let message = format!(
         "{plugin} {} was taken back because it harmed clients",
         revision.version
     );
-    let command = SuggestedCommand::new("plugin undo")
-        .arg(plugin)
-        .arg("--to")
-        .arg(revision.number);
-    let command = match &request.target {
-        Some(target) if !target.all_nodes => {
-            target.nodes.iter().fold(command, SuggestedCommand::node)
-        }
-        _ => command.all_nodes(),
-    };
     Fault::new(Code::UNDO_RETURNS_TO_HARM, message)
-        .hint(format!("to return to it anyway: {}", command.group(group)))
+        .hint("to return to it anyway, install it with --accept harm")
 }
 
 fn to_install_request(request: &v1::UndoRequest, revision: &HistoryEntry) -> v1::InstallRequest {

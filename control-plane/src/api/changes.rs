@@ -109,12 +109,6 @@ impl ChangeService for ChangeApi {
     ) -> Result<Response<v1::ChangeDetails>, Status> {
         let request = self.member.accept_as_leader(request).await?;
         parse_allowed_group(&request.group)?;
-        let level = if request.overwrite {
-            FeatureLevel::SEVEN
-        } else {
-            FeatureLevel::SIX
-        };
-        self.member.levels.require(level).await?;
 
         let mut attempts = 1;
         loop {

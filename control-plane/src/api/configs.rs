@@ -5,8 +5,8 @@
 //! [`edits`] of each revision, and finds those that were undone for their [`harm`].
 //!
 //! [`compare`] has an agent compare a request with Kong, [`rehearse`] tries it on test requests,
-//! and [`apply`] turns the result into a revision. [`undo`] makes the revision of `kctl config
-//! undo`; [`step`] and [`revert`] make those of a change with several steps.
+//! and [`apply`] turns the result into a revision. [`step`] and [`revert`] make those of a change
+//! with several steps.
 
 mod apply;
 mod compare;
@@ -17,13 +17,11 @@ mod rehearse;
 mod revert;
 mod step;
 pub mod store;
-mod undo;
 pub mod undo_harm;
 
 use std::sync::Arc;
 
 use kctl_admission::assumptions::parse_assumptions;
-use kctl_admission::change::advise_revert_of_commit;
 use kctl_admission::configs::update::ConfigUpdate;
 use kctl_admission::configs::{is_read_only, parse_change};
 use kctl_admission::request;
@@ -149,31 +147,6 @@ impl ConfigService for ConfigApi {
         let group = parse_allowed_group(&request.into_inner().group)?;
         let history = self.member.view(|sources| history_view(sources, &group))?;
         Ok(Response::new(history))
-    }
-
-    async fn undo(
-        &self,
-        request: Request<v1::UndoConfigsRequest>,
-    ) -> Result<Response<v1::ConfigsAccepted>, Status> {
-        let request = self.member.accept_as_leader(request).await?;
-        let update = self.build_undo(&request).await?;
-        let group = update.group.clone();
-        // If `kctl apply` made the undone revision, warn that its next run would repeat it.
-        let advice = self.member.with_state(|state| {
-            let undone = state
-                .groups
-                .get(&group)?
-                .change_of_revision(update.reverts?)?;
-            advise_revert_of_commit(undone)
-        });
-        let mut accepted = self.apply_configs(update).await?;
-        if let Some(comparison) = &mut accepted.comparison {
-            comparison.warnings.extend(advice);
-            // Mask values that may be secret although no schema or user has marked them.
-            self.revisions
-                .mask_unmarked(&group, &mut comparison.changes);
-        }
-        Ok(Response::new(accepted))
     }
 
     /// Accepts the group's denials as intended: the 4xx that clients get since a revision, in place

@@ -1,4 +1,4 @@
-//! The gRPC service for plugins: install, remove, undo, pin, and reads.
+//! The gRPC service for plugins: install, remove, pin, and reads.
 //!
 //! For a change, [`kctl_admission`] decides and this service starts the operation. The response
 //! does not wait for the rollout.
@@ -13,7 +13,6 @@ mod undo;
 
 use std::sync::Arc;
 
-use kctl_admission::change::advise_revert_of_commit;
 use kctl_admission::{Decision, hybrid, request};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -57,44 +56,6 @@ impl PluginService for PluginApi {
         Ok(Response::new(
             self.begin_removals(request.into_inner()).await?,
         ))
-    }
-
-    async fn undo(
-        &self,
-        request: Request<v1::UndoRequest>,
-    ) -> Result<Response<v1::OperationAccepted>, Status> {
-        let request = self.member.accept_as_leader(request).await?;
-        let (decision, mut warnings) = self.decide_undo(&request).await?;
-        // If the undone change came from an `apply`, warn that the next one would repeat it.
-        if let Decision::Start(undo) = &decision {
-            warnings.extend(self.member.with_state(|state| {
-                let group = state.groups.get(&undo.group)?;
-                let undone = group.history.get(&undo.plugin)?.last()?;
-                advise_revert_of_commit(group.change_of_operation(&undone.operation)?)
-            }));
-        }
-        let mut accepted = self.execute_decision(decision, request.dry_run).await?;
-        accepted.warnings.extend(warnings);
-        Ok(Response::new(accepted))
-    }
-
-    async fn history(
-        &self,
-        request: Request<v1::HistoryRequest>,
-    ) -> Result<Response<v1::HistoryResponse>, Status> {
-        let request = self.member.accept_as_leader(request).await?;
-        let plugin = request::parse_plugin(&request.name)?;
-        let group = request::parse_group(&request.group)?;
-        let revisions = self
-            .member
-            .with_state(|state| kctl_views::history(state, &group, &plugin));
-        if revisions.is_empty() {
-            let message = format!("group {group} has no history of {plugin}");
-            return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
-                .hint("kctl plugin list")
-                .into());
-        }
-        Ok(Response::new(v1::HistoryResponse { revisions }))
     }
 
     async fn releases(

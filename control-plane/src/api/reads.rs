@@ -5,10 +5,8 @@ use std::sync::Arc;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::name::{GroupName, NodeId, PluginName};
-use kctl_protocol::proto::v1::{
-    AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView,
-};
+use kctl_protocol::name::{GroupName, NodeId};
+use kctl_protocol::proto::v1::{AuditRequest, AuditResponse, ChangeView, OperationView};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::configs::is_suspended;
 use kctl_storage::artifacts::CachedArtifact;
@@ -86,22 +84,6 @@ impl MemberReads for LocalReads {
     fn operation(&self, id: &str) -> Option<OperationView> {
         self.member
             .view(|sources| Some(sources.operation(sources.state.operations.get(id)?)))
-    }
-
-    fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView> {
-        // No plugin has an invalid name, so there is no history.
-        let Ok(plugin) = PluginName::parse(plugin) else {
-            return Vec::new();
-        };
-        self.member.with_state(|state| {
-            let groups = state
-                .groups
-                .keys()
-                .filter(|name| group.is_none_or(|wanted| name.as_str() == wanted));
-            groups
-                .flat_map(|name| kctl_views::history(state, name, &plugin))
-                .collect()
-        })
     }
 
     fn changes(&self, group: &str) -> Vec<ChangeView> {

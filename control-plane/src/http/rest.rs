@@ -13,7 +13,7 @@ use axum::{Json, Router, middleware};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
-    AuditRequest, HistoryResponse, ListNodesResponse, ListOperationsResponse, ListPluginsResponse,
+    AuditRequest, ListNodesResponse, ListOperationsResponse, ListPluginsResponse,
 };
 use kctl_protocol::spelling::did_you_mean;
 use serde::Deserialize;
@@ -56,7 +56,6 @@ pub(super) fn routes() -> Router<Arc<HandlerState>> {
         .route("/nodes/{id}", get(node))
         .route("/plugins", get(plugins))
         .route("/plugins/{name}", get(plugin))
-        .route("/plugins/{name}/history", get(history))
         .route("/operations", get(operations))
         .route("/operations/{id}", get(operation))
         .route("/audit", get(audit))
@@ -132,7 +131,10 @@ async fn plugin(
         (Some(plugin), None) => Ok(Json(plugin).into_response()),
         (None, _) => {
             let similar = did_you_mean(&name, view.plugins.iter().map(|plugin| &plugin.name));
-            Err(not_installed(format!("{name} is not installed{similar}")))
+            let message = format!("{name} is not installed{similar}");
+            Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
+                .hint("kctl plugin list")
+                .into())
         }
         (Some(one), Some(other)) => {
             let message = format!(
@@ -144,18 +146,6 @@ async fn plugin(
                 .into())
         }
     }
-}
-
-async fn history(
-    State(shared): Context,
-    Path(name): Path<String>,
-    Query(query): Query<GroupQuery>,
-) -> RestResult {
-    let revisions = shared.state.reads.history(query.group.as_deref(), &name);
-    if revisions.is_empty() {
-        return Err(not_installed(format!("{name} has no history")));
-    }
-    Ok(Json(HistoryResponse { revisions }).into_response())
 }
 
 async fn operations(State(shared): Context, Query(query): Query<GroupQuery>) -> Response {
@@ -188,10 +178,4 @@ async fn audit(State(shared): Context, Query(query): Query<AuditQuery>) -> Respo
 async fn operation(State(shared): Context, Path(id): Path<String>) -> RestResult {
     let view = shared.state.views.borrow().clone();
     Ok(Json(lookup::operation(&shared.state, &view, &id)?).into_response())
-}
-
-fn not_installed(message: String) -> Rejection {
-    Fault::new(Code::PLUGIN_NOT_INSTALLED, message)
-        .hint("kctl plugin list")
-        .into()
 }

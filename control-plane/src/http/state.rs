@@ -10,7 +10,7 @@ use axum::extract::State;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
-    AuditRequest, AuditResponse, ChangeView, OperationView, RevisionView, StatusView,
+    AuditRequest, AuditResponse, ChangeView, OperationView, StatusView,
 };
 use kctl_storage::artifacts::CachedArtifact;
 use kctl_storage::vault::Vault;
@@ -57,9 +57,6 @@ pub trait MemberReads: Send + Sync {
 
     /// An operation, running or ended.
     fn operation(&self, id: &str) -> Option<OperationView>;
-
-    /// The revisions of a plugin in a group (`None`: all groups), oldest first.
-    fn history(&self, group: Option<&str>, plugin: &str) -> Vec<RevisionView>;
 
     /// The changes of a group, newest first.
     fn changes(&self, group: &str) -> Vec<ChangeView>;

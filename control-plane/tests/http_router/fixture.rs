@@ -15,7 +15,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
     AuditRequest, AuditResponse, ChangeStepView, ChangeView, ClusterView, Condition, ErrorView,
     MemberView, NodePluginView, NodeStepView, NodeView, OperationView, PluginView,
-    ReleaseChangeView, RevisionView, StatusView, StepView, WaitingOn,
+    ReleaseChangeView, StatusView, StepView, WaitingOn,
 };
 use kctl_protocol::time::Timestamp;
 use kctl_storage::artifacts::CachedArtifact;
@@ -119,19 +119,6 @@ impl MemberReads for FakeMember {
 
     fn operation(&self, id: &str) -> Option<OperationView> {
         Some(ended_operation()).filter(|o| o.id == id)
-    }
-
-    fn history(&self, group: Option<&str>, name: &str) -> Vec<RevisionView> {
-        let revision = RevisionView {
-            revision: 1,
-            plugin: name.into(),
-            ..RevisionView::default()
-        };
-        if group.is_none_or(|g| g == "default") && name == "rate-guard" {
-            vec![revision]
-        } else {
-            Vec::new()
-        }
     }
 
     fn changes(&self, group: &str) -> Vec<ChangeView> {

@@ -150,6 +150,7 @@ impl ViewSources<'_> {
                 .map(|(step, state)| self.change_step_view(group, step, *state))
                 .collect(),
             undoes: change.undoes.unwrap_or_default(),
+            returns_to: change.returns_to.unwrap_or_default(),
             undone_by: undone_by.into_iter().collect(),
             rescue: change.is_rescue,
             // Only the leader's API knows why the next step cannot start, and fills that in.

@@ -17,7 +17,6 @@ mod denials;
 mod errors;
 mod failed_starts;
 pub mod forecast;
-mod history;
 mod in_use;
 mod interventions;
 mod maintenance;
@@ -47,7 +46,6 @@ use kctl_state::state::model::{ClusterState, Group};
 
 pub use audit::audit;
 pub use errors::Fixes;
-pub use history::history;
 pub use releases::{release, releases};
 
 /// The data that views are built from.

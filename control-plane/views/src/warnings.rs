@@ -165,7 +165,7 @@ impl ViewSources<'_> {
         }
         let undo = match group.change_of_operation(&last.operation) {
             Some(removal) => SuggestedCommand::new("undo").arg(removal.number),
-            None => SuggestedCommand::new("plugin undo").arg(plugin).all_nodes(),
+            None => SuggestedCommand::new("undo").arg("--plugin").arg(plugin),
         }
         .group(&operation.group);
         let way_out = if self.state.operations.contains_key(&operation.id) {

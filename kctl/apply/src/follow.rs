@@ -53,11 +53,13 @@ pub async fn wait_and_print(
     // Warn of installed plugins that the user's files do not list.
     let warning = report.describe_unlisted();
     show_warnings(flow.progress, &warning);
-    let name = format!("config/{revision}");
     if flow.detach {
-        return ctx.printer.print_value(&inline_json(&report), &name, || {
-            format!("revision {revision}\n")
-        });
+        let revisions = fetch_config_history(&ctx.client, group).await?.revisions;
+        let own_revision = revisions.iter().find(|view| view.number == revision);
+        let id = own_revision.map_or(0, |view| view.change).to_string();
+        return ctx
+            .printer
+            .print_value(&inline_json(&report), &id, || format!("{id}\n"));
     }
 
     let masked_values = report.masked_values.clone();
@@ -71,7 +73,9 @@ pub async fn wait_and_print(
         }
     };
 
-    report.result = Some(result.to_view());
+    let view = result.to_view();
+    let id = view.change.to_string();
+    report.result = Some(view);
 
     let mut done = Achievement {
         configs: report.changes.clone(),
@@ -83,7 +87,7 @@ pub async fn wait_and_print(
     result.add_to(&mut done);
     // `add_to` leaves out a harmful revision. People then get only the error; scripts get both.
     ctx.printer
-        .print_value(&inline_json(&report), &name, || match done.revisions[..] {
+        .print_value(&inline_json(&report), &id, || match done.revisions[..] {
             [] => String::new(),
             _ => render(&done.to_report(detail())),
         })?;
@@ -118,7 +122,7 @@ async fn wait_for_newest_revision(
 ) -> CommandOutcome<Vec<ConfigRevisionView>> {
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
-    let history = SuggestedCommand::new("config history").group(group);
+    let history = SuggestedCommand::new("history").group(group);
     let mut waits = WaitThrottle::new(flow.progress, flow.timeout);
     let mut last_message = String::new();
     loop {
@@ -156,7 +160,7 @@ async fn wait_for_newest_revision(
 
 /// Masks the values that the files took from environment variables. They may be secrets, and a
 /// plugin may quote its configuration in an error.
-fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
+pub fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
     for error in revision.harm.iter_mut().chain(&mut revision.undo_error) {
         error.message = values.mask_text(&error.message);
     }
@@ -182,17 +186,8 @@ fn describe_harm(
     newest: &ConfigRevisionView,
     group: &str,
 ) -> Report {
-    let (subject, undo) = match own_revision.change {
-        // The revision belongs to no recorded change, as in a cluster with older members.
-        0 => (
-            format!("revision {}", own_revision.number),
-            SuggestedCommand::new("config undo"),
-        ),
-        change => (
-            format!("change {change}"),
-            SuggestedCommand::new("undo").arg(change),
-        ),
-    };
+    let subject = format!("change {}", own_revision.change);
+    let undo = SuggestedCommand::new("undo").arg(own_revision.change);
     // An undo is a new revision that restores the one before ours. Its `kept` lists the values that
     // it left, because others had changed them.
     let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();
@@ -224,7 +219,7 @@ fn describe_harm(
             format!("Another change has followed {subject}."),
             format!(
                 "check it: {}",
-                SuggestedCommand::new("config history").group(group)
+                SuggestedCommand::new("history").group(group)
             ),
         ),
     };

@@ -20,15 +20,15 @@ impl CommandEffect {
     /// `None` for a command that needs a cluster, or neither a cluster nor a Kong.
     pub fn of(noun: &str, verb: &str) -> Option<Self> {
         match (noun, verb) {
-            ("plugin", "install" | "upgrade" | "remove" | "disable" | "enable" | "undo")
-            | ("config", "set" | "delete" | "adopt" | "apply" | "undo")
+            ("plugin", "install" | "upgrade" | "remove" | "disable" | "enable")
+            | ("config", "set" | "delete" | "adopt")
             | ("node", "adopt" | "reconcile" | "unhold")
             | ("apply" | "undo", _) => Some(Self::Changes),
             // Some of these, such as `pin` and `hold`, change kctl's own state, but not Kong.
             (
                 "plugin",
-                "list" | "get" | "history" | "outdated" | "pull" | "diff" | "pin" | "unpin"
-                | "lint" | "export" | "prune",
+                "list" | "get" | "outdated" | "pull" | "diff" | "pin" | "unpin" | "lint" | "export"
+                | "prune",
             )
             | ("node", "list" | "get" | "hold")
             | ("config" | "group" | "status" | "diff" | "audit" | "history", _) => {

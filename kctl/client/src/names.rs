@@ -20,7 +20,7 @@ use crate::query::{all_nodes, all_plugins, fetch_operations, get_cluster, list_r
 use crate::{CommandContext, complete, note};
 
 /// How many operations are searched for ids and for the names of removed plugins, which
-/// `plugin undo` takes too.
+/// `--plugin` takes too.
 const RECENT_OPERATIONS: u32 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

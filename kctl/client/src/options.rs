@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use kctl_lint::{KongTarget, RuleOverride, parse_policy};
-use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_protocol::time::millis;
 use kctl_protocol::traffic::LONGEST_WATCH_MS;
 
@@ -61,22 +60,6 @@ pub struct TargetArgs {
     /// All nodes of this group, including nodes that join later.
     #[arg(long, value_name = "GROUP", takes_name = NameKind::Group)]
     pub group: Option<String>,
-}
-
-impl TargetArgs {
-    /// Gives `command` the same target, as a user types it for a cluster.
-    pub fn add_to(&self, mut command: SuggestedCommand) -> SuggestedCommand {
-        if self.all_nodes || self.local {
-            command = command.all_nodes();
-        }
-        if let Some(group) = &self.group {
-            command = command.explicit_group(group);
-        }
-        for node in &self.nodes {
-            command = command.node(node);
-        }
-        command
-    }
 }
 
 #[derive(Clone, Debug, Args)]

@@ -63,7 +63,7 @@ pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), F
         && wanted != version
     {
         let message = format!("group {group} runs {name} {version}, not {wanted}");
-        let history = SuggestedCommand::new("plugin history").arg(name);
+        let history = SuggestedCommand::new("history").arg("--plugin").arg(name);
         let hint = history.explicit_group(group);
         return Err(Fault::new(Code::PLUGIN_NOT_INSTALLED, message).hint(hint));
     }

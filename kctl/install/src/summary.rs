@@ -18,8 +18,6 @@ pub struct Wording {
     pub unchanged: String,
     /// Replaces the list of what was done.
     pub title: Option<String>,
-    /// The way back in a cluster with older members, which records no changes.
-    pub older_undo: Option<SuggestedCommand>,
 }
 
 impl Wording {
@@ -124,11 +122,7 @@ pub async fn describe_operations(
         pause.lines = done.list_lines(detail());
         return render(&pause);
     }
-    let undo = match first.change {
-        // The cluster has recorded no change.
-        0 => wording.older_undo,
-        change => find_undo(ctx, &first.group, change).await,
-    };
+    let undo = find_undo(ctx, &first.group, first.change).await;
     done.undo = undo.map(String::from);
     render(&done.to_report(detail()))
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kctl_apply::args::{ApplyArgs, ConfigGroupArgs, FilePluginsArgs, FilesArgs};
+use kctl_apply::args::{ConfigGroupArgs, FilePluginsArgs, FilesArgs};
 use kctl_client::names::{NameKind, TakesName as _};
-use kctl_client::options::{FlowArgs, ImmediateArgs, WatchArgs, WatchLimitArgs};
+use kctl_client::options::{FlowArgs, ImmediateArgs, WatchArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
@@ -21,23 +21,10 @@ pub enum ConfigCommand {
     ///
     /// Nothing changes in Kong, except that the configurations get the tag `kctl`.
     Adopt(ConfigIdsArgs),
-    /// Show what `apply` would change: releases, files, fields and values.
-    ///
-    /// It lints changed plugins, and validates the values with their new schemas.
-    Diff(DiffArgs),
-    /// Change Kong's plugins and their configurations to those of files.
-    ///
-    /// It checks the whole plan first. Then it installs releases, writes configurations, and
-    /// removes plugins. Waves, bakes and probes apply to releases only.
-    Apply(ApplyArgs),
     /// Print plugin configurations as a decK file.
     ///
     /// Secret values are masked. `apply` leaves masked values as they are in Kong.
     Export(ConfigExportArgs),
-    /// List the revisions of the configurations that kctl manages, and their state in Kong.
-    History(ConfigGroupArgs),
-    /// Take back the newest revision, or restore an earlier one.
-    Undo(ConfigUndoArgs),
     /// Accept that configurations deny requests that used to succeed.
     ///
     /// It ends the problem CONFIG_DENIES for all changes of the group that have it now. Nothing
@@ -198,23 +185,6 @@ pub struct ConfigExportArgs {
     pub with_secrets: bool,
     #[command(flatten)]
     pub group: ConfigGroupArgs,
-}
-
-#[derive(Clone, Debug, Args)]
-pub struct ConfigUndoArgs {
-    /// Revision to restore whole, a number from `kctl config history`. That also overwrites what
-    /// others have changed. Default: take back only the edits of the newest.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub to: Option<u32>,
-    /// Take back even the fields that others have changed since.
-    #[arg(long, conflicts_with = "to")]
-    pub overwrite: bool,
-    #[command(flatten)]
-    pub group: ConfigGroupArgs,
-    #[command(flatten)]
-    pub limit: WatchLimitArgs,
-    #[command(flatten)]
-    pub flow: FlowArgs,
 }
 
 /// `redis.host=cache`.

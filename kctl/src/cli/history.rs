@@ -3,7 +3,7 @@
 use clap::Args;
 use kctl_client::complete;
 use kctl_client::names::{NameKind, TakesName as _};
-use kctl_client::options::{FlowArgs, WatchLimitArgs};
+use kctl_client::options::{FlowArgs, RolloutArgs};
 
 #[derive(Clone, Debug, Args)]
 pub struct HistoryArgs {
@@ -19,11 +19,22 @@ pub struct HistoryArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct ChangeUndoArgs {
+pub struct UndoArgs {
     /// The change, a number from `kctl history`. Default: the newest, even if that is an undo.
     #[arg(value_parser = parse_change_id, add = complete::changes())]
     pub id: Option<u32>,
-    /// Take back only what the change did to this plugin; repeatable.
+    /// Return to the state after this change: take all later changes back.
+    ///
+    /// That also overwrites what other tools have set in the configurations of their plugins.
+    #[arg(
+        long,
+        value_name = "ID",
+        value_parser = parse_change_id,
+        conflicts_with_all = ["id", "overwrite"],
+        add = complete::changes()
+    )]
+    pub to: Option<u32>,
+    /// Take back only what was done to this plugin; repeatable. Without an ID: its newest change.
     #[arg(long = "plugin", value_name = "NAME", takes_name = NameKind::Plugin)]
     pub plugins: Vec<String>,
     /// Group of the change. Default: the group named default.
@@ -42,8 +53,11 @@ pub struct ChangeUndoArgs {
     /// no configurations of the plugin.
     #[arg(long)]
     pub configs_gone: bool,
+    /// Bring a removed plugin back on all nodes, instead of those that had it.
+    #[arg(long)]
+    pub all_nodes: bool,
     #[command(flatten)]
-    pub limit: WatchLimitArgs,
+    pub rollout: RolloutArgs,
     #[command(flatten)]
     pub flow: FlowArgs,
 }

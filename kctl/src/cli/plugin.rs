@@ -14,7 +14,6 @@ use kctl_trial::args::TryArgs;
 use super::installed::InstalledArgs;
 use super::release::{PluginDiffArgs, PromoteArgs, PruneArgs, PullArgs};
 use super::rocks::{BundleArgs, OutdatedArgs, PushArgs, SearchArgs, VersionsArgs};
-use super::undo::{GroupPluginArgs, PinArgs, UndoArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum PluginCommand {
@@ -108,12 +107,6 @@ pub enum PluginCommand {
     Enable(EnableArgs),
     /// List installed plugins.
     List,
-    /// List the revisions of a plugin, including removed plugins.
-    History(GroupPluginArgs),
-    /// Restore an earlier revision of one or more plugins.
-    ///
-    /// After a removal, kctl also restores the plugin's configurations with their old ids.
-    Undo(Box<UndoArgs>),
     /// Reject changes of a plugin's version until `unpin`.
     // Its --version is the plugin's.
     #[command(disable_version_flag = true)]
@@ -257,4 +250,23 @@ pub struct EnableArgs {
     pub group: String,
     #[command(flatten)]
     pub flow: FlowArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct GroupPluginArgs {
+    /// Name of the plugin.
+    #[arg(takes_name = NameKind::Plugin)]
+    pub name: String,
+    /// Group of the plugin. Default: the group named default.
+    #[arg(long, default_value = "", hide_default_value = true, takes_name = NameKind::Group)]
+    pub group: String,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct PinArgs {
+    #[command(flatten)]
+    pub plugin: GroupPluginArgs,
+    /// Show what would change; change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
 }

@@ -5,7 +5,6 @@ mod bundled;
 mod diff;
 mod enable;
 mod get;
-mod history;
 mod keygen;
 mod lint;
 pub mod list;
@@ -20,7 +19,6 @@ mod push;
 mod remove;
 mod search;
 mod sign;
-mod undo;
 mod upgrade;
 mod versions;
 
@@ -93,8 +91,6 @@ pub(crate) async fn run(
         PluginCommand::Remove(args) => remove::run(&ctx()?, args.removal, args.step).await,
         PluginCommand::Disable(args) => remove::run(&ctx()?, args, RemoveStep::Disable).await,
         PluginCommand::Enable(args) => enable::run(&ctx()?, args).await,
-        PluginCommand::History(args) => history::run(&ctx()?, args).await,
-        PluginCommand::Undo(args) => undo::run(&ctx()?, *args).await,
         PluginCommand::Pin { pin, version } => pin::pin(&ctx()?, pin, version).await,
         PluginCommand::Unpin(args) => pin::unpin(&ctx()?, args).await,
         PluginCommand::List => list::run(&ctx()?).await,

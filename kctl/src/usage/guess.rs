@@ -19,7 +19,7 @@ use super::{list_commands, path_of};
 const MAX_SUGGESTIONS: usize = 3;
 /// The longest name of a command, such as `auth token create`.
 const MAX_WORDS: usize = 3;
-/// At the top level these take the id of a change, and after `plugin` a name.
+/// These take the id of a change, where other tools take a name.
 const CHANGE_VERBS: [&str; 2] = ["history", "undo"];
 
 #[derive(Debug)]
@@ -174,15 +174,13 @@ fn match_commands<'a>(root: &'a Command, typed: &[String]) -> Vec<Vec<&'a str>> 
     prefer_top_level_commands(paths)
 }
 
-/// Drops `config apply` if `paths` has the top-level `apply`, and likewise for other verbs. `plugin
-/// undo` and the like stay, because the top-level [`CHANGE_VERBS`] mean something else.
+/// Drops `plugin diff` if `paths` has the top-level `diff`, and likewise for other verbs.
 fn prefer_top_level_commands(mut paths: Vec<Vec<&str>>) -> Vec<Vec<&str>> {
     let top_level_verbs: Vec<_> = paths
         .iter()
         .filter(|path| path.len() == 1)
         .flatten()
         .copied()
-        .filter(|verb| !CHANGE_VERBS.contains(verb))
         .collect();
     paths.retain(|path| !matches!(path.as_slice(), [_, verb] if top_level_verbs.contains(verb)));
     paths

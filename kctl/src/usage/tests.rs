@@ -86,7 +86,6 @@ fn a_clear_guess_that_only_reads_runs() {
         ("config get-contexts", "context list"),
         ("whoami", "auth whoami"),
         ("ping", "status"),
-        ("history a", "plugin history a"),
     ] {
         match guess_for(typed) {
             Some(Guess::Run(line)) => assert_eq!(line.to_string(), format!("kctl {meant}")),
@@ -103,11 +102,10 @@ fn any_other_guess_names_the_command_first() {
         ("plugin uninstall a --all", "plugin remove a --all-nodes"),
         ("delete plugin a", "plugin remove a"),
         ("rollback", "undo"),
-        ("rollback a", "plugin undo a"),
-        ("undo a", "plugin undo a"),
-        ("undo a --all-nodes", "plugin undo a --all-nodes"),
-        ("undo config", "config undo"),
-        ("plugin rollback a 2", "plugin undo a --to 2"),
+        ("rollback a", "undo --plugin a"),
+        ("undo a", "undo --plugin a"),
+        ("history a", "history --plugin a"),
+        ("rollout undo --to-revision 2", "undo --to 2"),
         ("sync -s kong.yaml", "apply --file kong.yaml"),
         ("gateway sync kong.yaml", "apply --file kong.yaml"),
         ("diff kong.yaml", "diff --file kong.yaml"),

@@ -59,9 +59,9 @@ pub const PHRASES: &[(&str, &str)] = &[
     ("context current", "context list"),
     ("auth can-i", "auth whoami"),
     ("auth status", "auth whoami"),
-    ("rollout undo", "plugin undo"),
-    ("rollout history", "plugin history"),
-    ("operation undo", "plugin undo"),
+    ("rollout undo", "undo"),
+    ("rollout history", "history"),
+    ("operation undo", "undo"),
     ("operation watch", "operation status --watch"),
     ("operation wait", "operation status --watch"),
     ("wait", "operation status --watch"),
@@ -140,7 +140,7 @@ const OPTIONS: &[(&str, &[&str])] = &[
 ];
 
 /// Options whose values other tools take as operands, as in `helm rollback NAME 2`.
-pub const OPERAND_OPTIONS: [&str; 4] = ["--file", "--to", "--node", "--dir"];
+pub const OPERAND_OPTIONS: [&str; 5] = ["--file", "--to", "--node", "--dir", "--plugin"];
 
 /// Verbs that change nothing, so that a wrong guess does no harm.
 pub const READ_ONLY_VERBS: [&str; 7] = [

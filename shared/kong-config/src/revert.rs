@@ -113,8 +113,8 @@ pub fn list_repeated(planned: &[ConfigEdit], earlier: &[ConfigEdit]) -> BTreeSet
         .collect()
 }
 
-/// Builds the request that turns the `current` set into the earlier set `target`, except for the
-/// `suspended` plugins, which are not installed or are being removed.
+/// Builds the request that turns the `current` set into the earlier set `target`, as far as they
+/// have configurations of `plugins`.
 ///
 /// `target` lacks the configurations of plugins that were removed and installed anew since.
 /// `target_ids` has all ids that kctl managed at that revision, theirs too.
@@ -122,7 +122,7 @@ pub fn return_to(
     mut target: ConfigSet,
     target_ids: &BTreeSet<String>,
     current: ConfigSet,
-    suspended: &BTreeSet<String>,
+    plugins: &BTreeSet<String>,
 ) -> ConfigRequest {
     // An adopted configuration existed in Kong before kctl took it over. If that happened after
     // the target revision, it gets its original values instead of being deleted.
@@ -134,14 +134,16 @@ pub fn return_to(
             target.entries.push(before_adoption);
         }
     }
-    target
-        .entries
-        .retain(|entry| !suspended.contains(&entry.name));
+    target.entries.retain(|entry| plugins.contains(&entry.name));
+    let current_entries = current.entries.into_iter();
+    let current_ids: BTreeSet<_> = current_entries
+        .filter(|entry| plugins.contains(&entry.name))
+        .filter_map(|entry| entry.id)
+        .collect();
 
     ConfigRequest {
+        delete: &current_ids - &target.ids(),
         entries: target.entries,
-        // Delete all other managed configurations. The empty set means: whatever their tags.
-        prune: Some(BTreeSet::new()),
         // The ids of each entry's service, route and consumer. Those of the target win.
         parents: Some(current.parents.into_iter().chain(target.parents).collect()),
         defaults: target.defaults,

@@ -147,7 +147,6 @@ fn configure_generator() -> tonic_prost_build::Builder {
         ".kctl.v1.NodeView.disks",
         ".kctl.v1.PluginView.throwing",
         ".kctl.v1.ReleaseView.size",
-        ".kctl.v1.RevisionView.pruned",
         ".kctl.v1.OperationView.change",
         ".kctl.v1.StatusView.changes",
         ".kctl.v1.RehearsalView.is_cut_short",

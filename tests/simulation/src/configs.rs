@@ -53,7 +53,7 @@ pub const REQUIRED_FAULTS: [&str; 20] = [
     "command: apply",
     "command: undo",
     "command: undo --overwrite",
-    "command: config undo --to",
+    "command: undo --to",
     "plan made again after another user's",
     "revision conflicted at its write",
     "fix checked: restore",

@@ -4,6 +4,7 @@ mod applies;
 mod configs;
 mod harm;
 mod other_writers;
+mod return_to;
 
 use std::fs;
 

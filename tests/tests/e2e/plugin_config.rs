@@ -214,11 +214,7 @@ fn an_apply_continues_after_the_agent_that_writes_was_killed() {
     run_on_file(&cluster, "apply", &deck_file, &["-y", "--detach"]).ok();
     kill(&cluster.nodes()[0].agent_pid);
     until("Kong to have all configurations", || {
-        let history = cluster.json(&["config", "history"]);
-        history["revisions"][0]["applied"]
-            .as_bool()
-            .unwrap()
-            .then_some(())
+        (cluster.json(&["history"])[0]["outcome"] == "succeeded").then_some(())
     });
     let created_entities = entities(&cluster);
     assert_eq!(created_entities.len(), 10, "{created_entities:#?}");
@@ -310,7 +306,7 @@ fn a_plan_is_rejected_once_kong_changed_and_an_undo_restores_the_revision_before
     );
 
     // The undo returns to the first file.
-    cluster.kctl(&["config", "undo"]).ok();
+    cluster.kctl(&["undo", "--yes"]).ok();
     let after = entities(&cluster);
     assert_eq!(after.len(), 1);
     assert_eq!(after[0]["config"], before[0]["config"]);
@@ -331,9 +327,7 @@ fn a_removed_plugin_takes_its_configurations_along_and_brings_them_back() {
     );
     assert_eq!(cluster.json(&["config", "list"])[0]["state"], "suspended");
 
-    cluster
-        .kctl(&["plugin", "undo", "golden", "--all-nodes"])
-        .ok();
+    cluster.undo_release("golden", &[]).ok();
     assert_eq!(entities(&cluster)[0]["id"], before[0]["id"]);
     run_on_file(&cluster, "diff", &deck_file, &["--exit-code"]).ok();
 }
@@ -368,7 +362,7 @@ fn a_plugin_that_is_installed_again_begins_without_its_old_configurations() {
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(entities(&cluster).len(), 1, "{output:?}");
 
-    let output = cluster.kctl(&["config", "undo"]);
+    let output = cluster.kctl(&["undo", "--yes"]);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(entities(&cluster).is_empty(), "{output:?}");
 }
@@ -384,7 +378,7 @@ fn an_undo_gives_adopted_configurations_their_former_values() {
     run_on_file(&cluster, "apply", &deck_file, &["-y", "--adopt"]).ok();
     assert_eq!(entities(&cluster)[0]["config"]["header"], "x-zero");
 
-    let output = cluster.kctl(&["config", "undo"]);
+    let output = cluster.kctl(&["undo", "--yes"]);
     let after = entities(&cluster);
     assert_eq!(output.code, 0, "{output:?}");
     assert_eq!(after.len(), 1, "{output:?}");
@@ -434,9 +428,7 @@ fn an_upgrade_that_rejects_a_configuration_names_it_and_reloads_nothing() {
 
     // After an undo, the same upgrade is rejected again: the agent must not reuse the result of
     // the check that `--force-config` let pass.
-    cluster
-        .kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"])
-        .ok();
+    cluster.undo_release("golden", &[]).ok();
     assert_upgrade_is_refused("parse");
 }
 

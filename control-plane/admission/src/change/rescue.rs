@@ -14,7 +14,7 @@ use kctl_views::ViewSources;
 
 /// Whether clients are harmed in a way that may come from `effect`, which is what one operation or
 /// one revision of configurations did to one plugin.
-pub fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEffect<'_>) -> bool {
+fn is_harm_seen(sources: ViewSources<'_>, group: &GroupName, effect: &PartEffect<'_>) -> bool {
     let ViewSources {
         state, fleet, now, ..
     } = sources;

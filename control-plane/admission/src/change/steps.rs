@@ -23,15 +23,18 @@ pub fn ensure_undo_has_work(
         .iter()
         .all(|step| step.kind == ChangeStepKind::Revert);
     let changes_no_config = dry_runs.iter().all(|step| step.configs.is_empty());
-    match plan.change.undoes {
-        Some(undone) if only_reverts && changes_no_config => {
-            let message =
-                format!("no configuration in Kong has values of change {undone} to take back");
-            Err(Fault::new(Code::NOTHING_TO_UNDO, message)
-                .hint(SuggestedCommand::new("history").group(&plan.group)))
-        }
-        _ => Ok(()),
+    if !only_reverts || !changes_no_config {
+        return Ok(());
     }
+    let message = match (plan.change.undoes, plan.change.returns_to) {
+        (Some(undone), _) => {
+            format!("no configuration in Kong has values of change {undone} to take back")
+        }
+        (None, Some(target)) => format!("Kong has the configurations of change {target} already"),
+        (None, None) => return Ok(()),
+    };
+    Err(Fault::new(Code::NOTHING_TO_UNDO, message)
+        .hint(SuggestedCommand::new("history").group(&plan.group)))
 }
 
 /// The plugins that are locked now, but will be free for the change: their operation is only a

@@ -12,13 +12,13 @@
 //! its step compares with Kong.
 
 mod releases;
+mod return_to;
 
 use std::collections::BTreeSet;
 
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -37,6 +37,8 @@ use crate::{max_watch, request};
 
 /// The value of `UndoChangeRequest::id` for the newest change.
 const NEWEST: u32 = 0;
+/// The value of `UndoChangeRequest::to` for the undo of a single change.
+const NO_TARGET: u32 = 0;
 
 /// For a retry, and while the same undo runs, the plan has no steps. The caller then finds the
 /// earlier change with [`changes::find_repeated`].
@@ -46,7 +48,11 @@ pub fn plan_undo(
 ) -> Result<ChangePlan, Fault> {
     let state = sources.state;
     let name = request::parse_group(&request.group)?;
-    max_watch::validate(request.max_watch_ms)?;
+    max_watch::validate(read_policy(request).max_watch_ms)?;
+    if request.id != NEWEST && request.to != NO_TARGET {
+        let message = "an undo has either `id` or `to`";
+        return Err(Fault::new(Code::INVALID_REQUEST, message).hint("leave one of them out"));
+    }
     let key = build_key(state.groups.get(&name), request)?;
     let change = ChangeRecord::new(
         ChangeKind::Undo,
@@ -62,10 +68,16 @@ pub fn plan_undo(
         .groups
         .get(&name)
         .ok_or_else(|| unknown_group(&name))?;
-    let undone = find_change(&name, group, request.id)?;
+    let Some(undone) = find_undone(&name, group, request)? else {
+        releases::add_returns_of_forgotten(&mut plan, state, group, request)?;
+        return Ok(plan);
+    };
     let plugins = BTreeSet::from_iter(&request.plugins);
     // The intent says what the undo is to achieve, and so is equal for another request id too.
-    let intent = format!("undo {} {plugins:?}", undone.number);
+    let intent = match request.to {
+        NO_TARGET => format!("undo {} {plugins:?}", undone.number),
+        target => format!("undo to {target} {plugins:?}"),
+    };
     let is_running = changes::find_running(state, group, &intent).is_some();
     plan.change.intent = Some(intent);
     if is_running {
@@ -80,8 +92,17 @@ pub fn plan_undo(
         undone,
         history: sources.undo_planner(&name, group, &group.changes),
     };
-    planner.fill(&mut plan)?;
+    match request.to {
+        NO_TARGET => planner.fill(&mut plan)?,
+        target => planner.fill_return_to(&mut plan, target)?,
+    }
     Ok(plan)
+}
+
+fn read_policy(request: &v1::UndoChangeRequest) -> v1::RolloutPolicy {
+    let mut policy = request.policy.clone().unwrap_or_default();
+    policy.max_watch_ms = policy.max_watch_ms.or(request.max_watch_ms);
+    policy
 }
 
 /// Builds the key by which a retry is recognized. `kctl undo` first sends a dry run for [`NEWEST`],
@@ -96,11 +117,12 @@ fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<R
         ..request.clone()
     };
     if request.id == NEWEST
+        && request.to == NO_TARGET
         && let Some(Group { changes, .. }) = group
     {
         let undone = match changes.iter().find(|change| change.request.id == id) {
             Some(first_try) => first_try.undoes,
-            None => find_newest(changes).map(|newest| newest.number),
+            None => find_newest(changes, &request.plugins).map(|newest| newest.number),
         };
         normalized.id = undone.unwrap_or(NEWEST);
     }
@@ -110,23 +132,45 @@ fn build_key(group: Option<&Group>, request: &v1::UndoChangeRequest) -> Result<R
     })
 }
 
-fn find_change<'a>(name: &GroupName, group: &'a Group, id: u32) -> Result<&'a ChangeRecord, Fault> {
-    if id != NEWEST {
-        return group.change(id).ok_or_else(|| changes::not_found(name, id));
+/// Finds the change to take back; with `to`, the first of them. `None` if the request only names
+/// plugins, and no kept change has touched them.
+fn find_undone<'a>(
+    name: &GroupName,
+    group: &'a Group,
+    request: &v1::UndoChangeRequest,
+) -> Result<Option<&'a ChangeRecord>, Fault> {
+    let find = |id| group.change(id).ok_or_else(|| changes::not_found(name, id));
+    let nothing_to_undo = |message: String| {
+        Fault::new(Code::NOTHING_TO_UNDO, message)
+            .hint(SuggestedCommand::new("history").group(name))
+    };
+    if request.id != NEWEST {
+        return find(request.id).map(Some);
     }
-    find_newest(&group.changes).ok_or_else(|| {
-        Fault::new(
-            Code::NOTHING_TO_UNDO,
-            format!("group {name} has no changes"),
-        )
-        .hint(SuggestedCommand::new("history").group(name))
-    })
+    if request.to != NO_TARGET {
+        let target = find(request.to)?.number;
+        return match group.changes.iter().find(|change| change.number > target) {
+            None => Err(nothing_to_undo(format!("change {target} is the newest"))),
+            next => Ok(next),
+        };
+    }
+    match find_newest(&group.changes, &request.plugins) {
+        None if request.plugins.is_empty() => {
+            Err(nothing_to_undo(format!("group {name} has no changes")))
+        }
+        newest => Ok(newest),
+    }
 }
 
+/// The newest change that has touched one of `plugins`; without any, the newest of all.
+///
 /// Skips automatic repairs, in which an agent has restored kctl's values in Kong. They have no
 /// undo, and must not hide the user's last command.
-fn find_newest(changes: &[ChangeRecord]) -> Option<&ChangeRecord> {
-    changes.iter().rfind(|change| !change.is_automatic_repair())
+fn find_newest<'a>(changes: &'a [ChangeRecord], plugins: &[String]) -> Option<&'a ChangeRecord> {
+    changes
+        .iter()
+        .filter(|change| !change.is_automatic_repair())
+        .rfind(|change| plugins.is_empty() || plugins.iter().any(|name| change.touches(name)))
 }
 
 struct Planner<'a> {
@@ -155,40 +199,55 @@ impl<'a> Planner<'a> {
         }
 
         plan.change.undoes = Some(self.undone.number);
+        plan.undone_parts = self.undone.count_parts();
+        self.note_consequences(plan, &effects);
+        Ok(())
+    }
+
+    /// Records what follows from taking `effects` back: a rescue, a need for consent, and advice.
+    fn note_consequences(&self, plan: &mut ChangePlan, effects: &[PartEffect<'_>]) {
         // The suspects are the plugins that may be harming clients. An undo that has any is a
         // rescue, which fewer checks may delay.
-        let suspects = list_suspects(self.sources, self.name, &effects);
-        plan.change.is_rescue = !suspects.is_empty();
-        // Older members cannot store the suspects' names.
-        if self.sources.state.feature_level >= FeatureLevel::SEVEN {
-            plan.change.suspects = suspects;
-        }
+        plan.change.suspects = list_suspects(self.sources, self.name, effects);
+        plan.change.is_rescue = !plan.change.suspects.is_empty();
         let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
         // With this flag, a removal fails rather than delete other tools' configurations without
         // the user's consent. A rescue must not wait for that consent.
         plan.spares_foreign_configs =
             self.request.spare_foreign_configs && removes_plugin && !plan.change.is_rescue;
-        plan.warnings.extend(advise_revert_of_commit(self.undone));
-        plan.undone_parts = self.undone.count_parts();
-        Ok(())
+
+        // The files of an `apply` still have the change, so the next run of a pipeline would repeat
+        // it.
+        let applies: BTreeSet<_> = effects
+            .iter()
+            .map(|effect| effect.change)
+            .chain(plan.change.undoes.map(|_| self.undone))
+            .filter(|change| change.kind == ChangeKind::Apply)
+            .map(|change| change.number)
+            .collect();
+        for number in applies {
+            let advice = format!("revert the commit of change {number} too, or apply repeats it");
+            plan.warnings.push(advice);
+        }
+    }
+
+    fn is_selected(&self, plugin: &str) -> bool {
+        let wanted = &self.request.plugins;
+        wanted.is_empty() || wanted.iter().any(|name| name == plugin)
     }
 
     /// The effects to take back, newest first.
     fn select_effects(&self) -> Result<Vec<PartEffect<'a>>, Fault> {
         let number = self.undone.number;
-        let wanted = &self.request.plugins;
-        let steps = &self.undone.steps;
-        for plugin in wanted {
-            if !steps.iter().any(|step| step.plugins.contains(plugin)) {
+        for plugin in &self.request.plugins {
+            if !self.undone.touches(plugin) {
                 let message = format!("change {number} did not touch {plugin:?}");
                 return Err(Fault::new(Code::NOTHING_TO_UNDO, message)
                     .hint(self.suggest("history", number)));
             }
         }
         let mut effects: Vec<_> = self.history.list_effects(number).copied().collect();
-        effects.retain(|effect| {
-            wanted.is_empty() || wanted.iter().any(|plugin| plugin == effect.plugin)
-        });
+        effects.retain(|effect| self.is_selected(effect.plugin));
         Ok(effects)
     }
 
@@ -275,16 +334,22 @@ impl<'a> Planner<'a> {
                 plugins,
             )
         };
-        let requests = v1::ChangeStepRequest {
+        plan.add_step(step, self.build_config_step(None));
+        Ok(())
+    }
+
+    fn build_config_step(&self, to_revision: Option<u32>) -> v1::ChangeStepRequest {
+        let policy = read_policy(self.request);
+        v1::ChangeStepRequest {
             configs: Some(v1::ConfigStepRequest {
-                max_watch_ms: self.request.max_watch_ms,
+                no_traffic_check: policy.no_traffic_check,
+                max_watch_ms: policy.max_watch_ms,
                 overwrite: self.request.overwrite,
+                to_revision,
                 ..Default::default()
             }),
             ..Default::default()
-        };
-        plan.add_step(step, requests);
-        Ok(())
+        }
     }
 
     fn explain_nothing_to_undo(&self) -> Fault {
@@ -325,7 +390,7 @@ impl<'a> Planner<'a> {
     fn explain_forgotten(&self, subject: &str) -> Fault {
         let number = self.undone.number;
         let message =
-            format!("kctl no longer keeps the revision of {subject} from before change {number}");
+            format!("kctl no longer keeps the state of {subject} from before change {number}");
         Fault::new(Code::REVISION_NOT_FOUND, message).hint(self.suggest("history", number))
     }
 
@@ -357,13 +422,6 @@ fn list_operations<'a>(effects: &[PartEffect<'a>]) -> impl Iterator<Item = &'a O
         ChangePart::Release(operation) => Some(operation),
         ChangePart::Configs(_) => None,
     })
-}
-
-/// The files of an `apply` still have the change, so the next run of a pipeline would repeat it.
-pub fn advise_revert_of_commit(undone: &ChangeRecord) -> Option<String> {
-    let number = undone.number;
-    (undone.kind == ChangeKind::Apply)
-        .then(|| format!("revert the commit of change {number} too, or apply repeats it"))
 }
 
 /// The error for an undo of `undone` that would overwrite a later change.
@@ -398,16 +456,10 @@ pub fn conflict(
     {
         hints.push(format!("to undo only the rest: {command}"));
     }
-    // `--overwrite` exists from this level on.
-    if history.state.feature_level >= FeatureLevel::SEVEN {
-        hints.push(format!(
-            "to overwrite it: {}",
-            overwrite.arg("--overwrite").group(history.name)
-        ));
-    }
-    if hints.is_empty() {
-        hints.push(SuggestedCommand::new("history").group(history.name).into());
-    }
+    hints.push(format!(
+        "to overwrite it: {}",
+        overwrite.arg("--overwrite").group(history.name)
+    ));
 
     let number = undone.number;
     let message = match later {

@@ -73,8 +73,7 @@ impl ComparedRequest {
             return Ok(());
         }
         let message = "Kong or its configurations changed since the plan was made";
-        Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message)
-            .hint("make a new plan: kctl config diff"))
+        Err(Fault::new(Code::CONFIG_PLAN_OUTDATED, message).hint("make a new plan: kctl diff"))
     }
 
     /// Whether the request changes the stored set or Kong.

@@ -77,7 +77,7 @@ impl ConfigApi {
         let newest_revision = compared.base;
         // The update may require that a certain revision is still the newest.
         if update.base.is_some_and(|base| base != newest_revision) {
-            let message = "a newer revision has come";
+            let message = "a newer change of configurations has come";
             return Err(Fault::new(Code::CONFIG_CHANGED, message));
         }
         self.ensure_no_conflict(&update, &compared.answer.conflicts)

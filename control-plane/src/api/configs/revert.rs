@@ -1,5 +1,5 @@
 //! Builds, previews and writes a revert: a revision that inverts the edits of an earlier one, and
-//! keeps later edits.
+//! keeps later edits. For `kctl undo --to`, it restores a whole earlier revision instead.
 //!
 //! A revert has a conflict where a value was changed again since, with kctl or without it.
 
@@ -21,6 +21,7 @@ use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_state::state::changes::ChangeRecord;
+use kctl_state::state::configs::is_outdated;
 
 use super::ConfigApi;
 
@@ -34,9 +35,7 @@ impl ConfigApi {
         overwrites: bool,
     ) -> Result<exchange::ConfigRequest, Fault> {
         let Some((edits, set)) = self.revisions.load_unmasked_edits(group, number).await? else {
-            let message = format!("revision {number} of the configurations is no longer kept");
-            return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
-                .hint(SuggestedCommand::new("config history").group(group)));
+            return Err(explain_forgotten(group));
         };
         // The later revisions whose edits are still in effect.
         let lasting = self
@@ -54,6 +53,46 @@ impl ConfigApi {
         Ok(revert::take_back(undone, plugins, overwrites))
     }
 
+    /// Builds the request that gives `plugins` the configurations of revision `number`.
+    async fn request_return(
+        &self,
+        group: &GroupName,
+        number: u32,
+        plugins: &BTreeSet<String>,
+    ) -> Result<exchange::ConfigRequest, Fault> {
+        let configs = self.revisions.copy_configs(group);
+        // Revision 0 is the time before the first one, with an empty set.
+        let target = configs.revision(number);
+        if number > 0 && target.is_none() {
+            return Err(explain_forgotten(group));
+        }
+        let digest = target.map(|target| target.set);
+        let mut old_set = self.revisions.load_set(group, digest).await?;
+        // Take the ids before any is dropped: they tell which configurations kctl adopted later.
+        let ids_at_target = old_set.ids();
+        // Do not restore the configurations of a plugin that was removed and installed anew after
+        // the target revision. The removal has deleted them.
+        self.member.with_state(|state| {
+            if let Some((record, target)) = state.groups.get(group).zip(target) {
+                old_set.forget(|entry| is_outdated(record, &entry.name, target.at));
+            }
+        });
+        let current_set = self
+            .revisions
+            .load_current_set(group, configs.newest())
+            .await?;
+        // The plugins whose configurations must be left alone, such as removed ones.
+        let suspended = &self.revisions.list_suspended_plugins(group, &old_set)
+            | &self.revisions.list_suspended_plugins(group, &current_set);
+        let plugins = plugins - &suspended;
+        Ok(revert::return_to(
+            old_set,
+            &ids_at_target,
+            current_set,
+            &plugins,
+        ))
+    }
+
     /// What step `index` of `undo` would write; nothing if it reverts no revision.
     pub async fn preview_revert(
         &self,
@@ -63,20 +102,28 @@ impl ConfigApi {
         options: &v1::ConfigStepRequest,
     ) -> Result<Vec<v1::ConfigChange>, Fault> {
         let step = &undo.steps[index];
-        let Some(number) = step.reverts else {
+        if step.kind != ChangeStepKind::Revert {
             return Ok(Vec::new());
-        };
+        }
         let update = self.build_revert(group, undo, index, options).await?;
         self.member
             .view(|sources| kctl_admission::configs::ensure_writable(sources, group))?;
 
         // Kong can compare only with the schemas that it runs. If an earlier step brings another
-        // release back, just show the revision's edits inverted.
+        // release back, just show the undone edits inverted.
         let follows_other_release = undo.steps[..index].iter().any(|earlier| {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
         if follows_other_release {
-            let mut written = self.revisions.load_edits(group, number).await?;
+            let newest = self.revisions.newest_number(group).unwrap_or(0);
+            let undone = match options.to_revision {
+                Some(target) => Vec::from_iter((target + 1..=newest).rev()),
+                None => Vec::from_iter(step.reverts),
+            };
+            let mut written = Vec::new();
+            for number in undone {
+                written.extend(self.revisions.load_edits(group, number).await?);
+            }
             written.retain(|edit| step.plugins.contains(&edit.plugin));
             return Ok(written.into_iter().map(revert::invert_view).collect());
         }
@@ -90,7 +137,11 @@ impl ConfigApi {
         let Some(problem) = comparison.problems.first() else {
             return Ok(comparison.changes);
         };
-        let undo = repeat_undo(undo.undoes.unwrap_or_default(), &["NAME".to_owned()]).group(group);
+        let command = match undo.returns_to {
+            Some(target) => SuggestedCommand::new("undo").arg("--to").arg(target),
+            None => repeat_undo(undo.undoes.unwrap_or_default(), &[]),
+        };
+        let undo = command.arg("--plugin").arg("NAME").group(group);
         let hint = format!("to undo only another plugin: {undo}");
         Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
     }
@@ -117,21 +168,27 @@ impl ConfigApi {
         options: &v1::ConfigStepRequest,
     ) -> Result<ConfigUpdate, Fault> {
         let step = &undo.steps[index];
-        let number = step.reverts.unwrap_or_default();
         let base = self.revisions.newest_number(group);
-        let request = self
-            .request_revert(group, number, &step.plugins, options.overwrite)
-            .await?;
+        let request = match options.to_revision {
+            Some(target) => self.request_return(group, target, &step.plugins).await?,
+            None => {
+                let number = step.reverts.unwrap_or_default();
+                self.request_revert(group, number, &step.plugins, options.overwrite)
+                    .await?
+            }
+        };
         Ok(ConfigUpdate {
-            reverts: Some(number),
+            reverts: step.reverts,
+            undo_to: options.to_revision,
             is_rescue: undo.is_rescue,
             base,
-            check: choose_revert_check(undo, index),
+            check: choose_revert_check(undo, index, options),
             max_watch_ms: options.max_watch_ms,
-            command: Some(
+            // A return to a whole revision has no conflicts, and so needs no hint.
+            command: step.reverts.map(|_| {
                 self.member
-                    .with_state(|state| suggest_repeat(state, group, undo)),
-            ),
+                    .with_state(|state| suggest_repeat(state, group, undo))
+            }),
             ..build_update(group, undo, index, request)
         })
     }
@@ -165,17 +222,9 @@ impl ConfigApi {
 
         self.member.view(|sources| {
             let group = sources.state.groups.get(name);
-            // Without a record of the undone change, only a return to a whole revision can be
-            // suggested.
-            let Some((group, undone)) =
-                group.and_then(|group| Some((group, group.change_of_revision(number)?)))
-            else {
-                let message = format!("changed without kctl since revision {number}: {subject}");
-                let hint = SuggestedCommand::new("config undo")
-                    .arg("--to")
-                    .arg(number - 1);
-                return Err(Fault::new(Code::UNDO_CONFLICT, message).hint(hint.group(name)));
-            };
+            let (group, undone) = group
+                .and_then(|group| Some((group, group.change_of_revision(number)?)))
+                .ok_or_else(|| explain_forgotten(name))?;
             Err(conflict(
                 &sources.undo_planner(name, group, &group.changes),
                 undone,
@@ -215,4 +264,10 @@ impl ConfigApi {
         let later = (number + 1..=newest).collect();
         self.revisions.find_edit(group, later, find_conflict).await
     }
+}
+
+fn explain_forgotten(group: &GroupName) -> Fault {
+    let message = "kctl no longer keeps the former configurations";
+    Fault::new(Code::REVISION_NOT_FOUND, message)
+        .hint(SuggestedCommand::new("history").group(group))
 }

@@ -1,5 +1,4 @@
-//! The leader's task that undoes harmful revisions of plugin configurations, as `kctl config undo`
-//! would.
+//! The leader's task that undoes harmful revisions of plugin configurations.
 //!
 //! After a revision is applied, the leader watches the traffic and commits a verdict. The verdict
 //! is replicated, so a new leader continues the undo. If the undo fails, the task records why.
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_admission::configs::update::ConfigUpdate;
+use kctl_admission::revision::list_revertible_plugins;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
@@ -17,7 +17,7 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::spec::Failure;
 use kctl_state::state::command::Command;
 use kctl_state::state::configs::WatchOutcome;
-use kctl_state::state::operation::TrafficCheck;
+use kctl_state::state::operation::{RequestKey, TrafficCheck};
 use kctl_state::state::{CONTROL_PLANE, ClusterState};
 use tokio::time::Instant;
 
@@ -52,7 +52,7 @@ fn explain_missing_revision(response: v1::ConfigsAccepted) -> Failure {
         Some(problem) => Failure::new(Code::parse(&problem.code), problem.message),
         None => Failure::new(
             Code::CONFIG_CHANGED,
-            "the former revision does not differ from Kong's configurations",
+            "Kong has the former configurations already",
         ),
     }
 }
@@ -147,21 +147,29 @@ async fn undo_revision(
     revision: u32,
     harm: &Failure,
 ) -> Result<v1::ConfigsAccepted, Fault> {
-    let request = v1::UndoConfigsRequest {
-        group: group.to_string(),
-        request_id: uuid::Uuid::new_v4().to_string(),
-        reason: format!("revision {revision} did harm: {}", harm.code),
-        ..Default::default()
+    let plugins = configs.member.with_state(|state| {
+        let harmful = state.groups.get(group)?.configs.revision(revision)?;
+        Some(list_revertible_plugins(state, group, harmful))
+    });
+    // Nobody is there to decide on a conflict, so the undo leaves such edits in place.
+    let overwrites = false;
+    let request = configs
+        .request_revert(group, revision, &plugins.unwrap_or_default(), overwrites)
+        .await?;
+    let key = RequestKey {
+        id: uuid::Uuid::new_v4().to_string(),
+        body: String::new(),
     };
-    let update = configs.build_undo(&request).await?;
     let update = ConfigUpdate {
+        reason: format!("the change did harm: {}", harm.code),
+        undo_to: Some(revision - 1),
+        reverts: Some(revision),
+        is_rescue: true,
         // Do not undo a revision that a person has added meanwhile.
         base: Some(revision),
         // Do not watch the undo itself, or it could be undone in turn.
         check: TrafficCheck::Off,
-        // Nobody is there to decide on a conflict.
-        command: None,
-        ..update
+        ..ConfigUpdate::new(group.clone(), request, key)
     };
     configs.try_apply(update).await
 }

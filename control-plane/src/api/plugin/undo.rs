@@ -67,7 +67,7 @@ impl PluginApi {
     }
 
     /// Returns the decision, and the warnings about migrations.
-    pub(super) async fn decide_undo(
+    async fn decide_undo(
         &self,
         request: &v1::UndoRequest,
     ) -> Result<(Decision, Vec<String>), Fault> {

@@ -68,13 +68,6 @@ pub(super) const READS: &[ReadRoute] = &[
         response: "PluginView",
     },
     ReadRoute {
-        path: "/api/v1/plugins/{name}/history",
-        name: "GetPluginHistory",
-        description: "The revisions of a plugin, oldest first.",
-        query: GROUP,
-        response: "HistoryResponse",
-    },
-    ReadRoute {
         path: "/api/v1/operations",
         name: "ListOperations",
         description: "Running operations, and the newest ones that ended.",

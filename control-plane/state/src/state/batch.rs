@@ -221,9 +221,9 @@ pub(super) fn ensure_batch_can_roll_back(
         "operation {} ({}) can no longer roll back, and operation {} belongs to the same batch",
         other.id, other.plugin, operation.id
     );
-    let undo = SuggestedCommand::new("plugin undo")
+    let undo = SuggestedCommand::new("undo")
+        .arg("--plugin")
         .arg(&operation.plugin)
-        .all_nodes()
         .group(&operation.group);
     let hint = format!("let them end, then {undo}");
     Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint))

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kctl_admission::change::plan_undo;
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
@@ -20,7 +21,6 @@ use kctl_state::state::target::Target;
 use kctl_state::state::{Command, apply, invariants};
 
 use crate::admission::{Request, digest_of, empty_release, expect_operation};
-use crate::changes::leader::plan_apply;
 use crate::pods::fulfil;
 use crate::world::{World, group, log_stamp, node};
 
@@ -112,20 +112,20 @@ impl Gateway {
     /// Brings all plugins back in one change, and returns the milliseconds since its last request.
     fn undo(&mut self) -> u64 {
         self.reloads = 0;
-        let mut step = v1::ChangeStepRequest::default();
-        for &plugin in self.plugins {
-            step.undos.push(v1::UndoRequest {
-                plugin: plugin.into(),
-                ..self.build_request(TrafficCheck::Off).undo()
-            });
-        }
-        let plan = plan_apply(&self.world, vec![step]);
+        let undo = self.build_request(TrafficCheck::Off).undo();
+        let request = v1::UndoChangeRequest {
+            request_id: undo.request_id,
+            group: undo.group,
+            policy: undo.policy,
+            ..Default::default()
+        };
+        let plan = plan_undo(self.world.sources(), &request).unwrap();
         let mut change = Box::new(plan.change);
         change.requests = Some(digest_of("requests"));
         self.propose(Command::StartChange {
             group: group(),
             change,
-            undone_parts: 0,
+            undone_parts: plan.undone_parts,
         });
         for request in &plan.requests[0].undos {
             // The leader makes these requests one after the other, so the first has a head start.

@@ -6,7 +6,6 @@ mod routes;
 
 use kctl_admission::change::plan_undo;
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{AttentionView, UndoChangeRequest};
 use kctl_protocol::reach::NodeReach;
 use kctl_protocol::routes::RouteScope;
@@ -178,11 +177,6 @@ fn a_release_that_throws_is_undone_instead_of_a_later_change_of_another_plugin()
         NodeReach::all(&status.plugins, &status.nodes)[0].stage(),
         "throwing"
     );
-
-    world.state.feature_level = FeatureLevel::FIVE;
-    newest_revision(&mut world).edits = None;
-    newest_revision(&mut world).plugins.insert("golden".into());
-    assert_eq!(find_fix(&world), "kctl plugin undo golden --all-nodes");
 }
 
 #[test]
@@ -265,7 +259,15 @@ fn a_forgotten_change_or_a_pruned_release_gets_another_command() {
         .unwrap()
         .changes
         .clear();
-    assert_eq!(find_fix(&world), "kctl plugin undo golden --all-nodes");
+    assert_eq!(find_fix(&world), "kctl undo --plugin golden");
+    let request = UndoChangeRequest {
+        request_id: "00000000-0000-4000-8000-0000000000fe".into(),
+        group: group().to_string(),
+        plugins: vec!["golden".into()],
+        ..UndoChangeRequest::default()
+    };
+    let plan = kctl_admission::change::plan_undo(world.sources(), &request).unwrap();
+    kctl_admission::undo(world.sources(), &plan.requests[0].undos[0]).unwrap();
 
     world.state = state;
     let former = world.history()[0].release;

@@ -111,7 +111,7 @@ fn choose(sources: ViewSources<'_>, group: &GroupName, incident: &Incident<'_>) 
 /// 1. An operation is changing the plugin that throws: abort it or watch it.
 /// 2. kctl is already rolling a change back: look at that change.
 /// 3. A change in the history is the likely cause: see [`choose_for_suspect`].
-/// 4. The cause may be older than the history: undo the plugin's last release or configuration.
+/// 4. The cause may be older than the history: undo the plugin's last release.
 fn choose_from(
     histories: &[UndoPlanner<'_>],
     group: &GroupName,

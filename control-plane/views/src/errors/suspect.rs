@@ -129,7 +129,7 @@ impl<'a> Suspect<'a> {
         }
         // A running undo may not have got to this plugin yet.
         history.changes.iter().rfind(|undo| {
-            undo.undoes == Some(effect.change.number)
+            undo.is_undo_of(effect.change.number)
                 && undo
                     .steps
                     .iter()

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kctl_client::options::{FlowArgs, TargetArgs};
+use kctl_client::options::FlowArgs;
 use kctl_client::output::{adapt_for_people, detail, print_folded, render, show_report};
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::outcome::print_remainder;
@@ -198,13 +198,7 @@ impl<'a> Results<'a> {
         if first.kind != OperationKind::Remove {
             return install::follow_started(self.ctx, answers, flow).await;
         }
-        let target_in_messages = TargetArgs {
-            all_nodes: true,
-            local: false,
-            nodes: Vec::new(),
-            group: (self.group != "default").then(|| self.group.clone()),
-        };
-        removal::follow_started(self.ctx, answers, &target_in_messages, flow).await
+        removal::follow_started(self.ctx, answers, flow).await
     }
 
     /// Ends the command: says what became of the change, and prints the document.

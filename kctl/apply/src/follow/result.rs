@@ -55,7 +55,7 @@ impl RevisionResult {
     pub fn add_to(&self, done: &mut Achievement) {
         let mut view = self.to_view();
         if view.checked.is_empty() && self.newest.number != view.number {
-            view.checked = "not checked (a newer revision came during the watch)".to_owned();
+            view.checked = "not checked (a newer change came during the watch)".to_owned();
         }
         // The agent may have skipped this revision and written a newer one that includes its edits.
         // So take the configurations that Kong rejected from the newest revision.
@@ -70,13 +70,7 @@ impl RevisionResult {
         if own.denials.is_some() || !ctx.printer.is_table() {
             return None;
         }
-        if own.change != 0 {
-            return summary::find_undo(ctx, &self.group, own.change).await;
-        }
-        // A cluster with older members records no changes, and can only undo its newest revision.
-        // `undo_to` marks a revision that is an undo itself.
-        let is_undoable = own.number == self.newest.number && own.undo_to.is_none();
-        is_undoable.then(|| SuggestedCommand::new("config undo").group(&self.group))
+        summary::find_undo(ctx, &self.group, own.change).await
     }
 
     /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.

@@ -1,5 +1,5 @@
 //! Adapts the commands that messages suggest for `--local`. Members and agents word them for a
-//! cluster: `kctl plugin undo x --all-nodes` has to become `kctl plugin undo x --local`.
+//! cluster: `kctl plugin remove x --all-nodes` has to become `kctl plugin remove x --local`.
 //!
 //! A command that takes `--local` gets it instead of its target. A command that only makes sense in
 //! a cluster is left out together with its clause, unless that clause is all that the line says.
@@ -172,8 +172,8 @@ mod tests {
     fn adapted_commands_work_without_a_cluster() {
         for (text, expected) in [
             (
-                "undo: kctl plugin undo x --all-nodes\n",
-                "undo: kctl plugin undo x --local\n",
+                "try: kctl plugin remove x --all-nodes\n",
+                "try: kctl plugin remove x --local\n",
             ),
             (
                 "kctl plugin list; or kctl status.",

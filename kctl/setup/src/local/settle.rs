@@ -114,7 +114,7 @@ fn announce_earlier_work(
     if has_unfinished_config_change(view) {
         plain_note!(
             "… finishing  a change of configurations, which an earlier command began: \
-             kctl config history --local"
+             kctl history --local"
         );
     }
 }

@@ -5,13 +5,14 @@
 //! group's plugin configurations. A step without a revision has the number 0.
 
 use kctl_apply::environment::EnvValues;
+use kctl_apply::follow::mask_messages;
 use kctl_apply::inline_json::inline_json;
 use kctl_client::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
 use kctl_client::progress::description::describe;
 use kctl_client::query::fetch_config_history;
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::proto::v1::{
-    AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange,
+    AttentionView, ChangeDetails, ChangeStepView, ChangeView, ConfigChange, ConfigRevisionView,
 };
 use kctl_protocol::report::change::mark_step;
 use kctl_protocol::report::plan::describe_config;
@@ -25,6 +26,8 @@ struct Step<'a> {
     #[serde(flatten)]
     view: &'a ChangeStepView,
     configs: Vec<ConfigChange>,
+    /// Whether Kong has the configurations, and what the check on traffic saw.
+    result: Option<ConfigRevisionView>,
     #[serde(flatten)]
     differences: ReleaseDifferences,
     /// How its operations went, and what the check on traffic saw.
@@ -50,7 +53,8 @@ pub(super) async fn print(
                 differences.add(&ctx.client, release).await?;
             }
         }
-        let mut progress_lines = describe_traffic(ctx, &change.group, view.revision).await;
+        let result = fetch_result(ctx, &change.group, view.revision).await;
+        let mut progress_lines = Vec::from_iter(result.iter().flat_map(describe_result));
         for operation in step.operations.iter().flat_map(|answer| &answer.operation) {
             if plugin.is_none_or(|name| operation.plugins.iter().any(|own| own == name)) {
                 // The text then names the change's number instead of the operation's id.
@@ -64,6 +68,7 @@ pub(super) async fn print(
         steps.push(Step {
             view,
             configs,
+            result,
             differences,
             progress_lines,
         });
@@ -77,22 +82,32 @@ pub(super) async fn print(
         })
 }
 
-/// What the check on traffic saw after a revision, as one line or none. A failed request gives
-/// none, because it must not hide the change.
-async fn describe_traffic(ctx: &CommandContext, group: &str, revision: u32) -> Vec<String> {
-    if revision == 0 || !ctx.printer.is_table() {
-        return Vec::new();
+/// `None` for a step without a revision. A failed request gives none too, because it must not hide
+/// the change.
+async fn fetch_result(
+    ctx: &CommandContext,
+    group: &str,
+    revision: u32,
+) -> Option<ConfigRevisionView> {
+    if revision == 0 {
+        return None;
     }
-    let history = fetch_config_history(&ctx.client, group)
-        .await
-        .unwrap_or_default();
+    let history = fetch_config_history(&ctx.client, group).await.ok()?;
+    let view = history
+        .revisions
+        .into_iter()
+        .find(|view| view.number == revision)?;
+    // Its texts may quote the value of a `DECK_` variable, which may be a secret.
+    Some(mask_messages(view, &EnvValues::without_files()))
+}
+
+fn describe_result(result: &ConfigRevisionView) -> Vec<String> {
     let mut lines = Vec::new();
-    for view in history.revisions {
-        if view.number == revision && !view.checked.is_empty() {
-            // The text may quote the value of a `DECK_` variable, which may be a secret.
-            let line = format!("Traffic: {}.", view.checked);
-            lines.push(EnvValues::without_files().mask_text(&line));
-        }
+    if let Some(wait) = &result.waiting {
+        lines.push(format!("… {}", adapt_suggestions(&wait.message)));
+    }
+    if !result.checked.is_empty() {
+        lines.push(format!("Traffic: {}.", result.checked));
     }
     lines
 }
@@ -135,9 +150,7 @@ fn render(change: &ChangeView, steps: &[Step<'_>], problems: &[AttentionView]) -
 /// The outcome, and how the change relates to others.
 fn describe_status(change: &ChangeView, problems: &[AttentionView]) -> String {
     let mut clauses = vec![describe_outcome(change, problems)];
-    if change.undoes != 0 {
-        clauses.push(format!("undo of change {}", change.undoes));
-    }
+    clauses.extend(change.describe_undo());
     // A rescue is an undo that began while clients were harmed.
     if change.rescue {
         clauses.push("a rescue".to_owned());

@@ -12,8 +12,8 @@ use kctl_protocol::proto::v1::{AttentionView, ChangeView, GetChangeRequest, List
 use kctl_protocol::report::change::summarize;
 use kctl_protocol::suggestion::SuggestedCommand;
 
+use super::details;
 use super::text::{build_rows, describe_outcome};
-use super::{details, explain_old_members};
 use crate::cli::HistoryArgs;
 
 pub(crate) async fn run(ctx: &CommandContext, args: HistoryArgs) -> CommandOutcome {
@@ -30,8 +30,7 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> CommandOutco
         brief: false,
         with_variable_values: false,
     };
-    let answer = ctx.client.unary(ChangeApi::get, request).await;
-    let mut change = explain_failure(ctx, answer, &args.group).await?;
+    let mut change = ctx.client.unary(ChangeApi::get, request).await?;
     if let Some(plugin) = &args.plugin
         && let Some(view) = &change.change
         && !view.touches(plugin)
@@ -57,8 +56,7 @@ async fn list(ctx: &CommandContext, args: &HistoryArgs) -> CommandOutcome {
         plugin: args.plugin.clone().unwrap_or_default(),
         ..ListChangesRequest::default()
     };
-    let answer = ctx.client.unary(ChangeApi::list, request).await;
-    let mut changes = explain_failure(ctx, answer, &args.group).await?.changes;
+    let mut changes = ctx.client.unary(ChangeApi::list, request).await?.changes;
     if changes.is_empty()
         && let Some(plugin) = &args.plugin
     {
@@ -79,17 +77,6 @@ async fn list(ctx: &CommandContext, args: &HistoryArgs) -> CommandOutcome {
             build_table(&["ID", "WHEN", "WHO", "OUTCOME", "WHAT", "MESSAGE"], rows)
         },
     )
-}
-
-/// If the members are too old to record changes, names the commands that work there.
-async fn explain_failure<T>(
-    ctx: &CommandContext,
-    answer: Result<T, Fault>,
-    group: &str,
-) -> Result<T, Fault> {
-    let configs = SuggestedCommand::new("config history").group(group);
-    let alternative = format!("kctl operation list; or {configs}");
-    explain_old_members(ctx, answer, "the history of changes", &alternative).await
 }
 
 /// The problems of `kctl status`. A table marks a change as suspected while one of them suggests
@@ -121,9 +108,7 @@ fn build_entry(change: &ChangeView, problems: &[AttentionView], wide: bool) -> T
         or_dash(&change.author),
         outcome,
     ];
-    // An undo begins with its summary, "undo of change N".
-    let is_undo = change.undoes != 0;
-    let mut what = Vec::from_iter(is_undo.then(|| summarize(change)));
+    let mut what = Vec::from_iter(change.describe_undo());
     what.extend(change.lines().cloned());
     build_rows(&cells, what, &change.reason, wide)
 }

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 pub(super) struct Plan {
     /// The undo. Its id is 0 in a dry run.
     pub change: ChangeView,
-    /// The change that the undo takes back. The leader leaves it out for a retry, and for `plugin
-    /// undo`.
+    /// The change that the undo takes back. The leader leaves it out for a retry, with `--to`, and if
+    /// it is no longer kept.
     undone: Option<ChangeView>,
     /// The details of each step in `change.steps`, in the same order.
     steps: Vec<ChangeStepDetails>,
@@ -48,6 +48,15 @@ impl Plan {
         let mut lines = Vec::new();
         if let Some(undone) = &self.undone {
             let title = title_undo(&self.change, undone);
+            lines.push(ReportLine::new(Mark::Remark, title));
+        } else if self.change.returns_to != 0 {
+            let mut title = format!(
+                "Return to the state after change {}",
+                self.change.returns_to
+            );
+            if self.change.rescue {
+                title += ", from one which harms clients";
+            }
             lines.push(ReportLine::new(Mark::Remark, title));
         }
         for (view, step) in self.change.steps.iter().zip(&self.steps) {

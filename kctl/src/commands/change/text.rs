@@ -1,5 +1,4 @@
-//! Text and table rows that `kctl history` shares with other commands. A change is what one command
-//! did in a group.
+//! Text and table rows of `kctl history`.
 
 use kctl_client::output::{Table, format_time, replace_controls};
 use kctl_protocol::proto::v1::{AttentionView, ChangeView};

@@ -1,5 +1,6 @@
-//! `kctl undo`: takes a whole change back, and keeps later ones. The leader plans and runs the
-//! undo. This command shows the plan, asks for confirmation, and follows the progress.
+//! `kctl undo`: takes a change back and keeps later ones, or returns to an earlier state. The leader
+//! plans and runs the undo. This command shows the plan, asks for confirmation, and follows the
+//! progress.
 
 use std::time::Duration;
 
@@ -9,42 +10,39 @@ use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::output::{adapt_for_people, adapt_suggestions, detail, render};
 use kctl_client::progress::{read_clock, show_new_lines, show_plan, show_warnings};
-use kctl_client::request::choose_request_id;
+use kctl_client::request::{build_policy, choose_request_id};
 use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, note};
 use kctl_protocol::codes::Code;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::proto::v1::{ChangeDetails, UndoChangeRequest};
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::explain_old_members;
 use super::follow::{Followed, ensure_succeeded, follow};
 use super::plan::Plan;
-use crate::cli::ChangeUndoArgs;
+use crate::cli::UndoArgs;
 use crate::commands::konnect::undo::{UndoPlan, plan_change_undo};
 
 /// The leader gets this long even with a shorter `--timeout`. Dropping the request would cancel the
 /// undo, but the user only wants to stop watching early.
 const MIN_PLANNING_TIME: Duration = Duration::from_secs(2);
 
-pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOutcome {
+pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome {
     let flow = &args.flow;
-    if args.overwrite {
-        ctx.client
-            .require_level(FeatureLevel::SEVEN, "--overwrite")
-            .await?;
-    }
     let mut request = UndoChangeRequest {
         request_id: choose_request_id(&flow.request_id)?,
         group: args.group.clone(),
         // Zero asks for the newest change.
         id: args.id.unwrap_or_default(),
+        to: args.to.unwrap_or_default(),
         plugins: args.plugins.clone(),
         reason: flow.reason.clone(),
         dry_run: flow.dry_run,
         force_config: args.force_config,
         force_migrations: args.force_migrations,
         configs_gone: args.configs_gone,
-        max_watch_ms: args.limit.max_watch_ms,
+        all_nodes: args.all_nodes,
+        policy: Some(build_policy(ctx, &args.rollout).await?),
+        // `policy` has this limit.
+        max_watch_ms: None,
         overwrite: args.overwrite,
         // Deleting configurations that kctl has not created needs consent: `--yes`, `--overwrite`
         // or the prompt. Without it, the leader answers `CONSENT_REQUIRED`.
@@ -68,11 +66,11 @@ pub(crate) async fn run(ctx: &CommandContext, args: ChangeUndoArgs) -> CommandOu
 }
 
 /// A script that names an id is not asked, so that a command from `kctl status` runs as printed.
-fn needs_confirmation(args: &ChangeUndoArgs) -> bool {
+fn needs_confirmation(args: &UndoArgs) -> bool {
     if args.flow.yes || args.flow.dry_run {
         return false;
     }
-    args.id.is_none() || confirmation::has_terminal()
+    args.id.or(args.to).is_none() || confirmation::has_terminal()
 }
 
 /// Shows the plan and asks. Returns the id of the change that the user has agreed to undo.
@@ -106,14 +104,6 @@ async fn send(
     flow: &FlowArgs,
 ) -> CommandOutcome<ChangeDetails> {
     let group = &request.group;
-    let alternative = format!(
-        "{}; or {}",
-        SuggestedCommand::new("plugin undo")
-            .arg("NAME")
-            .all_nodes()
-            .group(group),
-        SuggestedCommand::new("config undo").group(group)
-    );
     let call = ctx.client.unary(ChangeApi::undo, request.clone());
     let limit = flow.timeout.unwrap_or(Duration::MAX).max(MIN_PLANNING_TIME);
     let Ok(answer) = tokio::time::timeout(limit, call).await else {
@@ -131,7 +121,7 @@ async fn send(
     {
         return Err(CliError::Usage(fault.clone()));
     }
-    Ok(explain_old_members(ctx, answer, "the undo of a whole change", &alternative).await?)
+    Ok(answer?)
 }
 
 /// Shows the plan, and goes on with [`finish`], which prints that of a dry run itself.
@@ -177,7 +167,11 @@ async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> CommandOu
 fn describe_success(followed: &mut Followed) -> String {
     let Followed { change, done, .. } = followed;
     // The title replaces the list of what was done, which the plan has shown already.
-    done.title = (change.undoes != 0).then(|| format!("Undid change {}", change.undoes));
+    done.title = match (change.undoes, change.returns_to) {
+        (0, 0) => None,
+        (0, target) => Some(format!("Returned to the state after change {target}")),
+        (undone, _) => Some(format!("Undid change {undone}")),
+    };
     // A rescue, an undo while clients are harmed, does not check the traffic after it has written
     // configurations. The report would blame `--no-traffic-check` for that. So keep only the
     // revisions in which Kong has rejected a configuration.

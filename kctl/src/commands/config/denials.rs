@@ -19,7 +19,7 @@ pub(crate) async fn accept(ctx: &CommandContext, args: ConfigAcceptArgs) -> Comm
     let names: Vec<_> = response
         .accepted
         .iter()
-        .map(|denials| format!("config/{}", denials.revision))
+        .filter_map(|denials| Some(denials.undo.as_ref()?.id.to_string()))
         .collect();
     ctx.printer.print_data(&response, &names.join("\n"), || {
         describe_accepted(&response.accepted, dry_run)

@@ -1,6 +1,6 @@
-//! Keeps Konnect's plugin schemas in step with `kctl undo` and `kctl plugin undo`. A dry run tells
-//! which releases the undo restores or removes. That gives each plugin a [`KonnectGoal`], from
-//! which [`KonnectPlan`] orders the uploads around the undo.
+//! Keeps Konnect's plugin schemas in step with `kctl undo`. A dry run tells which releases the
+//! undo restores or removes. That gives each plugin a [`KonnectGoal`], from which [`KonnectPlan`]
+//! orders the uploads around the undo.
 //!
 //! A repeated undo would take the first one back. So if the last change is an undo that still runs,
 //! or whose schema has not reached Konnect, the command only finishes that one.
@@ -9,18 +9,14 @@ use std::collections::BTreeMap;
 
 use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
-use kctl_client::query::fetch_operation;
 use kctl_client::release::download;
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::konnect::list_installed;
-use kctl_konnect::execute::CommandWork;
 use kctl_konnect::plan::{KonnectGoal, KonnectPlan, ReleaseChecks, download_running};
 use kctl_konnect::release::schema_text;
 use kctl_konnect::session::KonnectSession;
 use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_protocol::codes::Code;
-use kctl_protocol::fault::Fault;
-use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
     ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, ReleaseChangeView,
@@ -28,7 +24,6 @@ use kctl_protocol::proto::v1::{
 };
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use crate::cli::UndoArgs;
 use crate::commands::change::undo::show_and_finish;
 
 /// What is left to do for `kctl undo`.
@@ -36,43 +31,6 @@ pub enum UndoPlan<'a> {
     Start(Box<KonnectPlan<'a>>),
     /// The command has finished an earlier undo.
     Finished,
-}
-
-/// Runs `work`, which is `kctl plugin undo`, between the steps in Konnect. `dry_run` asks the
-/// leader for the undo's operations, with the command's request id.
-pub(crate) async fn around_plugin_undo(
-    ctx: &CommandContext,
-    group: &str,
-    args: &UndoArgs,
-    dry_run: impl Future<Output = Result<Vec<OperationAccepted>, Fault>>,
-    work: CommandWork<'_>,
-) -> CommandOutcome {
-    let Some(session) = KonnectSession::open(ctx, group, &args.flow).await? else {
-        return work.await;
-    };
-    let names = args.names();
-    let changes = list_changes(&session).await?;
-    let has_first_plugin = |change: &&ChangeView| list_plugins(change).contains(&args.name);
-    if let Some(last) = changes.iter().find(has_first_plugin)
-        && names.iter().all(|name| list_plugins(last).contains(name))
-        && is_unfinished_undo(&session, last).await?
-        && returns_to(ctx, last, args.to).await?
-    {
-        return finish(session, last).await;
-    }
-
-    let operations = match dry_run.await {
-        // The real request may still succeed: as a retry, or by aborting a harmful operation.
-        // Otherwise it reports this error itself.
-        Err(fault) if matches!(fault.code, Code::REQUEST_ID_REUSED | Code::PLUGIN_BUSY) => {
-            Vec::new()
-        }
-        operations => operations?,
-    };
-    // By default, Konnect gets the schema of whichever release is installed afterwards.
-    let goals = list_installed(&names);
-    let plan = plan_operations(session, goals, operations, args.force_config).await?;
-    plan.run_around(work).await
 }
 
 /// Plans Konnect's steps for `kctl undo`. Also writes the id of the change to undo into `request`,
@@ -86,11 +44,17 @@ pub(crate) async fn plan_change_undo<'a>(
         return Ok(UndoPlan::Start(Box::default()));
     };
     let changes = list_changes(&session).await?;
-    let is_for_newest = request.id == 0;
-    // An earlier run of this command has made the newest change, or the undo of the named one.
-    let may_be_earlier_run = |change: &&ChangeView| is_for_newest || change.undoes == request.id;
     let selected = &request.plugins;
-    if let Some(last) = changes.iter().find(may_be_earlier_run)
+    let newest = changes
+        .iter()
+        .find(|change| selected.is_empty() || selected.iter().any(|name| change.touches(name)));
+    // An earlier run of this command has made the newest change, or the undo of the named one.
+    let earlier_run = match (request.id, request.to) {
+        (0, 0) => newest,
+        (0, target) => newest.filter(|change| change.returns_to == target),
+        (id, _) => changes.iter().find(|change| change.undoes == id),
+    };
+    if let Some(last) = earlier_run
         && selected
             .iter()
             .all(|name| list_plugins(last).contains(name))
@@ -112,8 +76,14 @@ pub(crate) async fn plan_change_undo<'a>(
         Err(fault) if fault.code == Code::DATA_PLANE_BEHIND => {
             let undone = changes
                 .iter()
-                .find(|change| is_for_newest || change.id == request.id);
-            wait_until_installs_are_removable(&session, undone.ok_or(fault)?, request).await?;
+                .filter(|change| match (request.id, request.to) {
+                    (0, 0) => newest.is_some_and(|newest| newest.id == change.id),
+                    (0, target) => change.id > target,
+                    (id, _) => change.id == id,
+                });
+            for change in undone {
+                wait_until_installs_are_removable(&session, change, request).await?;
+            }
             ctx.client.unary(ChangeApi::undo, dry_run).await?
         }
         details => details?,
@@ -137,7 +107,7 @@ pub(crate) async fn plan_change_undo<'a>(
 
 /// The operations in the answer to a dry run. None for a retry, where the leader answers with the
 /// existing change; a planned one has the id 0.
-pub fn list_planned(details: ChangeDetails) -> Vec<OperationAccepted> {
+fn list_planned(details: ChangeDetails) -> Vec<OperationAccepted> {
     if details.change.is_some_and(|change| change.id != 0) {
         return Vec::new();
     }
@@ -197,10 +167,6 @@ async fn plan_operations<'a>(
 /// Newest first.
 async fn list_changes(session: &KonnectSession<'_>) -> CommandOutcome<Vec<ChangeView>> {
     let client = &session.ctx.client;
-    // Older members record no changes.
-    if client.level().await? < FeatureLevel::SIX {
-        return Ok(Vec::new());
-    }
     let request = ListChangesRequest {
         group: session.group.clone(),
         ..ListChangesRequest::default()
@@ -211,21 +177,6 @@ async fn list_changes(session: &KonnectSession<'_>) -> CommandOutcome<Vec<Change
 fn list_plugins(change: &ChangeView) -> Vec<String> {
     let steps = change.steps.iter();
     steps.flat_map(|step| step.plugins.clone()).collect()
-}
-
-/// Whether the undo restores the revision of `--to`, if that is given.
-async fn returns_to(
-    ctx: &CommandContext,
-    undo: &ChangeView,
-    to: Option<u32>,
-) -> CommandOutcome<bool> {
-    // `--to` works with a single plugin, so the first release is the one to compare.
-    let release = undo.steps.iter().flat_map(|step| &step.releases).next();
-    Ok(match (to, release) {
-        (None, _) => true,
-        (Some(_), None) => false,
-        (Some(to), Some(release)) => fetch_operation(ctx, &release.operation).await?.undo_to == to,
-    })
 }
 
 /// Whether `change` is an undo that still runs, or that has succeeded without its upload.

@@ -74,7 +74,7 @@ pub(crate) async fn run(
     let (konnect_plan, running) =
         konnect::plan_removals(ctx, &group, &requests, &args.flow).await?;
     if !running.is_empty() {
-        let work = follow_started(ctx, running, &args.target, &args.flow);
+        let work = follow_started(ctx, running, &args.flow);
         return konnect_plan.run_around(Box::pin(work)).await;
     }
 
@@ -108,7 +108,7 @@ async fn remove_all(
     if args.flow.dry_run {
         return print_batch_dry_run(ctx, args, &accepted).await;
     }
-    follow_batch(ctx, accepted, &args.names, &args.target, &args.flow).await
+    follow_batch(ctx, accepted, &args.names, &args.flow).await
 }
 
 /// The command with `--all-nodes`, for the error about a missing target.
@@ -139,7 +139,7 @@ async fn remove_one(
         return print_dry_run(ctx, args, preview, &accepted).await;
     }
     let name = &request.plugin;
-    let wording = word_result(&args.names, &args.target, &accepted.note);
+    let wording = word_result(&accepted.note);
     let resource_name = format!("plugin/{name}");
     finish(ctx, accepted, &args.flow, &resource_name, wording).await
 }

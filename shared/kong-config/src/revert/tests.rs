@@ -405,7 +405,9 @@ fn a_return_deletes_an_adopted_configuration_only_if_the_target_had_deleted_it()
         (after_deletion, Action::Delete),
     ] {
         let no_ids = BTreeSet::new();
-        let request = return_to(target, &no_ids, gateway.newest.clone(), &BTreeSet::new());
+        let entries = gateway.newest.entries.iter();
+        let plugins = entries.map(|entry| entry.name.clone()).collect();
+        let request = return_to(target, &no_ids, gateway.newest.clone(), &plugins);
         assert_eq!(gateway.ask(request).comparison.changes[0].action, action);
     }
 }

@@ -92,6 +92,15 @@ impl ChangeView {
         self.steps.iter().flat_map(|step| &step.what)
     }
 
+    /// For an undo: "undo of change 7", or "undo to change 5".
+    pub fn describe_undo(&self) -> Option<String> {
+        match (self.undoes, self.returns_to) {
+            (0, 0) => None,
+            (0, target) => Some(format!("undo to change {target}")),
+            (undone, _) => Some(format!("undo of change {undone}")),
+        }
+    }
+
     /// The command that takes the change back, unless it would be refused.
     pub fn suggest_undo(&self) -> Option<SuggestedCommand> {
         self.undoable.then(|| {

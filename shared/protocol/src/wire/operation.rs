@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
-use crate::proto::v1::{NodeStepView, OperationView, RevisionView, StatusView, StepView};
+use crate::proto::v1::{NodeStepView, OperationView, StatusView, StepView};
 use crate::{version, word_enum};
 
 word_enum! {
@@ -173,20 +173,6 @@ impl OperationView {
 
     pub fn steps_of(&self, kind: StepKind) -> impl Iterator<Item = &StepView> {
         self.steps.iter().filter(move |step| step.name == kind)
-    }
-}
-
-impl RevisionView {
-    /// Like [`OperationView::verb`], for one entry of a plugin's `history` in a group. `what` is
-    /// the kind of its operation.
-    pub fn verb(&self, history: &[Self]) -> &str {
-        let previous = history
-            .iter()
-            .find(|other| other.revision + 1 == self.revision);
-        match previous {
-            Some(previous) => choose_verb(&self.what, &previous.version, &self.version),
-            None => &self.what,
-        }
     }
 }
 

@@ -79,7 +79,7 @@ fn measure(real_kong: Option<RealKong<'_>>, routes: usize, rounds: usize) -> Mea
     let mut first_applies = Vec::new();
     for round in 0..rounds.min(MAX_SLOW_ROUNDS) {
         if round > 0 {
-            cluster.kctl(&["config", "undo", "-y"]).ok();
+            cluster.kctl(&["undo", "-y"]).ok();
         }
         first_diffs.push(time(&["diff", "-f", deck_file]));
         first_applies.push(time(&["apply", "-f", deck_file, "-y"]));

@@ -50,9 +50,9 @@ pub enum ConfigCommand {
     },
     /// `undo`, by the number of a change.
     Undo { change: u32, overwrites: bool },
-    /// `config undo`.
+    /// The undo of the newest revision, as the leader makes it after harm.
     UndoNewest { overwrites: bool },
-    /// `config undo --to`, by the number of a revision.
+    /// `undo --to`, by the number of the revision that it restores.
     ReturnTo(u32),
 }
 
@@ -307,13 +307,13 @@ impl Planner<'_> {
         old_set.forget(|entry| is_outdated(self.record, &entry.name, target.at));
         let current_set = self.load_current_set();
         let entries = old_set.entries.iter().chain(&current_set.entries);
-        let mut suspended: BTreeSet<_> = entries.map(|entry| entry.name.clone()).collect();
-        suspended.retain(|plugin| self.is_suspended(plugin));
+        let mut plugins: BTreeSet<_> = entries.map(|entry| entry.name.clone()).collect();
+        plugins.retain(|plugin| !self.is_suspended(plugin));
         Ok(revert::return_to(
             old_set,
             &ids_at_target,
             current_set,
-            &suspended,
+            &plugins,
         ))
     }
 

@@ -92,7 +92,7 @@ impl ConfigCommand {
                 "command: undo --overwrite"
             }
             Self::Undo { .. } | Self::UndoNewest { .. } => "command: undo",
-            Self::ReturnTo(_) => "command: config undo --to",
+            Self::ReturnTo(_) => "command: undo --to",
         }
     }
 

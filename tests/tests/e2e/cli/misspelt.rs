@@ -24,7 +24,7 @@ fn a_misspelt_name_of_each_kind_gets_a_suggestion() {
 
     for (line, meant) in [
         ("plugin get stmap", "stamp"),
-        ("plugin undo stmap --all-nodes", "stamp"),
+        ("undo --plugin stmap --yes", "stamp"),
         ("plugin get stamp --group defualt", "default"),
         ("plugin pull stamp@1.0.1", "1.0.0"),
         ("node approve kong1", "kong-1"),

@@ -224,7 +224,7 @@ fn a_given_priority_follows_upgrades_files_and_undos() {
     for language in ["lua", "go"] {
         assert_passes(&Script::parse(&format!(
             "postgres cluster {language} few-routes short-requests
-             apply install-with-options set-idle-key delete-idle-config undo-config
+             apply install-with-options set-idle-key delete-idle-config undo-newest
              apply-former install undo undo-to-first"
         )));
     }
@@ -246,10 +246,10 @@ fn a_value_that_fails_its_rehearsal_leaves_no_trace() {
 }
 
 #[test]
-fn config_undo_does_not_return_to_a_value_that_threw() {
+fn an_undo_does_not_return_to_a_value_that_threw() {
     assert_passes(&Script::parse(
         "db-less cluster lua few-routes short-requests
-         apply-neighbours set-throwing-key undo-config-to-harm",
+         apply-neighbours set-throwing-key undo-rejected",
     ));
 }
 
@@ -257,7 +257,7 @@ fn config_undo_does_not_return_to_a_value_that_threw() {
 fn the_fix_ends_the_harm_of_a_release_that_came_with_values() {
     assert_passes(&Script::parse(
         "postgres cluster lua few-routes short-requests
-         apply-neighbours apply-latent trigger-and-fix undo-to-harm install-rescued",
+         apply-neighbours apply-latent trigger-and-fix undo-rejected install-rescued",
     ));
 }
 
@@ -274,7 +274,7 @@ fn whole_changes_survive_signals_and_are_undone_in_any_order() {
 fn edits_through_the_admin_api_stay_until_a_plan_replaces_them() {
     assert_passes(&Script::parse(
         "postgres cluster lua few-routes short-requests
-         apply-neighbours disable-by-hand set-throwing-key set-right-key undo-config
+         apply-neighbours disable-by-hand set-throwing-key set-right-key undo-newest
          undo-beside-edit set-concurrently apply-over-edit",
     ));
 }
@@ -283,7 +283,7 @@ fn edits_through_the_admin_api_stay_until_a_plan_replaces_them() {
 fn an_undo_stops_at_a_later_write_and_its_hint_overwrites_it() {
     assert_passes(&Script::parse(
         "postgres cluster lua few-routes short-requests
-         undo-after-recreation undo-after-recreation-by-hand undo-over-edit undo-config-over-edit
+         undo-after-recreation undo-after-recreation-by-hand undo-over-edit
          undo-after-deletion",
     ));
 }
@@ -292,7 +292,7 @@ fn an_undo_stops_at_a_later_write_and_its_hint_overwrites_it() {
 fn a_deployed_file_stays_until_a_plan_replaces_its_values() {
     assert_passes(&Script::parse(
         "db-less local lua few-routes short-requests
-         edit-by-hand install set-key undo-config-beside-edit undo-over-edit edit-and-restore
+         edit-by-hand install set-key undo-beside-edit undo-over-edit edit-and-restore
          delete-and-restore",
     ));
 }

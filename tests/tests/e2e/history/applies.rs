@@ -84,17 +84,11 @@ fn several_removed_plugins_return_in_one_change() {
     assert_contains(&plan, "keeps the files");
     assert!(!plan.contains("purge"), "{plan}");
 
-    let undo = "kctl plugin undo aa bb --all-nodes";
     assert_contains(
         &run(cluster, "plugin remove aa bb --all-nodes -y").ok(),
         "undo: kctl undo 2",
     );
-    assert_eq!(
-        run(cluster, &format!("{undo} --to 1")).code,
-        exit_code::USAGE
-    );
-    run(cluster, "plugin undo aa aa --all-nodes").fails_with("PLUGIN_TWICE");
-    run(cluster, undo).ok();
+    run(cluster, "undo --plugin aa --plugin bb -y").ok();
     assert_loaded(cluster, "aa", Some("1.0.0"));
     assert_loaded(cluster, "bb", Some("1.0.0"));
     assert_eq!(run(cluster, "history -o name").ok(), "3\n2\n1\n");

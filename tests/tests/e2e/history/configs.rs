@@ -26,7 +26,7 @@ fn an_undo_keeps_later_changes_or_names_the_conflict() {
     assert_contains(&set.stderr, "config.max_age: 2 → 3");
     assert_contains(&set.ok(), "undo: kctl undo 3\n");
     run(cluster, "config set cors credentials=true -y").ok();
-    for line in ["history", "config history", "audit --plugin cors"] {
+    for line in ["history", "audit --plugin cors"] {
         assert_contains(&run(cluster, line).ok(), "cors, global: credentials");
     }
     assert_eq!(run(cluster, "history --plugin gate -o name").ok(), "2\n1\n");
@@ -72,7 +72,7 @@ fn no_history_or_plan_shows_a_secret() {
         "history 2",
         "history 2 -o json",
         "undo 2 --dry-run",
-        "config undo --dry-run",
+        "undo --to 1 --dry-run",
         "undo 2 -o json",
         "history 3",
     ] {
@@ -92,8 +92,10 @@ fn mistakes_change_nothing_and_name_the_next_command() {
         ("undo", exit_code::USAGE, "--yes"),
         ("undo 0", exit_code::USAGE, "kctl history"),
         ("history 0", exit_code::USAGE, "kctl history"),
-        ("undo gate", exit_code::USAGE, "kctl plugin undo gate"),
-        ("plugin undo gate 2", exit_code::USAGE, "--to 2"),
+        ("undo gate", exit_code::USAGE, "kctl undo --plugin gate"),
+        ("undo 1 --to 1", exit_code::USAGE, "--to"),
+        ("undo --to 9", exit_code::NOT_FOUND, "kctl history"),
+        ("undo --to 1", exit_code::CONFLICT, "NOTHING_TO_UNDO"),
         ("undo 9", exit_code::NOT_FOUND, "kctl history"),
         ("history 9", exit_code::NOT_FOUND, "kctl history"),
         (

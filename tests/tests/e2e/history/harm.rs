@@ -67,7 +67,7 @@ fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
     assert_eq!(config_in_kong(cluster, "rate-limiting")["minute"], 99999);
     drop(clients);
 
-    for line in ["undo -y", "plugin undo gate --all-nodes"] {
+    for line in ["undo -y", "undo --plugin gate -y"] {
         run(cluster, line).fails_with("UNDO_RETURNS_TO_HARM");
     }
     // The files still have the release and its value. The value of cors did no harm.
@@ -85,16 +85,12 @@ fn the_pasted_fix_undoes_the_apply_and_keeps_a_later_change() {
         run(cluster, line).fails_with("RETURNS_TO_HARM");
     }
     run(cluster, "apply -f kong.json --dry-run --accept harm").ok();
-    run(
-        cluster,
-        "plugin undo gate --to 2 --all-nodes --no-traffic-check",
-    )
-    .ok();
+    run(cluster, "undo --to 2 --plugin gate --no-traffic-check").ok();
     assert_loaded(cluster, "gate", Some("2.0.0"));
 }
 
 #[test]
-fn a_configuration_that_kctl_took_back_returns_only_by_its_number() {
+fn no_undo_returns_to_a_configuration_that_kctl_took_back() {
     let cluster = &start(1);
     let clients = Clients::start(&cluster.nodes());
     clients.wait_for_more_requests(100);
@@ -106,13 +102,8 @@ fn a_configuration_that_kctl_took_back_returns_only_by_its_number() {
     drop(clients);
     assert_contains(&run(cluster, "history 2").ok(), "PLUGIN_THROWS");
 
-    let by_number = "kctl config undo --to 2";
-    run(cluster, "undo -y").fails_with("NOTHING_TO_UNDO");
-    run(cluster, "config undo --dry-run").fails_with("UNDO_RETURNS_TO_HARM");
-    run(cluster, "config undo -y").fails_with(by_number);
+    for line in ["undo -y", "undo --to 1"] {
+        run(cluster, line).fails_with("NOTHING_TO_UNDO");
+    }
     assert_eq!(config_in_kong(cluster, "gate")["header"], "x-tried");
-
-    let undo = run(cluster, by_number);
-    assert_contains(&undo.stderr, "\"x-tried\" → \"x-throws\"");
-    assert_eq!(config_in_kong(cluster, "gate")["header"], "x-throws");
 }

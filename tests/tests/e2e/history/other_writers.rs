@@ -52,7 +52,7 @@ fn an_undo_keeps_other_fields_and_overwrites_only_on_request() {
     );
 
     for (line, hint) in [
-        ("config undo", "kctl config undo --overwrite"),
+        ("undo -y", "kctl undo 2 --overwrite"),
         ("undo 2", "kctl undo 2 --overwrite"),
     ] {
         let conflict = run(cluster, line);
@@ -66,7 +66,7 @@ fn an_undo_keeps_other_fields_and_overwrites_only_on_request() {
     undo.ok();
     assert_eq!(entity(cluster, "cors")["enabled"], false);
 
-    let whole = run(cluster, "config undo --to 1");
+    let whole = run(cluster, "undo --to 1");
     assert_contains(&whole.stderr, "enabled: false → true   ▲ overwrites");
     whole.ok();
 }

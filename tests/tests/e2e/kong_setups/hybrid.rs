@@ -214,17 +214,11 @@ fn a_change_waits_for_a_data_plane_that_is_cut_off() {
         wait_until_served(&nodes[1..], Some("1.0.0"));
         relay.reconnect();
         until("the change to end", || {
-            let configs = cluster.json(&["config", "history"]);
-            let operations = cluster.json(&["operation", "list"]);
-            let are_revisions_applied = configs["revisions"]
-                .as_array()?
-                .iter()
-                .all(|revision| revision["applied"] == true);
-            let have_operations_ended = operations
-                .as_array()?
-                .iter()
-                .all(|operation| operation["phase"] == "Succeeded");
-            (are_revisions_applied && have_operations_ended).then_some(())
+            let changes = cluster.json(&["history"]);
+            let mut changes = changes.as_array()?.iter();
+            changes
+                .all(|change| change["outcome"] == "succeeded")
+                .then_some(())
         });
     }
     wait_until_served(&nodes[1..], None);
@@ -318,7 +312,9 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
             .contains(command)
             .then_some(())
     });
-    change("undo", &[]).fails_with(command);
+    cluster
+        .undo_release("golden", &[])
+        .fails_with("--configs-gone");
     change("disable", &[]).fails_with(&format!("{command} --step disable"));
 
     assert_contains(
@@ -333,7 +329,10 @@ fn a_removal_from_data_planes_whose_control_plane_has_no_agent_needs_a_confirmat
     assert!(cluster.plugin_files(&node, "golden").is_empty());
     assert!(!cluster.plugins_directive(&node).contains("golden"));
     assert_contains(&cluster.json(&["audit"]).to_string(), "--configs-gone");
-    assert_contains(&change("undo", &[]).ok(), "upload schema.lua");
+    assert_contains(
+        &cluster.undo_release("golden", &[]).ok(),
+        "upload schema.lua",
+    );
 }
 
 /// Adds a data plane of `control` to the group `edge`. Returns the node and its agent.
@@ -394,7 +393,7 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     // The data plane does not load this plugin, so it cannot take the revision.
     assert_eq!(set("correlation-id", "3s").code, exit_code::IN_PROGRESS);
     wait_for_status(&cluster, "plugin_set_incompatible");
-    cluster.kctl(&["config", "undo", "--timeout", "40s"]).ok();
+    cluster.kctl(&["undo", "--yes", "--timeout", "40s"]).ok();
     until("the reason to go", || {
         (!cluster.kctl(&["status"]).stdout.contains("_incompatible")).then_some(())
     });
@@ -426,7 +425,7 @@ fn a_revision_that_a_data_plane_lacks_survives_the_agent_and_can_be_undone() {
     assert!(output.stderr.contains("data plane kong-2"), "{output:?}");
 
     cluster
-        .kctl(&["config", "undo", "--to", "1", "--timeout", "20s"])
+        .kctl(&["undo", "--to", "1", "--timeout", "20s"])
         .ok();
 }
 

@@ -91,7 +91,7 @@ fn all_nodes_get_the_fixes_of_two_plugins_by_install_and_undo() {
 
     // The first fix warns that the other plugin is still broken. Neither claims that Kong runs.
     let install_output = cluster.install(&plugins::working(cluster.temp(), "alpha", "2.0.0"));
-    let undo_output = cluster.kctl(&["plugin", "undo", "beta", "--all-nodes", "--yes"]);
+    let undo_output = cluster.undo_release("beta", &[]);
     assert!(
         install_output
             .stderr

@@ -20,7 +20,7 @@ const TTL: &str = "{ header = { type = 'string' } }, \
                    { ttl = { type = 'integer', default = 5, required = true } },";
 const REQUIRED: &str =
     "{ header = { type = 'string' } }, { key = { type = 'string', required = true } },";
-const UNDO: &str = "plugin undo golden --all-nodes";
+const UNDO: &str = "undo --plugin golden --yes";
 const REMOVE: &str = "plugin remove golden --all-nodes --yes";
 
 fn schema_with(fields: &str) -> String {

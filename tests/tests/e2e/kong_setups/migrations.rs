@@ -85,7 +85,7 @@ fn assert_says(output: &KctlOutput, words: &str) {
 }
 
 fn undo(cluster: &Cluster, flags: &[&str]) -> KctlOutput {
-    cluster.kctl(&[&["plugin", "undo", "tabled", "--all-nodes"][..], flags].concat())
+    cluster.undo_release("tabled", flags)
 }
 
 /// Waits until no agent has a `kong migrations finish` ahead, and returns the problems that remain.
@@ -163,6 +163,9 @@ fn an_undo_before_the_teardown_needs_no_force_and_leaves_it_pending() {
     });
     assert_says(&plan, "001_drops of 2.0.0 (its teardown stays pending)");
     let started = undo(&cluster, &["--detach"]).ok();
+    until("the undo to begin", || {
+        cluster.try_json(&["operation", "status", started.trim()])
+    });
     cluster.kctl(&["node", "unhold", "kong-2"]).ok();
     assert_eq!(
         cluster.wait_until_ended(started.trim())["phase"],

@@ -87,9 +87,7 @@ fn plugins_are_managed_with_the_certificates_that_kong_generates() {
     });
 
     remove_and_verify(&cluster, "golden");
-    cluster
-        .kctl(&["plugin", "undo", "golden", "--all-nodes", "--yes"])
-        .ok();
+    cluster.undo_release("golden", &[]).ok();
     wait_until_served(&cluster.nodes(), Some("1.0.0"));
 }
 

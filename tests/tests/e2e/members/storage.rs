@@ -93,9 +93,9 @@ fn a_pruned_release_leaves_backups_and_a_member_that_was_down() {
     until("no copy", || {
         find_copies(&members, "1.0.0").is_empty().then_some(())
     });
-    assert_contains(&run(&cluster, "plugin history geo").ok(), "1.0.0 (pruned)");
+    assert_contains(&run(&cluster, "history 1").ok(), "release 1.0.0 was pruned");
     assert_contains(&run(&cluster, "audit").ok(), "release.prune");
-    run(&cluster, "plugin undo geo --all-nodes -y").ok();
+    run(&cluster, "undo --plugin geo -y").ok();
 }
 
 #[test]
@@ -159,13 +159,10 @@ fn only_the_undo_can_be_given_up() {
     run(&cluster, "plugin prune geo@2.0.0 -y").fails_with("--give-up-undo");
     run(&cluster, "plugin prune geo@2.0.0 -y --give-up-undo").ok();
     run(&cluster, "plugin pull geo@2.0.0").fails_with("ARTIFACT_NOT_FOUND");
-    run(&cluster, "plugin undo geo --all-nodes -y").fails_with("2.0.0 of revision 2 was pruned");
+    run(&cluster, "undo --plugin geo -y").fails_with("geo 2.0.0 was pruned");
 
-    run(
-        &cluster,
-        "plugin undo geo --to 1 --all-nodes -y --pause-after canary --detach",
-    )
-    .ok();
+    run(&cluster, "undo --to 1 --pause-after canary --detach").ok();
+    cluster.wait_for_reason("geo", "CANARY_PAUSED");
     run(&cluster, "plugin prune geo@1.0.0 -y --give-up-undo").fails_with("uses it");
 }
 

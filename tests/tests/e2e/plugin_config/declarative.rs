@@ -106,7 +106,7 @@ fn nested_plugins_are_adopted_in_linked_files() {
         &cluster,
         "config set rate-limiting hour=8 --consumer acme -y --timeout 30s",
     );
-    kctl_ok(&cluster, "config undo --to 1 --timeout 30s");
+    kctl_ok(&cluster, "undo --to 1 --timeout 30s");
     for node in &nodes {
         assert_eq!(
             read_file(node).matches("kctl").count(),
@@ -233,10 +233,7 @@ fn a_removal_and_its_undo_leave_the_rest_of_the_file() {
         "plugin remove golden --all-nodes --yes --timeout 60s",
     );
     assert_eq!(read_file(&node), original_text);
-    kctl_ok(
-        &cluster,
-        "plugin undo golden --all-nodes --yes --timeout 60s",
-    );
+    kctl_ok(&cluster, "undo --plugin golden --yes --timeout 60s");
     until("the configuration to return", || {
         (read_file(&node) == configured_text).then_some(())
     });
@@ -268,7 +265,7 @@ fn a_release_and_the_file_change_together_and_go_back_together() {
     assert_eq!(served_unit(), "minute");
     let owners_text = read_file(node);
 
-    let output = kctl_ok(&cluster, "plugin undo quota --all-nodes --timeout 60s");
+    let output = kctl_ok(&cluster, "undo --plugin quota --yes --timeout 60s");
     assert!(output.stderr.contains("has reverted"), "{output:?}");
     assert_eq!(served_unit(), "min");
     let backup = declarative_file(node).with_extension("yml.rolled-back");
@@ -293,9 +290,7 @@ fn a_plugin_without_a_config_is_configured_and_keeps_the_values_of_another_relea
     cluster
         .kctl(&["config", "set", "bare", "header=x-kept", "-y"])
         .ok();
-    cluster
-        .kctl(&["plugin", "undo", "bare", "--all-nodes", "-y"])
-        .ok();
+    cluster.undo_release("bare", &[]).ok();
     assert_eq!(configured_header(), json!(null));
     assert!(read_file(&node).contains("x-kept"));
 }

@@ -107,11 +107,11 @@ fn a_config_that_takes_a_planned_id_is_not_overwritten() {
     put_untagged_key_auth(&cluster, &id);
     kctl_ok(&cluster, "group unhold");
 
-    // The history shows the revision as applied without that one configuration.
+    // The history shows the change as partial.
     kctl_tests::until("the refusal", || {
-        kctl_ok(&cluster, "config history")
+        kctl_ok(&cluster, "history")
             .stdout
-            .contains("without 1")
+            .contains("partial")
             .then_some(())
     });
     assert_eq!(only_config(&cluster, "key-auth")["managed"], false);
@@ -144,7 +144,7 @@ fn a_configuration_stays_with_its_renamed_route() {
         json!({"paths": ["/b"]}),
     );
 
-    for command in ["config set cors -y", "config undo"] {
+    for command in ["config set cors -y", "undo -y"] {
         kctl_ok(&cluster, command);
         let config = only_config(&cluster, "key-auth");
         assert_eq!(config["state"], "in sync", "{config}");

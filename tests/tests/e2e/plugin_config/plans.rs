@@ -207,7 +207,7 @@ fn the_undo_of_a_pruned_plugin_restores_its_configurations() {
         .run("diff -f kong.json --prune --prune-plugins --exit-code")
         .ok();
 
-    repository.run("plugin undo gate --all-nodes -y").ok();
+    repository.run("undo --plugin gate -y").ok();
     assert_eq!(repository.config_in_kong()["limit"], 7);
 }
 

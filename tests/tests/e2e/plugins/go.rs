@@ -142,9 +142,7 @@ fn assert_life_cycle_gives_no_wrong_answer(version: &str) {
     let affected_nodes = wrong_statuses_during(&nodes, || {
         install(&cluster, "1.1.0", Mode::Good).ok();
         assert_runs("1.1.0");
-        cluster
-            .kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"])
-            .ok();
+        cluster.undo_release(NAME, &[]).ok();
         assert_runs("1.0.0");
 
         cluster

@@ -206,7 +206,7 @@ fn a_promotion_installs_the_settled_release_under_the_rules_of_the_target() {
     assert_eq!(digest("prod"), digest("default"));
 
     // A promotion to an older version needs consent.
-    run("plugin undo x --all-nodes --yes").ok();
+    run("undo --plugin x --yes").ok();
     run(PROMOTE).fails_with("DOWNGRADE");
     run(&format!("{PROMOTE} --allow-downgrade --dry-run")).ok();
 }

@@ -484,7 +484,7 @@ fn assert_removal_and_restore_work(version: &str) {
         "{version}: removed"
     );
 
-    kctl_ok(&["plugin", "undo", "golden", "--all-nodes"]);
+    kctl_ok(&["undo", "--plugin", "golden", "--yes"]);
     assert!(entity_exists(), "{version}: undone");
     assert!(
         cluster

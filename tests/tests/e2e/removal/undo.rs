@@ -1,5 +1,5 @@
 //! Taking changes back: an aborted or undone removal restores the plugin and its entities (its
-//! configurations in Kong), and `plugin undo` returns to a former version unless that is pinned.
+//! configurations in Kong), and an undo returns to a former version unless that is pinned.
 
 use kctl_tests::cluster::{Cluster, KctlOutput, get, request};
 use kctl_tests::{exit_code, plugins, until};
@@ -235,41 +235,24 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     assert_eq!(entities(&cluster, "golden"), Vec::<Value>::new());
 
     // The history shows that the removal saved three entities.
-    let history = cluster.json(&["plugin", "history", "golden"]);
-    let revisions: Vec<_> = history
+    let removal = cluster.json(&["history", "2"]);
+    assert_eq!(removal["steps"][0]["configs"].as_array().unwrap().len(), 3);
+
+    // The last step of the undo re-creates them.
+    let undo = cluster.json(&["undo", "2", "--dry-run"]);
+    let steps = undo["plan"][0]["operations"][0]["steps"]
         .as_array()
-        .unwrap()
-        .iter()
-        .map(|r| (&r["revision"], &r["what"], &r["entities"]))
-        .collect();
-    assert_eq!(
-        json!(revisions),
-        json!([[1, "install", 0], [2, "remove", 3]])
-    );
-
-    // The undo must cover all nodes. Its last step re-creates the entities.
-    let output = cluster.kctl(&["plugin", "undo", "golden", "--node", "kong-1"]);
-    assert_eq!(output.code, exit_code::CONFLICT, "{output:?}");
-    assert!(output.stderr.contains("PARTIAL_UNDO"), "{output:?}");
-    assert_eq!(
-        cluster.kctl(&["plugin", "undo", "golden"]).code,
-        exit_code::USAGE
-    );
-
-    let plan = cluster.json(&["plugin", "undo", "golden", "--all-nodes", "--dry-run"]);
-    assert_eq!(
-        plan["steps"].as_array().unwrap().last().unwrap()["name"],
-        "attach"
-    );
+        .unwrap();
+    assert_eq!(steps.last().unwrap()["name"], "attach");
 
     // A repeated request undoes only once.
     let request_id = "0192f000-0000-7000-8000-000000000002";
     for _ in 0..2 {
         let output = cluster.kctl(&[
-            "plugin",
             "undo",
+            "--plugin",
             "golden",
-            "--all-nodes",
+            "--yes",
             "-m",
             "missed",
             "--request-id",
@@ -284,37 +267,10 @@ fn undoing_a_removal_restores_the_plugin_and_its_entities() {
     assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
     assert_eq!(entities(&cluster, "golden"), before);
 
-    let newest = cluster.json(&["plugin", "history", "golden"])[2].clone();
-    assert_eq!(newest["what"], "undo");
-    assert_eq!(newest["undo_to"], 2);
+    let newest = &cluster.json(&["history", "--plugin", "golden"])[0];
+    assert_eq!(newest["id"], 3);
+    assert_eq!(newest["undoes"], 2);
     assert_eq!(newest["reason"], "missed");
-    assert_eq!(
-        cluster
-            .json(&["plugin", "history", "golden"])
-            .as_array()
-            .unwrap()
-            .len(),
-        3
-    );
-
-    assert_rest_api_has_history(&cluster);
-}
-
-/// The REST API has the same three revisions: the install, the removal and the undo.
-fn assert_rest_api_has_history(cluster: &Cluster) {
-    let http = cluster.leader()["http"].as_str().unwrap().to_owned();
-    let (code, history) = cluster
-        .page(&format!("{http}/api/v1/plugins/golden/history"))
-        .unwrap();
-    assert_eq!(code, 200);
-    assert_eq!(history["revisions"].as_array().map(Vec::len), Some(3));
-    assert_eq!(
-        cluster
-            .page(&format!("{http}/api/v1/plugins/absent/history"))
-            .unwrap()
-            .0,
-        404
-    );
 }
 
 #[test]
@@ -326,12 +282,11 @@ fn versions_can_be_undone_pinned_and_unpinned() {
         assert!(output.stderr.contains(code), "{code}: {output:?}");
     };
     let undo = |extra_args: &[&str]| {
-        cluster.kctl(&[&["plugin", "undo", "golden", "--all-nodes"], extra_args].concat())
+        cluster.kctl(&[&["undo", "--plugin", "golden", "--yes"], extra_args].concat())
     };
     let first = plugins::working(root, "golden", "1.0.0");
     let second = plugins::working(root, "golden", "2.0.0");
     cluster.install(&first).ok();
-    assert_conflict(&undo(&[]), "NOTHING_TO_UNDO");
     cluster.install(&second).ok();
     assert_conflict(&cluster.install(&first), "DOWNGRADE");
 
@@ -359,7 +314,7 @@ fn versions_can_be_undone_pinned_and_unpinned() {
 
     undo(&[]).ok();
     assert!(is_loaded_everywhere(&cluster, "golden", "1.0.0"));
-    // A second undo restores the version from before the first. `--to` names a revision, which must
+    // A second undo restores the version from before the first. `--to` names a change, which must
     // exist.
     undo(&[]).ok();
     assert!(is_loaded_everywhere(&cluster, "golden", "2.0.0"));
@@ -369,7 +324,8 @@ fn versions_can_be_undone_pinned_and_unpinned() {
     let output = undo(&["--to", "9"]);
     assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
     assert!(output.stderr.contains("REVISION_NOT_FOUND"), "{output:?}");
-    let output = cluster.kctl(&["plugin", "history", "absent"]);
-    assert_eq!(output.code, exit_code::NOT_FOUND, "{output:?}");
-    assert!(output.stderr.contains("PLUGIN_NOT_INSTALLED"), "{output:?}");
+    assert_conflict(
+        &cluster.kctl(&["undo", "--plugin", "absent", "--yes"]),
+        "NOTHING_TO_UNDO",
+    );
 }

@@ -209,8 +209,8 @@ impl Scene {
             .matches("\"outcome\"")
             .count();
 
-        let lists = "status,history,audit,operation list,config history,node get kong-1,\
-                     plugin get leaky,plugin history leaky";
+        let lists = "status,history,audit,operation list,node get kong-1,\
+                     plugin get leaky,history --plugin leaky";
         let mut lines = Vec::from_iter(lists.split(',').map(str::to_owned));
         lines.extend(ids.iter().map(|id| format!("operation get {id}")));
         lines.extend((1..=changes).map(|id| format!("history {id}")));

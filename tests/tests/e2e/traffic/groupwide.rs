@@ -101,22 +101,19 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
     assert!(stdout.contains("\n▲ Changed"), "{stdout}");
     assert!(stdout.contains("were 4xx"), "{stdout}");
 
-    let stdout = cluster.kctl(&["config", "undo", "-y"]).ok();
-    assert!(stdout.contains("✔ Changed"), "{stdout}");
+    let stdout = cluster.kctl(&["undo", "-y"]).ok();
+    assert!(stdout.contains("✔ Undid"), "{stdout}");
     assert!(stdout.contains(" errors\n"), "{stdout}");
 
     // The upstream fails right after a harmless change. kctl reports the 5xx, and undoes nothing.
     let started = set_header(cluster, "x-other", &["--detach"]);
     upstream.fail("", "");
-    started.ok();
+    let id = started.ok();
     let revision = kctl_tests::until("the end of the watch", || {
-        let revision = cluster.json(&["config", "history"])["revisions"]
-            .as_array()?
-            .last()?
-            .clone();
+        let revision = cluster.config_result(id.trim());
         (revision["applied"] == true && revision["watching"] == false).then_some(revision)
     });
-    assert!(revision["undo_to"].is_null(), "{revision:#}");
+    assert!(revision["harm"].is_null(), "{revision:#}");
     assert!(
         revision["checked"].as_str().unwrap().contains("were 5xx"),
         "{revision:#}"

@@ -261,9 +261,7 @@ fn harm_that_begins_after_the_rollout_shows_in_the_status() {
         "WORKERS_CRASH",
     );
 
-    cluster
-        .kctl(&["plugin", "undo", "moody", "--all-nodes", "--yes"])
-        .ok();
+    cluster.undo_release("moody", &[]).ok();
     until("the problems to end", || {
         find_problem(cluster, "WORKERS_CRASH")
             .is_none()

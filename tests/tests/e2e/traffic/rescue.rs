@@ -18,7 +18,7 @@ use kctl_tests::{DevNode, exit_code, plugins, until};
 use super::{LiveRoute, PLUGIN, access_phase, find_problem, install};
 
 fn undo(cluster: &Cluster) -> KctlOutput {
-    cluster.kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--timeout", "100s"])
+    cluster.undo_release(PLUGIN, &["--timeout", "100s"])
 }
 
 fn install_throwing(cluster: &Cluster, flags: &[&str]) {
@@ -95,8 +95,10 @@ fn an_undo_aborts_a_paused_canary_once_it_does_harm() {
     install_throwing(cluster, &["--pause-after", "canary", "--detach"]);
     cluster.wait_for_reason(PLUGIN, "CANARY_PAUSED");
 
-    // Without evidence of harm, the undo only suggests the abort.
-    undo(cluster).fails_with("to take it back: kctl undo 3");
+    // A return to an earlier state does not abort the running change, but suggests that.
+    cluster
+        .kctl(&["undo", "--to", "1"])
+        .fails_with("take it back first: kctl undo 3");
 
     let _clients = send_traffic_until_errors(cluster);
     undo(cluster).ok();
@@ -122,7 +124,7 @@ fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
 
     // An invalid undo aborts nothing.
     cluster
-        .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--to", "9"])
+        .kctl(&["undo", "--to", "9"])
         .fails_with("REVISION_NOT_FOUND");
     assert_eq!(cluster.newest_operation()["phase"], "Paused");
     undo(cluster).ok();

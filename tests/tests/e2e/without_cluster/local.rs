@@ -19,7 +19,6 @@ use kctl_tests::output::assert_contains;
 use kctl_tests::process::{signal, stop};
 use kctl_tests::{DevNode, exit_code, plugins, until};
 use procfs::process::{FDTarget, Process};
-use serde_json::Value;
 
 const RESPONDS_200: &str = "function Handler:access() return kong.response.exit(200) end";
 const THROWS: &str = "function Handler:access(conf) return conf.limits.minute end";
@@ -99,14 +98,8 @@ fn kill_when_logged(local_kong: &LocalKong, args: &[&str], log_text: &str) {
     assert_eq!(ports, Vec::<u16>::new());
 }
 
-fn revisions(local_kong: &LocalKong) -> Vec<Value> {
-    local_kong
-        .json(&["plugin", "history", "moody"])
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|r| r["what"].clone())
-        .collect()
+fn count_changes(local_kong: &LocalKong) -> usize {
+    local_kong.json(&["history"]).as_array().unwrap().len()
 }
 
 #[test]
@@ -159,7 +152,7 @@ fn install_rollback_removal_and_undo_each_take_one_command() {
     assert_eq!(fs::read_to_string(&local_kong.node.conf).unwrap(), conf);
     assert_eq!(local_kong.json(&["plugin", "list"]), serde_json::json!([]));
 
-    local_kong.kctl(&["plugin", "undo", "moody"]).ok();
+    local_kong.kctl(&["undo", "4"]).ok();
     wait_for_version(&local_kong, Some("1.0.0"));
     let status = local_kong.kctl(&["status"]).ok();
     assert!(status.contains("1/1 node\n  moody 1.0.0"), "{status}");
@@ -254,18 +247,18 @@ fn the_next_command_finishes_a_killed_one_and_a_repeat_does_nothing_twice() {
     kill_when_logged(&local_kong, &remove, "trying a scratch Kong without");
     assert_contains(&local_kong.kctl(&remove).ok(), "✔ Removed moody");
 
-    let undo = ["plugin", "undo", "moody"];
-    let before = revisions(&local_kong).len();
+    let undo = ["undo", "--plugin", "moody", "--yes"];
+    let before = count_changes(&local_kong);
     kill_when_logged(&local_kong, &undo, "trying a scratch Kong with");
-    assert_contains(&local_kong.kctl(&undo).ok(), "✔ Restored moody 1.0.0");
-    assert_eq!(revisions(&local_kong).len(), before + 1);
+    assert_contains(&local_kong.kctl(&undo).ok(), "✔ Undid change 3");
+    assert_eq!(count_changes(&local_kong), before + 1);
     wait_for_version(&local_kong, Some("1.0.0"));
 
-    // The same for the undo of a whole change, which removes the plugin again.
+    // The same for the undo of that undo, which removes the plugin again.
     let undo = ["undo", "--yes"];
     kill_when_logged(&local_kong, &undo, "trying a scratch Kong without");
     assert_contains(&local_kong.kctl(&undo).ok(), "✔ Undid change 4");
-    assert_eq!(revisions(&local_kong).len(), before + 2);
+    assert_eq!(count_changes(&local_kong), before + 2);
 }
 
 #[test]
@@ -433,8 +426,8 @@ fn a_kong_with_an_agent_or_another_directory_is_rejected() {
 
     // Options and commands that need a cluster are usage errors.
     for args in [
-        &["plugin", "undo", "moody", "--all-nodes"][..],
-        &["plugin", "undo", "moody", "--detach"],
+        &["undo", "1", "--all-nodes"][..],
+        &["undo", "1", "--detach"],
         &["dashboard"],
     ] {
         assert_eq!(local_kong.kctl(args).code, exit_code::USAGE, "{args:?}");

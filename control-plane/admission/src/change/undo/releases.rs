@@ -4,16 +4,20 @@ use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
 use kctl_rollout::undo::{UndoObstacle, UndoVerdict};
 use kctl_state::state::changes::ChangeStep;
 use kctl_state::state::changes::effects::{ChangePart, PartEffect, history_of};
+use kctl_state::state::history::find_undo_target;
+use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::Operation;
 use kctl_state::state::target::Target;
 
-use super::{Planner, conflict, repeat_undo};
+use super::{Planner, conflict, read_policy, repeat_undo};
 use crate::change::{ChangePlan, describe_step};
-use crate::hybrid;
+use crate::undo::UNSPECIFIED;
+use crate::{hybrid, request};
 
 impl Planner<'_> {
     /// Adds up to two steps for `effects`, the operations of one undone step. The first returns
@@ -64,7 +68,7 @@ impl Planner<'_> {
 
     /// Turns the obstacle into an error. `--overwrite` allows two obstacles: a later change has
     /// replaced the release, or has added configurations that a removal would delete.
-    fn fail_unless_overwritable(
+    pub(super) fn fail_unless_overwritable(
         &self,
         operation: &Operation,
         obstacle: UndoObstacle<'_>,
@@ -108,58 +112,29 @@ impl Planner<'_> {
         ))
     }
 
-    fn build_return(&self, operation: &Operation) -> Result<v1::UndoRequest, Fault> {
-        // The number of the entry in the plugin's history that has the former release.
-        let to = self
+    /// The request that brings back the release from before `operation`.
+    pub(super) fn build_return(&self, operation: &Operation) -> Result<v1::UndoRequest, Fault> {
+        let plugin = &operation.plugin;
+        let former = self
             .history
             .find_former_revision(operation)
-            .map(|revision| revision.number)
-            .ok_or_else(|| self.explain_forgotten(operation.plugin.as_str()))?;
+            .ok_or_else(|| self.explain_forgotten(plugin.as_str()))?;
         Ok(v1::UndoRequest {
-            plugin: operation.plugin.to_string(),
-            to,
-            target: Some(self.build_target(operation)),
+            to: former.number,
             // If the operation skipped the check of configurations, its undo does so too.
             force_config: self.request.force_config || operation.force_config,
-            force_migrations: self.request.force_migrations,
-            policy: Some(self.build_policy()),
-            ..Default::default()
+            ..build_default_return(self.sources.state, self.group, self.request, plugin)
         })
     }
 
-    fn build_removal(&self, operation: &Operation) -> v1::RemoveRequest {
+    pub(super) fn build_removal(&self, operation: &Operation) -> v1::RemoveRequest {
+        let plugin = &operation.plugin;
         v1::RemoveRequest {
-            plugin: operation.plugin.to_string(),
-            target: Some(self.build_target(operation)),
+            plugin: plugin.to_string(),
+            target: Some(build_target(self.sources.state, self.group, plugin)),
             configs_gone: self.request.configs_gone,
-            policy: Some(self.build_policy()),
+            policy: Some(read_policy(self.request)),
             ..Default::default()
-        }
-    }
-
-    fn build_policy(&self) -> v1::RolloutPolicy {
-        v1::RolloutPolicy {
-            max_watch_ms: self.request.max_watch_ms,
-            ..Default::default()
-        }
-    }
-
-    /// The nodes that have the plugin now, or had it before its removal, without leaving nodes.
-    fn build_target(&self, operation: &Operation) -> v1::Target {
-        let record = self.group.plugins.get(&operation.plugin);
-        match record.map_or(&operation.target, |record| &record.target) {
-            Target::AllNodes => v1::Target {
-                all_nodes: true,
-                nodes: Vec::new(),
-            },
-            Target::Nodes(nodes) => v1::Target {
-                all_nodes: false,
-                nodes: nodes
-                    .iter()
-                    .filter(|node| self.sources.state.is_staying(node))
-                    .map(ToString::to_string)
-                    .collect(),
-            },
         }
     }
 
@@ -176,5 +151,78 @@ impl Planner<'_> {
             "change {later} has configured {} since; its values stay if the former release has fields for them",
             operation.plugin
         ))
+    }
+}
+
+/// Adds the step for plugins whose last change has left the group's history. Each plugin's own
+/// history still has the release before its last.
+pub(super) fn add_returns_of_forgotten(
+    plan: &mut ChangePlan,
+    state: &ClusterState,
+    group: &Group,
+    request: &v1::UndoChangeRequest,
+) -> Result<(), Fault> {
+    let mut returns = v1::ChangeStepRequest::default();
+    let mut releases = BTreeSet::new();
+    for name in &request.plugins {
+        let plugin = request::parse_plugin(name)?;
+        // If there is no former release, the step's dry run says so.
+        releases.extend(find_undo_target(history_of(group, &plugin)).map(|entry| entry.release));
+        let undo = build_default_return(state, group, request, &plugin);
+        returns.undos.push(undo);
+    }
+    let step = ChangeStep {
+        releases,
+        ..describe_step(&returns)?
+    };
+    plan.add_step(step, returns);
+    Ok(())
+}
+
+/// The request that takes back the plugin's last install, upgrade or removal.
+fn build_default_return(
+    state: &ClusterState,
+    group: &Group,
+    request: &v1::UndoChangeRequest,
+    plugin: &PluginName,
+) -> v1::UndoRequest {
+    let is_removed = !group.plugins.contains_key(plugin);
+    let target = if request.all_nodes && is_removed {
+        all_nodes()
+    } else {
+        build_target(state, group, plugin)
+    };
+    v1::UndoRequest {
+        plugin: plugin.to_string(),
+        to: UNSPECIFIED,
+        target: Some(target),
+        force_config: request.force_config,
+        force_migrations: request.force_migrations,
+        policy: Some(read_policy(request)),
+        ..Default::default()
+    }
+}
+
+/// The nodes that have the plugin now, or had it before its removal, without leaving nodes.
+fn build_target(state: &ClusterState, group: &Group, plugin: &PluginName) -> v1::Target {
+    let installed = group.plugins.get(plugin).map(|record| &record.target);
+    let last = history_of(group, plugin).last().map(|entry| &entry.target);
+    let Some(Target::Nodes(nodes)) = installed.or(last) else {
+        return all_nodes();
+    };
+    v1::Target {
+        all_nodes: false,
+        nodes: nodes
+            .iter()
+            .filter(|node| state.is_staying(node))
+            .map(ToString::to_string)
+            .collect(),
+    }
+}
+
+fn all_nodes() -> v1::Target {
+    v1::Target {
+        all_nodes: true,
+        nodes: Vec::new(),
     }
 }

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 
+use kctl_protocol::change::ChangeKind;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::time::Timestamp;
 
@@ -166,7 +167,7 @@ impl<'a> PartEffect<'a> {
     pub fn is_undo(&self) -> bool {
         match self.part {
             ChangePart::Release(operation) => {
-                operation.undo_to.is_some() || self.change.undoes.is_some()
+                operation.undo_to.is_some() || self.change.kind == ChangeKind::Undo
             }
             ChangePart::Configs(revision) => revision.is_undo(),
         }
@@ -192,7 +193,7 @@ impl<'a> PartEffect<'a> {
             (ChangePart::Release(undo), ChangePart::Release(operation))
                 if undo.phase == Phase::Succeeded =>
             {
-                self.change.undoes == Some(earlier.change.number)
+                self.change.is_undo_of(earlier.change.number)
                     || returns_to_before(group, undo, operation)
             }
             (ChangePart::Configs(undo), ChangePart::Configs(revision)) => {
@@ -222,7 +223,7 @@ pub fn history_of<'a>(group: &'a Group, plugin: &PluginName) -> &'a [HistoryEntr
 }
 
 /// Whether the revision has replaced configurations that harmed clients.
-pub fn has_ended_harm(configs: &Configs, revision: &ConfigRevision) -> bool {
+fn has_ended_harm(configs: &Configs, revision: &ConfigRevision) -> bool {
     let replaces_harmful_revision = configs.revision_before(revision).is_some_and(|former| {
         let shares_plugin = !configs
             .list_edited_plugins(former)

@@ -1,4 +1,4 @@
-//! Applies `kctl operation abort`, and `kctl plugin undo` of a running operation.
+//! Applies `kctl operation abort`, and `kctl undo` of a running operation.
 //!
 //! The operation rolls back. If it is a dry run (`rehearsal_only`), no running Kong has loaded its
 //! release, so it just ends.

@@ -29,6 +29,9 @@ pub struct ChangeRecord {
     pub at: Timestamp,
     /// The change that this one takes back.
     pub undoes: Option<u32>,
+    /// The change whose state this one restores, by taking all later ones back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returns_to: Option<u32>,
     /// It is an undo that began while clients were harmed.
     pub is_rescue: bool,
     /// For a rescue: the plugins that may have caused the harm. If empty, as always below feature
@@ -77,6 +80,7 @@ impl ChangeRecord {
             reason,
             at: Timestamp::default(),
             undoes: None,
+            returns_to: None,
             is_rescue: false,
             suspects: BTreeSet::new(),
             steps: Vec::new(),
@@ -89,6 +93,12 @@ impl ChangeRecord {
     /// Whether it only records that an agent restored configurations which others had edited.
     pub fn is_automatic_repair(&self) -> bool {
         matches!(&self.steps[..], [step] if step.kind == ChangeStepKind::Repair)
+    }
+
+    /// Whether it is an undo that names change `number`, or returns to a state before it.
+    pub fn is_undo_of(&self, number: u32) -> bool {
+        let is_skipped = |target| target < number && number < self.number;
+        self.undoes == Some(number) || self.returns_to.is_some_and(is_skipped)
     }
 
     /// The step that the leader has to start next; `None` if the change has stopped or has no more.
@@ -124,6 +134,10 @@ impl ChangeRecord {
     pub fn list_plugins(&self) -> BTreeSet<String> {
         let plugins = self.steps.iter().flat_map(|step| &step.plugins);
         plugins.cloned().collect()
+    }
+
+    pub fn touches(&self, plugin: &str) -> bool {
+        self.steps.iter().any(|step| step.plugins.contains(plugin))
     }
 
     pub fn count_parts(&self) -> usize {

@@ -186,7 +186,7 @@ fn find_config_wait(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionIt
         Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!(
             "kctl explain {reason}; follow it: {}",
-            SuggestedCommand::new("config history").group(&group.name)
+            SuggestedCommand::new("history").group(&group.name)
         ),
     };
     let item = AttentionItem::new(Severity::Warning, Code::CONFIG_WAITING, message, remedy);

@@ -285,9 +285,8 @@ pub fn mark_step(state: &str) -> Mark {
 
 /// The change in one row, such as `gate 1.0.0 → 1.1.0, 2 more`.
 pub fn summarize(change: &ChangeView) -> String {
-    let is_undo = change.undoes != 0;
-    if is_undo {
-        return format!("undo of change {}", change.undoes);
+    if let Some(undo) = change.describe_undo() {
+        return undo;
     }
     let mut lines = change.lines();
     match (lines.next(), lines.count()) {

@@ -294,12 +294,20 @@ fn operations_history_and_audit_show_what_the_release_showed() {
             );
         }
         for plugin in ["alpha", "gamma"] {
-            let current =
-                kctl_views::history(state, &"default".parse().unwrap(), &plugin.parse().unwrap());
-            assert_no_field_lost(
-                &released.json(&format!("history-{plugin}.json")),
-                &current,
-                commit,
+            let history = &state.groups[&"default".parse().unwrap()].history;
+            let current = history[&plugin.parse().unwrap()].iter();
+            let current = current.map(|entry| (entry.operation.as_str(), entry.version.as_str()));
+            let recorded = released.json(&format!("history-{plugin}.json"));
+            let recorded = recorded.as_array().unwrap().iter().map(|entry| {
+                (
+                    entry["operation"].as_str().unwrap(),
+                    entry["version"].as_str().unwrap(),
+                )
+            });
+            assert_eq!(
+                Vec::from_iter(current),
+                Vec::from_iter(recorded),
+                "{commit}"
             );
         }
         let archive = fs::read_to_string(released.path("audit.jsonl")).unwrap();

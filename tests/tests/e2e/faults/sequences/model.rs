@@ -127,7 +127,7 @@ pub struct ApplyFile {
     pub configs: Configs,
 }
 
-/// An entry of the plugin's history, to which `kctl plugin undo` can return.
+/// An entry of the plugin's history, to which an undo can return.
 #[derive(Clone, Copy, Debug)]
 enum Revision {
     Installed(Release),
@@ -157,14 +157,10 @@ pub struct Model {
     /// The id of the change whose flaw has not shown yet.
     latent_change: Option<usize>,
     pub is_disabled: bool,
-    /// How many changes preceded the last prune. It spares only the release for `plugin undo`.
+    /// How many changes preceded the last prune. It spares only the release before the last.
     changes_at_prune: usize,
     /// The configurations that kctl manages.
     configs: Configs,
-    /// Their previous revision, which `config undo` restores.
-    former_configs: Option<Configs>,
-    /// The previous revision was taken back for its harm.
-    are_former_configs_harmful: bool,
     /// The configuration of [`Route::ByHand`].
     by_hand: Option<Config>,
     /// The first file that was applied, which [`Command::ApplyFormer`] applies again.
@@ -184,8 +180,6 @@ impl Model {
             is_disabled: false,
             changes_at_prune: 0,
             configs: Configs::new(),
-            former_configs: None,
-            are_former_configs_harmful: false,
             by_hand: None,
             oldest_file: None,
             shared: Shared::Absent,
@@ -310,14 +304,9 @@ impl Model {
         }
     }
 
-    /// The release to which `plugin undo` would return.
+    /// The release from before the plugin's last install or removal.
     fn undo_target(&self, plugin: Plugin) -> Option<Release> {
         self.history(plugin).iter().nth_back(1)?.release()
-    }
-
-    fn can_undo_release(&self, plugin: Plugin) -> bool {
-        self.undo_target(plugin)
-            .is_some_and(|target| target.flaw.is_none() && Some(target) != self.installed(plugin))
     }
 
     /// Finds a plugin's previous release that was taken back for its harm.
@@ -326,18 +315,6 @@ impl Model {
             .iter()
             .filter_map(|plugin| self.undo_target(*plugin))
             .find(|target| target.flaw.is_some())
-    }
-
-    fn can_undo_configs(&self) -> bool {
-        let Some(former) = &self.former_configs else {
-            return false;
-        };
-        let mut edited_plugins = Route::ALL
-            .iter()
-            .filter(|route| former.get(*route) != self.configs.get(*route))
-            .map(|route| route.plugin());
-        !self.are_former_configs_harmful
-            && edited_plugins.all(|plugin| self.installed(plugin).is_some())
     }
 
     /// Whether a user would run the command now.
@@ -354,7 +331,6 @@ impl Model {
         if self.latent_change.is_some() && !may_follow_latent_flaw(command) {
             return false;
         }
-        let history = self.history(Plugin::Main);
         let is_installed = self.release().is_some();
         let runs_on_busy_route = self.config(Route::Busy).is_some();
         match command {
@@ -395,16 +371,11 @@ impl Model {
                     && self.setup.language == Language::Lua
                     && is_configured
             }
-            Command::UndoConfig => self.can_undo_configs(),
             Command::ApplyFormer => self.oldest_file.as_ref().is_some_and(|file| {
                 Some(file.releases[0].number) != self.release().map(|release| release.number)
             }),
-            Command::Undo | Command::UndoAndAbort => self.can_undo_release(Plugin::Main),
-            Command::UndoToFirst => {
-                self.changes_at_prune == 0
-                    && (2..=KEPT_REVISIONS).contains(&history.len())
-                    && history[0].release() != self.release()
-            }
+            Command::Undo | Command::UndoAndAbort => self.find_release_change().is_some(),
+            Command::UndoToFirst => self.find_first_install().is_some(),
             Command::ApplyMixed | Command::SetRightKey => self.installed(Plugin::Right).is_some(),
             Command::SetThrowingKey
             | Command::FailConfigRehearsal
@@ -417,20 +388,14 @@ impl Model {
             Command::UndoOlder => self.choose_older_change().is_some(),
             Command::UndoRejected => self.choose_rejected_change().is_some(),
             Command::PlanUndo => !self.changes.is_empty(),
-            Command::UndoNeighbours => Plugin::NEIGHBOURS
-                .into_iter()
-                .all(|plugin| self.can_undo_release(plugin)),
-            Command::UndoToHarm | Command::InstallRescued => self.find_rescued_release().is_some(),
-            Command::UndoConfigToHarm => self.are_former_configs_harmful,
+            Command::InstallRescued => self.find_rescued_release().is_some(),
             Command::EditByHand
             | Command::DisableByHand
             | Command::EditAndRestore
             | Command::DeleteAndRestore
             | Command::ApplyOverEdit
             | Command::UndoBesideEdit
-            | Command::UndoConfigBesideEdit
             | Command::UndoOverEdit
-            | Command::UndoConfigOverEdit
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
@@ -463,10 +428,6 @@ impl Model {
     /// The kind of change that `command` has just made, if any.
     fn classify(&self, command: Command, before: &State) -> Option<Kind> {
         match command {
-            Command::Undo
-            | Command::UndoToFirst
-            | Command::UndoConfig
-            | Command::UndoNeighbours => Some(Kind::Undo),
             _ if *before != self.state() => Some(Kind::Forward),
             // `disable` begins a removal, which `enable` aborts.
             Command::Disable
@@ -501,13 +462,8 @@ impl Model {
             Command::SetIdleKey => self.edit_config(Route::Idle, |config| config.key = key),
             Command::SetExtra => self.edit_config(Route::Busy, |config| config.extra = Some(extra)),
             Command::ResetExtra => self.edit_config(Route::Busy, |config| config.extra = None),
-            Command::DeleteIdleConfig => {
-                let mut configs = self.configs.clone();
-                configs.remove(&Route::Idle);
-                self.replace_configs(configs);
-            }
+            Command::DeleteIdleConfig => drop(self.configs.remove(&Route::Idle)),
             Command::ConfigureByHand => self.by_hand = Some(Config { key, extra: None }),
-            Command::UndoConfig => self.replace_configs(self.former_configs.clone().unwrap()),
             Command::Apply => self.apply_and_prune(self.new_file()),
             Command::ApplyFormer => self.apply_and_prune(self.oldest_file.clone().unwrap()),
             Command::Disable => self.is_disabled = true,
@@ -519,8 +475,8 @@ impl Model {
                 }
             }
             Command::Prune => self.changes_at_prune = self.changes.len(),
-            Command::Undo => self.undo_release(Plugin::Main),
-            Command::UndoToFirst => self.add_revision(Plugin::Main, self.history(Plugin::Main)[0]),
+            Command::Undo => self.undo_change(self.find_release_change().unwrap()),
+            Command::UndoToFirst => self.return_to(self.find_first_install().unwrap()),
             Command::InterruptApply if self.allows(Command::ApplyMixed) => {
                 self.perform(Command::ApplyMixed)
             }
@@ -538,26 +494,16 @@ impl Model {
                 let key = self.new_harmful_key(LATENT_KEY);
                 self.edit_config(Route::Left, |config| config.key = key);
             }
-            Command::SetThrowingKey => {
-                self.are_former_configs_harmful = true;
-            }
             Command::TriggerAndFix => self.fix_harm(),
             Command::UndoNewest | Command::InterruptUndo => self.undo_change(self.changes.len()),
             Command::UndoOlder => self.undo_change(self.choose_older_change().unwrap()),
-            Command::UndoNeighbours => {
-                for plugin in Plugin::NEIGHBOURS {
-                    self.undo_release(plugin);
-                }
-            }
             Command::EditByHand
             | Command::DisableByHand
             | Command::EditAndRestore
             | Command::DeleteAndRestore
             | Command::ApplyOverEdit
             | Command::UndoBesideEdit
-            | Command::UndoConfigBesideEdit
             | Command::UndoOverEdit
-            | Command::UndoConfigOverEdit
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
@@ -578,9 +524,8 @@ impl Model {
             | Command::History
             | Command::PlanUndo
             | Command::UndoRejected
-            | Command::UndoToHarm
-            | Command::UndoConfigToHarm
             | Command::InstallRescued
+            | Command::SetThrowingKey
             | Command::Restart => {}
         }
     }
@@ -589,18 +534,14 @@ impl Model {
         self.histories.entry(plugin).or_default().push(revision);
     }
 
-    fn undo_release(&mut self, plugin: Plugin) {
-        let target = self.undo_target(plugin).unwrap();
-        self.add_revision(plugin, Revision::Installed(target));
-    }
-
     fn harm_and_undo(&mut self) {
         let healthy = self.state();
         self.install(self.new_release_with_extra(Some(Flaw::Throws)));
         self.record(Kind::Forward, healthy, None);
 
         let harmful = self.state();
-        self.undo_release(Plugin::Main);
+        let former = self.undo_target(Plugin::Main).unwrap();
+        self.add_revision(Plugin::Main, Revision::Installed(former));
         self.record(Kind::Rescue, harmful, Some(self.changes.len()));
     }
 
@@ -615,7 +556,6 @@ impl Model {
         // An install after a removal starts without configurations. Only an undo restores them.
         if self.installed(plugin).is_none() {
             self.configs.retain(|route, _| route.plugin() != plugin);
-            self.former_configs = None;
             if plugin == Plugin::Main {
                 self.by_hand = None;
             }
@@ -638,9 +578,7 @@ impl Model {
 
     fn apply(&mut self, file: ApplyFile) {
         self.install_from(&file);
-        let mut configs = self.configs.clone();
-        configs.extend(file.configs);
-        self.replace_configs(configs);
+        self.configs.extend(file.configs);
     }
 
     /// Applies a file of the main plugin with `--prune`.
@@ -659,21 +597,11 @@ impl Model {
         let mut configs = self.configs.clone();
         configs.retain(|route, _| self.installed(route.plugin()).is_none());
         configs.extend(file.configs);
-        self.replace_configs(configs);
+        self.configs = configs;
     }
 
     fn edit_config(&mut self, route: Route, change: impl FnOnce(&mut Config)) {
-        let mut configs = self.configs.clone();
-        change(configs.entry(route).or_default());
-        self.replace_configs(configs);
-    }
-
-    /// Replaces the configurations. Only a real change makes a revision that can be undone.
-    fn replace_configs(&mut self, configs: Configs) {
-        if configs != self.configs {
-            self.former_configs = Some(std::mem::replace(&mut self.configs, configs));
-            self.are_former_configs_harmful = false;
-        }
+        change(self.configs.entry(route).or_default());
     }
 }
 

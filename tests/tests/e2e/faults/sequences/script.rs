@@ -122,7 +122,6 @@ word_enum! {
         ResetExtra = "reset-extra",
         /// Another tool configures the plugin on a route, through the Admin API.
         ConfigureByHand = "configure-by-hand",
-        UndoConfig = "undo-config",
         /// Applies a new file, with a new release and new values.
         Apply = "apply",
         /// Applies the oldest file again.
@@ -134,7 +133,9 @@ word_enum! {
         Disable = "disable",
         Enable = "enable",
         Remove = "remove",
+        /// `kctl undo ID` of the last change of the main plugin's release.
         Undo = "undo",
+        /// `kctl undo --to ID --plugin NAME`, with the first install of the main plugin.
         UndoToFirst = "undo-to-first",
         Restart = "restart",
         /// Upgrades to a schema with a default that a cached configuration would lack.
@@ -167,12 +168,6 @@ word_enum! {
         PlanUndo = "plan-undo",
         /// A signal interrupts the undo of the newest change.
         InterruptUndo = "interrupt-undo",
-        /// `kctl plugin undo` with the names of both neighbours.
-        UndoNeighbours = "undo-neighbours",
-        /// `kctl plugin undo` after a rescue, which kctl must reject.
-        UndoToHarm = "undo-to-harm",
-        /// `kctl config undo` after a rescue or an automatic undo, which kctl must reject.
-        UndoConfigToHarm = "undo-config-to-harm",
         /// A throwing release passes with `--accept rehearsal`, and the check on traffic stops it.
         AcceptRehearsal = "accept-rehearsal",
         /// Sets a value that throws on an idle route, and its rehearsal stops it.
@@ -192,10 +187,8 @@ word_enum! {
         ApplyOverEdit = "apply-over-edit",
         /// The user sets a field, the other tool edits another, and the user runs `kctl undo`.
         UndoBesideEdit = "undo-beside-edit",
-        UndoConfigBesideEdit = "undo-config-beside-edit",
         /// Both write the same field. The undo stops, and the user runs the command in its hint.
         UndoOverEdit = "undo-over-edit",
-        UndoConfigOverEdit = "undo-config-over-edit",
         /// The same after the other tool has deleted the configuration.
         UndoAfterDeletion = "undo-after-deletion",
         /// The same for a creation, after kctl has deleted the configuration and created it again.
@@ -233,15 +226,14 @@ impl Command {
     fn weight(self) -> usize {
         match self {
             Self::TriggerAndFix => 8,
-            Self::Undo | Self::SetExtra | Self::UndoOlder | Self::UndoConfigToHarm => 4,
+            Self::Undo | Self::SetExtra | Self::UndoOlder => 4,
             Self::Enable
             | Self::SetKey
             | Self::ChangeSchema
             | Self::AddOptionalDefault
             | Self::ApplyNeighbours
             | Self::ApplyLatent
-            | Self::EditByHand
-            | Self::UndoNeighbours => 3,
+            | Self::EditByHand => 3,
             Self::Apply
             | Self::ApplyMixed
             | Self::InterruptApply
@@ -251,12 +243,10 @@ impl Command {
             | Self::SetLatentKey
             | Self::UndoNewest
             | Self::UndoRejected
-            | Self::UndoToHarm
             | Self::InstallRescued
             | Self::ApplyFormer
             | Self::InstallThrowing
-            | Self::Remove
-            | Self::UndoConfig => 2,
+            | Self::Remove => 2,
             _ => 1,
         }
     }

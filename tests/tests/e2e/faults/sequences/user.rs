@@ -24,7 +24,7 @@ use serde_json::json;
 
 use super::checks;
 use super::gateway::{Gateway, create};
-use super::model::changes::{KEPT_CHANGES, Rejection};
+use super::model::changes::KEPT_CHANGES;
 use super::model::{ApplyFile, Flaw, Model, Plugin, Release, Route};
 use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
@@ -193,7 +193,6 @@ impl User {
             Command::UndoNewest
             | Command::UndoOlder
             | Command::InterruptUndo
-            | Command::UndoNeighbours
             | Command::TriggerAndFix
                 if !keeps_releases =>
             {
@@ -286,9 +285,12 @@ impl User {
             }
             Command::CanaryAndAbort => {
                 let source = self.write_source(before.new_release_with_extra(None));
-                self.abort_after_canary(&["install", &source]);
+                self.abort_after_canary(&self.build_plugin_args(&["install", &source]));
             }
-            Command::UndoAndAbort => self.abort_after_canary(&["undo", NAME]),
+            Command::UndoAndAbort => {
+                let id = before.find_release_change().unwrap().to_string();
+                self.abort_after_canary(&["undo", &id]);
+            }
             Command::DetachAndAbort => self.detach_and_abort(),
             Command::SetKey => self.set_config(Route::Busy, &key),
             Command::SetIdleKey => self.set_config(Route::Idle, &key),
@@ -298,7 +300,6 @@ impl User {
             }
             Command::ResetExtra => self.set_config(Route::Busy, "extra=null"),
             Command::ConfigureByHand => self.configure_by_hand(&before.new_key()),
-            Command::UndoConfig => self.kctl(&["config", "undo"], SUCCESS),
             Command::Apply => {
                 self.apply(&before.new_file(), &["--prune"]);
                 self.first_answers
@@ -321,8 +322,11 @@ impl User {
             Command::Disable => self.change_plugin(&["disable", NAME], SUCCESS),
             Command::Enable => self.kctl(&["plugin", "enable", NAME], SUCCESS),
             Command::Remove => self.change_plugin(&["remove", NAME], SUCCESS),
-            Command::Undo => self.change_plugin(&["undo", NAME], SUCCESS),
-            Command::UndoToFirst => self.change_plugin(&["undo", NAME, "--to", "1"], SUCCESS),
+            Command::Undo => self.undo_change(&before.find_release_change().unwrap().to_string()),
+            Command::UndoToFirst => {
+                let id = before.find_first_install().unwrap().to_string();
+                self.kctl(&["undo", "--to", &id, "--plugin", NAME], SUCCESS);
+            }
             Command::Restart => {
                 self.command_lines.push("kong restart".to_owned());
                 self.gateway.restart();
@@ -350,18 +354,6 @@ impl User {
             }
             Command::PlanUndo => self.plan_undo(before),
             Command::InterruptUndo => self.interrupt_undo(before),
-            Command::UndoNeighbours => self.change_plugin(
-                &["undo", Plugin::Left.as_str(), Plugin::Right.as_str()],
-                SUCCESS,
-            ),
-            Command::UndoToHarm => {
-                let plugin = before.find_rescued_release().unwrap().plugin;
-                let args = self.build_plugin_args(&["undo", plugin.as_str()]);
-                self.assert_undo_is_rejected(&args, Rejection::ReturnsToHarm);
-            }
-            Command::UndoConfigToHarm => {
-                self.assert_undo_is_rejected(&["config", "undo", "-y"], Rejection::ReturnsToHarm)
-            }
             Command::InstallRescued => self.install_rescued(before.find_rescued_release().unwrap()),
             Command::EditByHand
             | Command::DisableByHand
@@ -369,9 +361,7 @@ impl User {
             | Command::DeleteAndRestore
             | Command::ApplyOverEdit
             | Command::UndoBesideEdit
-            | Command::UndoConfigBesideEdit
             | Command::UndoOverEdit
-            | Command::UndoConfigOverEdit
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
@@ -477,8 +467,8 @@ impl User {
         let has_option = matches!(
             args,
             ["apply" | "undo", ..]
-                | ["plugin", "install" | "remove" | "undo", ..]
-                | ["config", "set" | "delete" | "undo", ..]
+                | ["plugin", "install" | "remove", ..]
+                | ["config", "set" | "delete", ..]
         );
         // A retry must have the options of the interrupted command.
         let is_retry = args.contains(&"--request-id");
@@ -681,16 +671,16 @@ impl User {
         for fix in harm::list_fixes(&status) {
             self.assert_fix_is_accepted(fix);
         }
-        self.change_plugin(&["undo", NAME], SUCCESS);
+        self.kctl(&["undo", "--plugin", NAME, "--yes"], SUCCESS);
     }
 
-    /// Runs `kctl plugin ARGS` until it pauses after its first wave of nodes, and aborts it.
+    /// Runs `kctl ARGS` until it pauses after its first wave of nodes, and aborts it.
     fn abort_after_canary(&mut self, args: &[&str]) {
         let args = [args, &["--pause-after", "canary"]].concat();
         match self.gateway.setup.control {
-            Control::Local => self.change_plugin(&args, IN_PROGRESS),
+            Control::Local => self.kctl(&args, IN_PROGRESS),
             Control::Cluster => {
-                self.change_plugin(&[&args[..], &["--detach"]].concat(), SUCCESS);
+                self.kctl(&[&args[..], &["--detach"]].concat(), SUCCESS);
                 self.gateway
                     .cluster()
                     .wait_for_reason(NAME, "CANARY_PAUSED");

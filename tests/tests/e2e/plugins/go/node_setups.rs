@@ -233,7 +233,7 @@ fn local_commands_leave_a_server_that_runs_without_them() {
     let affected_nodes = wrong_statuses_during(&nodes, || {
         kong.install(&go::build(kong.temp(), "1.1.0", Mode::Good))
             .ok();
-        kong.kctl(&["plugin", "undo", NAME, "--yes"]).ok();
+        kong.kctl(&["undo", "--plugin", NAME, "--yes"]).ok();
     });
     assert_eq!(affected_nodes, [].into());
     assert_eq!(kong.loaded_version(NAME), Some("1.0.0".into()));

@@ -143,9 +143,7 @@ fn every_kind_of_reload_gets_its_own_server() {
     // An upgrade and its undo. Release 1.0.0 gets a new server although its old one still runs.
     assert_replaces_server(&|| {
         install(&cluster, "1.1.0", Mode::Good).ok();
-        cluster
-            .kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"])
-            .ok();
+        cluster.undo_release(NAME, &[]).ok();
     });
 }
 
@@ -213,6 +211,7 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
     let install_hello = |version| kong.install(&plugins::working(kong.temp(), "hello", version));
     install_hello("1.0.0").ok();
     install_hello("2.0.0").ok();
+    let upgrade = kong.json(&["history"])[0]["id"].to_string();
 
     // Make every new server exit at its start. The first variable does that to a real program in
     // Go, and the second to the imitation that runs with a simulated Kong.
@@ -228,7 +227,7 @@ fn without_a_new_server_a_change_fails_and_an_undo_goes_on_with_a_warning() {
     assert_eq!(kong.cluster.sighup_count(&kong.node), reloads);
 
     // An undo shares the former server instead, and warns about it.
-    let output = kong.kctl(&["plugin", "undo", "hello", "--yes"]);
+    let output = kong.kctl(&["undo", &upgrade]);
     assert!(
         output.stderr.contains("another route's configuration"),
         "{output:?}"

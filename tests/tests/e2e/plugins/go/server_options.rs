@@ -51,9 +51,7 @@ fn a_takeover_keeps_priority_and_arguments_through_upgrade_removal_and_undo() {
     assert_kept();
 
     cluster.remove(NAME).ok();
-    cluster
-        .kctl(&["plugin", "undo", NAME, "--all-nodes", "--yes"])
-        .ok();
+    cluster.undo_release(NAME, &[]).ok();
     assert_kept();
 }
 

@@ -89,9 +89,7 @@ fn the_agent_moves_out_of_a_lua_directory_that_kongs_user_owns() {
         site.install("2.0.0").ok();
         let conf = fs::read_to_string(&site.kong.node.conf).unwrap();
         assert!(!conf.contains(former_dir.to_str().unwrap()));
-        site.cluster
-            .kctl(&["plugin", "undo", PLUGIN, "--all-nodes", "--yes"])
-            .ok();
+        site.cluster.undo_release(PLUGIN, &[]).ok();
     });
     assert!(affected_nodes.is_empty(), "{affected_nodes:?}");
 

@@ -39,7 +39,7 @@ pub enum Intervention {
         from: usize,
         steps: Vec<OperationStep>,
     },
-    /// `kctl plugin undo` where no rollback has to start; any other undo arrives as `Abort`.
+    /// `kctl undo` where no rollback has to start; any other undo arrives as `Abort`.
     ///
     /// - A `rehearsal_only` operation just ends.
     /// - An operation that is already rolling back goes on. The request's id is recorded, so that

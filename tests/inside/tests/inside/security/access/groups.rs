@@ -49,8 +49,8 @@ fn a_token_for_one_group_reads_no_configurations_of_another() {
     for args in [
         &export[..],
         &["config", "list"],
-        &["config", "history"],
-        &["config", "undo", "--dry-run"],
+        &["history"],
+        &["undo", "--dry-run"],
         &SET_SECRET,
     ] {
         let output = run("test", args);

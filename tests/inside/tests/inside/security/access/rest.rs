@@ -216,11 +216,6 @@ fn assert_get_routes_match_methods(curl: &Curl<'_>) {
         ("status", "ClusterService/Status", json!({})),
         ("nodes", "NodeService/List", json!({})),
         ("plugins", "PluginService/List", json!({})),
-        (
-            "plugins/curled/history",
-            "PluginService/History",
-            json!({ "name": "curled" }),
-        ),
         ("operations", "OperationService/List", json!({})),
         ("audit", "ClusterService/Audit", json!({})),
     ] {

@@ -13,6 +13,7 @@ use kctl_node_agent::boot_gate::fallback::Fallback;
 use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::export::{ExportManifest, MANIFEST};
+use kctl_protocol::proto::v1::{ChangeStepView, ChangeView};
 use kctl_stand_in::dev::ports;
 use kctl_tests::cluster::{KctlOutput, kctl_binary, proxy_header};
 use kctl_tests::daemon::Workstation;
@@ -129,6 +130,32 @@ impl Machine {
         assert_no_field_lost(&recorded, &self.json(command), file);
     }
 
+    /// The number of the change that has a step for which `is_wanted` holds.
+    #[track_caller]
+    fn find_change(&self, is_wanted: impl Fn(&ChangeStepView) -> bool) -> String {
+        let changes: Vec<ChangeView> = serde_json::from_value(self.json("history")).unwrap();
+        let change = changes
+            .iter()
+            .find(|change| change.steps.iter().any(&is_wanted));
+        change
+            .expect("the history has lost a change")
+            .id
+            .to_string()
+    }
+
+    /// The numbers of the changes with the plugin's recorded installs and removals, oldest first.
+    fn find_recorded_changes(&self, plugin: &str) -> Vec<String> {
+        let recorded = self.released.json(&format!("local/history-{plugin}.json"));
+        let mut numbers = Vec::new();
+        for entry in recorded.as_array().unwrap() {
+            numbers.push(self.find_change(|step| {
+                let mut releases = step.releases.iter();
+                releases.any(|release| entry["operation"] == release.operation)
+            }));
+        }
+        numbers
+    }
+
     #[track_caller]
     fn until_served(&self, name: &str, version: &str) {
         until(name, || {
@@ -147,16 +174,18 @@ impl Drop for Machine {
 fn check_history_and_undo_each_change(commit: &str) {
     let machine = Machine::start(commit, "local");
     machine.until_served("x-second", "0.2.0");
-    machine.assert_prints_as_recorded("plugin history alpha", "history-alpha.json");
-    machine.assert_prints_as_recorded("plugin history gamma", "history-gamma.json");
-    machine.assert_prints_as_recorded("config history", "history-configs.json");
+    let upgrade = machine.find_recorded_changes("alpha").pop().unwrap();
+    let removal = machine.find_recorded_changes("gamma").pop().unwrap();
+    let recorded = machine.released.json("local/history-configs.json");
+    let newest = recorded["revisions"].as_array().unwrap().last().unwrap();
+    let edit = machine.find_change(|step| newest["number"] == step.revision);
 
     // Undo the recorded removal, change of configuration and upgrade.
-    machine.kctl(&["plugin", "undo", "gamma", "--yes"]);
+    machine.kctl(&["undo", &removal]);
     machine.until_served("x-saved", "0.1.0");
-    machine.kctl(&["config", "undo", "--yes"]);
+    machine.kctl(&["undo", &edit]);
     machine.until_served("x-first", "0.2.0");
-    machine.kctl(&["plugin", "undo", "alpha", "--yes"]);
+    machine.kctl(&["undo", &upgrade]);
     machine.until_served("x-first", "0.1.0");
 }
 
@@ -201,7 +230,11 @@ fn the_reports_of_rehearsals_keep_their_differences() {
 #[test]
 fn a_pruned_release_stays_in_the_history_and_out_of_the_catalogue() {
     let machine = Machine::start(V0_4, "local");
-    machine.assert_prints_as_recorded("plugin history delta", "history-delta.json");
+    let install = &machine.find_recorded_changes("delta")[0];
+    assert_contains(
+        &machine.kctl(&["history", install]),
+        "release 0.1.0 was pruned",
+    );
     // This lists every release of the catalogue.
     machine.assert_prints_as_recorded("plugin prune --keep 0 --dry-run", "releases.json");
 }
@@ -279,7 +312,7 @@ fn a_release_in_go_runs_gets_a_new_server_and_returns_from_its_artifact() {
 
     machine.kctl(&["plugin", "remove", "teapot", "--yes"]);
     assert!(servers().is_empty());
-    machine.kctl(&["plugin", "undo", "teapot", "--yes"]);
+    machine.kctl(&["undo", "--plugin", "teapot", "--yes"]);
     until("the restored plugin", || {
         (probe_statuses(&machine.node) == TEAPOT).then_some(())
     });

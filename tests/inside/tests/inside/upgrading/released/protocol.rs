@@ -8,6 +8,17 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 
 use super::{RELEASES, ReleaseArchive};
 
+/// The methods and messages that were deleted on purpose.
+const DELETED: [&str; 7] = [
+    "rpc kctl.v1.PluginService/History ",
+    "rpc kctl.v1.PluginService/Undo ",
+    "rpc kctl.v1.ConfigService/Undo ",
+    "kctl.v1.HistoryRequest.",
+    "kctl.v1.HistoryResponse.",
+    "kctl.v1.RevisionView.",
+    "kctl.v1.UndoConfigsRequest.",
+];
+
 /// One line for each method and field.
 fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
@@ -66,7 +77,8 @@ fn the_protocol_only_grows() {
         );
         // Guard against a comparison with nothing.
         assert!(recorded.len() > 400, "{}", recorded.len());
-        let lost: Vec<_> = recorded.difference(&current).collect();
+        let mut lost: Vec<_> = recorded.difference(&current).collect();
+        lost.retain(|line| !DELETED.iter().any(|name| line.starts_with(name)));
         assert!(lost.is_empty(), "of {commit}: {lost:#?}");
     }
 }

@@ -132,6 +132,54 @@ impl Model {
         self.restore(state, Kind::Undo, Some(id));
     }
 
+    /// The last change of the main plugin's release, if it did nothing else and has a harmless undo.
+    pub fn find_release_change(&self) -> Option<usize> {
+        let mut changes = self.changes.iter();
+        let change = changes.rfind(|change| change.replaces_release(Plugin::Main))?;
+        let former = change.before.release(Plugin::Main)?;
+        let is_only_release = change.plugins() == [Plugin::Main].into()
+            && !change.configures(Plugin::Main)
+            && !change.is_shared;
+        let is_kept = change.id + KEPT_CHANGES > self.changes.len();
+        (is_only_release && is_kept && former.flaw.is_none()).then_some(change.id)
+    }
+
+    /// The change that first installed the main plugin, if the model can predict a return to it.
+    pub fn find_first_install(&self) -> Option<usize> {
+        let history = self.history(Plugin::Main);
+        let is_kept = self.changes_at_prune == 0
+            && history.len() <= KEPT_REVISIONS
+            && self.changes.len() < KEPT_CHANGES;
+        let was_removed = history.iter().any(|revision| revision.release().is_none());
+        let has_set_extra = self.changes.iter().any(|change| {
+            let mut configs = change.after.configs.values();
+            configs.any(|config| config.extra.is_some())
+        });
+        let mut changes = self.changes.iter();
+        let first = changes.find(|change| change.replaces_release(Plugin::Main))?;
+        let has_other_release = first.after.release(Plugin::Main) != self.release();
+        (is_kept && !was_removed && !has_set_extra && has_other_release).then_some(first.id)
+    }
+
+    /// Gives the main plugin the release and the configurations that it had after change `id`.
+    pub(super) fn return_to(&mut self, id: usize) {
+        let target = &self.changes[id - 1].after;
+        let mut state = self.state();
+        state
+            .releases
+            .insert(Plugin::Main, target.releases[&Plugin::Main]);
+        for route in Plugin::Main.routes() {
+            state.configs.remove(&route);
+            state.configs.extend(
+                target
+                    .configs
+                    .get(&route)
+                    .map(|config| (route, config.clone())),
+            );
+        }
+        self.restore(state, Kind::Undo, None);
+    }
+
     /// Takes the harmful change back: all of it, or in a conflict only the plugin that throws.
     pub(super) fn fix_harm(&mut self) {
         let id = self.latent_change.take().unwrap();
@@ -141,7 +189,6 @@ impl Model {
             None => (self.revert(harmful, &[Plugin::Left]).unwrap(), None),
         };
         self.restore(state, Kind::Rescue, undoes);
-        self.are_former_configs_harmful = true;
     }
 
     fn restore(&mut self, state: State, kind: Kind, undoes: Option<usize>) {
@@ -155,7 +202,7 @@ impl Model {
                 );
             }
         }
-        self.replace_configs(state.configs);
+        self.configs = state.configs;
         self.record(kind, before, undoes);
     }
 

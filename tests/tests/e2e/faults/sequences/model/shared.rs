@@ -45,11 +45,10 @@ impl Model {
             Command::EditAndRestore | Command::DeleteAndRestore | Command::ApplyOverEdit => {
                 (Shared::InSync, 1)
             }
-            Command::UndoBesideEdit | Command::UndoConfigBesideEdit => (Shared::Edited, 2),
-            Command::UndoOverEdit
-            | Command::UndoConfigOverEdit
-            | Command::UndoAfterDeletion
-            | Command::SetConcurrently => (kept, 2),
+            Command::UndoBesideEdit => (Shared::Edited, 2),
+            Command::UndoOverEdit | Command::UndoAfterDeletion | Command::SetConcurrently => {
+                (kept, 2)
+            }
             Command::UndoAfterRecreation => (Shared::Absent, 4),
             Command::UndoAfterRecreationByHand => (Shared::Absent, 2),
             _ => unreachable!("{command} has no second writer"),
@@ -71,10 +70,8 @@ impl Model {
         }
     }
 
-    /// The model predicts neither the undo of such a change, nor `config undo` after it.
+    /// The model does not predict the undo of such a change.
     fn mark_newest_change_as_shared(&mut self) {
         self.changes.last_mut().unwrap().is_shared = true;
-        self.former_configs = None;
-        self.are_former_configs_harmful = false;
     }
 }

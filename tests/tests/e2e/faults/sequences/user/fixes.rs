@@ -45,7 +45,7 @@ pub fn find_undo_line(output: &str) -> Option<&str> {
 pub fn is_reading(args: &[&str]) -> bool {
     let has_reading_verb = matches!(
         args,
-        ["status" | "history" | "diff", ..] | [_, "list" | "get" | "history" | "status", ..]
+        ["status" | "history" | "diff", ..] | [_, "list" | "get" | "status", ..]
     );
     has_reading_verb || args.contains(&"--dry-run")
 }

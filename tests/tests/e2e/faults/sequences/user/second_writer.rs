@@ -28,7 +28,6 @@ const SECOND_USERS_FIELD: &str = "/config/headers";
 const OTHER_TOOLS_FIELD: &str = "/config/exposed_headers";
 const ENABLED: &str = "/enabled";
 
-const CONFIG_UNDO: &str = "config undo";
 const LOST_WRITE: &str = "an acknowledged write is lost";
 const WRONG_UNDO: &str = "an undo does not restore the value that Kong had";
 
@@ -54,10 +53,8 @@ pub(super) fn execute_shared(user: &mut User, command: Command, before: &Model) 
         }
         Command::DeleteAndRestore => delete_and_restore(user, number),
         Command::ApplyOverEdit => apply_over_edit(user, number),
-        Command::UndoBesideEdit => undo_beside_edit(user, number, None),
-        Command::UndoConfigBesideEdit => undo_beside_edit(user, number, Some(CONFIG_UNDO)),
-        Command::UndoOverEdit => undo_over_edit(user, number, None),
-        Command::UndoConfigOverEdit => undo_over_edit(user, number, Some(CONFIG_UNDO)),
+        Command::UndoBesideEdit => undo_beside_edit(user, number),
+        Command::UndoOverEdit => undo_over_edit(user, number),
         Command::UndoAfterDeletion => undo_after_deletion(user, number),
         Command::UndoAfterRecreation => {
             let undo = set_shared(user, number);
@@ -206,14 +203,14 @@ fn apply_over_edit(user: &mut User, number: u32) {
     assert_has_no_edit(user, "apply does not end the drift");
 }
 
-/// Runs `undo`, by default the one that kctl prints, after an edit of another field.
-fn undo_beside_edit(user: &mut User, number: u32, undo: Option<&str>) {
+/// Runs the undo that kctl prints, after an edit of another field.
+fn undo_beside_edit(user: &mut User, number: u32) {
     let former = read_field(user, USERS_FIELD);
     let printed_undo = set_shared(user, number);
     edit_other_field(user, number);
     let enabled = read_field(user, ENABLED);
 
-    user.run_fix(undo.unwrap_or(&printed_undo));
+    user.run_fix(&printed_undo);
     let violation = "an undo changes a field that its change did not";
     assert_field(
         user,
@@ -226,13 +223,13 @@ fn undo_beside_edit(user: &mut User, number: u32, undo: Option<&str>) {
 }
 
 /// The same after an edit of the field that the undo takes back.
-fn undo_over_edit(user: &mut User, number: u32, undo: Option<&str>) {
+fn undo_over_edit(user: &mut User, number: u32) {
     let former = read_field(user, USERS_FIELD);
     let printed_undo = set_shared(user, number);
     edit_by_hand(user, USERS_FIELD, &json!(number + 2));
     let other_value = read_field(user, OTHER_TOOLS_FIELD);
 
-    overwrite_after_conflict(user, undo.unwrap_or(&printed_undo));
+    overwrite_after_conflict(user, &printed_undo);
     assert_field(user, USERS_FIELD, &former, WRONG_UNDO);
     assert_field(user, OTHER_TOOLS_FIELD, &other_value, LOST_WRITE);
 }

@@ -135,13 +135,11 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, local_client: Option<Client>) 
         CliCommand::Node(command) => node::run(&printer, ctx, command).await,
         CliCommand::Plugin(command) => plugin::run(&printer, ctx, command).await,
     };
-    // Improve an error with what the cluster knows: a similar name for a mistyped one, and the
-    // numbers of changes in place of the ids of operations.
+    // Improve an error with what the cluster knows: a similar name for a mistyped one.
     if let Err(CliError::Fault(fault)) = &mut outcome
         && let Ok(ctx) = ctx()
     {
         names::add_suggestion(&ctx, &Cli::command(), matches, fault).await;
-        operation::remember_mentioned(&ctx, &fault.hint).await;
     }
     outcome
 }

@@ -203,6 +203,7 @@ fn ended_operation() -> OperationView {
     };
     OperationView {
         id: "op-ended".into(),
+        change: 7,
         kind: "install".into(),
         plugins: vec!["broken".into()],
         version: "0.0.1".into(),
@@ -261,6 +262,7 @@ pub fn view() -> StatusView {
         }],
         operations: vec![OperationView {
             id: "op-1".into(),
+            change: 7,
             kind: "install".into(),
             plugins: vec!["rate-guard".into()],
             version: "1.2.0".into(),

@@ -7,14 +7,12 @@ use kctl_protocol::attention::join_names;
 use kctl_protocol::digest::FileEntry;
 use kctl_protocol::level::FeatureLevel;
 use kctl_protocol::name::{NodeId, PluginName};
-use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::{DUMP_FILE, KongRole, KongState, Runtime};
 use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::clones;
 use kctl_rollout::fleet::Liveness;
 use kctl_state::state::changes::harm::{self, TakenBack};
 use kctl_state::state::configs::is_outdated;
-use kctl_state::state::intervene::suggest_excuse;
 use kctl_state::state::model::Release;
 use kctl_state::state::operation::{Operation, OperationKind};
 
@@ -65,12 +63,6 @@ impl ViewSources<'_> {
             .collect();
         let first = silent_nodes.first()?;
 
-        // An operation that has not started has no id that a command could use.
-        let id = if self.state.operations.contains_key(&operation.id) {
-            &operation.id
-        } else {
-            &OperationId::new("ID")
-        };
         let how_long = match operation.kind {
             OperationKind::Remove => "without a time limit".into(),
             _ => format!(
@@ -78,7 +70,7 @@ impl ViewSources<'_> {
                 operation.policy.node_deadline_ms / 1000
             ),
         };
-        let excuse = suggest_excuse(id, first);
+        let excuse = self.state.label(operation).suggest_excuse(first);
         Some(format!(
             "{}: the agent does not report (NODE_LOST). The {} waits {how_long}. \
              To go on without the node once it has started: {excuse}",
@@ -169,7 +161,7 @@ impl ViewSources<'_> {
         }
         .group(&operation.group);
         let way_out = if self.state.operations.contains_key(&operation.id) {
-            let abort = SuggestedCommand::new("operation abort").arg(&operation.id);
+            let abort = self.state.label(operation).suggest_abort();
             format!("abort it before it ends, and undo the removal: {abort}; {undo}")
         } else {
             format!("undo the removal instead: {undo}")

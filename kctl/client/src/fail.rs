@@ -55,7 +55,7 @@ pub const EXIT_CODES: [(u8, &str); 12] = [
     ),
     (
         5,
-        "Not found: no such plugin, node, group, operation, member, revision or code.",
+        "Not found: no such plugin, node, group, operation, member, change or code.",
     ),
     (
         6,

@@ -197,10 +197,7 @@ async fn fetch_names(ctx: &CommandContext, kind: NameKind) -> Result<Vec<String>
         }
         NameKind::Operation => {
             let recent = fetch_recent_operations(ctx).await?;
-            recent
-                .into_iter()
-                .flat_map(|view| view.plugins.into_iter().chain([view.id]))
-                .collect()
+            recent.into_iter().flat_map(|view| view.plugins).collect()
         }
         NameKind::Token => {
             let list = client

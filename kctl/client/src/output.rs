@@ -30,9 +30,7 @@ use crate::{CliError, CommandOutcome};
 pub use attachments::attach;
 
 pub use kctl_protocol::report::group_by_key;
-pub use suggestions::{
-    adapt_for_local, adapt_for_people, adapt_suggestions, remember_changes, suggest_local_commands,
-};
+pub use suggestions::{adapt_for_local, adapt_suggestions, suggest_local_commands};
 pub use table::render_table;
 pub use terminal::print_to_stderr;
 

@@ -55,9 +55,11 @@ pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), F
         ..
     } = source;
     if !operation.is_empty() {
-        let message = format!("operation {operation} is still changing {name} in group {group}");
-        return Err(Fault::new(Code::PLUGIN_BUSY, message)
-            .hint(format!("kctl operation status {operation} -w")));
+        let message = format!("an operation is still changing {name} in group {group}");
+        let watch = SuggestedCommand::new("operation status")
+            .arg(name)
+            .arg("-w");
+        return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(watch.group(group)));
     }
     if let Some(wanted) = wanted
         && wanted != version

@@ -142,5 +142,3 @@ fn table(operations: &[OperationView], wide: bool) -> Table {
         operations.iter().map(row),
     )
 }
-
-pub(crate) async fn remember_mentioned(_: &CommandContext, _: &str) {}

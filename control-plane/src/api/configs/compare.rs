@@ -67,7 +67,7 @@ impl ConfigApi {
         let (node, mut answer) = self.comparisons.ask(&group, &question).await?;
         // The newest revision is still being written, and conflicts with another writer.
         if answer.follows_conflict {
-            return Err(self.wait_out_conflict(&group, base).await);
+            return Err(self.wait_out_conflict(&group).await);
         }
         let rehearsal = question
             .rehearsal
@@ -167,9 +167,9 @@ impl ConfigApi {
         Ok(conflicts)
     }
 
-    /// Gives the agent time to finish writing revision `number`, so that the next attempt can
+    /// Gives the agent time to finish writing the newest revision, so that the next attempt can
     /// succeed. Returns the error for this attempt.
-    async fn wait_out_conflict(&self, group: &GroupName, number: u32) -> Fault {
+    async fn wait_out_conflict(&self, group: &GroupName) -> Fault {
         let is_being_written = |state: &ClusterState| {
             let newest = state
                 .groups
@@ -179,9 +179,8 @@ impl ConfigApi {
         };
         let poller = Poller::every(WRITE_POLL).for_at_most(WRITE_TIMEOUT);
         while self.member.with_state(is_being_written) && poller.pause().await.is_ok() {}
-        let message = format!(
-            "revision {number} is still being written, and conflicts with a change made without kctl"
-        );
+        let message =
+            "an earlier change is still being written, and conflicts with one made without kctl";
         Fault::new(Code::CONFIG_CHANGED, message)
             .hint("run the command again; if it fails again: kctl status")
     }

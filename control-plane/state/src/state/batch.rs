@@ -198,8 +198,8 @@ pub(super) fn ensure_no_sibling_rolls_back(
         return Ok(());
     };
     Err(superseded(format!(
-        "operation {} has to roll back with {} of the same batch",
-        operation.id, other.id
+        "{} has to roll back with {}",
+        operation.plugin, other.plugin
     )))
 }
 
@@ -218,8 +218,10 @@ pub(super) fn ensure_batch_can_roll_back(
         return Ok(());
     };
     let message = format!(
-        "operation {} ({}) can no longer roll back, and operation {} belongs to the same batch",
-        other.id, other.plugin, operation.id
+        "{} can no longer roll back, and {} changes {} together with it",
+        other.plugin,
+        state.label(operation),
+        operation.plugin
     );
     let undo = SuggestedCommand::new("undo")
         .arg("--plugin")

@@ -131,7 +131,3 @@ pub fn has_room_for(
 fn reject(label: &OperationLabel, code: Code, message: String) -> Rejection {
     Rejection::new(code, message).hint(label.suggest("status"))
 }
-
-pub fn suggest_excuse(id: &OperationId, node: &str) -> String {
-    format!("kctl operation excuse {id} --node {node} -m REASON")
-}

@@ -10,9 +10,9 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
 use kctl_rollout::undo::UndoPlanner;
-use kctl_state::state::changes;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
+use kctl_state::state::{ClusterState, changes};
 
 use super::incident::{Incident, Problem};
 use super::suspect::{self, Suspect};
@@ -125,9 +125,9 @@ fn choose_from(
         let installs_faulty_release = operation.kind != OperationKind::Remove
             && incident.releases.contains(&operation.release);
         return Some(if installs_faulty_release {
-            abort(operation)
+            abort(own.state, operation)
         } else {
-            watch(operation)
+            watch(own.state, operation)
         });
     }
     for history in histories {
@@ -153,27 +153,32 @@ fn choose_for_suspect(suspect: Suspect<'_>, incident: &Incident<'_>) -> Option<F
     }
     let running = find_operation_on(history, effect.plugin);
     Some(match (effect.part, running) {
-        (ChangePart::Release(cause), Some(running)) if cause.id == running.id => abort(running),
-        (ChangePart::Release(_), Some(running)) => watch(running),
+        (ChangePart::Release(cause), Some(running)) if cause.id == running.id => {
+            abort(history.state, running)
+        }
+        (ChangePart::Release(_), Some(running)) => watch(history.state, running),
         _ => suggest_undo(history, &effect, incident),
     })
 }
 
 /// Suggests an abort, unless the operation is already ending harm, as a rollback or a rescue does.
-fn abort(operation: &Operation) -> Fix {
+fn abort(state: &ClusterState, operation: &Operation) -> Fix {
     if operation.phase == Phase::RollingBack || operation.policy.purpose == Purpose::Rescue {
-        return watch(operation);
+        return watch(state, operation);
     }
-    SuggestedCommand::new("operation abort")
-        .arg(&operation.id)
-        .into()
+    let label = state.label(operation);
+    Fix {
+        command: label.suggest_abort().into(),
+        undo: label.change.map(|id| v1::SuggestedUndo {
+            group: label.group,
+            id,
+            ..Default::default()
+        }),
+    }
 }
 
-fn watch(operation: &Operation) -> Fix {
-    SuggestedCommand::new("operation status")
-        .arg("-w")
-        .arg(&operation.id)
-        .into()
+fn watch(state: &ClusterState, operation: &Operation) -> Fix {
+    state.label(operation).suggest_watch().into()
 }
 
 /// The running operation that changes the plugin.

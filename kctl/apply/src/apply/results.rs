@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use kctl_client::options::FlowArgs;
-use kctl_client::output::{adapt_for_people, detail, print_folded, render, show_report};
+use kctl_client::output::{adapt_suggestions, detail, print_folded, render, show_report};
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::outcome::print_remainder;
 use kctl_client::progress::{read_clock, show_warnings, verdict};
@@ -283,7 +283,7 @@ impl<'a> Results<'a> {
             }
             _ => {}
         }
-        print_folded(&adapt_for_people(&render(&done.to_report(detail()))))
+        print_folded(&adapt_suggestions(&render(&done.to_report(detail()))))
     }
 
     fn print_document(self, outcome: &CommandOutcome) -> CommandOutcome {

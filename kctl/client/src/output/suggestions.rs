@@ -3,16 +3,11 @@
 //!
 //! A command that takes `--local` gets it instead of its target. A command that only makes sense in
 //! a cluster is left out together with its clause, unless that clause is all that the line says.
-//!
-//! Text for people also gets the short number of a change in place of an operation's id.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
-use kctl_protocol::proto::v1::OperationView;
-use kctl_protocol::suggestion::{SuggestedCommand, find_commands, use_change_number};
+use kctl_protocol::suggestion::{SuggestedCommand, find_commands};
 
 use crate::command_effect::CommandEffect;
 
@@ -23,27 +18,6 @@ const COLUMN_GAP: &str = "  ";
 
 /// Global like the output streams: a process runs one command.
 static IS_LOCAL: AtomicBool = AtomicBool::new(false);
-
-/// The operations that this command has seen, by id.
-static OPERATIONS: Mutex<BTreeMap<String, OperationView>> = Mutex::new(BTreeMap::new());
-
-/// Makes all further text name these operations by the numbers of their changes.
-pub fn remember_changes<'a>(views: impl IntoIterator<Item = &'a OperationView>) {
-    let mut known = OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    for view in views {
-        known.entry(view.id.clone()).or_insert_with(|| view.clone());
-    }
-}
-
-/// Like [`adapt_suggestions`], and names the remembered operations by the numbers of their changes.
-/// Scripts need the ids, so this is only for text that people read.
-pub fn adapt_for_people(text: &str) -> String {
-    let known = OPERATIONS.lock().unwrap_or_else(PoisonError::into_inner);
-    let numbered = known
-        .values()
-        .fold(text.to_owned(), |text, view| use_change_number(&text, view));
-    adapt_suggestions(&numbered)
-}
 
 /// Makes all further output suggest commands for `--local`.
 pub fn suggest_local_commands() {

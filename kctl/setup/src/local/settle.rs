@@ -125,10 +125,7 @@ async fn report_earlier_operation(client: &Client, id: &str) -> Result<(), Fault
     let latest = client.unary(OperationApi::get, request).await?;
     let what = format!("{} {}", latest.kind, latest.plugins.join(" "));
     if !progress::is_done(&latest) {
-        plain_note!(
-            "▲ {what} still waits: kctl operation status --local {}",
-            latest.id
-        );
+        note!("▲ {what} still waits: {}", latest.label().suggest("status"));
         return Ok(());
     }
 

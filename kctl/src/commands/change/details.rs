@@ -7,7 +7,7 @@
 use kctl_apply::environment::EnvValues;
 use kctl_apply::follow::mask_messages;
 use kctl_apply::inline_json::inline_json;
-use kctl_client::output::{adapt_for_people, adapt_suggestions, join_lines, remember_changes};
+use kctl_client::output::{adapt_suggestions, join_lines};
 use kctl_client::progress::description::describe;
 use kctl_client::query::fetch_config_history;
 use kctl_client::{CommandContext, CommandOutcome};
@@ -57,9 +57,7 @@ pub(super) async fn print(
         let mut progress_lines = Vec::from_iter(result.iter().flat_map(describe_result));
         for operation in step.operations.iter().flat_map(|answer| &answer.operation) {
             if plugin.is_none_or(|name| operation.plugins.iter().any(|own| own == name)) {
-                // The text then names the change's number instead of the operation's id.
-                remember_changes([operation]);
-                let text = adapt_for_people(&describe(&ctx.printer, operation));
+                let text = adapt_suggestions(&describe(&ctx.printer, operation));
                 progress_lines.extend(text.lines().map(str::to_owned));
             }
         }

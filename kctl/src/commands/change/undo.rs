@@ -8,7 +8,7 @@ use kctl_apply::environment::EnvValues;
 use kctl_apply::masking::mask_change;
 use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
-use kctl_client::output::{adapt_for_people, adapt_suggestions, detail, render};
+use kctl_client::output::{adapt_suggestions, detail, render};
 use kctl_client::progress::{read_clock, show_new_lines, show_plan, show_warnings};
 use kctl_client::request::{build_policy, choose_request_id};
 use kctl_client::{CliError, CommandContext, CommandOutcome, confirmation, note};
@@ -180,5 +180,5 @@ fn describe_success(followed: &mut Followed) -> String {
     }
     done.duration = read_clock();
     done.undo = change.suggest_undo().map(String::from);
-    adapt_for_people(&render(&done.to_report(detail())))
+    adapt_suggestions(&render(&done.to_report(detail())))
 }

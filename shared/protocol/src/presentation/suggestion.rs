@@ -174,7 +174,3 @@ impl From<SuggestedCommand> for String {
         command.to_string()
     }
 }
-
-pub fn use_change_number(text: &str, _: &crate::proto::v1::OperationView) -> String {
-    text.to_owned()
-}

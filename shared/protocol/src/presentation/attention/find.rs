@@ -162,7 +162,7 @@ fn find_operation_waits(operation: &OperationView, nodes: &[NodeView]) -> Vec<At
             &wait.message
         };
         let message = format!("{} of {plugins} waits: {why}", operation.verb());
-        let remedy = remedy::for_wait(&Code::parse(&wait.reason), &operation.id);
+        let remedy = remedy::for_wait(&Code::parse(&wait.reason), &operation.label());
         items.push(
             AttentionItem::new(Severity::Warning, Code::OPERATION_WAITING, message, remedy)
                 .with_subject(&operation.id)

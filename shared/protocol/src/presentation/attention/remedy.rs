@@ -82,12 +82,7 @@ pub fn for_failed_start(start: &FailedStartView, reason: &Code, group: &str) -> 
 }
 
 /// The fix for an operation that waits for `reason`.
-pub fn for_wait(reason: &Code, operation: &str) -> Remedy {
-    let label = OperationLabel {
-        group: String::new(),
-        plugin: operation.to_owned(),
-        change: None,
-    };
+pub fn for_wait(reason: &Code, label: &OperationLabel) -> Remedy {
     let verb = match reason {
         Code::NODE_HELD => return followed_by_nodes("kctl node unhold"),
         Code::CANARY_PAUSED | Code::WAVE_PAUSED => "promote",

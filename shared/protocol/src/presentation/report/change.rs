@@ -128,11 +128,10 @@ fn list_checks(view: &OperationView, detail: ReportDetail) -> Vec<ReportLine> {
         let text = format!("not checked: {nodes} (gone, or still starting)");
         lines.push(ReportLine::new(Mark::Gap, text));
     }
-    if detail == ReportDetail::Full {
-        if let Some(summary) = rehearsal_text::summarize(view) {
-            lines.push(ReportLine::new(Mark::Remark, summary));
-        }
-        lines.push(ReportLine::new(Mark::Remark, format!("id {}", view.id)));
+    if detail == ReportDetail::Full
+        && let Some(summary) = rehearsal_text::summarize(view)
+    {
+        lines.push(ReportLine::new(Mark::Remark, summary));
     }
     lines
 }
@@ -215,14 +214,15 @@ fn describe_configs(configs: &[ConfigChange]) -> String {
 pub fn describe_pause(view: &OperationView) -> Option<Report> {
     let mut waits = view.waiting_on.iter();
     let (finished, verb) = waits.find_map(|wait| name_pause(view, &wait.reason))?;
-    let OperationView { id, version, .. } = view;
+    let label = view.label();
+    let version = &view.version;
     let plugins = view.plugins.join(" ");
     let kind = view.verb();
     let text = format!("Paused after {finished}: {kind} {plugins} {version}");
     Some(Report {
         next: vec![
-            format!("continue: kctl operation {verb} {id}"),
-            format!("undo: kctl operation abort {id}"),
+            format!("continue: {}", label.suggest(verb)),
+            format!("undo: {}", label.suggest_abort()),
         ],
         ..Report::of_result(Mark::Paused, text)
     })

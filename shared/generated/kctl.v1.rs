@@ -11,9 +11,9 @@ pub struct ClusterView {
     /// Raised when the cluster is restored from a backup.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// The format of the answering member's version.
+    /// The features that the cluster uses. It rises when all members support a higher one. 0 from members before 0.2.0.
     #[prost(uint32, tag = "5")]
-    pub format: u32,
+    pub feature_level: u32,
     /// What a person should know about members, the authority and tokens. Known on the leader only.
     #[prost(message, repeated, tag = "6")]
     pub conditions: ::prost::alloc::vec::Vec<Condition>,
@@ -59,13 +59,12 @@ pub struct MemberView {
     /// Artifacts of the catalogue that the member lacks. Known on the leader only, for members that it reaches.
     #[prost(uint32, optional, tag = "8")]
     pub artifacts_missing: ::core::option::Option<u32>,
-    /// The member's version of kctl, and its format. Empty and 0 while it does not answer. Members of different formats are
-    /// unreachable to each other.
+    /// The member's version of kctl, and the highest feature level that it supports. Empty and 0 while it does not answer.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
     #[prost(uint32, tag = "10")]
-    pub format: u32,
-    /// The file system of its data_dir. Absent while it does not answer.
+    pub feature_level: u32,
+    /// The file system of its data_dir. Absent while it does not answer, and for members before 0.4.0.
     #[prost(message, optional, tag = "11")]
     pub disk: ::core::option::Option<DiskView>,
 }
@@ -121,6 +120,22 @@ pub struct AuditRecord {
     pub previous: ::prost::alloc::string::String,
     #[prost(string, tag = "16")]
     pub hash: ::prost::alloc::string::String,
+    /// Not covered by the hash. Absent if the record is about no change that is still kept.
+    #[prost(message, optional, tag = "17")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: ::core::option::Option<AuditedChange>,
+}
+/// The change that an audit record is about.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditedChange {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub id: u32,
+    /// For "config.set": what was written, in the words of the history.
+    #[prost(string, repeated, tag = "3")]
+    pub what: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -217,7 +232,7 @@ pub struct NodeView {
     /// Uncaught Lua errors of the releases that run, since the agent started.
     #[prost(message, repeated, tag = "18")]
     pub errors: ::prost::alloc::vec::Vec<PluginErrorView>,
-    /// Absent without encryption.
+    /// Absent without encryption, and for agents before 0.2.0.
     #[prost(message, optional, tag = "19")]
     #[serde(with = "crate::time::rfc3339", default)]
     pub certificate_expires_at: ::core::option::Option<::prost_types::Timestamp>,
@@ -233,7 +248,7 @@ pub struct NodeView {
         ::prost::alloc::string::String,
     >,
     /// The value of `plugins` that Kong runs with, and where it is set: a file, a variable or Kong's default. Only
-    /// NodeService.Get fills them.
+    /// NodeService.Get fills them. Empty for agents before 0.2.0.
     #[prost(string, tag = "22")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub plugins_setting: ::prost::alloc::string::String,
@@ -251,10 +266,10 @@ pub struct NodeView {
     #[prost(string, repeated, tag = "26")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kong_modules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the agent cannot see of requests, gravest first.
+    /// What the agent cannot see of requests, gravest first. Empty for agents before 0.4.0.
     #[prost(message, repeated, tag = "27")]
     pub blind_spots: ::prost::alloc::vec::Vec<BlindSpotView>,
-    /// The file systems of state_dir, lua_dir and Kong's prefix, each once.
+    /// The file systems of state_dir, lua_dir and Kong's prefix, each once. Empty for agents before 0.4.0.
     #[prost(message, repeated, tag = "28")]
     #[serde(default)]
     pub disks: ::prost::alloc::vec::Vec<DiskView>,
@@ -262,9 +277,6 @@ pub struct NodeView {
     #[prost(string, tag = "29")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub architecture: ::prost::alloc::string::String,
-    /// The format of its agent's version. While that differs from the members', the group takes no change but the undo of a release.
-    #[prost(uint32, tag = "30")]
-    pub format: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -480,6 +492,7 @@ pub struct Condition {
     pub facts: ::core::option::Option<ProblemFacts>,
 }
 /// Values that a problem's message names, so that no program has to parse it. Each is empty where it does not apply.
+/// Agents and members before 0.4.0 send none.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProblemFacts {
@@ -589,7 +602,7 @@ pub struct PluginView {
     /// The nodes that it was installed on by name; empty: all nodes of the group.
     #[prost(string, repeated, tag = "19")]
     pub target_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The rocks of servers that were packed with it. Empty if kctl did not record them.
+    /// The rocks of servers that were packed with it. Empty for a release that was first uploaded below feature level 4.
     #[prost(message, repeated, tag = "20")]
     pub libraries: ::prost::alloc::vec::Vec<RockOrigin>,
     /// While an upgrade runs or rolls back: the nodes on the new release, then those on the former one.
@@ -624,46 +637,6 @@ pub struct RockOrigin {
     #[prost(string, tag = "3")]
     pub server: ::prost::alloc::string::String,
 }
-/// The state that a successful operation left a plugin of a group in.
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevisionView {
-    #[prost(uint32, tag = "1")]
-    pub revision: u32,
-    /// "install", "upgrade", "remove" or "undo".
-    #[prost(string, tag = "2")]
-    pub what: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub plugin: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub group: ::prost::alloc::string::String,
-    /// For a removal: the removed version.
-    #[prost(string, tag = "5")]
-    pub version: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub digest: ::prost::alloc::string::String,
-    #[prost(string, tag = "7")]
-    pub method: ::prost::alloc::string::String,
-    #[prost(string, tag = "8")]
-    pub place: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "9")]
-    #[serde(with = "crate::time::rfc3339", default)]
-    pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    #[prost(string, tag = "10")]
-    pub operation: ::prost::alloc::string::String,
-    #[prost(string, tag = "11")]
-    pub reason: ::prost::alloc::string::String,
-    /// For an undo: the revision that it restored; else 0.
-    #[prost(uint32, tag = "12")]
-    pub undo_to: u32,
-    /// Number of configurations that the removal deleted and an undo would re-create.
-    #[prost(uint32, tag = "13")]
-    pub entities: u32,
-    /// Its release was deleted, so no undo can return to it.
-    #[prost(bool, tag = "14")]
-    #[serde(default)]
-    pub pruned: bool,
-}
 /// A release in the catalogue.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -677,7 +650,7 @@ pub struct ReleaseView {
     /// As in UploadHeader. Those of keys that a group accepts come first.
     #[prost(string, repeated, tag = "4")]
     pub signatures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Bytes of its files.
+    /// Bytes of its files. 0 from members before 0.4.0.
     #[prost(uint64, tag = "5")]
     #[serde(default)]
     pub size: u64,
@@ -776,14 +749,14 @@ pub struct OperationView {
     /// The part of `old_traffic` and `new_traffic` that is on the plugin's routes.
     #[prost(message, optional, tag = "31")]
     pub routes: ::core::option::Option<RoutesView>,
-    /// The change that it belongs to; 0 if that is not kept.
+    /// The change that it belongs to; 0 if that is not kept, and below feature level 6.
     #[prost(uint32, tag = "32")]
     #[serde(default)]
     pub change: u32,
-    /// After a rollback: the migrations that the operation ran. They stay in the database.
+    /// After a rollback: the migrations that the operation ran. They stay in the database. Empty below feature level 6.
     #[prost(message, repeated, tag = "33")]
     pub migrations_left: ::prost::alloc::vec::Vec<MigrationView>,
-    /// The parts of `checked` that a person needs. Absent after a rollback.
+    /// The parts of `checked` that a person needs. Absent below feature level 7, and after a rollback.
     #[prost(message, optional, tag = "34")]
     #[serde(default)]
     pub traffic_notes: ::core::option::Option<TrafficNotesView>,
@@ -863,7 +836,7 @@ pub struct RehearsalView {
     /// What was not rehearsed.
     #[prost(message, repeated, tag = "7")]
     pub gaps: ::prost::alloc::vec::Vec<GapView>,
-    /// Absent if lines were not measured, as for a plugin in Go.
+    /// Absent if lines were not measured: for a plugin in Go, by an older agent, or below feature level 6.
     #[prost(message, optional, tag = "8")]
     pub changed_lines: ::core::option::Option<ChangedLinesView>,
     /// The time limit ended the rehearsal, so another one may find more.
@@ -929,6 +902,7 @@ pub struct DifferenceView {
     #[prost(string, tag = "7")]
     pub message: ::prost::alloc::string::String,
     /// The invented parts on which it may depend, such as "the upstream answers 404 without a body".
+    /// Below feature level 6, they are part of `change` instead.
     #[prost(string, repeated, tag = "8")]
     #[serde(default)]
     pub assumptions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -1202,7 +1176,7 @@ pub struct NodeStepView {
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeView {
-    /// From 1 in each group.
+    /// From 1 in each group. Below feature level 6, the ids shift when kctl forgets old operations and revisions.
     #[prost(uint32, tag = "1")]
     pub id: u32,
     #[prost(string, tag = "2")]
@@ -1250,6 +1224,9 @@ pub struct ChangeView {
     #[prost(bool, tag = "17")]
     #[serde(default)]
     pub incomplete: bool,
+    /// For an undo with `to`: the change whose state it restores; else 0.
+    #[prost(uint32, tag = "18")]
+    pub returns_to: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1341,7 +1318,8 @@ pub struct DecommissionRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
-    /// Leave the plugins on the node: Kong runs and restarts with them, without kctl.
+    /// Leave the plugins on the node: Kong runs and restarts with them, without kctl. A leader before 0.2.0 ignores this field and
+    /// the next, and removes the plugins; check first that ClusterView.feature_level is at least 3.
     #[prost(bool, tag = "5")]
     pub keep_plugins: bool,
     /// Take back a decommission that is not finished. The node gets its group's plugins again.
@@ -1464,10 +1442,10 @@ pub struct RolloutPolicy {
     pub probes: ::prost::alloc::vec::Vec<Probe>,
     /// Intended effects of the release, which fail no node: "4xx" (more such answers), "slower" (requests take longer),
     /// "open" (denied requests now pass). With "rehearsal", no finding of the rehearsal stops an install, and all checks on
-    /// traffic stay on; it is invalid for a removal or an undo.
+    /// traffic stay on; it needs feature level 6, and is invalid for a removal or an undo.
     #[prost(string, repeated, tag = "13")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting.
+    /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting. From feature level 6.
     #[prost(uint64, optional, tag = "14")]
     pub max_watch_ms: ::core::option::Option<u64>,
 }
@@ -1542,10 +1520,11 @@ pub struct InstallRequest {
     #[prost(string, repeated, tag = "19")]
     pub architectures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// With `dry_run`: start an operation of the kind "rehearsal", which rehearses the upgrade on one node and installs nothing.
-    /// The release must be uploaded; if it was never installed, it leaves the catalogue afterwards.
+    /// The release must be uploaded; if it was never installed, it leaves the catalogue afterwards. A leader before 0.4.0 ignores
+    /// this field, and answers with the plan.
     #[prost(bool, tag = "20")]
     pub rehearse: bool,
-    /// Let the release drop values of configurations whose fields it lacks, as a downgrade may.
+    /// Let the release drop values of configurations whose fields it lacks, as a downgrade may. Ignored below feature level 5.
     #[prost(bool, tag = "21")]
     pub drop_values: bool,
     /// Install the release even if it lacks a migration whose teardown has run.
@@ -1647,20 +1626,6 @@ pub struct BatchAccepted {
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HistoryRequest {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub group: ::prost::alloc::string::String,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HistoryResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub revisions: ::prost::alloc::vec::Vec<RevisionView>,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasesRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -1695,7 +1660,7 @@ pub struct PruneRequest {
     #[prost(string, repeated, tag = "7")]
     pub only_digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Client-minted UUID; optional. A retry with the same id deletes nothing more, and lists the releases that the first
-    /// request deleted.
+    /// request deleted. Ignored below feature level 6.
     #[prost(string, tag = "8")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -1721,6 +1686,7 @@ pub struct NeededRelease {
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
+/// The return of one plugin to a former release, as the leader stores it in the steps of an undo.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UndoRequest {
@@ -2010,14 +1976,14 @@ pub struct StatusRequest {}
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionRequest {}
-/// Of the answering member.
+/// Of the answering member. `feature_level` is the highest one that it supports; both builds of 0.1.0 say 1.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionView {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
-    pub format: u32,
+    pub feature_level: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2464,57 +2430,6 @@ pub mod plugin_service_client {
                 .insert(GrpcMethod::new("kctl.v1.PluginService", "PreviewRemove"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// The revisions of a plugin, oldest first: one for each operation that succeeded. They are kept after the plugin is
-        /// removed.
-        pub async fn history(
-            &mut self,
-            request: impl tonic::IntoRequest<super::HistoryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::HistoryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.PluginService/History",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.PluginService", "History"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
-        /// Installs the release of an earlier revision and re-creates the configurations that the newest removal deleted.
-        pub async fn undo(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UndoRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::OperationAccepted>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.PluginService/Undo",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.PluginService", "Undo"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
         /// Pins a plugin to a version: operations to any other version are rejected until it is unpinned.
         pub async fn pin(
             &mut self,
@@ -2666,27 +2581,6 @@ pub mod plugin_service_server {
         ) -> impl Future<
             Output = std::result::Result<
                 tonic::Response<super::RemovePreview>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// The revisions of a plugin, oldest first: one for each operation that succeeded. They are kept after the plugin is
-        /// removed.
-        fn history(
-            &self,
-            request: tonic::Request<super::HistoryRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::HistoryResponse>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// Installs the release of an earlier revision and re-creates the configurations that the newest removal deleted.
-        fn undo(
-            &self,
-            request: tonic::Request<super::UndoRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::OperationAccepted>,
                 tonic::Status,
             >,
         > + Send;
@@ -3103,97 +2997,6 @@ pub mod plugin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreviewRemoveSvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/kctl.v1.PluginService/History" => {
-                    #[allow(non_camel_case_types)]
-                    struct HistorySvc<T: PluginService>(pub Arc<T>);
-                    impl<
-                        T: PluginService,
-                    > tonic::server::UnaryService<super::HistoryRequest>
-                    for HistorySvc<T> {
-                        type Response = super::HistoryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::HistoryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PluginService>::history(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = HistorySvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/kctl.v1.PluginService/Undo" => {
-                    #[allow(non_camel_case_types)]
-                    struct UndoSvc<T: PluginService>(pub Arc<T>);
-                    impl<
-                        T: PluginService,
-                    > tonic::server::UnaryService<super::UndoRequest> for UndoSvc<T> {
-                        type Response = super::OperationAccepted;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UndoRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PluginService>::undo(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UndoSvc(inner);
                         let codec = crate::wire::unary::UnaryCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7014,7 +6817,7 @@ pub struct ConfigsRequest {
     /// Manage configurations of the same plugin and scope that were created without kctl.
     #[prost(bool, tag = "6")]
     pub adopt: bool,
-    /// Changes of single values. Other fields keep what Kong has when they are written.
+    /// Changes of single values. Other fields keep what Kong has when they are written. Needs members and agents of feature level 7.
     #[prost(message, repeated, tag = "7")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub patches: ::prost::alloc::vec::Vec<ConfigPatch>,
@@ -7281,7 +7084,7 @@ pub struct ListConfigsRequest {
     /// Set `effective` for a request to this service or route by this consumer.
     #[prost(message, optional, tag = "3")]
     pub request: ::core::option::Option<ConfigScope>,
-    /// List only the configurations that have exactly the scope of `request`.
+    /// List only the configurations that have exactly the scope of `request`. Older members and agents list all.
     #[prost(bool, tag = "4")]
     pub exact_scope: bool,
 }
@@ -7385,7 +7188,7 @@ pub struct ConfigRevisionView {
     /// The revision that this one restores.
     #[prost(uint32, optional, tag = "14")]
     pub undo_to: ::core::option::Option<u32>,
-    /// The change that it belongs to; 0 if that is not kept.
+    /// The change that it belongs to; 0 if that is not kept, and below feature level 6.
     #[prost(uint32, tag = "15")]
     pub change: u32,
     #[prost(string, tag = "16")]
@@ -7400,31 +7203,10 @@ pub struct ConfigRevisionView {
     #[prost(string, repeated, tag = "19")]
     #[serde(default)]
     pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The parts of `checked` that a person needs.
+    /// The parts of `checked` that a person needs. Absent below feature level 7.
     #[prost(message, optional, tag = "20")]
     #[serde(default)]
     pub traffic_notes: ::core::option::Option<TrafficNotesView>,
-}
-#[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UndoConfigsRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    /// The revision to restore whole; 0: take back the edits of the newest.
-    #[prost(uint32, tag = "2")]
-    pub to: u32,
-    #[prost(string, tag = "3")]
-    pub request_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub reason: ::prost::alloc::string::String,
-    #[prost(bool, tag = "5")]
-    pub dry_run: bool,
-    /// As in RolloutPolicy.
-    #[prost(uint64, optional, tag = "6")]
-    pub max_watch_ms: ::core::option::Option<u64>,
-    /// As in UndoChangeRequest.
-    #[prost(bool, tag = "7")]
-    pub overwrite: bool,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7603,7 +7385,7 @@ pub mod config_service_client {
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
-        /// Changes nothing. It can take a minute.
+        /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
         pub async fn rehearse(
             &mut self,
             request: impl tonic::IntoRequest<super::RehearseConfigsRequest>,
@@ -7703,31 +7485,6 @@ pub mod config_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ConfigService", "History"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Stores an earlier revision as the newest one.
-        pub async fn undo(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UndoConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfigsAccepted>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::wire::unary::UnaryCodec;
-            let path = http::uri::PathAndQuery::from_static(
-                "/kctl.v1.ConfigService/Undo",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("kctl.v1.ConfigService", "Undo"));
-            crate::wire::unary::call(&mut self.inner, req, path, codec).await
-        }
         /// Records that the denials which the group has now are intended, so that they are no longer a problem. Kong does not change.
         pub async fn accept(
             &mut self,
@@ -7790,7 +7547,7 @@ pub mod config_service_server {
             >,
         > + Send;
         /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
-        /// Changes nothing. It can take a minute.
+        /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
         fn rehearse(
             &self,
             request: tonic::Request<super::RehearseConfigsRequest>,
@@ -7827,16 +7584,6 @@ pub mod config_service_server {
         ) -> impl Future<
             Output = std::result::Result<
                 tonic::Response<super::ConfigHistoryResponse>,
-                tonic::Status,
-            >,
-        > + Send;
-        /// Stores an earlier revision as the newest one.
-        fn undo(
-            &self,
-            request: tonic::Request<super::UndoConfigsRequest>,
-        ) -> impl Future<
-            Output = std::result::Result<
-                tonic::Response<super::ConfigsAccepted>,
                 tonic::Status,
             >,
         > + Send;
@@ -8205,52 +7952,6 @@ pub mod config_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/kctl.v1.ConfigService/Undo" => {
-                    #[allow(non_camel_case_types)]
-                    struct UndoSvc<T: ConfigService>(pub Arc<T>);
-                    impl<
-                        T: ConfigService,
-                    > tonic::server::UnaryService<super::UndoConfigsRequest>
-                    for UndoSvc<T> {
-                        type Response = super::ConfigsAccepted;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UndoConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ConfigService>::undo(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UndoSvc(inner);
-                        let codec = crate::wire::unary::UnaryCodec;
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = crate::wire::unary::serve(&mut grpc, method, req)
-                            .await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
                 "/kctl.v1.ConfigService/Accept" => {
                     #[allow(non_camel_case_types)]
                     struct AcceptSvc<T: ConfigService>(pub Arc<T>);
@@ -8393,7 +8094,7 @@ pub struct ChangeStepDetails {
     /// Start and Undo answer with plans, as the dry run of an install or a removal does.
     #[prost(message, repeated, tag = "1")]
     pub operations: ::prost::alloc::vec::Vec<OperationAccepted>,
-    /// All values are masked if kctl did not record which are secret.
+    /// A revision from before feature level 6 has all values masked, because kctl does not know which are secret.
     #[prost(message, repeated, tag = "2")]
     pub configs: ::prost::alloc::vec::Vec<ConfigChange>,
 }
@@ -8427,6 +8128,7 @@ pub struct ChangeStepRequest {
     pub configs: ::core::option::Option<ConfigStepRequest>,
     #[prost(message, repeated, tag = "3")]
     pub removals: ::prost::alloc::vec::Vec<RemoveRequest>,
+    /// Only the leader sets this, in the steps of an undo.
     #[prost(message, repeated, tag = "4")]
     pub undos: ::prost::alloc::vec::Vec<UndoRequest>,
 }
@@ -8458,6 +8160,9 @@ pub struct ConfigStepRequest {
     /// Set by the leader in the steps of an undo; as in UndoChangeRequest.
     #[prost(bool, tag = "9")]
     pub overwrite: bool,
+    /// Set by the leader in an undo with `to`: the revision to restore. 0 is the time before the first.
+    #[prost(uint32, optional, tag = "10")]
+    pub to_revision: ::core::option::Option<u32>,
 }
 /// A field whose changes a plan cannot foresee, because an install changes it in the plugin's schema.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -8470,13 +8175,13 @@ pub struct UnplannedField {
     pub path: ::prost::alloc::string::String,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UndoChangeRequest {
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub group: ::prost::alloc::string::String,
-    /// 0: the newest change.
+    /// 0: the newest change; with `plugins`, the newest that touched one of them.
     #[prost(uint32, tag = "3")]
     pub id: u32,
     /// Take back only what the change did to these plugins; empty: all.
@@ -8486,23 +8191,34 @@ pub struct UndoChangeRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "6")]
     pub dry_run: bool,
-    /// As in UndoRequest.
+    /// Go back even if a former release rejects configurations that its plugin has in Kong.
     #[prost(bool, tag = "7")]
     pub force_config: bool,
+    /// As in InstallRequest.
     #[prost(bool, tag = "8")]
     pub force_migrations: bool,
     /// As in RemoveRequest, for the undo of a first install.
     #[prost(bool, tag = "9")]
     pub configs_gone: bool,
-    /// As in RolloutPolicy.
+    /// As in RolloutPolicy; `policy` overrides it.
     #[prost(uint64, optional, tag = "10")]
     pub max_watch_ms: ::core::option::Option<u64>,
-    /// Take the change back even where later changes or other tools have set other values or releases.
+    /// Take the change back even where later changes or other tools have set other values or releases. Needs feature level 7.
     #[prost(bool, tag = "11")]
     pub overwrite: bool,
     /// Fail with CONSENT_REQUIRED rather than delete configurations that kctl has not created, unless the undo is a rescue.
     #[prost(bool, tag = "12")]
     pub spare_foreign_configs: bool,
+    /// Instead of `id`: return to the state after this change. That takes all later changes back, and overwrites what other
+    /// tools have set in the configurations of their plugins.
+    #[prost(uint32, tag = "13")]
+    pub to: u32,
+    /// For the installs and removals of the undo. Its checks on traffic also apply to configurations.
+    #[prost(message, optional, tag = "14")]
+    pub policy: ::core::option::Option<RolloutPolicy>,
+    /// Bring a removed plugin back on all nodes of the group, instead of those that had it.
+    #[prost(bool, tag = "15")]
+    pub all_nodes: bool,
 }
 /// Generated client implementations.
 pub mod change_service_client {
@@ -8643,7 +8359,7 @@ pub mod change_service_client {
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.ChangeService", "Get"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Begins a change of several steps. The leader starts each step after the former has succeeded.
+        /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
         pub async fn start(
             &mut self,
             request: impl tonic::IntoRequest<super::StartChangeRequest>,
@@ -8665,7 +8381,7 @@ pub mod change_service_client {
                 .insert(GrpcMethod::new("kctl.v1.ChangeService", "Start"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Begins a change that takes another one back and keeps later ones.
+        /// Begins a change that takes another one back and keeps later ones, or that returns to the state after an earlier one.
         pub async fn undo(
             &mut self,
             request: impl tonic::IntoRequest<super::UndoChangeRequest>,
@@ -8722,7 +8438,7 @@ pub mod change_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Begins a change of several steps. The leader starts each step after the former has succeeded.
+        /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
         fn start(
             &self,
             request: tonic::Request<super::StartChangeRequest>,
@@ -8732,7 +8448,7 @@ pub mod change_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Begins a change that takes another one back and keeps later ones.
+        /// Begins a change that takes another one back and keeps later ones, or that returns to the state after an earlier one.
         fn undo(
             &self,
             request: tonic::Request<super::UndoChangeRequest>,
@@ -9201,7 +8917,7 @@ pub struct RotateAuthorityRequest {
     /// one. Nodes that are away need a join token afterwards.
     #[prost(bool, tag = "3")]
     pub force: bool,
-    /// PEM: your own next authority with those up to the root, and its key. Empty: the cluster creates one.
+    /// PEM: your own next authority with those up to the root, and its key. Empty: the cluster creates one. Needs feature level 3.
     #[prost(string, tag = "4")]
     pub certificate: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]

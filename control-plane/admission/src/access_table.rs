@@ -123,9 +123,7 @@ pub const TABLE: &[AccessRule] = &[
     viewer("kctl.v1.PluginService/List"),
     viewer("kctl.v1.PluginService/Get"),
     viewer("kctl.v1.PluginService/PreviewRemove"),
-    viewer("kctl.v1.PluginService/History"),
     viewer("kctl.v1.PluginService/Releases"),
-    operator("kctl.v1.PluginService/Undo"),
     operator("kctl.v1.PluginService/Pin"),
     operator("kctl.v1.PluginService/Prune"),
     viewer("kctl.v1.OperationService/Get"),
@@ -172,7 +170,6 @@ pub const TABLE: &[AccessRule] = &[
     // The handler shows secret values only to operators.
     viewer("kctl.v1.ConfigService/List"),
     viewer("kctl.v1.ConfigService/History"),
-    operator("kctl.v1.ConfigService/Undo"),
     operator("kctl.v1.ConfigService/Accept"),
     viewer("kctl.v1.ChangeService/List"),
     viewer("kctl.v1.ChangeService/Get"),
@@ -226,8 +223,6 @@ pub const TABLE: &[AccessRule] = &[
     viewer("GET /plugins").and_browsers(),
     viewer("GET /plugins/{name}").and_browsers(),
     viewer("GET /plugins/{name}/diff").and_browsers(),
-    viewer("GET /operations").and_browsers(),
-    viewer("GET /operations/{id}").and_browsers(),
     viewer("GET /groups").and_browsers(),
     viewer("GET /audit").and_browsers(),
     viewer("GET /codes/{name}").and_browsers(),
@@ -241,7 +236,6 @@ pub const TABLE: &[AccessRule] = &[
     viewer("GET /api/v1/nodes/{id}"),
     viewer("GET /api/v1/plugins"),
     viewer("GET /api/v1/plugins/{name}"),
-    viewer("GET /api/v1/plugins/{name}/history"),
     viewer("GET /api/v1/operations").and_browsers(),
     viewer("GET /api/v1/operations/{id}"),
     viewer("GET /api/v1/audit"),
@@ -254,8 +248,6 @@ pub const TABLE: &[AccessRule] = &[
     open("POST /logout"),
     // The dashboard's buttons: a preview, then the change. The caller must also satisfy the rule
     // of the gRPC method behind the button.
-    operator("GET /operations/{id}/{verb}").and_browsers(),
-    operator("POST /operations/{id}/{verb}").and_browsers(),
     operator("GET /history/{id}/{verb}").and_browsers(),
     operator("POST /history/{id}/{verb}").and_browsers(),
     operator("GET /nodes/{id}/{verb}").and_browsers(),

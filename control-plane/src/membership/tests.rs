@@ -103,3 +103,47 @@ fn a_learner_is_promoted_only_with_log_and_artifacts() {
     cluster.reports.insert(4, report);
     assert_eq!(next_change(cluster.view()), promotion);
 }
+
+#[test]
+fn a_leaving_leader_hands_over_first() {
+    let mut cluster = Cluster::new();
+    cluster.wanted.insert(1, member(MemberState::Leaving));
+    assert_eq!(
+        next_change(cluster.view()),
+        Some(MembershipChange::HandOver(3)),
+        "the one with the longest log"
+    );
+    cluster.actual.insert(3, unreachable_voter(903));
+    assert_eq!(
+        next_change(cluster.view()),
+        Some(MembershipChange::HandOver(2)),
+        "a reachable one"
+    );
+    cluster.wanted.insert(2, member(MemberState::Leaving));
+    assert_eq!(
+        next_change(cluster.view()),
+        Some(MembershipChange::TakeOut(2))
+    );
+    cluster.actual.remove(&2);
+    assert_eq!(next_change(cluster.view()), None, "no member can take over");
+}
+
+#[test]
+fn a_removal_that_leaves_no_reachable_majority_is_rejected() {
+    let mut cluster = Cluster::new();
+    assert!(ensure_quorum_without(cluster.view(), 2).is_ok());
+    cluster.actual.insert(3, unreachable_voter(0));
+    assert_eq!(
+        ensure_quorum_without(cluster.view(), 2).unwrap_err().code,
+        Code::MEMBER_QUORUM
+    );
+    assert!(
+        ensure_quorum_without(cluster.view(), 3).is_ok(),
+        "the unreachable member may be removed"
+    );
+    cluster.wanted.insert(3, member(MemberState::Leaving));
+    assert!(
+        ensure_quorum_without(cluster.view(), 2).is_ok(),
+        "the only voter left reaches itself"
+    );
+}

@@ -15,7 +15,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{
     AuditRequest, AuditResponse, ChangeStepView, ChangeView, ClusterView, Condition, ErrorView,
     MemberView, NodePluginView, NodeStepView, NodeView, OperationView, PluginView,
-    ReleaseChangeView, RevisionView, StatusView, StepView, WaitingOn,
+    ReleaseChangeView, StatusView, StepView, WaitingOn,
 };
 use kctl_protocol::time::Timestamp;
 use kctl_storage::artifacts::CachedArtifact;
@@ -121,19 +121,6 @@ impl MemberReads for FakeMember {
         Some(ended_operation()).filter(|o| o.id == id)
     }
 
-    fn history(&self, group: Option<&str>, name: &str) -> Vec<RevisionView> {
-        let revision = RevisionView {
-            revision: 1,
-            plugin: name.into(),
-            ..RevisionView::default()
-        };
-        if group.is_none_or(|g| g == "default") && name == "rate-guard" {
-            vec![revision]
-        } else {
-            Vec::new()
-        }
-    }
-
     fn changes(&self, group: &str) -> Vec<ChangeView> {
         [change()]
             .into_iter()
@@ -216,6 +203,7 @@ fn ended_operation() -> OperationView {
     };
     OperationView {
         id: "op-ended".into(),
+        change: 7,
         kind: "install".into(),
         plugins: vec!["broken".into()],
         version: "0.0.1".into(),
@@ -274,6 +262,7 @@ pub fn view() -> StatusView {
         }],
         operations: vec![OperationView {
             id: "op-1".into(),
+            change: 7,
             kind: "install".into(),
             plugins: vec!["rate-guard".into()],
             version: "1.2.0".into(),

@@ -20,7 +20,7 @@ use crate::query::{all_nodes, all_plugins, fetch_operations, get_cluster, list_r
 use crate::{CommandContext, complete, note};
 
 /// How many operations are searched for ids and for the names of removed plugins, which
-/// `plugin undo` takes too.
+/// `--plugin` takes too.
 const RECENT_OPERATIONS: u32 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,10 +197,7 @@ async fn fetch_names(ctx: &CommandContext, kind: NameKind) -> Result<Vec<String>
         }
         NameKind::Operation => {
             let recent = fetch_recent_operations(ctx).await?;
-            recent
-                .into_iter()
-                .flat_map(|view| view.plugins.into_iter().chain([view.id]))
-                .collect()
+            recent.into_iter().flat_map(|view| view.plugins).collect()
         }
         NameKind::Token => {
             let list = client

@@ -9,4 +9,4 @@ mod details;
 mod follow;
 mod plan;
 mod releases;
-pub mod text;
+mod text;

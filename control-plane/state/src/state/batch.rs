@@ -196,8 +196,8 @@ pub(super) fn ensure_no_sibling_rolls_back(
         return Ok(());
     };
     Err(superseded(format!(
-        "operation {} has to roll back with {} of the same batch",
-        operation.id, other.id
+        "{} has to roll back with {}",
+        operation.plugin, other.plugin
     )))
 }
 
@@ -216,12 +216,14 @@ pub(super) fn ensure_batch_can_roll_back(
         return Ok(());
     };
     let message = format!(
-        "operation {} ({}) can no longer roll back, and operation {} belongs to the same batch",
-        other.id, other.plugin, operation.id
+        "{} can no longer roll back, and {} changes {} together with it",
+        other.plugin,
+        state.label(operation),
+        operation.plugin
     );
-    let undo = SuggestedCommand::new("plugin undo")
+    let undo = SuggestedCommand::new("undo")
+        .arg("--plugin")
         .arg(&operation.plugin)
-        .all_nodes()
         .group(&operation.group);
     let hint = format!("let them end, then {undo}");
     Err(Rejection::new(Code::PAST_POINT_OF_NO_RETURN, message).hint(hint))

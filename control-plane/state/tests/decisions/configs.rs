@@ -85,6 +85,7 @@ impl Cluster {
                 has_admin_api: true,
                 datastore: "db".into(),
                 propagation_ms: 0,
+                other_format: None,
             };
             let nonce = n.to_string();
             let register = Command::RegisterNode {

@@ -259,7 +259,15 @@ fn a_forgotten_change_or_a_pruned_release_gets_another_command() {
         .unwrap()
         .changes
         .clear();
-    assert_eq!(find_fix(&world), "kctl plugin undo golden --all-nodes");
+    assert_eq!(find_fix(&world), "kctl undo --plugin golden");
+    let request = UndoChangeRequest {
+        request_id: "00000000-0000-4000-8000-0000000000fe".into(),
+        group: group().to_string(),
+        plugins: vec!["golden".into()],
+        ..UndoChangeRequest::default()
+    };
+    let plan = kctl_admission::change::plan_undo(world.sources(), &request).unwrap();
+    kctl_admission::undo(world.sources(), &plan.requests[0].undos[0]).unwrap();
 
     world.state = state;
     let former = world.history()[0].release;

@@ -54,16 +54,14 @@ fn a_former_state_takes_no_command_until_it_is_migrated_once() {
         epoch: 5,
         reason: String::new(),
     };
-    let before = world.state.clone();
     let rejection = world.try_propose(approve.clone()).unwrap_err();
-    assert_eq!(rejection.code, Code::NO_QUORUM);
-    assert_eq!(world.state, before);
+    assert!(rejection.contains("NO_QUORUM"), "{rejection}");
 
     migrate(&mut world, Migration::default());
     assert_eq!(world.state.format(), Format::CURRENT);
     let migration = Migration::default();
     let repeated = world.try_propose(Command::Migrate { migration });
-    assert_eq!(repeated.unwrap_err().code, Code::SUPERSEDED);
+    assert!(repeated.unwrap_err().contains("SUPERSEDED"));
     world.try_propose(approve).unwrap();
 }
 

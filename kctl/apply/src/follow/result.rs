@@ -55,7 +55,7 @@ impl RevisionResult {
     pub fn add_to(&self, done: &mut Achievement) {
         let mut view = self.to_view();
         if view.checked.is_empty() && self.newest.number != view.number {
-            view.checked = "not checked (a newer revision came during the watch)".to_owned();
+            view.checked = "not checked (a newer change came during the watch)".to_owned();
         }
         // The agent may have skipped this revision and written a newer one that includes its edits.
         // So take the configurations that Kong rejected from the newest revision.

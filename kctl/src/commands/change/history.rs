@@ -108,9 +108,7 @@ fn build_entry(change: &ChangeView, problems: &[AttentionView], wide: bool) -> T
         or_dash(&change.author),
         outcome,
     ];
-    // An undo begins with its summary, "undo of change N".
-    let is_undo = change.undoes != 0;
-    let mut what = Vec::from_iter(is_undo.then(|| summarize(change)));
+    let mut what = Vec::from_iter(change.describe_undo());
     what.extend(change.lines().cloned());
     build_rows(&cells, what, &change.reason, wide)
 }

@@ -152,7 +152,7 @@ fn an_upgrade_under_traffic_reloads_nothing_and_keeps_every_write_and_paused_cha
     );
     assert_eq!(cluster.loaded_versions("undone"), [None, None]);
     cluster.install(&source).ok();
-    assert_eq!(traffic.take_errors(), []);
+    assert!(traffic.take_errors().is_empty());
     assert!(
         upgrade
             .new_processes

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use kctl_protocol::audit::AuditSubject;
+use kctl_protocol::audit::{AuditEntry, AuditSubject};
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
@@ -385,7 +385,7 @@ pub(super) fn describe_command(command: &Command) -> AuditDraft {
         } => AuditDraft::new(
             "config.watched",
             group_subject(group),
-            format!("revision {revision}: {}", describe_watch(outcome)),
+            describe_watch_of(*revision, outcome),
         ),
         Command::AcceptDenials {
             group,
@@ -431,6 +431,16 @@ pub(super) fn describe_command(command: &Command) -> AuditDraft {
         )
         .with_reason(reason),
     }
+}
+
+fn describe_watch_of(revision: u32, outcome: &WatchOutcome) -> String {
+    format!("revision {revision}: {}", describe_watch(outcome))
+}
+
+/// If `record` is the one that the revision's watch ended with, returns the result of that watch.
+pub fn restate_watch(record: &AuditEntry, revision: &ConfigRevision) -> Option<String> {
+    let outcome = revision.outcome()?;
+    (*record.detail == describe_watch_of(revision.number, outcome)).then(|| describe_watch(outcome))
 }
 
 /// The result of watching the traffic after a change of configurations: the code of the worst

@@ -53,9 +53,8 @@ impl World {
     /// Has upgrades rehearsed from now on, with this result on any node.
     pub fn rehearse_with(&mut self, report: &RehearsalReport) {
         self.rehearses = true;
-        for (node, agent) in &mut self.agents {
+        for agent in self.agents.values_mut() {
             agent.finds = report.clone();
-            if let Some(report) = self.fleet.reports.get_mut(node) {}
         }
     }
 

@@ -166,7 +166,7 @@ fn find_operation_waits(operation: &OperationView, nodes: &[NodeView]) -> Vec<At
             &wait.message
         };
         let message = format!("{} of {plugins} waits: {why}", operation.verb());
-        let remedy = remedy::for_wait(&Code::parse(&wait.reason), &operation.id);
+        let remedy = remedy::for_wait(&Code::parse(&wait.reason), &operation.label());
         items.push(
             AttentionItem::new(Severity::Warning, Code::OPERATION_WAITING, message, remedy)
                 .with_subject(&operation.id)
@@ -190,7 +190,7 @@ fn find_config_wait(group: &GroupView, nodes: &[NodeView]) -> Option<AttentionIt
         Code::NODE_HELD => format!("kctl node unhold {}", waiting.node),
         reason => format!(
             "kctl explain {reason}; follow it: {}",
-            SuggestedCommand::new("config history").group(&group.name)
+            SuggestedCommand::new("history").group(&group.name)
         ),
     };
     let item = AttentionItem::new(Severity::Warning, Code::CONFIG_WAITING, message, remedy);

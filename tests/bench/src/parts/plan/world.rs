@@ -88,6 +88,7 @@ fn register_node(number: usize) -> Command {
             has_admin_api: true,
             datastore: "d".repeat(64),
             propagation_ms: 5_000,
+            other_format: None,
         },
     }
 }

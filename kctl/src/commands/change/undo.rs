@@ -40,7 +40,7 @@ pub(crate) async fn run(ctx: &CommandContext, args: UndoArgs) -> CommandOutcome 
         force_migrations: args.force_migrations,
         configs_gone: args.configs_gone,
         all_nodes: args.all_nodes,
-        policy: Some(build_policy(ctx, &args.rollout).await?),
+        policy: Some(build_policy(&args.rollout)),
         // `policy` has this limit.
         max_watch_ms: None,
         overwrite: args.overwrite,

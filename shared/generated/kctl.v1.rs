@@ -11,9 +11,9 @@ pub struct ClusterView {
     /// Raised when the cluster is restored from a backup.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// The features that the cluster uses. It rises when all members support a higher one. 0 from members before 0.2.0.
+    /// The format of the answering member's version.
     #[prost(uint32, tag = "5")]
-    pub feature_level: u32,
+    pub format: u32,
     /// What a person should know about members, the authority and tokens. Known on the leader only.
     #[prost(message, repeated, tag = "6")]
     pub conditions: ::prost::alloc::vec::Vec<Condition>,
@@ -59,12 +59,13 @@ pub struct MemberView {
     /// Artifacts of the catalogue that the member lacks. Known on the leader only, for members that it reaches.
     #[prost(uint32, optional, tag = "8")]
     pub artifacts_missing: ::core::option::Option<u32>,
-    /// The member's version of kctl, and the highest feature level that it supports. Empty and 0 while it does not answer.
+    /// The member's version of kctl, and its format. Empty and 0 while it does not answer. Members of different formats are
+    /// unreachable to each other.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
     #[prost(uint32, tag = "10")]
-    pub feature_level: u32,
-    /// The file system of its data_dir. Absent while it does not answer, and for members before 0.4.0.
+    pub format: u32,
+    /// The file system of its data_dir. Absent while it does not answer.
     #[prost(message, optional, tag = "11")]
     pub disk: ::core::option::Option<DiskView>,
 }
@@ -232,7 +233,7 @@ pub struct NodeView {
     /// Uncaught Lua errors of the releases that run, since the agent started.
     #[prost(message, repeated, tag = "18")]
     pub errors: ::prost::alloc::vec::Vec<PluginErrorView>,
-    /// Absent without encryption, and for agents before 0.2.0.
+    /// Absent without encryption.
     #[prost(message, optional, tag = "19")]
     #[serde(with = "crate::time::rfc3339", default)]
     pub certificate_expires_at: ::core::option::Option<::prost_types::Timestamp>,
@@ -248,7 +249,7 @@ pub struct NodeView {
         ::prost::alloc::string::String,
     >,
     /// The value of `plugins` that Kong runs with, and where it is set: a file, a variable or Kong's default. Only
-    /// NodeService.Get fills them. Empty for agents before 0.2.0.
+    /// NodeService.Get fills them.
     #[prost(string, tag = "22")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub plugins_setting: ::prost::alloc::string::String,
@@ -266,10 +267,10 @@ pub struct NodeView {
     #[prost(string, repeated, tag = "26")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kong_modules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the agent cannot see of requests, gravest first. Empty for agents before 0.4.0.
+    /// What the agent cannot see of requests, gravest first.
     #[prost(message, repeated, tag = "27")]
     pub blind_spots: ::prost::alloc::vec::Vec<BlindSpotView>,
-    /// The file systems of state_dir, lua_dir and Kong's prefix, each once. Empty for agents before 0.4.0.
+    /// The file systems of state_dir, lua_dir and Kong's prefix, each once.
     #[prost(message, repeated, tag = "28")]
     #[serde(default)]
     pub disks: ::prost::alloc::vec::Vec<DiskView>,
@@ -277,6 +278,9 @@ pub struct NodeView {
     #[prost(string, tag = "29")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub architecture: ::prost::alloc::string::String,
+    /// The format of its agent's version. While that differs from the members', the group takes no change but the undo of a release.
+    #[prost(uint32, tag = "30")]
+    pub format: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -492,7 +496,6 @@ pub struct Condition {
     pub facts: ::core::option::Option<ProblemFacts>,
 }
 /// Values that a problem's message names, so that no program has to parse it. Each is empty where it does not apply.
-/// Agents and members before 0.4.0 send none.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProblemFacts {
@@ -602,7 +605,7 @@ pub struct PluginView {
     /// The nodes that it was installed on by name; empty: all nodes of the group.
     #[prost(string, repeated, tag = "19")]
     pub target_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The rocks of servers that were packed with it. Empty for a release that was first uploaded below feature level 4.
+    /// The rocks of servers that were packed with it. Empty if kctl did not record them.
     #[prost(message, repeated, tag = "20")]
     pub libraries: ::prost::alloc::vec::Vec<RockOrigin>,
     /// While an upgrade runs or rolls back: the nodes on the new release, then those on the former one.
@@ -650,7 +653,7 @@ pub struct ReleaseView {
     /// As in UploadHeader. Those of keys that a group accepts come first.
     #[prost(string, repeated, tag = "4")]
     pub signatures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Bytes of its files. 0 from members before 0.4.0.
+    /// Bytes of its files.
     #[prost(uint64, tag = "5")]
     #[serde(default)]
     pub size: u64,
@@ -749,14 +752,14 @@ pub struct OperationView {
     /// The part of `old_traffic` and `new_traffic` that is on the plugin's routes.
     #[prost(message, optional, tag = "31")]
     pub routes: ::core::option::Option<RoutesView>,
-    /// The change that it belongs to; 0 if that is not kept, and below feature level 6.
+    /// The change that it belongs to; 0 if that is not kept.
     #[prost(uint32, tag = "32")]
     #[serde(default)]
     pub change: u32,
-    /// After a rollback: the migrations that the operation ran. They stay in the database. Empty below feature level 6.
+    /// After a rollback: the migrations that the operation ran. They stay in the database.
     #[prost(message, repeated, tag = "33")]
     pub migrations_left: ::prost::alloc::vec::Vec<MigrationView>,
-    /// The parts of `checked` that a person needs. Absent below feature level 7, and after a rollback.
+    /// The parts of `checked` that a person needs. Absent after a rollback.
     #[prost(message, optional, tag = "34")]
     #[serde(default)]
     pub traffic_notes: ::core::option::Option<TrafficNotesView>,
@@ -836,7 +839,7 @@ pub struct RehearsalView {
     /// What was not rehearsed.
     #[prost(message, repeated, tag = "7")]
     pub gaps: ::prost::alloc::vec::Vec<GapView>,
-    /// Absent if lines were not measured: for a plugin in Go, by an older agent, or below feature level 6.
+    /// Absent if lines were not measured, as for a plugin in Go.
     #[prost(message, optional, tag = "8")]
     pub changed_lines: ::core::option::Option<ChangedLinesView>,
     /// The time limit ended the rehearsal, so another one may find more.
@@ -902,7 +905,6 @@ pub struct DifferenceView {
     #[prost(string, tag = "7")]
     pub message: ::prost::alloc::string::String,
     /// The invented parts on which it may depend, such as "the upstream answers 404 without a body".
-    /// Below feature level 6, they are part of `change` instead.
     #[prost(string, repeated, tag = "8")]
     #[serde(default)]
     pub assumptions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -1176,7 +1178,7 @@ pub struct NodeStepView {
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeView {
-    /// From 1 in each group. Below feature level 6, the ids shift when kctl forgets old operations and revisions.
+    /// From 1 in each group.
     #[prost(uint32, tag = "1")]
     pub id: u32,
     #[prost(string, tag = "2")]
@@ -1318,8 +1320,7 @@ pub struct DecommissionRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
-    /// Leave the plugins on the node: Kong runs and restarts with them, without kctl. A leader before 0.2.0 ignores this field and
-    /// the next, and removes the plugins; check first that ClusterView.feature_level is at least 3.
+    /// Leave the plugins on the node: Kong runs and restarts with them, without kctl.
     #[prost(bool, tag = "5")]
     pub keep_plugins: bool,
     /// Take back a decommission that is not finished. The node gets its group's plugins again.
@@ -1442,10 +1443,10 @@ pub struct RolloutPolicy {
     pub probes: ::prost::alloc::vec::Vec<Probe>,
     /// Intended effects of the release, which fail no node: "4xx" (more such answers), "slower" (requests take longer),
     /// "open" (denied requests now pass). With "rehearsal", no finding of the rehearsal stops an install, and all checks on
-    /// traffic stay on; it needs feature level 6, and is invalid for a removal or an undo.
+    /// traffic stay on; it is invalid for a removal or an undo.
     #[prost(string, repeated, tag = "13")]
     pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting. From feature level 6.
+    /// Limits each wait for traffic; at most 10 minutes. Absent: the group's setting.
     #[prost(uint64, optional, tag = "14")]
     pub max_watch_ms: ::core::option::Option<u64>,
 }
@@ -1520,11 +1521,10 @@ pub struct InstallRequest {
     #[prost(string, repeated, tag = "19")]
     pub architectures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// With `dry_run`: start an operation of the kind "rehearsal", which rehearses the upgrade on one node and installs nothing.
-    /// The release must be uploaded; if it was never installed, it leaves the catalogue afterwards. A leader before 0.4.0 ignores
-    /// this field, and answers with the plan.
+    /// The release must be uploaded; if it was never installed, it leaves the catalogue afterwards.
     #[prost(bool, tag = "20")]
     pub rehearse: bool,
-    /// Let the release drop values of configurations whose fields it lacks, as a downgrade may. Ignored below feature level 5.
+    /// Let the release drop values of configurations whose fields it lacks, as a downgrade may.
     #[prost(bool, tag = "21")]
     pub drop_values: bool,
     /// Install the release even if it lacks a migration whose teardown has run.
@@ -1660,7 +1660,7 @@ pub struct PruneRequest {
     #[prost(string, repeated, tag = "7")]
     pub only_digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Client-minted UUID; optional. A retry with the same id deletes nothing more, and lists the releases that the first
-    /// request deleted. Ignored below feature level 6.
+    /// request deleted.
     #[prost(string, tag = "8")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -1976,14 +1976,14 @@ pub struct StatusRequest {}
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionRequest {}
-/// Of the answering member. `feature_level` is the highest one that it supports; both builds of 0.1.0 say 1.
+/// Of the answering member.
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionView {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
-    pub feature_level: u32,
+    pub format: u32,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6817,7 +6817,7 @@ pub struct ConfigsRequest {
     /// Manage configurations of the same plugin and scope that were created without kctl.
     #[prost(bool, tag = "6")]
     pub adopt: bool,
-    /// Changes of single values. Other fields keep what Kong has when they are written. Needs members and agents of feature level 7.
+    /// Changes of single values. Other fields keep what Kong has when they are written.
     #[prost(message, repeated, tag = "7")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub patches: ::prost::alloc::vec::Vec<ConfigPatch>,
@@ -7084,7 +7084,7 @@ pub struct ListConfigsRequest {
     /// Set `effective` for a request to this service or route by this consumer.
     #[prost(message, optional, tag = "3")]
     pub request: ::core::option::Option<ConfigScope>,
-    /// List only the configurations that have exactly the scope of `request`. Older members and agents list all.
+    /// List only the configurations that have exactly the scope of `request`.
     #[prost(bool, tag = "4")]
     pub exact_scope: bool,
 }
@@ -7188,7 +7188,7 @@ pub struct ConfigRevisionView {
     /// The revision that this one restores.
     #[prost(uint32, optional, tag = "14")]
     pub undo_to: ::core::option::Option<u32>,
-    /// The change that it belongs to; 0 if that is not kept, and below feature level 6.
+    /// The change that it belongs to; 0 if that is not kept.
     #[prost(uint32, tag = "15")]
     pub change: u32,
     #[prost(string, tag = "16")]
@@ -7203,7 +7203,7 @@ pub struct ConfigRevisionView {
     #[prost(string, repeated, tag = "19")]
     #[serde(default)]
     pub kept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The parts of `checked` that a person needs. Absent below feature level 7.
+    /// The parts of `checked` that a person needs.
     #[prost(message, optional, tag = "20")]
     #[serde(default)]
     pub traffic_notes: ::core::option::Option<TrafficNotesView>,
@@ -7385,7 +7385,7 @@ pub mod config_service_client {
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
-        /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
+        /// Changes nothing. It can take a minute.
         pub async fn rehearse(
             &mut self,
             request: impl tonic::IntoRequest<super::RehearseConfigsRequest>,
@@ -7547,7 +7547,7 @@ pub mod config_service_server {
             >,
         > + Send;
         /// Like Forecast, and one node sends the same requests through today's gateway and the changed one, in temporary Kongs.
-        /// Changes nothing. It can take a minute. Members before feature level 6 lack this method.
+        /// Changes nothing. It can take a minute.
         fn rehearse(
             &self,
             request: tonic::Request<super::RehearseConfigsRequest>,
@@ -8094,7 +8094,7 @@ pub struct ChangeStepDetails {
     /// Start and Undo answer with plans, as the dry run of an install or a removal does.
     #[prost(message, repeated, tag = "1")]
     pub operations: ::prost::alloc::vec::Vec<OperationAccepted>,
-    /// A revision from before feature level 6 has all values masked, because kctl does not know which are secret.
+    /// All values are masked if kctl did not record which are secret.
     #[prost(message, repeated, tag = "2")]
     pub configs: ::prost::alloc::vec::Vec<ConfigChange>,
 }
@@ -8203,7 +8203,7 @@ pub struct UndoChangeRequest {
     /// As in RolloutPolicy; `policy` overrides it.
     #[prost(uint64, optional, tag = "10")]
     pub max_watch_ms: ::core::option::Option<u64>,
-    /// Take the change back even where later changes or other tools have set other values or releases. Needs feature level 7.
+    /// Take the change back even where later changes or other tools have set other values or releases.
     #[prost(bool, tag = "11")]
     pub overwrite: bool,
     /// Fail with CONSENT_REQUIRED rather than delete configurations that kctl has not created, unless the undo is a rescue.
@@ -8359,7 +8359,7 @@ pub mod change_service_client {
             req.extensions_mut().insert(GrpcMethod::new("kctl.v1.ChangeService", "Get"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
+        /// Begins a change of several steps. The leader starts each step after the former has succeeded.
         pub async fn start(
             &mut self,
             request: impl tonic::IntoRequest<super::StartChangeRequest>,
@@ -8438,7 +8438,7 @@ pub mod change_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Begins a change of several steps. The leader starts each step after the former has succeeded. Needs feature level 6.
+        /// Begins a change of several steps. The leader starts each step after the former has succeeded.
         fn start(
             &self,
             request: tonic::Request<super::StartChangeRequest>,
@@ -8917,7 +8917,7 @@ pub struct RotateAuthorityRequest {
     /// one. Nodes that are away need a join token afterwards.
     #[prost(bool, tag = "3")]
     pub force: bool,
-    /// PEM: your own next authority with those up to the root, and its key. Empty: the cluster creates one. Needs feature level 3.
+    /// PEM: your own next authority with those up to the root, and its key. Empty: the cluster creates one.
     #[prost(string, tag = "4")]
     pub certificate: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]

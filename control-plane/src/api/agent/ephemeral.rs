@@ -185,9 +185,14 @@ pub(super) async fn record_failed_start(
 
 /// Whether this member knows a leader, has applied the log that it started with, and has neither
 /// the empty state of a new member nor one that waits for its migration.
-fn is_current(consensus: &Consensus) -> bool {
+async fn is_current(member: &LocalMember) -> bool {
+    let consensus = &member.consensus;
+    if !consensus.with_state(ClusterState::has_current_data) {
+        // Only the leader knows that the whole cluster is still empty.
+        return member.confirm_leadership().await.is_ok();
+    }
     let has_leader = consensus.watch_leadership().borrow().leader.is_some();
-    has_leader && !consensus.is_replaying() && consensus.with_state(ClusterState::has_current_data)
+    has_leader && !consensus.is_replaying()
 }
 
 /// Waits until a new join token has reached this member. That may need a leader, so a caller
@@ -225,7 +230,7 @@ pub(super) async fn build_spec(
 
     wait_for_join_token(&member.consensus, &node, &request.token).await?;
 
-    let is_current = is_current(&member.consensus);
+    let is_current = is_current(member).await;
     member.with_state(|state| {
         // The empty state of a new member must not pass for a group without plugins.
         if !is_current && !state.groups.contains_key(&agent.group) {

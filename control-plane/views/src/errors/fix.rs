@@ -10,9 +10,9 @@ use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_rollout::traffic::later::{AFTER_CHANGE_MS, routes};
 use kctl_rollout::traffic::ongoing::list_configuring_groups;
 use kctl_rollout::undo::UndoPlanner;
+use kctl_state::state::ClusterState;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::operation::{Operation, OperationKind, Phase};
-use kctl_state::state::{ClusterState, changes};
 
 use super::incident::{Incident, Problem};
 use super::suspect::{self, Suspect};

@@ -17,7 +17,6 @@ use kctl_konnect::release::schema_text;
 use kctl_konnect::session::KonnectSession;
 use kctl_protocol::change::{ChangeKind, ChangeOutcome, ChangeStepKind};
 use kctl_protocol::codes::Code;
-use kctl_protocol::fault::Fault;
 use kctl_protocol::operation::OperationKind;
 use kctl_protocol::proto::v1::{
     ChangeDetails, ChangeView, ListChangesRequest, OperationAccepted, ReleaseChangeView,

@@ -3,8 +3,11 @@
 //!
 //! A batch is the set of operations of one command with several plugins.
 
+use std::collections::BTreeSet;
+
 use kctl_client::query::{fetch_change, fetch_operation, fetch_operations};
 use kctl_client::{CommandContext, CommandOutcome};
+use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{ListOperationsRequest, OperationView};
@@ -22,7 +25,8 @@ pub enum Purpose {
 }
 
 /// # Errors
-/// `OPERATION_NOT_FOUND`, also if several match; `OPERATION_ENDED`; those of the call.
+/// `OPERATION_NOT_FOUND`, also if several match; `GROUP_AMBIGUOUS`;
+/// `OPERATION_ENDED`; those of the call.
 pub(crate) async fn resolve(
     ctx: &CommandContext,
     name: &OperationName,
@@ -34,10 +38,41 @@ pub(crate) async fn resolve(
     match name.id.parse() {
         // To the API, 0 means the newest change. An empty counter in a script must not name that.
         Ok(number) if number > 0 => {
-            find_in_change(ctx, name.group.as_deref().unwrap_or_default(), number).await
+            let group = match &name.group {
+                Some(group) => group.clone(),
+                None => find_group(ctx, number).await?,
+            };
+            find_in_change(ctx, &group, number).await
         }
         _ => Ok(find_by_plugin(ctx, name, purpose).await?),
     }
+}
+
+/// The group whose change has this number. Each group counts its own, so a script that passes on
+/// what `--detach` has printed must not act on the change of another group.
+async fn find_group(ctx: &CommandContext, number: u32) -> Result<String, Fault> {
+    for running in [true, false] {
+        let request = ListOperationsRequest {
+            running,
+            limit: u32::MAX,
+            ..ListOperationsRequest::default()
+        };
+        let views = fetch_operations(ctx, request).await?;
+        let numbered = views.into_iter().filter(|view| view.change == number);
+        let mut groups: BTreeSet<_> = numbered.map(|view| view.group).collect();
+        if groups.len() > 1 {
+            let message = format!(
+                "several groups have a change {number}: {}",
+                join_names(&Vec::from_iter(groups))
+            );
+            return Err(Fault::new(Code::GROUP_AMBIGUOUS, message).hint("add --group GROUP"));
+        }
+        if let Some(group) = groups.pop_first() {
+            return Ok(group);
+        }
+    }
+    // The default group, which then explains that it has no such operation.
+    Ok(String::new())
 }
 
 /// The newest operation of the change, or its batch. Earlier steps of the change have ended.

@@ -261,6 +261,14 @@ fn a_hybrid_cluster_of_two_groups_removes_from_the_control_plane_first() {
     let second = install("edge", &[]);
     assert_eq!(second.code, 0, "{second:?}");
     assert!(!second.stdout.contains("kctl plugin"), "{second:?}");
+
+    // Each group has a change 1, so the number alone names none.
+    cluster
+        .kctl(&["operation", "status", "1"])
+        .fails_with("GROUP_AMBIGUOUS");
+    let of_edge = cluster.json(&["operation", "status", "1", "--group", "edge"]);
+    assert_eq!(of_edge["group"], "edge");
+
     use_on_route(&cluster, "golden");
     wait_until_served(&edge_nodes, Some("1.0.0"));
 

@@ -142,7 +142,7 @@ fn configure_generator() -> tonic_prost_build::Builder {
             "#[serde(default, skip_serializing_if = \"Option::is_none\")]",
         );
     }
-    // Older members' JSON lacks these.
+    // Stored JSON, such as a saved plan, may lack these.
     for field in [
         ".kctl.v1.NodeView.disks",
         ".kctl.v1.PluginView.throwing",

@@ -102,8 +102,9 @@ pub(super) struct Confirmation {
     form: String,
     #[serde(default)]
     reason: String,
-    /// Hash of [`Preview::terms`]. Absent from the pages of earlier versions.
-    terms: Option<String>,
+    /// Hash of [`Preview::terms`].
+    #[serde(default)]
+    terms: String,
     /// The user's input for [`Preview::name_to_type`].
     #[serde(default)]
     typed: String,
@@ -138,9 +139,7 @@ impl Preview {
 
     /// Why the confirmation must not make the change, if there is a reason.
     fn objection(&self, confirmation: &Confirmation) -> Option<String> {
-        if let Some(terms) = &confirmation.terms
-            && *terms != self.terms_hash()
-        {
+        if confirmation.terms != self.terms_hash() {
             let message = "Nothing was changed, because the plan has changed since your preview. \
                 Check the new plan below.";
             return Some(message.into());

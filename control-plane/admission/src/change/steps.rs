@@ -40,9 +40,21 @@ pub fn ensure_undo_has_work(
 /// The plugins that are locked now, but will be free for the change: their operation is only a
 /// rehearsal, or the change aborts it. The change's dry run skips them, or it would fail.
 pub fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<String> {
-    let rehearsed = state
+    // A rescue aborts an operation that blocks its return to a former release, unless that operation
+    // goes back itself.
+    let is_rescued = |plugin: &str| {
+        let mut steps = plan.change.steps.iter();
+        plan.change.is_rescue
+            && steps
+                .any(|step| step.kind == ChangeStepKind::Return && step.plugins.contains(plugin))
+    };
+    let giving_way = state
         .live_operations()
-        .filter(|operation| operation.group == plan.group && operation.policy.rehearsal_only)
+        .filter(|operation| operation.group == plan.group)
+        .filter(|operation| {
+            operation.policy.rehearsal_only
+                || (is_rescued(operation.plugin.as_str()) && !operation.policy.purpose.goes_back())
+        })
         .map(|operation| operation.plugin.to_string());
     let aborts = plan
         .change
@@ -51,7 +63,7 @@ pub fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<S
         .filter(|step| step.kind == ChangeStepKind::Abort);
     aborts
         .flat_map(|step| step.plugins.clone())
-        .chain(rehearsed)
+        .chain(giving_way)
         .collect()
 }
 

@@ -142,7 +142,8 @@ fn find_fix(world: &World) -> String {
     let [problem] = list_problems(world, Code::PLUGIN_THROWS)
         .try_into()
         .unwrap();
-    assert_eq!(problem.undo.is_some(), problem.fix.starts_with("kctl undo"));
+    let names_change = problem.fix.starts_with("kctl undo") && !problem.fix.contains("undo --");
+    assert_eq!(problem.undo.is_some(), names_change);
     if let Some(undo) = problem.undo {
         let request = UndoChangeRequest {
             group: undo.group,

@@ -103,7 +103,8 @@ fn a_configuration_that_denies_or_meets_an_outage_is_only_reported() {
 
     let stdout = cluster.kctl(&["undo", "-y"]).ok();
     assert!(stdout.contains("✔ Undid"), "{stdout}");
-    assert!(stdout.contains(" errors\n"), "{stdout}");
+    let checked = cluster.config_result("4")["checked"].to_string();
+    assert_contains(&checked, " errors");
 
     // The upstream fails right after a harmless change. kctl reports the 5xx, and undoes nothing.
     let started = set_header(cluster, "x-other", &["--detach"]);

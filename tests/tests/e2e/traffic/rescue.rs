@@ -127,7 +127,7 @@ fn an_undo_of_a_harmful_release_aborts_the_upgrade_that_locks_the_plugin() {
         .kctl(&["undo", "--to", "9"])
         .fails_with("REVISION_NOT_FOUND");
     assert_eq!(cluster.newest_operation()["phase"], "Paused");
-    undo(cluster).ok();
+    cluster.kctl(&["undo", "2", "--timeout", "100s"]).ok();
     assert_eq!(
         Vec::from_iter(cluster.nodes().iter().map(served_version)),
         ["1.0.0"; 2]

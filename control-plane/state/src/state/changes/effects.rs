@@ -15,7 +15,7 @@ use super::{ChangeRecord, progress};
 use crate::state::configs::{ConfigRevision, Configs, PluginEdits};
 use crate::state::history::HistoryEntry;
 use crate::state::model::{ClusterState, Group};
-use crate::state::operation::{Operation, Phase};
+use crate::state::operation::{Operation, OperationKind, Phase};
 
 #[derive(Clone, Copy, Debug)]
 pub enum ChangePart<'a> {
@@ -199,6 +199,13 @@ impl<'a> PartEffect<'a> {
             (ChangePart::Configs(undo), ChangePart::Configs(revision)) => {
                 undo.reverts == Some(revision.number)
                     || undo.undo_to.is_some_and(|to| to < revision.number)
+            }
+            // A return to an earlier change leaves the configurations of a new plugin to its removal.
+            (ChangePart::Release(undo), ChangePart::Configs(_)) => {
+                undo.kind == OperationKind::Remove
+                    && undo.phase == Phase::Succeeded
+                    && self.change.returns_to.is_some()
+                    && self.change.is_undo_of(earlier.change.number)
             }
             _ => false,
         }

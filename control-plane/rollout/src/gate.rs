@@ -17,9 +17,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, KongState};
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::operation::{
-    NodeStep, Operation, OperationPause, OperationStep, PauseCause, StepKind,
-};
+use kctl_state::state::operation::{NodeStep, OperationPause, OperationStep, PauseCause, StepKind};
 
 use super::fleet::Liveness;
 use super::proof::RequiredProof;

@@ -34,10 +34,11 @@ async fn the_overview_shows_nodes_states_and_reasons_for_waiting() {
         "DRIFT",
         "kong.conf cannot be parsed",
         "member 1 leads, others unreachable",
-        "op-1",
+        "change 7",
     ] {
         assert!(page.contains(expected), "{expected} is missing");
     }
+    assert!(!page.contains("op-1"));
 }
 
 #[tokio::test]

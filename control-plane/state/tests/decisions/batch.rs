@@ -76,7 +76,7 @@ fn one_rejected_operation_rejects_the_batch_and_is_named() {
     let rejection = apply(&mut state, at, Command::StartBatch { operations }).unwrap_err();
     assert_eq!(rejection.code, Code::PLUGIN_BUSY);
     assert!(
-        rejection.message.contains("golden: operation "),
+        rejection.message.contains("golden: an operation "),
         "{rejection}"
     );
     assert!(!rejection.message.contains("a: "), "{rejection}");

@@ -256,7 +256,8 @@ fn pages_show_errors_drift_and_differences_and_remove_a_plugin() {
     );
     browser.open_path(&format!("/history/{id}"));
     browser.wait_for_text(".timeline", "PLUGIN_THROWS");
-    browser.wait_for_text(BUTTONS, "retry abort excuse");
+    browser.wait_for_text(".operation a.button", "retry abort");
+    browser.wait_for_text(".timeline a.button", "excuse");
     browser.check_layout("failing");
     browser.click("changed files");
     browser.wait_for_text(".diff .added", throwing_code);

@@ -29,6 +29,9 @@ fn an_undo_keeps_later_changes_or_names_the_conflict() {
     for line in ["history", "audit --plugin cors"] {
         assert_contains(&run(cluster, line).ok(), "cors, global: credentials");
     }
+    let audit = run(cluster, "audit -o wide").ok();
+    assert_contains(&audit, "cors change 3");
+    assert!(!audit.contains("revision"), "{audit}");
     assert_eq!(run(cluster, "history --plugin gate -o name").ok(), "2\n1\n");
     let step = &run_json(cluster, "history 3")["steps"][0];
     assert_eq!(step["configs"][0]["fields"][0]["old"], 2);

@@ -203,7 +203,7 @@ fn a_fix_follows_from_the_facts_whatever_the_message_says() {
         message: "other words; try an undo".into(),
         facts: Some(ProblemFacts {
             symptom: "other words".into(),
-            undo_command: "kctl config undo".into(),
+            undo_command: "kctl undo 3".into(),
             ..ProblemFacts::default()
         }),
     };
@@ -211,7 +211,7 @@ fn a_fix_follows_from_the_facts_whatever_the_message_says() {
     for (condition, fix) in [
         (in_use.into(), "DIRECTORY-OF-stamp"),
         (upgrade.into(), "--kong 3.10.0"),
-        (harm, "kctl config undo"),
+        (harm, "kctl undo 3"),
     ] {
         let view = StatusView {
             nodes: vec![NodeView {

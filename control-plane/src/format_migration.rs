@@ -16,7 +16,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_state::state::configs::{ConfigRevision, is_outdated};
-use kctl_state::state::format_migration::{Migration, visit_errors};
+use kctl_state::state::format_migration::{FormatMigration, visit_errors};
 use kctl_state::state::model::Group;
 use kctl_state::state::{ClusterState, Command};
 use serde_json::json;
@@ -53,8 +53,11 @@ async fn migrate_if_due(revisions: &RevisionStore) -> Result<(), Fault> {
     Ok(())
 }
 
-async fn prepare(revisions: &RevisionStore, mut state: ClusterState) -> Result<Migration, Fault> {
-    let mut migration = Migration::default();
+async fn prepare(
+    revisions: &RevisionStore,
+    mut state: ClusterState,
+) -> Result<FormatMigration, Fault> {
+    let mut migration = FormatMigration::default();
     let mut values = KnownValues::default();
     for (name, group) in &state.groups {
         let mut former: Option<(&ConfigRevision, ConfigSet)> = None;

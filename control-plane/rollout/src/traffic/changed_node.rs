@@ -98,9 +98,7 @@ impl<'a> ChangedNode<'a> {
 
     /// Whether a busy node's agent has yet to find the routes of the change.
     pub(super) fn is_looking_up_routes(&self, now: Timestamp) -> bool {
-        // Older agents report no routes at all.
-        let agent_reports_routes = self.traffic.report.routes.is_some();
-        agent_reports_routes && self.routes.is_none() && self.is_busy(now)
+        self.routes.is_none() && self.is_busy(now)
     }
 
     /// Whether the watch must go on because the counts have a gap since the change, as after a

@@ -20,7 +20,8 @@ pub fn is_omitted_when_empty(field: &FieldDescriptor) -> bool {
     matches!(
         field.full_name().strip_prefix("kctl.v1."),
         Some(
-            "NodeView.kong_rocks"
+            "AuditRecord.change"
+                | "NodeView.kong_rocks"
                 | "NodeView.kong_modules"
                 | "NodeView.plugins_setting"
                 | "NodeView.plugins_origin"

@@ -31,7 +31,7 @@ use super::rejections::superseded;
 
 /// The part of a migration that needs the encrypted files, which `apply` cannot read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Migration {
+pub struct FormatMigration {
     /// For each group, by revision: a copy of its set of configurations that lists its edits. Sets
     /// before format 7 list none.
     pub sets: BTreeMap<GroupName, BTreeMap<u32, Digest>>,
@@ -83,7 +83,7 @@ pub(super) fn ensure_not_pending(state: &ClusterState, command: &Command) -> Res
 pub(super) fn migrate(
     state: &mut ClusterState,
     at: LogStamp,
-    migration: &Migration,
+    migration: &FormatMigration,
 ) -> Result<Vec<Event>, Rejection> {
     let FormerFormat(Some(former)) = state.former_format else {
         return Err(superseded("the cluster's data is migrated already"));

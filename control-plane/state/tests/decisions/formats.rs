@@ -5,7 +5,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::format::Format;
 use kctl_protocol::spec::{Failure, KongFacts};
-use kctl_state::state::format_migration::Migration;
+use kctl_state::state::format_migration::FormatMigration;
 use kctl_state::state::operation::{InterventionNote, NodeFailure};
 use kctl_state::state::{ClusterState, Command, plan_registration};
 
@@ -25,7 +25,7 @@ fn world_of_format(format: u8) -> World {
     world
 }
 
-fn migrate(world: &mut World, migration: Migration) {
+fn migrate(world: &mut World, migration: FormatMigration) {
     world.try_propose(Command::Migrate { migration }).unwrap();
 }
 
@@ -57,9 +57,9 @@ fn a_former_state_takes_no_command_until_it_is_migrated_once() {
     let rejection = world.try_propose(approve.clone()).unwrap_err();
     assert!(rejection.contains("NO_QUORUM"), "{rejection}");
 
-    migrate(&mut world, Migration::default());
+    migrate(&mut world, FormatMigration::default());
     assert_eq!(world.state.format(), Format::CURRENT);
-    let migration = Migration::default();
+    let migration = FormatMigration::default();
     let repeated = world.try_propose(Command::Migrate { migration });
     assert!(repeated.unwrap_err().contains("SUPERSEDED"));
     world.try_propose(approve).unwrap();
@@ -85,7 +85,7 @@ fn a_state_without_a_list_of_changes_gets_one_that_can_be_undone() {
     let mut snapshot = world.state.encoded().unwrap();
     snapshot[0] = 5;
     world.state = ClusterState::decoded(&snapshot).unwrap();
-    migrate(&mut world, Migration::default());
+    migrate(&mut world, FormatMigration::default());
     assert_eq!(stored_group(&world).changes, recorded);
 
     let undo = plan_undo_of(&world, 2, &[]).unwrap();
@@ -109,9 +109,9 @@ fn the_migration_masks_errors_and_moves_facts_from_sentences_to_fields() {
     });
 
     let masked = "handler.lua:2: cannot open ****";
-    let migration = Migration {
+    let migration = FormatMigration {
         masked_errors: [(Digest::of(error.as_bytes()), masked.to_owned())].into(),
-        ..Migration::default()
+        ..FormatMigration::default()
     };
     migrate(&mut world, migration);
 
@@ -131,7 +131,7 @@ fn the_migration_masks_errors_and_moves_facts_from_sentences_to_fields() {
 #[test]
 fn a_group_takes_no_new_change_until_each_agent_has_named_the_current_format() {
     let mut world = world_of_format(7);
-    migrate(&mut world, Migration::default());
+    migrate(&mut world, FormatMigration::default());
     let begin = |world: &World, id: &str| ensure_may_begin(&world.state, group().as_str(), id);
 
     connect_agent(&mut world, 0, Format::CURRENT);

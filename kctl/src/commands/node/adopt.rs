@@ -87,7 +87,6 @@ async fn adopt(ctx: &CommandContext, args: &AdoptArgs, plugin: String) -> Comman
         title: Some(format!(
             "Adopted {plugin} {version} with its files unchanged, on {count}"
         )),
-        ..Wording::default()
     };
     let resource_name = format!("plugin/{plugin}");
     finish(ctx, accepted, &args.flow, &resource_name, wording).await

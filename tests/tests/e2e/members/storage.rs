@@ -100,6 +100,7 @@ fn a_pruned_release_leaves_backups_and_a_member_that_was_down() {
 
 #[test]
 fn a_prune_that_finds_its_release_deleted_reports_the_deletion() {
+    let command = "plugin prune geo@1.0.0 --request-id 6f1c1f0e-3b0a-4c55-9d57-0a4f5e2b7c11";
     let cluster = start_with_three_releases(1);
     let kctl = cluster.command(&[]);
     let transcript = cluster.temp().join("transcript");
@@ -110,7 +111,7 @@ fn a_prune_that_finds_its_release_deleted_reports_the_deletion() {
             "--flush",
             "--return",
             "--command",
-            "\"$PROGRAM\" plugin prune geo@1.0.0",
+            &format!("\"$PROGRAM\" {command}"),
         ])
         .arg(&transcript)
         .env("PROGRAM", kctl.get_program())
@@ -127,7 +128,7 @@ fn a_prune_that_finds_its_release_deleted_reports_the_deletion() {
     });
 
     // This has the effect of a first try whose answer was lost.
-    run(&cluster, "plugin prune geo@1.0.0 -y").ok();
+    run(&cluster, &format!("{command} -y")).ok();
     let mut keyboard = prune.stdin.take().unwrap();
     keyboard.write_all(b"yes\n").unwrap();
 

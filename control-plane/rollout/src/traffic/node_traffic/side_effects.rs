@@ -141,7 +141,7 @@ impl NodeTraffic<'_> {
         if series.paused_at.is_some_and(|at| at >= from) {
             return true;
         }
-        // Older agents report no pauses. A slice without any Lua error shows one too.
+        // A slice without any Lua error shows a pause too.
         self.history
             .within(from..series.latest)
             .any(|slice| slice.counts.requests > 0 && slice.counts.lua_errors == 0)

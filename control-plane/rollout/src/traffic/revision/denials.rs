@@ -21,9 +21,8 @@ pub(super) fn may_be_due_to_revision(
     superseded_at: Option<Timestamp>,
 ) -> bool {
     let Some(routes) = node.routes else {
-        // An older agent never reports routes, so the node's figures have to do. A newer one is
-        // still looking the routes up, and will soon tell more.
-        return node.traffic.report.routes.is_none();
+        // The agent is still looking the routes up, and will soon tell more.
+        return false;
     };
     // The answers over time, on the routes where clients are locked out.
     let series = match lockout {

@@ -281,15 +281,16 @@ mod tests {
     }
 
     fn state_with_tokens(count: usize, ttl_ms: u64) -> ClusterState {
-        let mut state = ClusterState::default();
-        state.access = AccessState {
-            required: true,
-            tokens: (0..count)
-                .map(|n| (n.to_string(), token(ORDINARY, ttl_ms)))
-                .collect(),
-            ..AccessState::default()
-        };
-        state
+        ClusterState {
+            access: AccessState {
+                required: true,
+                tokens: (0..count)
+                    .map(|n| (n.to_string(), token(ORDINARY, ttl_ms)))
+                    .collect(),
+                ..AccessState::default()
+            },
+            ..ClusterState::default()
+        }
     }
 
     fn try_create(state: &mut ClusterState, purpose: TokenPurpose) -> Result<(), Code> {

@@ -36,7 +36,7 @@ use super::operation::{
 };
 use super::pruning::PruneRecord;
 use super::sealing::Sealing;
-use crate::state::format_migration::Migration;
+use crate::state::format_migration::FormatMigration;
 
 pub use event::Event;
 
@@ -325,7 +325,7 @@ pub enum Command {
         reason: String,
     },
     /// Brings the state of an earlier release to the current format.
-    Migrate { migration: Migration },
+    Migrate { migration: FormatMigration },
     /// All members have a new key in their `sealing_key_file`.
     ChangeSealingKey {
         sealing: Sealing,

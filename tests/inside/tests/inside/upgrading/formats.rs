@@ -127,14 +127,7 @@ fn an_agent_of_another_format_gets_its_plugins_and_stops_all_but_the_undo_of_a_r
     cluster.install(&release("1.0.0")).ok();
     cluster.install(&release("2.0.0")).ok();
     cluster
-        .kctl(&[
-            "config",
-            "set",
-            "hello",
-            "header=x-hello",
-            "--global",
-            "--yes",
-        ])
+        .kctl(&["config", "set", "hello", "header=x-hello", "--yes"])
         .ok();
 
     let spec = connect_old_agent(cluster.members()[0]["grpc"].as_str().unwrap());
@@ -148,14 +141,7 @@ fn an_agent_of_another_format_gets_its_plugins_and_stops_all_but_the_undo_of_a_r
         .install(&release("3.0.0"))
         .fails_with("FORMAT_MISMATCH");
     cluster.remove("hello").fails_with("FORMAT_MISMATCH");
-    let set = [
-        "config",
-        "set",
-        "hello",
-        "header=x-other",
-        "--global",
-        "--yes",
-    ];
+    let set = ["config", "set", "hello", "header=x-other", "--yes"];
     cluster.kctl(&set).fails_with("FORMAT_MISMATCH");
     cluster
         .kctl(&["undo", "3", "--yes"])

@@ -100,10 +100,15 @@ pub(super) fn explain_unreachable_by_format(member: &MemberView) -> Option<(Stri
 }
 
 fn agent_format_item(node: &NodeView) -> AttentionItem {
+    // The version is unknown until the agent has connected to this leader.
+    let agent = match node.agent_version.as_str() {
+        "" => "its agent last ran a kctl with".to_owned(),
+        version => format!("its agent runs kctl {version}, which has"),
+    };
     let message = format!(
-        "its agent runs kctl {}, which has another format than the members; \
-         changes in group {} are refused, except the undo of a release",
-        node.agent_version, node.group
+        "{agent} another format than the members; changes in group {} are refused, except the \
+         undo of a release",
+        node.group
     );
     let remedy = if Format(node.format) > Format::CURRENT {
         "upgrade the members, one at a time"

@@ -83,6 +83,12 @@ fn the_history_shows_every_change_as_the_release_did() {
             change["undoable"] = false.into();
             details["undoable"] = false.into();
         }
+        // That release named the operation by its id.
+        for recorded in [&mut *change, &mut details] {
+            if str_field(recorded, "hint").starts_with("kctl operation status") {
+                recorded["hint"] = format!("kctl operation status {id}").into();
+            }
+        }
         let location = format!("change {id}");
         assert_no_field_lost(&details, &machine.json(&format!("history {id}")), &location);
     }

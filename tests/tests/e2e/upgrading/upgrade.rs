@@ -179,12 +179,12 @@ fn an_upgrade_under_traffic_reloads_nothing_and_keeps_every_write_and_paused_cha
     // The released build must refuse to open the migrated store.
     upgrade.new_processes.clear();
     let config = upgrade.cluster.member_config(1);
-    Daemon::start(
+    let mut released = Daemon::start(
         Command::new(&upgrade.released_kctl),
         "control-plane",
         &config,
-    )
-    .fails_with("error");
+    );
+    assert_eq!(until("the refusal", || released.try_exit_code()), Some(1));
 }
 
 #[test]

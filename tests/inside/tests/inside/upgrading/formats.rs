@@ -2,22 +2,27 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
+use kctl_net::network::{Tcp, dialer};
+use kctl_net::tls::{Keys, Material};
+use kctl_node_agent::ledger::Ledger;
 use kctl_protocol::format::Format;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::agent_message::Body as AgentBody;
 use kctl_protocol::proto::agent::agent_service_client::AgentServiceClient;
 use kctl_protocol::proto::agent::control_message::Body as LeaderBody;
 use kctl_protocol::spec::{NodeSpec, NodeStatus};
-use kctl_raft::{Disks as _, Sled};
+use kctl_raft::{Disks as _, PEER_TIMEOUTS, Sled};
 use kctl_state::state::format_migration::replay::FORMAT_FILE;
 use kctl_tests::cluster::KctlOutput;
 use kctl_tests::daemon::Daemon;
+use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::stop;
 use kctl_tests::wait::deadline;
 use kctl_tests::web::block_on;
-use kctl_tests::{Cluster, plugins, until};
+use kctl_tests::{Cluster, DevNode, plugins, until};
 use tokio_stream::StreamExt as _;
 
 const FUTURE_FORMAT: Format = Format(Format::CURRENT.0 + 1);
@@ -88,12 +93,20 @@ fn a_member_that_stops_leaves_a_snapshot_of_its_format() {
     assert_contains(&String::from_utf8_lossy(&snapshot), "<the last write>");
 }
 
-/// Connects like an agent of 0.6.0 on the node `old`, and returns the spec that it gets.
-fn connect_old_agent(url: &str) -> NodeSpec {
+/// Connects in place of the node's stopped agent, like one of 0.6.0. Returns the spec that it gets.
+fn connect_old_agent(url: &str, node: &DevNode) -> NodeSpec {
+    let state_dir = Path::new(&node.conf).with_file_name("agent");
+    let ledger = Ledger::peek(&state_dir).unwrap();
+    let material = Material::load(&state_dir.join("certificates")).unwrap();
+    let keys = Keys::new(material.unwrap()).unwrap();
+    let stored_spec = ledger.spec.unwrap();
     let hello = pb::Hello {
-        node: "old".into(),
+        node: node.id.clone(),
         group: "default".into(),
-        install_nonce: "nonce".into(),
+        install_nonce: ledger.nonce,
+        boot_counter: ledger.boot,
+        epoch: stored_spec.epoch,
+        generation: stored_spec.generation,
         agent_version: "0.6.0".into(),
         format: 7,
         status: Some((&NodeStatus::default()).into()),
@@ -103,8 +116,9 @@ fn connect_old_agent(url: &str) -> NodeSpec {
         body: Some(AgentBody::Hello(hello)),
     });
     block_on(async {
-        let mut member = AgentServiceClient::connect(url.to_owned()).await.unwrap();
-        let answers = member
+        let dialer = dialer(Arc::new(Tcp), false).with_keys(keys);
+        let channel = dialer.channel(url, PEER_TIMEOUTS).unwrap();
+        let answers = AgentServiceClient::new(channel)
             .session(messages.chain(tokio_stream::pending()))
             .await
             .unwrap()
@@ -130,7 +144,9 @@ fn an_agent_of_another_format_gets_its_plugins_and_stops_all_but_the_undo_of_a_r
         .kctl(&["config", "set", "hello", "header=x-hello", "--yes"])
         .ok();
 
-    let spec = connect_old_agent(cluster.members()[0]["grpc"].as_str().unwrap());
+    let node = cluster.node("kong-1");
+    stop(&node.agent_pid);
+    let spec = connect_old_agent(cluster.members()[0]["grpc"].as_str().unwrap(), &node);
     assert!(spec.plugins.values().any(|plugin| plugin.enabled.is_some()));
     until("the status to name the agent", || {
         let status = cluster.kctl(&["status"]).stdout;
@@ -148,16 +164,8 @@ fn an_agent_of_another_format_gets_its_plugins_and_stops_all_but_the_undo_of_a_r
         .fails_with("FORMAT_MISMATCH");
     cluster.kctl(&["undo", "2", "--dry-run"]).ok();
 
-    cluster
-        .kctl(&[
-            "node",
-            "decommission",
-            "old",
-            "--attest",
-            "--yes",
-            "-m",
-            "replaced",
-        ])
-        .ok();
-    cluster.kctl(&set).ok();
+    let _upgraded_agent = Daemon::agent(&agent_config(&node));
+    until("the group to take changes", || {
+        (cluster.kctl(&set).code == 0).then_some(())
+    });
 }

@@ -72,6 +72,10 @@ def during(operation: str, code: str | None = None) -> Iterator[None]:
     await_end(operation, code)
 
 
+def await_pause(operation: str) -> None:
+    eventually(lambda: check(status(operation)["phase"] == "Paused", "the operation is not paused"))
+
+
 def await_end(operation: str, code: str | None = None) -> None:
     def ended() -> dict[str, Any]:
         found = status(operation)

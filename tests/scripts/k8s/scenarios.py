@@ -34,7 +34,7 @@ def upgrade() -> None:
 
     with Traffic(proxy):
         paused = plugin.install("0.2.0", "--waves", "1,100%", "--pause-after", "1")
-        eventually(lambda: check(plugin.status(paused)["phase"] == "Paused", "the upgrade is not paused"))
+        plugin.await_pause(paused)
 
         say("the members")
         members.upgrade()
@@ -53,6 +53,10 @@ def upgrade() -> None:
         kong.ready_pods()
 
         say("the paused change")
+        run("kctl", "operation", "promote", paused, "--detach")
+        # The canary was replaced, and its successor needs its own approval.
+        plugin.canary(paused)
+        plugin.await_pause(paused)
         run("kctl", "operation", "promote", paused, "--detach")
         plugin.await_end(paused)
         plugin.await_answers("0.2.0", kong)

@@ -31,6 +31,12 @@ const QUOTE_MARKS: [&str; 3] = ["Kong said: ", ".lua:", "panic: "];
 /// Migrates the state once this member leads, if no other has. Then idles, because a task that
 /// returned would stop the member.
 pub(crate) async fn run(revisions: RevisionStore) {
+    if revisions.member.with_state(ClusterState::needs_migration) {
+        tracing::warn!(
+            "this member has data of an earlier version, and takes no part in the cluster until a \
+             majority of the members is upgraded"
+        );
+    }
     while let Err(fault) = migrate_if_due(&revisions).await {
         tracing::warn!(%fault, "cannot migrate the cluster's data yet; retrying");
         tokio::time::sleep(RETRY_DELAY).await;

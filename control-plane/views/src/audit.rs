@@ -92,7 +92,13 @@ fn find_revision<'a>(
                 .edits
                 .as_ref()
                 .and_then(|edits| edits.by_plugin.get(plugin));
-            let mut what = vec![revision.summary.clone()];
+            // The stored summary of an undo may name a revision, which people take for a change.
+            let summary = if revision.is_undo() {
+                "undo"
+            } else {
+                &revision.summary
+            };
+            let mut what = vec![summary.to_owned()];
             what.extend(edits.iter().flat_map(|edits| edits.describe(plugin)));
             Some((revision, what))
         }

@@ -4,7 +4,7 @@
 //! chain.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::Path;
 
 use kctl_client::client::ClusterApi;
@@ -14,6 +14,7 @@ use kctl_client::request::group_name;
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::audit::{AuditEntry, verify};
 use kctl_protocol::codes::Code;
+use kctl_protocol::encoding;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::plural;
 use kctl_protocol::proto::v1::{AuditRecord, AuditRequest, AuditedChange};
@@ -108,13 +109,23 @@ fn read_records(path: &Path) -> CommandOutcome<Vec<AuditRecord>> {
     Ok(records?)
 }
 
-/// An archive may have any size. Parsing it as a stream rejects another file at its first bytes.
+/// An archive may have any size, so another file is rejected at its first bytes.
 fn parse_records(path: &Path) -> io::Result<Vec<AuditRecord>> {
     let mut reader = BufReader::new(File::open(path)?);
-    if reader.fill_buf()?.trim_ascii_start().starts_with(b"[") {
-        return Ok(serde_json::from_reader(reader)?);
+    let first_character = encoding::decode_lossy(reader.fill_buf()?)
+        .trim_start()
+        .chars()
+        .next();
+    if !matches!(first_character, None | Some('[' | '{')) {
+        return Err(io::Error::other("it does not begin with a record in JSON"));
     }
-    let records = serde_json::Deserializer::from_reader(reader).into_iter();
+    let mut bytes = Vec::new();
+    reader.read_to_end(&mut bytes)?;
+    let text = kctl_net::file::decode(bytes)?;
+    if first_character == Some('[') {
+        return Ok(serde_json::from_str(&text)?);
+    }
+    let records = serde_json::Deserializer::from_str(&text).into_iter();
     Ok(records.collect::<Result<_, _>>()?)
 }
 

@@ -104,6 +104,8 @@ fn any_other_guess_names_the_command_first() {
         ("rollback", "undo"),
         ("rollback a", "undo --plugin a"),
         ("undo a", "undo --plugin a"),
+        ("plugin undo a", "undo --plugin a"),
+        ("config apply -f a", "apply -f a"),
         ("history a", "history --plugin a"),
         ("rollout undo --to-revision 2", "undo --to 2"),
         ("sync -s kong.yaml", "apply --file kong.yaml"),

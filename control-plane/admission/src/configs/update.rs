@@ -175,7 +175,6 @@ impl ConfigUpdate {
     ) -> ConfigRevision {
         let set = &compared.answer.set;
         let comparison = &compared.answer.comparison;
-        let summary = summarize(comparison);
         let watch = build_watch(&self, &comparison.changes);
         // A revert equals a return to `undo_to` only if it takes the newest revision back.
         let undo_to = match self.reverts {
@@ -187,12 +186,7 @@ impl ConfigUpdate {
             set: sealed_set,
             count: u32::try_from(set.entries.len()).unwrap_or(u32::MAX),
             plugins: set.entries.iter().map(|e| e.name.clone()).collect(),
-            summary: match (undo_to, self.reverts) {
-                (Some(0), _) => format!("undo all: {summary}"),
-                (Some(number), _) => format!("undo to {number}: {summary}"),
-                (None, Some(number)) => format!("undo of {number}: {summary}"),
-                (None, None) => summary,
-            },
+            summary: summarize(comparison),
             undo_to,
             request: self.key,
             reason: self.reason,

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use kctl_admission::change::steps::has_plugin;
 use kctl_admission::change::{conflict, repeat_undo};
 use kctl_admission::configs::step::{build_update, ensure_no_problem};
 use kctl_admission::configs::undo::{choose_revert_check, suggest_repeat};
@@ -109,31 +110,19 @@ impl ConfigApi {
         self.member
             .view(|sources| kctl_admission::configs::ensure_writable(sources, group))?;
 
-        // Kong can compare only with the schemas that it runs. If an earlier step brings another
-        // release back, just show the undone edits inverted.
+        // Kong can compare only with the schemas that it runs, and an earlier step may bring
+        // another release back.
         let follows_other_release = undo.steps[..index].iter().any(|earlier| {
             earlier.kind == ChangeStepKind::Return && !earlier.plugins.is_disjoint(&step.plugins)
         });
         if follows_other_release {
-            let newest = self.revisions.newest_number(group).unwrap_or(0);
-            let undone = match options.to_revision {
-                Some(target) => Vec::from_iter((target + 1..=newest).rev()),
-                None => Vec::from_iter(step.reverts),
+            return match options.to_revision {
+                Some(target) => self.preview_return(update, target, &step.plugins).await,
+                None => self.invert_edits(group, step.reverts, &step.plugins).await,
             };
-            let mut written = Vec::new();
-            for number in undone {
-                written.extend(self.revisions.load_edits(group, number).await?);
-            }
-            written.retain(|edit| step.plugins.contains(&edit.plugin));
-            return Ok(written.into_iter().map(revert::invert_view).collect());
         }
 
-        let update = ConfigUpdate {
-            dry_run: true,
-            base: None,
-            ..update
-        };
-        let comparison = self.try_apply(update).await?.comparison.unwrap_or_default();
+        let comparison = self.compare_dry(update).await?;
         let Some(problem) = comparison.problems.first() else {
             return Ok(comparison.changes);
         };
@@ -144,6 +133,57 @@ impl ConfigApi {
         let undo = command.arg("--plugin").arg("NAME").group(group);
         let hint = format!("to undo only another plugin: {undo}");
         Err(Fault::new(Code::parse(&problem.code), &problem.message).hint(hint))
+    }
+
+    /// What the return to revision `target` would write once `plugins` have their former releases.
+    async fn preview_return(
+        &self,
+        update: ConfigUpdate,
+        target: u32,
+        plugins: &BTreeSet<String>,
+    ) -> Result<Vec<v1::ConfigChange>, Fault> {
+        let group = &update.group.clone();
+        let newest = self.revisions.newest_number(group).unwrap_or(0);
+        let mut comparison = self.compare_dry(update.clone()).await?;
+        let mut uncompared = plugins.clone();
+        if comparison.problems.is_empty() {
+            // Only the configurations of a removed plugin are left out of a comparison.
+            self.member
+                .with_state(|state| uncompared.retain(|plugin| !has_plugin(state, group, plugin)));
+        } else {
+            // A running release rejects the former values. It still accepts the newest ones, and
+            // comparing those shows which edits of other tools the return overwrites.
+            let request = self.request_return(group, newest, plugins).await?;
+            comparison = self.compare_dry(ConfigUpdate { request, ..update }).await?;
+        }
+        let undone = (target + 1..=newest).rev();
+        let mut changes = comparison.changes;
+        changes.extend(self.invert_edits(group, undone, &uncompared).await?);
+        Ok(changes)
+    }
+
+    /// The stored edits of `plugins` in these revisions, each inverted.
+    async fn invert_edits(
+        &self,
+        group: &GroupName,
+        revisions: impl IntoIterator<Item = u32, IntoIter: Send>,
+        plugins: &BTreeSet<String>,
+    ) -> Result<Vec<v1::ConfigChange>, Fault> {
+        let mut written = Vec::new();
+        for number in revisions {
+            written.extend(self.revisions.load_edits(group, number).await?);
+        }
+        written.retain(|edit| plugins.contains(&edit.plugin));
+        Ok(written.into_iter().map(revert::invert_view).collect())
+    }
+
+    async fn compare_dry(&self, update: ConfigUpdate) -> Result<v1::ConfigComparison, Fault> {
+        let update = ConfigUpdate {
+            dry_run: true,
+            base: None,
+            ..update
+        };
+        Ok(self.try_apply(update).await?.comparison.unwrap_or_default())
     }
 
     /// Commits the revert that is the next step of `undo`.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use kctl_client::query::{fetch_change, fetch_operation, fetch_operations};
+use kctl_client::request::group_name;
 use kctl_client::{CommandContext, CommandOutcome};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
@@ -48,31 +49,43 @@ pub(crate) async fn resolve(
     }
 }
 
-/// The group whose change has this number. Each group counts its own, so a script that passes on
-/// what `--detach` has printed must not act on the change of another group.
+/// The group whose change has this number. Each group counts its own, and `history` and `undo` mean
+/// the default group. But a script may pass on what `--detach` has printed for another one.
 async fn find_group(ctx: &CommandContext, number: u32) -> Result<String, Fault> {
-    for running in [true, false] {
-        let request = ListOperationsRequest {
-            running,
-            limit: u32::MAX,
-            ..ListOperationsRequest::default()
-        };
-        let views = fetch_operations(ctx, request).await?;
-        let numbered = views.into_iter().filter(|view| view.change == number);
-        let mut groups: BTreeSet<_> = numbered.map(|view| view.group).collect();
-        if groups.len() > 1 {
-            let message = format!(
-                "several groups have a change {number}: {}",
-                join_names(&Vec::from_iter(groups))
-            );
-            return Err(Fault::new(Code::GROUP_AMBIGUOUS, message).hint("add --group GROUP"));
-        }
-        if let Some(group) = groups.pop_first() {
-            return Ok(group);
-        }
+    let default_group = group_name("");
+    // The members' hints leave out the default group.
+    let running = list_groups_with_operation(ctx, number, true).await?;
+    if running.iter().eq([default_group]) {
+        return Ok(default_group.to_owned());
     }
-    // The default group, which then explains that it has no such operation.
-    Ok(String::new())
+    let mut groups = list_groups_with_operation(ctx, number, false).await?;
+    if fetch_change(&ctx.client, default_group, number)
+        .await
+        .is_ok()
+    {
+        groups.insert(default_group.to_owned());
+    }
+    if groups.len() > 1 {
+        let names = join_names(&Vec::from_iter(groups));
+        let message = format!("several groups have a change {number}: {names}");
+        return Err(Fault::new(Code::GROUP_AMBIGUOUS, message).hint("add --group GROUP"));
+    }
+    Ok(groups.pop_first().unwrap_or_default())
+}
+
+async fn list_groups_with_operation(
+    ctx: &CommandContext,
+    change: u32,
+    running: bool,
+) -> Result<BTreeSet<String>, Fault> {
+    let request = ListOperationsRequest {
+        running,
+        limit: u32::MAX,
+        ..ListOperationsRequest::default()
+    };
+    let mut views = fetch_operations(ctx, request).await?;
+    views.retain(|view| view.change == change);
+    Ok(views.into_iter().map(|view| view.group).collect())
 }
 
 /// The newest operation of the change, or its batch. Earlier steps of the change have ended.

@@ -1,7 +1,9 @@
 //! `kctl undo --to` and `kctl undo --plugin`: undos that name no change to take back.
 
-use kctl_tests::cluster::Cluster;
+use kctl_tests::cluster::{Cluster, request};
+use kctl_tests::kong_nodes::str_field;
 use kctl_tests::output::assert_contains;
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{assert_loaded, commit, config_in_kong, run, run_json};
@@ -71,4 +73,28 @@ fn an_undo_of_one_plugin_leaves_the_others() {
     assert_eq!(config_in_kong(cluster, "gate")["header"], "x-1");
     assert_eq!(config_in_kong(cluster, "latter")["header"], "x-latter");
     assert_eq!(config_in_kong(cluster, "cors")["max_age"], 4);
+}
+
+#[test]
+fn the_plan_of_a_return_to_another_release_has_the_net_effect_and_names_what_it_overwrites() {
+    let cluster = &start_with_history();
+    let node = &cluster.nodes()[0];
+    let entity = &cluster.entities(node, "gate").unwrap()[0];
+    let url = format!("{}/plugins/{}", node.admin, str_field(entity, "id"));
+    let foreign_edit = json!({"config": {"header": "x-foreign"}});
+    assert_eq!(
+        request(Method::PATCH, &url, Some(foreign_edit)).unwrap().0,
+        200
+    );
+
+    let plan = run(cluster, "undo --to 1 --dry-run").ok();
+    assert_contains(&plan, "gate 2.0.0 → 1.0.0");
+    assert_contains(&plan, r#""x-foreign" → "x-1""#);
+    assert_contains(&plan, "overwrites a change made without kctl");
+    assert!(!plan.contains("x-2"), "{plan}");
+
+    // The audit log names the change, and not the revision that it returns to.
+    run(cluster, "undo --to 1").ok();
+    let audit_log = run(cluster, "audit --plugin gate").ok();
+    assert_contains(&audit_log, "undo; gate");
 }

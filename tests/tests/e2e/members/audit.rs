@@ -137,6 +137,7 @@ fn assert_tampered_export_is_rejected(cluster: &Cluster, install: &Value) {
         cluster.kctl(&["audit", "verify", "--file", file.to_str().unwrap()])
     };
     verify(&export.stdout).ok();
+    verify(&format!("\u{feff}{}", export.stdout)).ok();
     let output = verify(&export.stdout.replace("CHG-1042", "CHG-1043"));
     let record_name = format!("record {}", install["seq"]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");

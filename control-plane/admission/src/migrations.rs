@@ -1,8 +1,8 @@
 //! Compares the migrations of a release with the applied migrations of the group's database.
 //!
-//! A group records which migrations have run. Until a plugin has such a
-//! record, all migrations of the releases in its history count as run. This module is pure, so the
-//! caller reads the migrations of the releases that [`list_releases`] names.
+//! A group records which migrations have run. Until a plugin has such a record, all migrations of
+//! the releases in its history count as run. This module is pure, so the caller reads the
+//! migrations of the releases that [`list_releases`] names.
 
 mod findings;
 

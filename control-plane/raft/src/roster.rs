@@ -140,8 +140,8 @@ impl Roster {
         if expected == self.record.lock().own {
             return Ok(());
         }
-        // The peer may have met this member before it had a roster. The
-        // store of that time has a log, so an empty store cannot be the same one.
+        // The peer may have met this member before it had a roster. The store of that time has a
+        // log, so an empty store cannot be the same one.
         if expected == UNNAMED && !self.started_empty {
             return Ok(());
         }

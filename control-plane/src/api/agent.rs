@@ -2,8 +2,8 @@
 //!
 //! One task serves each stream. After the [`handshake`], it stores the agent's [`reports`] in the
 //! leader's in-memory table of nodes. It sends the node's desired state (*spec*) whenever that
-//! changes. Only a leader that a quorum confirms serves agents; the
-//! stream ends when it loses leadership.
+//! changes. Only a leader that a quorum confirms serves agents; the stream ends when it loses
+//! leadership.
 //!
 //! A leader may serve thousands of agents, so a session must be cheap:
 //!

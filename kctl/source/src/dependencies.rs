@@ -294,8 +294,8 @@ async fn fetch_same_version_releases(
     Ok(releases)
 }
 
-/// The installed releases with a version such as `1.0`, where the command has `1.0-2`. They may have
-/// been packed from the same sources; see [`without_revision`].
+/// The installed releases with a version such as `1.0`, where the command has `1.0-2`. They may
+/// have been packed from the same sources; see [`without_revision`].
 fn list_same_but_for_revision(input: &SolverInput, installed: &[PluginView]) -> Vec<OtherRelease> {
     let mut releases = Vec::new();
     for plugin in installed {

@@ -22,7 +22,8 @@ pub struct AuditArgs {
         takes_name = NameKind::Plugin
     )]
     pub plugin: String,
-    /// Only records of the changes with this number, in any group. The id of an operation works too.
+    /// Only records of the changes with this number, in any group. The id of an operation works
+    /// too.
     #[arg(
         long,
         value_name = "ID",

@@ -38,8 +38,8 @@ pub enum EditKind {
 }
 
 /// A field with the value that Kong had, and the value that it gets. Defaults are written out, and
-/// a list is one value. `None` is a key that a map lacks; a migrated edit also
-/// uses it for a default.
+/// a list is one value. `None` is a key that a map lacks; a migrated edit also uses it for a
+/// default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FieldEdit {
     /// Like `["config", "redis", "port"]`.

@@ -1,5 +1,5 @@
-//! Turns the bytes of a user's file into text. A byte order mark selects UTF-8 or UTF-16, and is not
-//! part of the text. A file without one is UTF-8.
+//! Turns the bytes of a user's file into text. A byte order mark selects UTF-8 or UTF-16, and is
+//! not part of the text. A file without one is UTF-8.
 
 use std::borrow::Cow;
 
@@ -28,8 +28,8 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     }
 }
 
-/// As [`decode`], but malformed bytes become `�`. It is for the first bytes of a file, which may end
-/// within a character, and for files that the user cannot correct.
+/// As [`decode`], but malformed bytes become `�`. It is for the first bytes of a file, which may
+/// end within a character, and for files that the user cannot correct.
 pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
     encoding_rs::UTF_8.decode(bytes).0
 }

@@ -40,8 +40,8 @@ pub fn ensure_undo_has_work(
 /// The plugins that are locked now, but will be free for the change: their operation is only a
 /// rehearsal, or the change aborts it. The change's dry run skips them, or it would fail.
 pub fn list_freed_plugins(state: &ClusterState, plan: &ChangePlan) -> BTreeSet<String> {
-    // A rescue aborts an operation that blocks its return to a former release, unless that operation
-    // goes back itself.
+    // A rescue aborts an operation that blocks its return to a former release, unless that
+    // operation goes back itself.
     let is_rescued = |plugin: &str| {
         let mut steps = plan.change.steps.iter();
         plan.change.is_rescue

@@ -53,7 +53,8 @@ impl ComparedRequest {
     fn masked_fingerprint(&self) -> String {
         let changes = &self.answer.comparison.changes;
         let mut masked_changes = serde_json::json!(Vec::from_iter(changes.iter().map(change_view)));
-        // Leave out the field `overwrites`, because the fingerprints in saved plans do not cover it.
+        // Leave out the field `overwrites`, because the fingerprints in saved plans do not cover
+        // it.
         let list = masked_changes.as_array_mut().into_iter().flatten();
         for fields in list.filter_map(serde_json::Value::as_object_mut) {
             fields.shift_remove("overwrites");

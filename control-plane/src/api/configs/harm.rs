@@ -14,7 +14,8 @@ use kctl_state::state::changes::harm::{self, TakenBack};
 use super::store::RevisionStore;
 
 impl RevisionStore {
-    /// Compares the change in the agent's `answer` with the revisions that were taken back for harm.
+    /// Compares the change in the agent's `answer` with the revisions that were taken back for
+    /// harm.
     ///
     /// Returns a sentence for each revision and plugin whose edits the change repeats, such as
     /// "this change of … was rolled back for harm in change 7", with how it was taken back.

@@ -246,8 +246,8 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    /// The id of the change that the report's revision belongs to. `None` without a revision, and if
-    /// the leader no longer keeps the change.
+    /// The id of the change that the report's revision belongs to. `None` without a revision, and
+    /// if the leader no longer keeps the change.
     async fn find_change_of_revision(&self) -> CommandOutcome<Option<u32>> {
         let Some(number) = self.report.as_ref().and_then(|report| report.revision) else {
             return Ok(None);

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 pub(super) struct Plan {
     /// The undo. Its id is 0 in a dry run.
     pub change: ChangeView,
-    /// The change that the undo takes back. The leader leaves it out for a retry, with `--to`, and if
-    /// it is no longer kept.
+    /// The change that the undo takes back. The leader leaves it out for a retry, with `--to`, and
+    /// if it is no longer kept.
     undone: Option<ChangeView>,
     /// The details of each step in `change.steps`, in the same order.
     steps: Vec<ChangeStepDetails>,

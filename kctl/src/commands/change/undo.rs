@@ -1,6 +1,6 @@
-//! `kctl undo`: takes a change back and keeps later ones, or returns to an earlier state. The leader
-//! plans and runs the undo. This command shows the plan, asks for confirmation, and follows the
-//! progress.
+//! `kctl undo`: takes a change back and keeps later ones, or returns to an earlier state. The
+//! leader plans and runs the undo. This command shows the plan, asks for confirmation, and follows
+//! the progress.
 
 use std::time::Duration;
 

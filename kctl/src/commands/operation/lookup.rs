@@ -26,8 +26,8 @@ pub enum Purpose {
 }
 
 /// # Errors
-/// `OPERATION_NOT_FOUND`, also if several match; `GROUP_AMBIGUOUS`;
-/// `OPERATION_ENDED`; those of the call.
+/// `OPERATION_NOT_FOUND`, also if several match; `GROUP_AMBIGUOUS`; `OPERATION_ENDED`; those of the
+/// call.
 pub(crate) async fn resolve(
     ctx: &CommandContext,
     name: &OperationName,

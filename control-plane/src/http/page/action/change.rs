@@ -1,5 +1,5 @@
-//! The dashboard's buttons of a change, at `/history/{id}/{verb}`. `undo` and `accept` make the same
-//! gRPC calls as `kctl undo` and `kctl config accept`. The others are an [`Intervention`].
+//! The dashboard's buttons of a change, at `/history/{id}/{verb}`. `undo` and `accept` make the
+//! same gRPC calls as `kctl undo` and `kctl config accept`. The others are an [`Intervention`].
 
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1::{

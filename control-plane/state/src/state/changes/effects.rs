@@ -200,7 +200,8 @@ impl<'a> PartEffect<'a> {
                 undo.reverts == Some(revision.number)
                     || undo.undo_to.is_some_and(|to| to < revision.number)
             }
-            // A return to an earlier change leaves the configurations of a new plugin to its removal.
+            // A return to an earlier change leaves the configurations of a new plugin to its
+            // removal.
             (ChangePart::Release(undo), ChangePart::Configs(_)) => {
                 undo.kind == OperationKind::Remove
                     && undo.phase == Phase::Succeeded

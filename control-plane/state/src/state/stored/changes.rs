@@ -34,8 +34,8 @@ pub struct ChangeRecord {
     pub returns_to: Option<u32>,
     /// It is an undo that began while clients were harmed.
     pub is_rescue: bool,
-    /// For a rescue: the plugins that may have caused the harm. If empty, all
-    /// plugins of the undone change are suspected.
+    /// For a rescue: the plugins that may have caused the harm. If empty, all plugins of the undone
+    /// change are suspected.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub suspects: BTreeSet<String>,
     pub steps: Vec<ChangeStep>,

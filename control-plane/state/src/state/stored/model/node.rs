@@ -141,8 +141,8 @@ impl Node {
     }
 }
 
-/// The facts about a node's Kong and agent that decisions need. They are replicated; data that changes often
-/// stays in memory only.
+/// The facts about a node's Kong and agent that decisions need. They are replicated; data that
+/// changes often stays in memory only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
     pub has_admin_api: bool,

@@ -132,7 +132,8 @@ impl Model {
         self.restore(state, Kind::Undo, Some(id));
     }
 
-    /// The last change of the main plugin's release, if it did nothing else and has a harmless undo.
+    /// The last change of the main plugin's release, if it did nothing else and has a harmless
+    /// undo.
     pub fn find_release_change(&self) -> Option<usize> {
         let mut changes = self.changes.iter();
         let change = changes.rfind(|change| change.replaces_release(Plugin::Main))?;

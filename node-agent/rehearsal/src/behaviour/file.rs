@@ -27,10 +27,6 @@ const MAX_VALUES: usize = 5_000_000;
 /// Finds the file's version without parsing the YAML, which may be damaged or of a later format.
 static VERSION_LINE: LazyLock<Regex> = LazyLock::new(|| compile(r"(?m)^kctl_behaviour: *([0-9]+)"));
 
-/// A Unicode line separator with the indentation that kctl 0.6 and earlier wrote after it, as YAML
-/// 1.1 demands. In YAML 1.2, that indentation would be part of the text.
-static INDENTED_SEPARATOR: LazyLock<Regex> = LazyLock::new(|| compile(r"([\u2028\u2029]) +"));
-
 #[derive(Debug, PartialEq, Eq)]
 pub enum FileError {
     OtherKind,
@@ -62,7 +58,7 @@ impl Behaviour {
             budget: budget! { max_nodes: MAX_VALUES, max_events: 2 * MAX_VALUES },
             with_snippet: false,
         };
-        let yaml = INDENTED_SEPARATOR.replace_all(text, "$1");
+        let yaml = migration::convert_syntax(text);
         let mut behaviour: Self = serde_saphyr::from_str_with_options(&yaml, options)
             .map_err(|error| FileError::Damaged(error.to_string()))?;
         if let Some(reason) = behaviour.find_damage(text.len()) {

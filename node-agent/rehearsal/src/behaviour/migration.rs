@@ -1,9 +1,24 @@
 //! Converts behaviour files of former versions when they are read. No other module knows them.
 
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::compile;
 use super::format::{Behaviour, OPTIONAL, SavedDetails, SavedEffect, VERSION};
 use super::markers::Markers;
 use super::names::name_count;
 use crate::outputs::Channel;
+
+/// A Unicode line separator with the indentation that kctl 0.6 and earlier wrote after it, as YAML
+/// 1.1 demands. In YAML 1.2, that indentation would be part of the text.
+static INDENTED_SEPARATOR: LazyLock<Regex> = LazyLock::new(|| compile(r"([\u2028\u2029]) +"));
+
+/// Leaves a current file as it is, because that has these separators only as escapes.
+pub(super) fn convert_syntax(text: &str) -> Cow<'_, str> {
+    INDENTED_SEPARATOR.replace_all(text, "$1")
+}
 
 pub(super) fn convert(behaviour: &mut Behaviour) {
     if behaviour.version < 2 {

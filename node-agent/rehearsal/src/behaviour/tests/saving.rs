@@ -46,7 +46,7 @@ fn texts_survive_the_former_writer_and_the_current_one() {
     let mut behaviour = Behaviour::parse(FIXTURE).unwrap();
     behaviour.version = 2;
     let texts = "|no|y|~|null|0755|1_000|0X1f|1e3|.inf|12:30|<<|=|a: b| a |a\n|\n| a\nb\n\n|a\tb|\0|\
-        \u{85}|\u{feff}a|a\u{2028}b|a\u{2029}|a\nb\u{2028}c";
+        \u{85}|\u{feff}a|a\u{2028}b|a\u{2028} b|a\u{2029}|a\nb\u{2028}c";
     for text in texts.split('|') {
         behaviour.groups[0].requests[0].body = text.into();
         behaviour.background_outputs = [(text.into(), text.into())].into();

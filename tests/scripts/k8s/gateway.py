@@ -45,7 +45,9 @@ class Release:
         run("kubectl", "scale", f"deployment/{self.name}-kong", "--replicas", str(replicas))
 
     def uninstall(self) -> None:
-        run("helm", "uninstall", self.name)
+        """Returns once the pods are gone, so that the next release of this name does not count them."""
+        run("helm", "uninstall", self.name, "--cascade", "foreground")
+        run("kubectl", "wait", "--for=delete", f"deployment/{self.name}-kong", "--timeout=180s")
         run("kubectl", "delete", "jobs", "--all")
 
     def pods(self) -> list[Pod]:

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kctl_protocol::codes::Code;
+use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::proto::v1;
@@ -28,8 +29,8 @@ impl Planner<'_> {
         plan: &mut ChangePlan,
         effects: &[PartEffect<'_>],
     ) -> Result<(), Fault> {
-        let mut returns = v1::ChangeStepRequest::default();
-        let mut removals = v1::ChangeStepRequest::default();
+        let mut returns = Vec::new();
+        let mut removals = Vec::new();
         let mut former_releases = BTreeSet::new();
         for effect in effects {
             let ChangePart::Release(operation) = effect.part else {
@@ -46,24 +47,15 @@ impl Planner<'_> {
             }
             if let Some(former) = operation.former_release() {
                 former_releases.insert(former.release);
-                returns.undos.push(self.build_return(operation)?);
+                returns.push(self.build_return(operation)?);
                 plan.warnings
                     .extend(self.warn_of_later_values(effect, operation));
             } else {
-                removals.removals.push(self.build_removal(operation));
+                removals.push(self.build_removal(operation));
             }
         }
-        if !returns.undos.is_empty() {
-            let step = ChangeStep {
-                releases: former_releases,
-                ..describe_step(&returns)?
-            };
-            plan.add_step(step, returns);
-        }
-        if !removals.removals.is_empty() {
-            plan.add_step(describe_step(&removals)?, removals);
-        }
-        Ok(())
+        add_returns(plan, returns, former_releases)?;
+        add_removals(plan, removals)
     }
 
     /// Turns the obstacle into an error. `--overwrite` allows two obstacles: a later change has
@@ -162,20 +154,49 @@ pub(super) fn add_returns_of_forgotten(
     group: &Group,
     request: &v1::UndoChangeRequest,
 ) -> Result<(), Fault> {
-    let mut returns = v1::ChangeStepRequest::default();
+    let mut returns = Vec::new();
     let mut releases = BTreeSet::new();
     for name in &request.plugins {
         let plugin = request::parse_plugin(name)?;
         // If there is no former release, the step's dry run says so.
         releases.extend(find_undo_target(history_of(group, &plugin)).map(|entry| entry.release));
-        let undo = build_default_return(state, group, request, &plugin);
-        returns.undos.push(undo);
+        returns.push(build_default_return(state, group, request, &plugin));
     }
-    let step = ChangeStep {
-        releases,
-        ..describe_step(&returns)?
-    };
-    plan.add_step(step, returns);
+    add_returns(plan, returns, releases)
+}
+
+/// Adds the step that brings `releases` back, unless `undos` is empty.
+pub(super) fn add_returns(
+    plan: &mut ChangePlan,
+    undos: Vec<v1::UndoRequest>,
+    releases: BTreeSet<Digest>,
+) -> Result<(), Fault> {
+    if !undos.is_empty() {
+        let request = v1::ChangeStepRequest {
+            undos,
+            ..Default::default()
+        };
+        let step = ChangeStep {
+            releases,
+            ..describe_step(&request)?
+        };
+        plan.add_step(step, request);
+    }
+    Ok(())
+}
+
+/// Adds the step that removes plugins, unless `removals` is empty.
+pub(super) fn add_removals(
+    plan: &mut ChangePlan,
+    removals: Vec<v1::RemoveRequest>,
+) -> Result<(), Fault> {
+    if !removals.is_empty() {
+        let request = v1::ChangeStepRequest {
+            removals,
+            ..Default::default()
+        };
+        plan.add_step(describe_step(&request)?, request);
+    }
     Ok(())
 }
 

@@ -10,13 +10,13 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
 use kctl_rollout::undo::UndoObstacle;
-use kctl_state::state::changes::ChangeStep;
 use kctl_state::state::changes::effects::{ChangePart, PartEffect};
 use kctl_state::state::configs::is_outdated;
 use kctl_state::state::model::Plugin;
 
+use super::releases::{add_removals, add_returns};
 use super::{Planner, list_operations};
-use crate::change::{ChangePlan, build_step, describe_step};
+use crate::change::{ChangePlan, build_step};
 
 impl Planner<'_> {
     pub(super) fn fill_return_to(&self, plan: &mut ChangePlan, target: u32) -> Result<(), Fault> {
@@ -28,13 +28,7 @@ impl Planner<'_> {
 
         let removals = self.add_former_releases(plan, &effects)?;
         self.add_former_configs(plan, &effects, &removals)?;
-        if !removals.is_empty() {
-            let requests = v1::ChangeStepRequest {
-                removals,
-                ..Default::default()
-            };
-            plan.add_step(describe_step(&requests)?, requests);
-        }
+        add_removals(plan, removals)?;
         if plan.change.steps.is_empty() {
             let message = format!("nothing differs from the state after change {target}");
             return Err(
@@ -82,7 +76,7 @@ impl Planner<'_> {
         let first_operations: BTreeMap<_, _> = list_operations(effects)
             .map(|operation| (&operation.plugin, operation))
             .collect();
-        let mut returns = v1::ChangeStepRequest::default();
+        let mut returns = Vec::new();
         let mut releases = BTreeSet::new();
         let mut removals = Vec::new();
         for (plugin, operation) in first_operations {
@@ -91,7 +85,7 @@ impl Planner<'_> {
                 former if former == installed => {}
                 Some(former) => {
                     releases.insert(former.release);
-                    returns.undos.push(self.build_return(operation)?);
+                    returns.push(self.build_return(operation)?);
                 }
                 None if operation.adopt => {
                     self.fail_unless_overwritable(operation, UndoObstacle::Adopted)?
@@ -99,13 +93,7 @@ impl Planner<'_> {
                 None => removals.push(self.build_removal(operation)),
             }
         }
-        if !returns.undos.is_empty() {
-            let step = ChangeStep {
-                releases,
-                ..describe_step(&returns)?
-            };
-            plan.add_step(step, returns);
-        }
+        add_returns(plan, returns, releases)?;
         Ok(removals)
     }
 

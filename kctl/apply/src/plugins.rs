@@ -35,8 +35,8 @@ use kctl_konnect::session::KonnectSession;
 use kctl_package::Package;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_label::OperationLabel;
 use kctl_protocol::proto::v1::PluginView;
-use kctl_protocol::suggestion::SuggestedCommand;
 use kctl_source::find_installed;
 
 use crate::args::FilePluginsArgs;
@@ -320,9 +320,7 @@ impl PluginChanges {
         } in &self.installed
         {
             if !operation.is_empty() && self.listed.contains(name) {
-                let status = SuggestedCommand::new("operation status")
-                    .arg(name)
-                    .group(group);
+                let status = OperationLabel::of_plugin(name, group).suggest("status");
                 self.warnings.push(format!(
                     "an operation is still changing {name}, so the nodes may not run what the \
                      files say: {status}"

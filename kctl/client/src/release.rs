@@ -3,6 +3,7 @@
 use kctl_package::{KnownKong, Package, module_name};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::operation_label::OperationLabel;
 use kctl_protocol::proto::v1::{DownloadRequest, PluginView};
 use kctl_protocol::suggestion::SuggestedCommand;
 
@@ -56,10 +57,8 @@ pub fn ensure_settled(source: &PluginView, wanted: Option<&str>) -> Result<(), F
     } = source;
     if !operation.is_empty() {
         let message = format!("an operation is still changing {name} in group {group}");
-        let watch = SuggestedCommand::new("operation status")
-            .arg(name)
-            .arg("-w");
-        return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(watch.group(group)));
+        let watch = OperationLabel::of_plugin(name, group).suggest_watch();
+        return Err(Fault::new(Code::PLUGIN_BUSY, message).hint(watch));
     }
     if let Some(wanted) = wanted
         && wanted != version

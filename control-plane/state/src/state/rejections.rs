@@ -3,7 +3,7 @@
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::name::{GroupName, PluginName};
-use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_protocol::operation_label::OperationLabel;
 
 use super::command::Rejection;
 
@@ -24,10 +24,8 @@ pub fn not_installed(plugin: &PluginName, group: &GroupName) -> Rejection {
 
 pub(super) fn locked(plugin: &PluginName, group: &GroupName) -> Rejection {
     let message = format!("an operation is changing {plugin} in group {group}");
-    let watch = SuggestedCommand::new("operation status")
-        .arg(plugin)
-        .arg("-w");
-    Rejection::new(Code::PLUGIN_BUSY, message).hint(watch.group(group))
+    let watch = OperationLabel::of_plugin(plugin, group).suggest_watch();
+    Rejection::new(Code::PLUGIN_BUSY, message).hint(watch)
 }
 
 pub fn id_reused(id: &str) -> Rejection {

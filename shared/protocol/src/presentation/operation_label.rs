@@ -15,6 +15,15 @@ pub struct OperationLabel {
 }
 
 impl OperationLabel {
+    /// Names the plugin's running operation, for callers that do not know its change.
+    pub fn of_plugin(plugin: impl Display, group: impl Display) -> Self {
+        Self {
+            group: group.to_string(),
+            plugin: plugin.to_string(),
+            change: None,
+        }
+    }
+
     /// The argument of `kctl operation …`.
     pub fn to_argument(&self) -> String {
         match self.change {

@@ -121,7 +121,7 @@ fn parse_records(path: &Path) -> io::Result<Vec<AuditRecord>> {
     }
     let mut bytes = Vec::new();
     reader.read_to_end(&mut bytes)?;
-    let text = kctl_net::file::decode(bytes)?;
+    let text = encoding::decode(&bytes).map_err(io::Error::other)?;
     if first_character == Some('[') {
         return Ok(serde_json::from_str(&text)?);
     }

@@ -32,6 +32,7 @@ use kctl_state::state::model::NodeFacts;
 use kctl_state::state::operation::{RequestKey, TrafficCheck};
 use kctl_state::state::{ClusterState, Command, apply, restore_from_backup};
 
+use crate::changes::leader::forget_changes;
 use crate::world::{group, log_stamp, node};
 
 /// Outside of an operation, an agent reports every three seconds.
@@ -552,13 +553,7 @@ fn old_revisions_are_forgotten_if_no_change_refers_to_them() {
     let mut cluster = Cluster::new();
     for number in 1..=30 {
         cluster.set_revision(revision(number)).unwrap();
-        cluster
-            .state
-            .groups
-            .get_mut(&group())
-            .unwrap()
-            .changes
-            .clear();
+        forget_changes(&mut cluster.state);
     }
 
     // A group keeps the newest 20.

@@ -19,6 +19,7 @@ use kctl_state::state::configs::{
 };
 use kctl_state::state::migrations::{AppliedMigration, MigrationProgress};
 
+use crate::changes::leader::forget_changes;
 use crate::configs::revision;
 use crate::traffic::successes;
 use crate::world::{World, group, node};
@@ -253,13 +254,7 @@ fn a_forgotten_change_or_a_pruned_release_gets_another_command() {
     let mut world = upgrade();
     throw(&mut world, 0, "golden");
     let state = world.state.clone();
-    world
-        .state
-        .groups
-        .get_mut(&group())
-        .unwrap()
-        .changes
-        .clear();
+    forget_changes(&mut world.state);
     assert_eq!(find_fix(&world), "kctl undo --plugin golden");
     let request = UndoChangeRequest {
         request_id: "00000000-0000-4000-8000-0000000000fe".into(),

@@ -9,7 +9,9 @@ use kctl_state::state::format_migration::FormatMigration;
 use kctl_state::state::operation::{InterventionNote, NodeFailure};
 use kctl_state::state::{ClusterState, Command, plan_registration};
 
-use crate::changes::leader::{plan_undo_of, run_change, stored_group, write_revision};
+use crate::changes::leader::{
+    forget_changes, plan_undo_of, run_change, stored_group, write_revision,
+};
 use crate::configs::revision;
 use crate::world::assertions::assert_running_everywhere;
 use crate::world::{World, group, node};
@@ -19,10 +21,14 @@ fn world_of_format(format: u8) -> World {
     let mut world = World::new(1, 2);
     world.install("1.0.0");
     world.finish();
+    reopen_as(&mut world, format);
+    world
+}
+
+fn reopen_as(world: &mut World, format: u8) {
     let mut snapshot = world.state.encoded().unwrap();
     snapshot[0] = format;
     world.state = ClusterState::decoded(&snapshot).unwrap();
-    world
 }
 
 fn migrate(world: &mut World, migration: FormatMigration) {
@@ -75,16 +81,8 @@ fn a_state_without_a_list_of_changes_gets_one_that_can_be_undone() {
     write_revision(&mut world, revision(1));
     let recorded = stored_group(&world).changes.clone();
 
-    world
-        .state
-        .groups
-        .get_mut(&group())
-        .unwrap()
-        .changes
-        .clear();
-    let mut snapshot = world.state.encoded().unwrap();
-    snapshot[0] = 5;
-    world.state = ClusterState::decoded(&snapshot).unwrap();
+    forget_changes(&mut world.state);
+    reopen_as(&mut world, 5);
     migrate(&mut world, FormatMigration::default());
     assert_eq!(stored_group(&world).changes, recorded);
 

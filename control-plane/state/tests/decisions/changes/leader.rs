@@ -15,7 +15,7 @@ use kctl_protocol::spec::Failure;
 use kctl_state::state::Command;
 use kctl_state::state::changes::progress::{self, Due};
 use kctl_state::state::configs::{ConfigRevision, EditSummary, PluginEdits, RevisionEdits};
-use kctl_state::state::model::Group;
+use kctl_state::state::model::{ClusterState, Group};
 
 use crate::admission::{PLUGIN, digest_of, empty_release};
 use crate::configs::revision;
@@ -27,6 +27,11 @@ pub fn config_step() -> v1::ChangeStepRequest {
         configs: Some(v1::ConfigStepRequest::default()),
         ..Default::default()
     }
+}
+
+/// Empties the group's list of changes, as if they were too old to keep.
+pub fn forget_changes(state: &mut ClusterState) {
+    state.groups.get_mut(&group()).unwrap().changes.clear();
 }
 
 pub fn stored_group(world: &World) -> &Group {

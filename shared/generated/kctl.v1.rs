@@ -8216,7 +8216,7 @@ pub struct UndoChangeRequest {
     /// For the installs and removals of the undo. Its checks on traffic also apply to configurations.
     #[prost(message, optional, tag = "14")]
     pub policy: ::core::option::Option<RolloutPolicy>,
-    /// Bring a removed plugin back on all nodes of the group, instead of those that had it.
+    /// Bring a removed plugin back on all nodes of the group, not only on its former nodes.
     #[prost(bool, tag = "15")]
     pub all_nodes: bool,
 }

@@ -11,7 +11,7 @@ use kctl_state::state::ClusterState;
 
 use crate::request::parse_group;
 
-/// Checks a request that begins a change. The retry of one that has begun passes.
+/// Checks a request that begins a change. A retry of an accepted request passes.
 ///
 /// # Errors
 /// `FORMAT_MISMATCH`.

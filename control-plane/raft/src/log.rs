@@ -118,7 +118,7 @@ impl LogStore {
             .map_or(0, |(index, _)| *index)
     }
 
-    /// Whether the log still has an entry of a former format, or the one that migrates the state.
+    /// Whether the log still has an entry of a former format, or the `Migrate` command.
     pub(super) fn has_migrated_entries(&self) -> bool {
         self.memory.read().entries.values().any(|entry| {
             matches!(&entry.payload, EntryPayload::Normal(batch) if batch.concerns_migration())

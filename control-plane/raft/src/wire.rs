@@ -32,7 +32,7 @@ pub(super) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     let body = bytes.strip_prefix(&[FORMAT]).ok_or_else(|| {
-        io::Error::other("the members have different formats; upgrade the one that is behind")
+        io::Error::other("the members have different formats; upgrade the older member")
     })?;
     rmp_serde::from_slice(body).map_err(io::Error::other)
 }

@@ -53,7 +53,7 @@ pub struct UndoArgs {
     /// no configurations of the plugin.
     #[arg(long)]
     pub configs_gone: bool,
-    /// Bring a removed plugin back on all nodes, instead of those that had it.
+    /// Bring a removed plugin back on all nodes, not only on its former nodes.
     #[arg(long)]
     pub all_nodes: bool,
     #[command(flatten)]

@@ -183,8 +183,8 @@ pub(super) async fn record_failed_start(
     Ok(())
 }
 
-/// Whether this member knows a leader, has applied the log that it started with, and has neither
-/// the empty state of a new member nor one that waits for its migration.
+/// Whether this member knows a leader, has applied the log that it started with, and has current
+/// data. A new member has no data yet, and an upgraded member first needs its migration.
 async fn is_current(member: &LocalMember) -> bool {
     let consensus = &member.consensus;
     if !consensus.with_state(ClusterState::has_current_data) {

@@ -69,7 +69,7 @@ impl ChangeId {
     }
 
     /// The change's operation on `plugin`. If that is empty, it prefers a running operation, and
-    /// then the one that made the change fail.
+    /// then the operation that made the change fail.
     pub fn find_operation<'a>(
         &self,
         request: &'a PageRequest,

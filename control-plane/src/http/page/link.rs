@@ -66,7 +66,7 @@ pub(super) fn code(code: &str) -> String {
     format!("/codes/{}", encode(code))
 }
 
-/// The page of the operation's change, with the progress of this operation. One that belongs to no
+/// The page of the operation's change, with the progress of this operation. An operation without a
 /// change, such as a mere rehearsal, is on its plugin's page.
 pub(super) fn operation(operation: &OperationView) -> String {
     let label = operation.label();

@@ -15,7 +15,7 @@ use crate::outputs::Channel;
 /// 1.1 demands. In YAML 1.2, that indentation would be part of the text.
 static INDENTED_SEPARATOR: LazyLock<Regex> = LazyLock::new(|| compile(r"([\u2028\u2029]) +"));
 
-/// Leaves a current file as it is, because that has these separators only as escapes.
+/// Does not change a current file, which has these separators only as escapes.
 pub(super) fn convert_syntax(text: &str) -> Cow<'_, str> {
     INDENTED_SEPARATOR.replace_all(text, "$1")
 }

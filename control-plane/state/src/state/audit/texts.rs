@@ -437,7 +437,7 @@ fn describe_watch_of(revision: u32, outcome: &WatchOutcome) -> String {
     format!("revision {revision}: {}", describe_watch(outcome))
 }
 
-/// If `record` is the one that the revision's watch ended with, returns the result of that watch.
+/// Returns the result of the revision's watch, if `record` reports the end of that watch.
 pub fn restate_watch(record: &AuditEntry, revision: &ConfigRevision) -> Option<String> {
     let outcome = revision.outcome()?;
     (*record.detail == describe_watch_of(revision.number, outcome)).then(|| describe_watch(outcome))

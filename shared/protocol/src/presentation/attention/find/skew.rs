@@ -113,7 +113,7 @@ fn agent_format_item(node: &NodeView) -> AttentionItem {
     let remedy = if Format(node.format) > Format::CURRENT {
         "upgrade the members, one at a time"
     } else if node.ephemeral {
-        "replace the container with one that has the members' version of kctl"
+        "give the container the members' version of kctl, and recreate it"
     } else {
         "upgrade kctl on the node, and restart its agent"
     };

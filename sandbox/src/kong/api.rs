@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use crate::kong::db::ApiError;
 use crate::kong::exchange::{Incoming, json_response};
 use crate::kong::node::{AdminRoutes, WorkerState};
-use crate::kong::{directives, enterprise, hybrid, log, version};
+use crate::kong::{directives, encoding, enterprise, hybrid, log, version};
 
 /// A status and a JSON body. The body is ignored for 204 and 304.
 type Answer = Result<(u16, Value), ApiError>;
@@ -185,10 +185,11 @@ fn route(worker: &Rc<WorkerState>, request: &Incoming, segments: &[&str]) -> Opt
 }
 
 fn respond(answer: Answer) -> Response {
-    let (status, body) = match answer {
+    let (status, mut body) = match answer {
         Ok(answer) => answer,
         Err(error) => (error.status, error.body),
     };
+    encoding::round_numbers(&mut body, encoding::json_digits());
     json_response(status, &body)
 }
 

@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use crate::kong::conf::EffectiveConf;
 
-pub use declarative::{EntityError, ParseError, parse as parse_declarative};
+pub use declarative::{EntityError, ParseError, ParsedConfig, parse as parse_declarative};
 pub use errors::ApiError;
 pub use operations::{PageQuery, ParentFilter, name_field, reference_field};
 

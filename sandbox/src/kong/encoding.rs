@@ -1,9 +1,16 @@
-//! MD5 for configuration hashes and base64 for page offsets, in the forms Kong shows them.
+//! MD5 for configuration hashes, base64 for page offsets, and numbers, in the forms Kong shows them.
 
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use md5::{Digest as _, Md5};
+use serde_json::Value;
+
+use super::lua::json::to_number;
+use super::version;
+
+/// The digits of a number that Lua prints. Kong writes no more to Postgres, or into YAML.
+pub const LUA_DIGITS: usize = 14;
 
 /// Accepts what ngx accepts: with or without padding, and with any spare bits in the last digit.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
@@ -28,6 +35,32 @@ pub fn base64_decode(text: &str) -> Option<Vec<u8>> {
 /// The MD5 of `bytes` as 32 hexadecimal digits.
 pub fn md5(bytes: &[u8]) -> String {
     hex::encode(Md5::digest(bytes))
+}
+
+/// The digits of a number in an answer of the Admin API.
+pub fn json_digits() -> usize {
+    if version::is_at_least(3, 6, 0) {
+        16
+    } else {
+        LUA_DIGITS
+    }
+}
+
+/// Rounds each number in `value` to this many significant digits.
+pub fn round_numbers(value: &mut Value, digits: usize) {
+    match value {
+        Value::Number(number) => {
+            let text = format!("{:.*e}", digits - 1, number.as_f64().unwrap_or_default());
+            *number = to_number(text.parse().unwrap_or_default());
+        }
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| round_numbers(item, digits)),
+        Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|field| round_numbers(field, digits)),
+        _ => {}
+    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use crate::kong::db::Data;
 use crate::kong::raw;
 
 pub(crate) use coroutine::{CoroutineEnd, run_to_end};
-pub use dao::{Refusal, validate_entity};
+pub use dao::{Refusal, transform_config, validate_entity};
 pub use entities::EntityInput;
 pub use host_state::{LuaHost, VmPhase};
 pub use sources::{KONG_LUA, find as source};

@@ -23,7 +23,7 @@ fn replay(name: &str, datastore: &Datastore<'_>) {
         "lua_package_path",
         &format!("{}/lua/?.lua;;", recordings_dir().display()),
     );
-    node.set_conf("plugins", "bundled,shapes");
+    node.set_conf("plugins", "bundled,shapes,rewrites,stamps");
     node.start();
     let differences = compare(&load_exchanges(name), |request| {
         node.send(&request.method, &request.path, &request.body)
@@ -66,6 +66,16 @@ fn a_declarative_configuration_is_replaced_as_a_whole() {
     replay("config.txt", &Datastore::Declarative(EMPTY_CONFIG));
 }
 
+#[test]
+fn schemas_rewrite_the_values_of_a_request() {
+    replay_on_database("rewrites.txt");
+}
+
+#[test]
+fn only_transformations_rewrite_a_declarative_configuration() {
+    replay("rewrites_config.txt", &Datastore::Declarative(EMPTY_CONFIG));
+}
+
 fn send(address: SocketAddr, method: &str, path: &str, body: &str) -> Answer {
     http(address, method, path, Some(body)).unwrap()
 }
@@ -92,9 +102,15 @@ fn a_real_kong_gives_the_recorded_answers() {
     // Only a Kong without a database accepts a declarative configuration.
     let is_dbless = send(address, "POST", "/config", r#"{"_format_version":"3.0"}"#).status == 201;
     let names: &[&str] = if is_dbless {
-        &["config.txt"]
+        &["config.txt", "rewrites_config.txt"]
     } else {
-        &["schemas.txt", "writes.txt", "scopes.txt", "entities.txt"]
+        &[
+            "schemas.txt",
+            "writes.txt",
+            "scopes.txt",
+            "entities.txt",
+            "rewrites.txt",
+        ]
     };
     for name in names {
         if !is_dbless {

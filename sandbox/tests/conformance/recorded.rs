@@ -165,6 +165,8 @@ fn match_values(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
         (Value::String(expected), Value::String(actual)) if is_id(expected) && is_id(actual) => {
             expected == actual || ids.pair(expected, actual)
         }
+        // Kong's YAML gives a long integer an exponent.
+        (Value::Number(expected), Value::Number(actual)) => expected.as_f64() == actual.as_f64(),
         _ => expected == actual,
     }
 }

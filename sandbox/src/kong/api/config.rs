@@ -9,8 +9,8 @@ use serde_json::{Map, Value, json};
 use super::{Answer, body, crud};
 use crate::kong::db::{ApiError, KINDS, ParseError};
 use crate::kong::exchange::Incoming;
-use crate::kong::lua::Refusal;
 use crate::kong::lua::host::parse_config;
+use crate::kong::lua::{Refusal, transform_config};
 use crate::kong::node::WorkerState;
 use crate::kong::{encoding, version};
 
@@ -46,7 +46,9 @@ fn show(worker: &WorkerState) -> Answer {
             root.insert(kind.to_owned(), Value::Array(entities));
         }
     }
-    let yaml = serde_saphyr::to_string(&Value::Object(root)).map_err(|_| ApiError::unexpected())?;
+    let mut root = Value::Object(root);
+    encoding::round_numbers(&mut root, encoding::LUA_DIGITS);
+    let yaml = serde_saphyr::to_string(&root).map_err(|_| ApiError::unexpected())?;
     Ok((200, json!({"config": yaml})))
 }
 
@@ -116,8 +118,11 @@ fn replace(worker: &Rc<WorkerState>, request: &Incoming) -> Answer {
     let parsed =
         parse_config(worker.engine.lua(), &text).map_err(|error| to_api_error(*error, &query))?;
 
-    let entities_by_kind = json!(parsed.entities);
-    worker.replace_config(parsed)?;
+    // The answer has the values as they were posted.
+    let entities_by_kind = json!(parsed.data.entities);
+    let data = transform_config(worker.engine.lua(), parsed)
+        .map_err(|error| to_api_error(*error, &query))?;
+    worker.replace_config(data)?;
     Ok((201, entities_by_kind))
 }
 

@@ -20,6 +20,14 @@ use tree::EntityTree;
 /// As deep as `serde_json` reads the stored entities back.
 const MAX_DEPTH: usize = 128;
 
+/// A valid declarative configuration.
+#[derive(Debug)]
+pub struct ParsedConfig {
+    pub data: Data,
+    /// Whether it has `_transform: false`, which says that its values are in their stored form.
+    pub is_transformed: bool,
+}
+
 /// Why a declarative configuration was refused.
 #[derive(Debug)]
 pub struct ParseError {
@@ -56,7 +64,7 @@ impl ParseError {
     }
 
     /// An input on which Kong's own Lua code throws.
-    fn thrown(text: String) -> Box<Self> {
+    pub fn thrown(text: String) -> Box<Self> {
         Box::new(Self {
             is_thrown: true,
             ..*Self::plain(text)
@@ -122,7 +130,10 @@ const OTHER_KINDS: [&str; 15] = [
 const META_KEYS: [&str; 4] = ["_format_version", "_transform", "_comment", "_ignore"];
 
 /// Reads a configuration, and validates each entity with `apply_schema`.
-pub fn parse(text: &str, apply_schema: &mut ApplySchemaFn<'_>) -> Result<Data, Box<ParseError>> {
+pub fn parse(
+    text: &str,
+    apply_schema: &mut ApplySchemaFn<'_>,
+) -> Result<ParsedConfig, Box<ParseError>> {
     let root = parse_top_level_object(text)?;
 
     let mut errors = root_errors(&root);
@@ -151,7 +162,10 @@ pub fn parse(text: &str, apply_schema: &mut ApplySchemaFn<'_>) -> Result<Data, B
         // Kong reports a fixed hash for a configuration without entities.
         super::EMPTY_HASH.clone_into(&mut data.hash);
     }
-    Ok(data)
+    Ok(ParsedConfig {
+        data,
+        is_transformed: root["_transform"] == false,
+    })
 }
 
 fn parse_top_level_object(text: &str) -> Result<Value, Box<ParseError>> {

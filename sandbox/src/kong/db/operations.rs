@@ -138,7 +138,8 @@ impl Data {
     }
 
     /// Inserts or replaces an entity, after checking its unique and foreign keys.
-    pub fn put(&mut self, kind: &str, entity: Value) -> Result<Value, ApiError> {
+    pub fn put(&mut self, kind: &str, mut entity: Value) -> Result<Value, ApiError> {
+        encoding::round_numbers(&mut entity, encoding::LUA_DIGITS);
         // Postgres allows no null `config`, and Kong misreports that as a duplicate primary key.
         if kind == "plugins" && entity["config"].is_null() {
             return Err(ApiError::duplicate_key("id", id_of(&entity)));

@@ -73,7 +73,8 @@ fn apply_config(worker: &WorkerState, text: &str) -> Result<(), String> {
     // with the hash of the text, and would send that configuration again and again.
     let new = Data {
         hash: encoding::md5(text.as_bytes()),
-        ..parsed
+        // A control plane sends values in their stored form.
+        ..parsed.data
     };
     worker
         .replace_config(new)

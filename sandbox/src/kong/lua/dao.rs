@@ -1,9 +1,12 @@
 //! Calls `dao.lua`, the stand-in's imitation of Kong's data access layer.
 
+use std::collections::BTreeMap;
+
 use mlua::{Function, Lua, Table, Value as LuaValue};
 use serde_json::Value;
 
 use super::json;
+use crate::kong::db::{Data, ParseError, ParsedConfig};
 
 /// Why an entity was refused.
 #[derive(Debug)]
@@ -32,6 +35,25 @@ pub fn validate_entity(
 ) -> Result<Value, Refusal> {
     let call = || dao_function(lua, "validate")?.call((kind, json::to_lua(lua, value)?, is_form));
     convert_result(lua, call())
+}
+
+/// Gives the entities of a declarative configuration the form in which Kong stores them.
+pub fn transform_config(lua: &Lua, mut config: ParsedConfig) -> Result<Data, Box<ParseError>> {
+    let plugins = config.data.entities.get_mut("plugins");
+    for plugin in plugins
+        .filter(|_| !config.is_transformed)
+        .into_iter()
+        .flat_map(BTreeMap::values_mut)
+    {
+        *plugin =
+            transform_plugin(lua, plugin).map_err(|error| ParseError::thrown(error.to_string()))?;
+    }
+    Ok(config.data)
+}
+
+fn transform_plugin(lua: &Lua, plugin: &Value) -> mlua::Result<Value> {
+    let stored = dao_function(lua, "transform")?.call(json::to_lua(lua, plugin)?)?;
+    json::from_lua(lua, &stored)
 }
 
 /// Converts what `dao.lua` returns: the entity, or else `nil`, the errors by field, and a flag if

@@ -143,7 +143,7 @@ fn as_position(key: &LuaValue) -> Option<usize> {
 }
 
 /// Integral doubles are integers in JSON, as cjson prints them.
-fn to_number(number: f64) -> Number {
+pub fn to_number(number: f64) -> Number {
     /// 2^53: a double represents every integer below it.
     const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
     if number.fract() == 0.0 && number.abs() < MAX_EXACT_INTEGER {

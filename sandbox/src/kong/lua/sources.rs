@@ -146,6 +146,11 @@ const SOURCES: &[Source] = &[
         include_str!("prelude/timerng.lua"),
     ),
     (
+        "transformations",
+        "=transformations",
+        include_str!("prelude/transformations.lua"),
+    ),
+    (
         "typedef_records",
         "=typedef_records",
         include_str!("prelude/typedef_records.lua"),

@@ -8,9 +8,11 @@ use serde_json::{Value, json};
 
 use super::HostModule;
 use crate::kong::db::migrations::MigrationState;
-use crate::kong::db::{Data, EntityError, ParseError, UNREACHABLE, parse_declarative};
+use crate::kong::db::{
+    Data, EntityError, ParseError, ParsedConfig, UNREACHABLE, parse_declarative,
+};
 use crate::kong::log;
-use crate::kong::lua::dao::{Refusal, validate_entity};
+use crate::kong::lua::dao::{Refusal, transform_config, validate_entity};
 use crate::kong::lua::host_state::LuaHost;
 use crate::kong::lua::json;
 
@@ -141,17 +143,18 @@ fn read_declarative(
     } else {
         return Ok(None);
     };
-    parse_config(lua, &text).map(Some).map_err(|mut error| {
+    let parsed = parse_config(lua, &text).map_err(|mut error| {
         // Kong names the source before a validation error, but not when its own code crashes.
         if !error.is_thrown {
             error.text = format!("{name}:\n{}", error.text);
         }
         error
-    })
+    })?;
+    transform_config(lua, parsed).map(Some)
 }
 
 /// Reads a declarative configuration with the schemas this VM has loaded.
-pub fn parse_config(lua: &Lua, text: &str) -> std::result::Result<Data, Box<ParseError>> {
+pub fn parse_config(lua: &Lua, text: &str) -> std::result::Result<ParsedConfig, Box<ParseError>> {
     let mut validate = |kind: &str, value: &Value| {
         // Unlike the fields of a form, the values of a file have their types already.
         let are_values_text = false;

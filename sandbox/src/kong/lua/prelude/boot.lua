@@ -22,7 +22,7 @@ local preloaded = {
   ["kong.db.schema.typedefs"] = "typedefs", ["kong.init"] = "init", ["resty.timerng"] = "timerng",
 }
 for name in string.gmatch([[ages bundled bundled_schemas dao db entities entity_checks external inference pdk records
-  request runtime schema schema_json typedef_records validation validators version]], "%S+") do
+  request runtime schema schema_json transformations typedef_records validation validators version]], "%S+") do
   preloaded["kong.standin." .. name] = name
 end
 for module, source in pairs(preloaded) do

@@ -2,6 +2,7 @@
 local host = require "kong.standin.host"
 local entities = require "kong.standin.entities"
 local records = require "kong.standin.records"
+local transformations = require "kong.standin.transformations"
 local validation = require "kong.standin.validation"
 
 local null = host.null
@@ -128,6 +129,12 @@ local function typed(kind, given, is_text)
   return schema and require("kong.standin.inference").record(schema, given) or given
 end
 
+-- The errors of the `entity` that `request` results in, or nil. `stored` is the entity that the request changes. Entity
+-- checks may rewrite `entity`.
+local function find_errors(schema, entity, request, stored)
+  return transformations.check(schema, entity, request, stored, validation.record(schema, entity, not stored) or {})
+end
+
 -- Completes and validates an entity without looking at the datastore.
 function M.validate(kind, given, is_text)
   given = typed(kind, given, is_text)
@@ -137,7 +144,8 @@ function M.validate(kind, given, is_text)
   entity, errors = records.complete(schema, given, "insert")
   -- Kong does not stop at these errors, and then throws because there is no record.
   if not entity then error("attempt to index local 'input' (a nil value): " .. tostring(next(errors))) end
-  errors = validation.record(schema, entity, true)
+  -- Kong validates a copy of a declarative configuration's entity, so it stores nothing that a check rewrites.
+  errors = find_errors(schema, records.copy(entity), entity)
   if errors then return nil, errors end
   return entity
 end
@@ -156,9 +164,17 @@ function M.insert(kind, given, is_text, context, by_name)
   if not entity then return nil, errors end
   errors = resolve_all(schema, entity)
   if errors then return nil, errors, true end
-  errors = validation.record(schema, entity, true)
+  errors = find_errors(schema, entity, given)
   if errors then return nil, errors end
-  return entity
+  return transformations.apply(schema, "on_write", entity, given)
+end
+
+-- A plugin of a declarative configuration as Kong stores it. Its transformations see no nulls.
+function M.transform(row)
+  local schema = schema_for("plugins", row)
+  if not schema.transformations then return row end
+  local bare = require("kong.standin.db").without_nulls(row)
+  return records.merge(schema, transformations.apply(schema, "on_write", bare, bare), row)
 end
 
 -- A stored row in the shape of the present schemas. A plugin that is not loaded keeps its row as it is. `bare` leaves
@@ -168,7 +184,7 @@ function M.read(kind, row, bare)
   if not own or host.version_num < 1000000 then return row end
   local schema = schema_for(kind, row)
   if kind == "plugins" and is_cached then row = records.unset_optional(schema, records.copy(row)) end
-  return (records.complete(schema, row, "select", bare))
+  return (records.complete(schema, transformations.apply(schema, "on_read", row, row), "select", bare))
 end
 
 function M.read_all(kind, rows)
@@ -188,12 +204,13 @@ function M.update(kind, stored, patch, is_text, by_name)
   local changes
   changes, errors = records.complete(schema, patch, "update")
   if not changes then return nil, errors end
-  local entity = records.merge(schema, changes, M.read(kind, stored, true))
+  stored = M.read(kind, stored, true)
+  local entity = records.merge(schema, changes, stored)
   errors = resolve_all(schema, entity)
   if errors then return nil, errors, true end
-  errors = validation.record(schema, entity, false)
+  errors = find_errors(schema, entity, patch, stored)
   if errors then return nil, errors end
-  return entity
+  return transformations.apply(schema, "on_write", entity, patch)
 end
 
 return M

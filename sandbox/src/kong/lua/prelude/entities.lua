@@ -159,6 +159,7 @@ function M.plugin_schema(own)
       replaced[name] = field
     end
     made[own] = specialised(M.schemas.plugins, replaced, own.entity_checks)
+    made[own].transformations = own.transformations
   end
   return made[own]
 end

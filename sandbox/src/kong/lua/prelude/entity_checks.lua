@@ -52,6 +52,7 @@ local function count_set(record, paths)
   for _, path in ipairs(paths) do if is_set(get(record, path)) then count = count + 1 end end
   return count
 end
+M.get, M.count_set = get, count_set
 
 -- Every check returns nil or its error. `lenient` checks also run if fields are missing, `valid_only` checks only if
 -- their fields have no errors.
@@ -70,10 +71,12 @@ CHECKS.mutually_exclusive = { lenient = true, valid_only = true, run = function(
   if count_set(record, paths) > 1 then return "only one or none of these fields must be set: " .. names(paths) end
 end }
 
-CHECKS.mutually_required = { lenient = true, valid_only = true, run = function(record, paths)
+function M.all_or_none(record, paths)
   local count = count_set(record, paths)
   if count > 0 and count < #paths then return "all or none of these fields must be set: " .. names(paths) end
-end }
+end
+
+CHECKS.mutually_required = { lenient = true, valid_only = true, run = M.all_or_none }
 
 CHECKS.mutually_exclusive_sets = { lenient = true, valid_only = true, fields = { "set1", "set2" }, run = function(record, arg)
   local first, second = {}, {}
@@ -139,6 +142,13 @@ local function sources(check, arg)
   return all, needed
 end
 
+-- Adds `err`, unless it is nil, to the errors of the whole entity.
+function M.add_error(errors, err)
+  if not err then return end
+  errors["@entity"] = errors["@entity"] or {}
+  table.insert(errors["@entity"], err)
+end
+
 local function run_one(schema, record, full, errors, name, arg)
   local check = CHECKS[name]
   if not check or type(arg) ~= "table" then return end
@@ -163,11 +173,7 @@ local function run_one(schema, record, full, errors, name, arg)
     end
     if missing then return end
   end
-  local err = check.run(seen, arg, schema, errors, not full)
-  if err then
-    errors["@entity"] = errors["@entity"] or {}
-    table.insert(errors["@entity"], err)
-  end
+  M.add_error(errors, check.run(seen, arg, schema, errors, not full))
 end
 
 -- Runs all checks of a schema and adds their errors to `errors`. `full` says that the record is complete.

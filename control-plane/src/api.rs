@@ -17,6 +17,7 @@ mod member;
 pub mod node;
 pub mod operation;
 pub mod plugin;
+mod probes;
 pub mod reads;
 
 use kctl_protocol::codes::Code;

@@ -257,6 +257,7 @@ async fn build_parts(
         inventory,
         publisher,
         configured_address: config.address()?,
+        vault: vault.clone(),
     });
     let parts = Parts {
         member,

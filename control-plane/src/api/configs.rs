@@ -94,7 +94,11 @@ impl ConfigService for ConfigApi {
             // The routes, services and consumers of the request that Kong still lacks.
             awaited: compared.answer.forecast.awaited.clone(),
             // The configurations in Kong that the pending releases will start with.
-            inherited: list_inherited(&compared.answer, configs.configs.len()),
+            inherited: list_inherited(
+                &compared.answer,
+                configs.configs.len(),
+                &compared.variable_fields,
+            ),
             read_only: self.member.view(|sources| is_read_only(sources, group)),
         }))
     }

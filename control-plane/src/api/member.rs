@@ -17,6 +17,7 @@ use kctl_state::state::command::Event;
 use kctl_state::state::maintenance::unknown_node;
 use kctl_state::state::members::MemberAddress;
 use kctl_state::state::{ClusterState, Command, LogStamp, apply};
+use kctl_storage::vault::Vault;
 use kctl_views::ViewSources;
 use tonic::Request;
 
@@ -35,6 +36,7 @@ pub struct LocalMember {
     pub inventory: Arc<Inventory>,
     pub publisher: StatusPublisher,
     pub configured_address: MemberAddress,
+    pub vault: Vault,
 }
 
 impl LocalMember {
@@ -177,7 +179,8 @@ impl LocalMember {
             .await
     }
 
-    async fn commit_by(&self, author: String, command: Command) -> Result<Vec<Event>, Fault> {
+    async fn commit_by(&self, author: String, mut command: Command) -> Result<Vec<Event>, Fault> {
+        super::probes::seal(&self.vault, &mut command).await?;
         match self.consensus.propose_by(vec![command], author).await {
             // Each command has one outcome: its events, or the state machine's rejection.
             Ok(mut outcomes) => outcomes

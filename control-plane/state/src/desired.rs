@@ -73,7 +73,7 @@ fn add_group_state(
         // Name the plugins whose operations lack only a last comparison of their configurations.
         spec.finishing.clone_from(&group.configs.finishing);
     }
-    spec.secrets.clone_from(&group.configs.secrets);
+    spec.secrets = group.configs.list_secret_fields();
 
     // Leftovers are plugins that the group has removed without this node. They come first, so that
     // the group's entry for the same plugin replaces them.

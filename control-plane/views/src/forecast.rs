@@ -4,18 +4,26 @@
 use std::collections::BTreeSet;
 
 use kctl_kong_config::exchange::{ConfigAnswer, InheritedConfig};
+use kctl_kong_config::secret::Secrets;
+use kctl_protocol::configs::SecretFields;
 use kctl_protocol::proto::v1;
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::secret_fields::mask_fields;
 
 /// `answer` is an agent's comparison of a request with Kong, as if Kong had the new schema.
 /// `entry_count` is the number of configurations in that request.
-pub fn list_inherited(answer: &ConfigAnswer, entry_count: usize) -> Vec<v1::InheritedConfig> {
+pub fn list_inherited(
+    answer: &ConfigAnswer,
+    entry_count: usize,
+    variable_fields: &SecretFields,
+) -> Vec<v1::InheritedConfig> {
     let requested_ids = find_requested_ids(answer, entry_count);
     answer
         .forecast
         .inherited
         .iter()
-        .map(|config| inherited_view(config, &requested_ids))
+        .map(|config| inherited_view(config, &requested_ids, variable_fields))
         .collect()
 }
 
@@ -32,7 +40,11 @@ fn find_requested_ids(answer: &ConfigAnswer, entry_count: usize) -> BTreeSet<&St
 fn inherited_view(
     config: &InheritedConfig,
     requested_ids: &BTreeSet<&String>,
+    variable_fields: &SecretFields,
 ) -> v1::InheritedConfig {
+    let paths = variable_fields.get(&config.plugin);
+    let mut body = json!({ "config": config.config });
+    paths.map_or(Secrets::NONE, Secrets::at).mask(&mut body);
     // The values for which the new schema has no field are shown as changes to `null`.
     let dropped = config
         .dropped
@@ -42,11 +54,17 @@ fn inherited_view(
             old: value.to_string(),
             new: Value::Null.to_string(),
         });
-    v1::InheritedConfig {
+    let mut change = v1::ConfigChange {
         plugin: config.plugin.clone(),
+        fields: dropped.collect(),
+        ..Default::default()
+    };
+    mask_fields(&mut change, variable_fields);
+    v1::InheritedConfig {
+        plugin: change.plugin,
         scope: config.scope.clone(),
-        config: config.config.to_value().to_string(),
-        dropped: dropped.collect(),
+        config: body["config"].to_string(),
+        dropped: change.fields,
         requested: requested_ids.contains(&config.id),
     }
 }

@@ -2,11 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use kctl_kong_config::secret::{self, MASK, Secrets, mask_field, split_path};
+use kctl_kong_config::secret::{self, MASK, Secrets, mask_field, mask_field_by_signs, split_path};
 use kctl_kong_config::variables::KEYS_SUFFIX;
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::proto::v1;
 use serde_json::Value;
+
+/// Masks the secrets that no schema or group marks: the `variable_fields`, and values with the signs
+/// of a secret.
+pub fn mask_unmarked(changes: &mut [v1::ConfigChange], variable_fields: &SecretFields) {
+    for change in changes {
+        mask_fields(change, variable_fields);
+        change.fields.iter_mut().for_each(mask_field_by_signs);
+    }
+}
 
 /// `fields` has the secret paths of each plugin: those that a user has marked, or whose values come
 /// from `DECK_` variables. A path that ends in [`KEYS_SUFFIX`] is a map whose keys are secret too.

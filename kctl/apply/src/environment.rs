@@ -4,20 +4,33 @@
 //! A decK file (Kong's declarative configuration) can take values from such variables. CI pipelines
 //! pass their secrets that way and keep their logs, so kctl must not print the values.
 
+use std::ops::Range;
+
 use kctl_kong_config::declarative;
 use kctl_kong_config::secret::{Finder, MASK, mask, mask_field_by_signs, mask_ranges};
 use kctl_kong_config::variables::{MIN_DISTINCTIVE_LENGTH, occurs_in};
+use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1::{ConfigChange, ConfigComparison, ConfigsRequest, RehearsalView};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// In the value of a field, even the shortest text is masked. In messages and names, that would
-/// hide ordinary words, so a text needs [`MIN_DISTINCTIVE_LENGTH`] there.
-const ANY_LENGTH: usize = 1;
+/// The problems that may quote a value or a route's path. Others have only names, like warnings.
+const QUOTING_CODES: [Code; 3] = [
+    Code::CONFIG_REJECTED,
+    Code::CONFIG_BREAKS,
+    Code::REHEARSAL_FAILED,
+];
 
 /// The texts to mask.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct EnvValues(Finder);
+#[serde(transparent)]
+pub struct EnvValues {
+    texts: Finder,
+    /// The names of the group, plugins and routes that the output is about. Every viewer can read
+    /// them, and a printed command needs them, so a text within one is masked only in values.
+    #[serde(skip)]
+    public_names: String,
+}
 
 impl EnvValues {
     /// Collects the values that the files have `used`, and those of all other `DECK_` variables.
@@ -37,9 +50,27 @@ impl EnvValues {
                 let parsed = declarative::read(&format!("{quote}{value}{quote}"));
                 values.add_scalars(&parsed.unwrap_or_default());
             }
-            value.lines().for_each(|line| values.0.add(line.trim()));
+            value.lines().for_each(|line| values.texts.add(line.trim()));
         }
         values
+    }
+
+    fn of(texts: impl IntoIterator<Item = String>) -> Self {
+        Self {
+            texts: Finder::from_iter(texts),
+            ..Self::default()
+        }
+    }
+
+    /// Keeps the name of `group` readable, and the names in `comparison`.
+    pub fn spare_names(&mut self, group: &str, comparison: &ConfigComparison) {
+        let mut names = vec![group];
+        for change in &comparison.changes {
+            names.extend([change.plugin.as_str(), change.scope.as_str()]);
+        }
+        let differences = comparison.rehearsal.iter().flat_map(|it| &it.differences);
+        names.extend(differences.map(|difference| difference.place.as_str()));
+        self.public_names += &(names.join("\n") + "\n");
     }
 
     /// For a command that reads no files: the values of all `DECK_` variables.
@@ -50,7 +81,7 @@ impl EnvValues {
     /// The texts that the request contains. The leader must not get the others, such as decK's
     /// token.
     pub fn list_used_in(&self, request: &ConfigsRequest) -> Vec<String> {
-        if self.0.values().is_empty() {
+        if self.texts.values().is_empty() {
             return Vec::new();
         }
         let configs: Value = request
@@ -71,18 +102,18 @@ impl EnvValues {
             let in_value = escape_for_json(&in_name);
             plan.contains(&in_name) || plan.contains(&in_value)
         });
-        Self(texts.collect())
+        Self::of(texts)
     }
 
     fn select(&self, is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = String> {
-        let texts = self.0.values().iter();
+        let texts = self.texts.values().iter();
         texts.filter(move |text| is_wanted(text)).cloned()
     }
 
     /// These texts, and the values of this process's `DECK_` variables.
     pub fn merge_with_environment(&self) -> Self {
-        let texts = self.0.values() | Self::without_files().0.values();
-        Self(texts.into_iter().collect())
+        let texts = self.texts.values() | Self::without_files().texts.values();
+        Self::of(texts)
     }
 
     /// Adds every scalar inside `value`.
@@ -91,18 +122,16 @@ impl EnvValues {
             Value::Null => {}
             Value::Array(list) => list.iter().for_each(|inner| self.add_scalars(inner)),
             Value::Object(map) => map.values().for_each(|inner| self.add_scalars(inner)),
-            Value::String(text) => self.0.add(text.trim()),
-            other => self.0.add(&other.to_string()),
+            Value::String(text) => self.texts.add(text.trim()),
+            other => self.texts.add(&other.to_string()),
         }
     }
 
     pub fn mask(&self, comparison: &mut ConfigComparison) {
         for problem in &mut comparison.problems {
-            problem.message = self.mask_text(&problem.message);
-        }
-        let harm = comparison.harm.iter_mut().map(|harm| &mut harm.message);
-        for text in comparison.warnings.iter_mut().chain(harm) {
-            *text = self.mask_text(text);
+            if QUOTING_CODES.contains(&Code::parse(&problem.code)) {
+                problem.message = self.mask_text(&problem.message);
+            }
         }
         self.mask_changes(&mut comparison.changes);
         if let Some(rehearsal) = &mut comparison.rehearsal {
@@ -110,31 +139,22 @@ impl EnvValues {
         }
     }
 
-    /// The node masks configured values, but a variable may also give a route its name or path.
+    /// The node masks configured values, but a variable may also give a route its host or path.
     pub fn mask_rehearsal(&self, rehearsal: &mut RehearsalView) {
-        let mut texts: Vec<&mut String> = Vec::new();
         for difference in &mut rehearsal.differences {
-            texts.extend([
-                &mut difference.place,
-                &mut difference.request,
-                &mut difference.change,
-                &mut difference.message,
-                &mut difference.command,
-            ]);
-            texts.extend(&mut difference.assumptions);
-        }
-        for gap in &mut rehearsal.gaps {
-            texts.extend([&mut gap.place, &mut gap.reason, &mut gap.message]);
-        }
-        for text in texts {
-            *text = self.mask_text(text);
+            let request = self.mask_text(&difference.request);
+            difference.message = difference.message.replace(&difference.request, &request);
+            difference.request = request;
+            // With a mask in it, the command would not run.
+            if self.mask_text(&difference.command) != difference.command {
+                difference.command.clear();
+            }
         }
     }
 
     /// Also masks the values that look like secrets, even if no variable has them.
     pub fn mask_changes(&self, changes: &mut [ConfigChange]) {
         for change in changes {
-            change.scope = self.mask_text(&change.scope);
             change.instance_name = self.mask_text(&change.instance_name);
             for field in &mut change.fields {
                 let old = serde_json::from_str(&field.old).unwrap_or_default();
@@ -156,7 +176,12 @@ impl EnvValues {
 
     /// Masks the values in a message or a name, except the short ones.
     pub fn mask_text(&self, text: &str) -> String {
-        self.replace_values(text, MIN_DISTINCTIVE_LENGTH)
+        let mut ranges = self.find(text);
+        ranges.retain(|range| {
+            let found = text.get(range.clone()).unwrap_or(MASK);
+            range.len() >= MIN_DISTINCTIVE_LENGTH && !self.public_names.contains(found)
+        });
+        mask_ranges(text, ranges)
     }
 
     pub fn mask_json(&self, value: &Value) -> Value {
@@ -166,18 +191,15 @@ impl EnvValues {
                 .iter()
                 .map(|(key, inner)| (self.mask_text(key), self.mask_json(inner)))
                 .collect(),
-            Value::String(text) => self.replace_values(text, ANY_LENGTH).into(),
-            other if self.0.values().contains(&other.to_string()) => MASK.into(),
+            Value::String(text) => mask_ranges(text, self.find(text)).into(),
+            other if self.texts.values().contains(&other.to_string()) => MASK.into(),
             other => other.clone(),
         }
     }
 
-    /// Masks each value in `text` that has at least `min_length` bytes.
-    fn replace_values(&self, text: &str, min_length: usize) -> String {
+    fn find(&self, text: &str) -> Vec<Range<usize>> {
         // The closure lets a short value match even inside a longer word.
-        let mut ranges = self.0.find_words(text, |_before, _after| true);
-        ranges.retain(|range| range.len() >= min_length);
-        mask_ranges(text, ranges)
+        self.texts.find_words(text, |_before, _after| true)
     }
 }
 

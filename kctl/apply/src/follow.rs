@@ -23,7 +23,6 @@ use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 use tokio::time::Instant;
 
-use crate::environment::EnvValues;
 use crate::inline_json::inline_json;
 use crate::report::DiffOutput;
 use result::RevisionResult;
@@ -62,9 +61,8 @@ pub async fn wait_and_print(
             .print_value(&inline_json(&report), &id, || format!("{id}\n"));
     }
 
-    let masked_values = report.masked_values.clone();
     let result = tokio::select! {
-        result = RevisionResult::wait(ctx, group, revision, masked_values, flow) => result?,
+        result = RevisionResult::wait(ctx, group, revision, flow) => result?,
         // With --local, the embedded daemons handle Ctrl-C.
         _ = tokio::signal::ctrl_c(), if !ctx.client.is_local => {
             let history = SuggestedCommand::new("history").group(group);
@@ -95,13 +93,9 @@ pub async fn wait_and_print(
 }
 
 /// Prints each configuration that Kong has rejected, and fails if there is one.
-fn ensure_none_rejected(newest: &ConfigRevisionView, masked_values: &EnvValues) -> CommandOutcome {
+fn ensure_none_rejected(newest: &ConfigRevisionView) -> CommandOutcome {
     for problem in &newest.refused {
-        plain_note!(
-            "✖ Kong rejected {}\n    {}",
-            masked_values.mask_text(&problem.message),
-            problem.code
-        );
+        plain_note!("✖ Kong rejected {}\n    {}", problem.message, problem.code);
     }
     if newest.refused.is_empty() {
         Ok(())
@@ -156,27 +150,6 @@ async fn wait_for_newest_revision(
         let pause = start.elapsed() / POLL_DIVISOR;
         tokio::time::sleep(pause.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
     }
-}
-
-/// Masks the values that the files took from environment variables. They may be secrets, and a
-/// plugin may quote its configuration in an error.
-pub fn mask_messages(mut revision: ConfigRevisionView, values: &EnvValues) -> ConfigRevisionView {
-    for error in revision.harm.iter_mut().chain(&mut revision.undo_error) {
-        error.message = values.mask_text(&error.message);
-    }
-    for problem in &mut revision.refused {
-        problem.message = values.mask_text(&problem.message);
-    }
-    for line in &mut revision.what {
-        *line = values.mask_text(line);
-    }
-    revision.checked = values.mask_text(&revision.checked);
-    if let Some(notes) = &mut revision.traffic_notes {
-        for text in notes.warnings.iter_mut().chain(&mut notes.gaps) {
-            *text = values.mask_text(text);
-        }
-    }
-    revision
 }
 
 /// Says whether a harmful revision was undone. `newest` is the revision that Kong has now.

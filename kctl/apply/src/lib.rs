@@ -14,7 +14,6 @@ pub mod environment;
 pub mod files;
 pub mod follow;
 pub mod inline_json;
-pub mod masking;
 pub mod plan;
 mod plugin_diff;
 pub mod plugins;

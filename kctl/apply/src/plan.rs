@@ -100,7 +100,7 @@ pub async fn make(
         drop_traffic_warnings(&mut comparison);
     }
     if timing == Timing::Now {
-        ensure_no_return_to_harm(&comparison, files, options)?;
+        ensure_no_return_to_harm(&comparison, options)?;
     }
 
     // A release starts with the values that Kong has now. If it rejects one that the files replace
@@ -160,15 +160,13 @@ pub async fn make(
 /// `--accept harm`. The leader would reject them too, but only after the installs.
 fn ensure_no_return_to_harm(
     comparison: &ConfigComparison,
-    files: &MergedDeckFiles,
     options: &InstallOptions,
 ) -> Result<(), Fault> {
     let accepted = options.policy().accept;
     match &comparison.harm {
         Some(harm) if !accepted.contains(&value_name(Some(AcceptArg::Harm))) => {
             let code = Code::RETURNS_TO_HARM;
-            let message = files.env_values.mask_text(&harm.message);
-            Err(Fault::new(code.clone(), message).hint(code.todo()))
+            Err(Fault::new(code.clone(), &harm.message).hint(code.todo()))
         }
         _ => Ok(()),
     }

@@ -83,7 +83,8 @@ pub struct DiffOutput {
 impl DiffOutput {
     /// `files` is `None` for a command without files, such as `kctl config set`.
     pub fn new(mut comparison: ConfigComparison, files: Option<&MergedDeckFiles>) -> Self {
-        let masked_values = choose_masked_values(files);
+        let mut masked_values = choose_masked_values(files);
+        masked_values.spare_names(files.map_or("", |files| &files.request.group), &comparison);
         masked_values.mask(&mut comparison);
 
         let mut problems: Vec<_> = comparison
@@ -180,21 +181,12 @@ impl DiffOutput {
             let mut old = serde_json::from_str(&dropped.old).unwrap_or_default();
             mask_by_signs(&dropped.path, &mut old);
             dropped.old = values.mask_json(&old).to_string();
-            dropped.scope = values.mask_text(&dropped.scope);
-        }
-        for text in &mut self.from_deck {
-            *text = values.mask_text(text);
         }
         let Some(upgrades) = &mut self.rehearsals else {
             return;
         };
         for result in &mut upgrades.results {
             values.mask_rehearsal(result);
-        }
-        let remarks = upgrades.remarks.iter_mut().map(|line| &mut line.text);
-        let lines = upgrades.lines.iter_mut().chain(remarks);
-        for text in lines.chain(&mut upgrades.warning) {
-            *text = values.mask_text(text);
         }
     }
 }
@@ -266,7 +258,7 @@ fn describe_unknown_target(files: &MergedDeckFiles, index: u32, field: &str) -> 
         .scope
         .parts()
         .find(|(kind, _)| kind.as_str() == field)?;
-    Some(choose_masked_values(Some(files)).mask_text(&kind.describe_unknown(name)))
+    Some(kind.describe_unknown(name))
 }
 
 /// Prints an error to standard output too, as a problem like those in files, because scripts read

@@ -163,6 +163,7 @@ fn build_default_requests(plugin: &PluginName) -> Vec<PlannedRequest> {
         path: "/".into(),
         headers: Vec::new(),
         status: None,
+        sealed: Vec::new(),
     };
     let get = build_request(plugin, RequestOrigin::Generated(sample), head);
 

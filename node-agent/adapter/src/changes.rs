@@ -57,11 +57,12 @@ impl PluginListChanges for Kong {
         config_checks: &ConfigChecks,
         rehearsal: RehearsedUpgrades<'_>,
     ) -> Result<(PreflightCheck, RehearsalReports), Failure> {
+        // The rehearsal's plan takes a copy of the known secrets.
+        self.secrets.read().await;
         let preflight =
             self.tester
                 .preflight_with_rehearsal(wanted, mode, config_checks, rehearsal);
-        let (_, result) = tokio::join!(self.secrets.read(), preflight);
-        self.node.unless_stopping(result).await
+        self.node.unless_stopping(preflight.await).await
     }
 
     fn proven_plugins(&self) -> Option<ProvenPlugins> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kctl_kong::environment::variable;
 use kctl_kong::logs::uncaught::RawError;
-use kctl_kong::secrets::{Reading, learn_variables};
+use kctl_kong::secrets::{Reading, learn_variables, record_reading};
 use kctl_kong_config::secret::KongText;
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
@@ -45,8 +45,8 @@ pub(crate) struct SecretReader {
 
 #[derive(Debug, Default)]
 struct RecentErrors {
-    /// Their masked messages, by their plugin and kind.
-    messages: HashMap<(String, KongText), String>,
+    /// Their masked forms, by their plugin and kind.
+    messages: HashMap<(String, KongText), UncaughtError>,
     expire_at: Option<Instant>,
 }
 
@@ -85,6 +85,11 @@ impl SecretReader {
             PAUSE_PER_ROW.mul_f32(reading.rows.saturating_sub(FREE_ROWS) as f32)
         });
         *self.paused_until.lock() = Some(Instant::now() + pause);
+        record_reading(reading.clone());
+        if let Some(Reading { vault_keys, .. }) = &reading {
+            let paths = self.node.config.paths();
+            paths.record_vault_variables(&self.node.identity(), vault_keys);
+        }
         reading
     }
 
@@ -122,10 +127,14 @@ impl SecretReader {
         let messages = &mut self.recent.lock().messages;
         let mut masked = Vec::new();
         for (key, error) in keys.into_iter().zip(errors) {
-            let message = messages
+            let first = messages
                 .entry(key)
                 .or_insert_with(|| error.mask(reading.as_ref()));
-            masked.push(error.with_message(message.clone()));
+            masked.push(UncaughtError {
+                message: first.message.clone(),
+                pattern: first.pattern.clone(),
+                ..error.place
+            });
         }
         masked
     }

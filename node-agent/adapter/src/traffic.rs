@@ -77,6 +77,11 @@ impl Traffic for Kong {
         }
         sample.errors = secrets.mask_errors(std::mem::take(&mut raw.uncaught)).await;
         sample.logged = secrets.mask_errors(std::mem::take(&mut raw.logged)).await;
+        // The leader quotes the words that logged lines share, so these need a readable pattern.
+        sample
+            .logged
+            .iter_mut()
+            .for_each(|line| line.pattern = None);
         raw.add_exits_and_past(&mut sample);
         Some(sample)
     }

@@ -31,7 +31,7 @@ use kctl_kong::conf::kong_env::{self, KongEnv};
 use kctl_kong::entities::stored;
 use kctl_kong::process::{self, ProcessTree, start_environment, working_directory};
 use kctl_kong::scratch::rehearsal::find_seal_failure;
-use kctl_kong::secrets::Reading;
+use kctl_kong::secrets::{Reading, record_reading};
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{ConfigHome, Failure};
 use kctl_router::entities::EntityKind;
@@ -78,7 +78,8 @@ pub async fn gather(location: &KongLocation, progress: &(dyn Fn(&str) + Sync)) -
     {
         progress("the Admin API and the Status API");
         facts.api = query_apis(location, env).await;
-        let _best_effort = timeout(HTTP_TIMEOUT, learn_secrets(&facts, location, env)).await;
+        let reading = timeout(HTTP_TIMEOUT, learn_secrets(&facts, location, env)).await;
+        record_reading(reading.ok().flatten());
     }
     // Read the logs after the requests, because a failing Admin API writes its error there.
     read_logs(&mut facts, location, env, tree.as_ref());
@@ -175,7 +176,7 @@ fn uses_database(file: Option<&ConfFile>, env: Option<&KongEnv>) -> bool {
 }
 
 /// Reads the secrets in Kong's configuration, so that they are masked where the doctor quotes
-/// Kong's logs. The process remembers them, so the caller can drop the result.
+/// Kong's logs.
 async fn learn_secrets(
     facts: &DoctorFacts,
     location: &KongLocation,

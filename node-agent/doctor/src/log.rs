@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use kctl_kong::logs::entry::{self, ErrorLogEntry, LogLevel};
 use kctl_kong::logs::error_log::{self, LoggedError};
 use kctl_kong::phrases;
-use kctl_kong::secrets::mask;
+use kctl_kong::secrets::{mask, mask_worker_error};
 
 use super::facts::LogMessages;
 
@@ -110,7 +110,7 @@ fn record_error(messages: &mut LogMessages, error: LoggedError) {
         }
         LoggedError::Emergency(text) => messages.emergency = Some(mask(&text)),
         LoggedError::WorkerInit(text) | LoggedError::Unsafe(text) => {
-            messages.worker_init.get_or_insert(mask(&text));
+            messages.worker_init.get_or_insert(mask_worker_error(&text));
         }
         // Lua logs this for a module that has failed before, without the cause.
         LoggedError::Runtime(text) if text.contains(phrases::MODULE_FAILED_BEFORE) => {}

@@ -5,7 +5,9 @@
 //! [`IdentitySource`].
 
 mod cache;
+mod needed;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -54,9 +56,13 @@ pub enum IdentitySource {
 struct LastMaster {
     prefix: PathBuf,
     rights: Rights,
+    /// Only those that Kong needs.
     variables: Variables,
     /// The unit that had started it with these rights.
     unit: Option<String>,
+    /// The keys in the plugins' references to vaults, as of the agent's last reading.
+    #[serde(default)]
+    vault_keys: BTreeSet<String>,
 }
 
 /// The paths from which the identity of a Kong that is down is inferred.
@@ -260,16 +266,34 @@ impl KongPaths<'_> {
     fn record_master(&self, identity: &KongIdentity, tree: &ProcessTree) {
         // The unit has started Kong only if the master is its main process.
         let starting_unit = unit_of(tree).filter(|unit| unit.main_pid() == Some(tree.master.pid));
-        let last = LastMaster {
+        let vault_keys = self.last_master().map_or_default(|last| last.vault_keys);
+        self.save(&LastMaster {
             prefix: self.prefix.to_owned(),
             rights: identity.rights.clone(),
-            variables: identity.variables.clone(),
+            variables: needed::select(&identity.variables, self.prefix, &vault_keys),
             unit: starting_unit.and_then(|unit| unit.name()),
-        };
-        if self.last_master().as_ref() == Some(&last) {
+            vault_keys,
+        });
+    }
+
+    /// Makes the record of the last master keep the variables that plugins read through vaults.
+    pub fn record_vault_variables(&self, identity: &KongIdentity, vault_keys: &BTreeSet<String>) {
+        if let Some(last) = self.last_master()
+            && identity.source == IdentitySource::Master
+        {
+            self.save(&LastMaster {
+                variables: needed::select(&identity.variables, self.prefix, vault_keys),
+                vault_keys: vault_keys.clone(),
+                ..last
+            });
+        }
+    }
+
+    fn save(&self, last: &LastMaster) {
+        if self.last_master().as_ref() == Some(last) {
             return;
         }
-        let json = serde_json::to_vec(&last).unwrap_or_default();
+        let json = serde_json::to_vec(last).unwrap_or_default();
         if let Err(error) = write_private(&self.state_dir.join(LAST_MASTER), &json) {
             tracing::warn!(%error, "cannot record the user of Kong's master");
         }

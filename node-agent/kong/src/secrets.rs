@@ -3,12 +3,14 @@
 //! The masker is global, so that no caller can mask with an empty one by mistake. It never forgets
 //! a value, because Kong's workers may still quote a replaced one.
 //!
-//! If the masker may lack a secret that a text quotes, `mask_in_doubt` also masks every word that
-//! looks generated.
+//! If the masker may lack a value that a text quotes, no free text leaves the node: only the place
+//! of the error, and the words of Lua, Kong and Postgres.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use kctl_kong_config::defaults::list_defaults;
+use kctl_kong_config::schema::Schema;
 use kctl_kong_config::secret::{KongText, MIN_DISTINCTIVE_BYTES, Masker, Secrets, signs};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::spec::Failure;
@@ -22,11 +24,39 @@ use crate::phrases;
 
 /// Longest message that is passed on, in characters.
 const MAX_CHARS: usize = 1000;
+/// Where the whole text of a worker's error is.
+pub const IN_ERROR_LOG: &str = "in the node's error log";
 /// The most credentials that are read of each kind. A gateway may have millions.
 const MAX_CREDENTIALS: usize = 1000;
 
 /// The global masker. It leaves Kong's known phrases readable, even if one contains a secret value.
 static KNOWN: LazyLock<Mutex<Masker>> = LazyLock::new(|| Mutex::new(Masker::sparing(phrases::ALL)));
+
+/// The result of the last attempt to read Kong's values. A process that never tries, such as that
+/// of `plugin try`, has written all of Kong's values itself.
+static LAST_READING: LazyLock<Mutex<Option<Reading>>> =
+    LazyLock::new(|| Mutex::new(Some(Reading::default())));
+
+/// Records an attempt to read Kong's values; `None` if it has failed.
+pub fn record_reading(reading: Option<Reading>) {
+    *LAST_READING.lock() = reading;
+}
+
+pub fn last_reading() -> Option<Reading> {
+    LAST_READING.lock().clone()
+}
+
+pub fn list_secrets() -> Vec<String> {
+    KNOWN.lock().secrets().iter().cloned().collect()
+}
+
+/// Learns the defaults of a schema, which are public, and returns its secret fields.
+pub fn learn_schema(schema: &Schema) -> Secrets {
+    let secrets = Secrets::new(Some(schema));
+    let defaults = list_defaults(schema).to_value();
+    KNOWN.lock().add_defaults(&defaults, &secrets);
+    secrets
+}
 
 /// Lets `add` teach values to the global masker.
 pub fn learn(add: impl FnOnce(&mut Masker)) {
@@ -49,10 +79,12 @@ pub fn learn_variables(variables: &Variables, vault_keys: &[String]) {
 
 /// The result of one scan of Kong's entities for secrets. The secrets go to the global masker; this
 /// records which ones the scan could not read.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Reading {
     /// How many entities were read.
     pub rows: usize,
+    /// The keys in the configurations' references to vaults.
+    pub vault_keys: BTreeSet<String>,
     /// The plugins that get values from vaults, which only Kong can resolve.
     with_vaults: BTreeSet<String>,
     /// Some credentials were unreadable, or beyond [`MAX_CREDENTIALS`].
@@ -88,7 +120,7 @@ impl Reading {
                 && let Ok(Some(mut schema)) = api.schema("", &plugin).await
             {
                 schema.secrets = paths;
-                secrets = Secrets::new(Some(&schema));
+                secrets = learn_schema(&schema);
             }
             for config in configs {
                 let entity = serde_json::from_str(&config).unwrap_or_default();
@@ -97,6 +129,7 @@ impl Reading {
                 if !vault_keys.is_empty() {
                     learn_variables(variables, &vault_keys);
                     reading.with_vaults.insert(plugin.clone());
+                    reading.vault_keys.extend(vault_keys);
                 }
                 // Yield now and then, because the agent's only thread also sends the heartbeats.
                 tokio::task::coop::consume_budget().await;
@@ -120,31 +153,78 @@ impl Reading {
     }
 }
 
-/// Masks the output of a command, or an error of a start or reload.
+/// Masks the output of a command, an answer of Kong's APIs, or an error of a start or reload.
 pub fn mask(text: &KongText) -> String {
     // The masker hides the configured values of the plugins that the text is about. A list of
     // rejected configurations names no plugin, so it counts as being about all.
     let is_about = |plugin: &str| text.contains(plugin) || text.contains(phrases::IN_CONFIG);
-    to_line(&KNOWN.lock().mask(text, is_about), MAX_CHARS)
+    let masked = if text.contains(phrases::MIGRATION_FAILED) {
+        // A migration works on a plugin's own tables, which no scan reads.
+        withhold(
+            text,
+            is_about,
+            "on the node, in Postgres's log or from `kong migrations`",
+        )
+    } else {
+        KNOWN.lock().mask(text, is_about)
+    };
+    to_line(&masked, MAX_CHARS)
 }
 
-/// Masks an answer of Kong's APIs, which may quote an entity that no scan has read.
-pub fn mask_answer(text: &KongText) -> String {
+/// Masks Kong's complaint about an entity that no scan reads, such as a certificate.
+pub fn mask_complaint(text: &KongText) -> String {
+    KNOWN.lock().mask_in_doubt(text, |_| true)
+}
+
+/// Masks the error of a worker of the node's Kong. Unlike the master, a worker can read entities.
+pub fn mask_worker_error(text: &KongText) -> String {
     let is_about = |plugin: &str| text.contains(plugin);
-    KNOWN.lock().mask_in_doubt(text, is_about)
+    let masked = mask_logged(text, is_about, last_reading().as_ref(), IN_ERROR_LOG);
+    to_line(&masked, MAX_CHARS)
 }
 
 /// Masks an error or a log message of `plugin`; an empty name stands for any plugin. Pass `reading`
-/// only if its scan began after the text was logged. An earlier scan may lack the quoted values.
-pub fn mask_words_of(plugin: &str, text: &KongText, reading: Option<&Reading>) -> String {
+/// only if it has the values that Kong had at that time. `log` says where the whole text is.
+pub fn mask_words_of(
+    plugin: &str,
+    text: &KongText,
+    reading: Option<&Reading>,
+    log: &str,
+) -> String {
     let is_about = |other: &str| plugin.is_empty() || other == plugin;
+    mask_logged(text, is_about, reading, log)
+}
+
+fn mask_logged(
+    text: &KongText,
+    is_about: impl Fn(&str) -> bool,
+    reading: Option<&Reading>,
+    log: &str,
+) -> String {
     let is_complete = |reading: &Reading| {
         !reading.lacks_credentials && !reading.with_vaults.iter().any(|other| is_about(other))
     };
-    if reading.is_some_and(is_complete) {
+    let quotes_row = phrases::ROW_QUOTES.iter().any(|words| text.contains(words));
+    if reading.is_some_and(is_complete) && !quotes_row {
         KNOWN.lock().mask(text, is_about)
     } else {
-        KNOWN.lock().mask_in_doubt(text, is_about)
+        withhold(text, is_about, log)
+    }
+}
+
+/// Masks only the values that the masker knows. The result must not leave the node.
+pub(crate) fn mask_known_values(plugin: &str, text: &KongText) -> String {
+    let is_about = |other: &str| plugin.is_empty() || other == plugin;
+    KNOWN.lock().mask(text, is_about)
+}
+
+/// Masks all free text. If there was any, adds the `place` that has it.
+fn withhold(text: &KongText, is_about: impl Fn(&str) -> bool, place: &str) -> String {
+    let masked = KNOWN.lock().mask_in_doubt(text, is_about);
+    if masked == text.expose() {
+        masked
+    } else {
+        format!("{masked} (the whole text is {place})")
     }
 }
 

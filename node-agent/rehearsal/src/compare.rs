@@ -52,6 +52,7 @@ pub use self::configs::{ChangeVerdict, compare_change, report_unrun_change};
 use self::findings::Findings;
 pub use self::lines::{find_changed_lines, list_lines_that_ran};
 use self::noise::Noise;
+use self::secrets::Mask;
 pub use self::secrets::add_documents;
 pub use self::single_run::find_errors;
 use self::upgrade::Upgrade;
@@ -81,12 +82,13 @@ pub fn compare(
     new: &[Run],
 ) -> RehearsalVerdict {
     let noise = Noise::find(plan, former);
+    let mask = Mask::new(plan, former.iter().chain(new));
     let mut verdict = RehearsalVerdict::default();
     for (plugin, task) in tasks {
         let findings = examine_runs(plugin, task.intended, plan, &noise, former, new);
         verdict.suspects.extend(findings.list_suspects(plan));
         verdict.needs_confirmation |= findings.needs_confirmation(plan);
-        let mut report = report::condense(findings, plan, &[plugin]);
+        let mut report = report::condense(findings, plan, &[plugin], &mask);
         if let Some((former, new)) = former.first().zip(new.first()) {
             report.changed_lines = lines::measure(former, new, plugin.as_str());
         }

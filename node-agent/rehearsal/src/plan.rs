@@ -34,6 +34,8 @@ pub struct RehearsalPlan {
     pub coverage: BTreeMap<PluginName, Coverage>,
     /// Further values that a report must not quote, such as those of Kong's variables.
     pub secrets: Vec<String>,
+    /// The values that the node knows to be secret. A report hides them even as a header's name.
+    pub known_secrets: Vec<String>,
     /// The ports of the node's proxy, for the commands that repeat a request.
     pub proxy_ports: ProxyPorts,
     /// The node's `client_body_buffer_size`; `None` stands for Kong's default.

@@ -15,7 +15,7 @@ use crate::{ConfigEntry, PackedJson};
 /// By plugin: the values of the fields that an entry leaves out.
 pub type Defaults = BTreeMap<String, PackedJson>;
 
-pub(crate) fn list_defaults(schema: &Schema) -> PackedJson {
+pub fn list_defaults(schema: &Schema) -> PackedJson {
     canonicalize(schema, &Map::new()).into()
 }
 

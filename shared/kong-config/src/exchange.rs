@@ -38,7 +38,7 @@ use crate::entry::ConfigEntry;
 use crate::patch::Patch;
 use crate::schema::Schema;
 use crate::scope::{Scope, ScopeObjects};
-use crate::secret::Secrets;
+use crate::secret::{MASK, Secrets, contains_mask};
 
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
@@ -202,6 +202,14 @@ impl ConfigRequest {
         let has_only_patches =
             self.entries.is_empty() && self.delete.is_empty() && self.prune.is_none();
         has_only_patches && !self.patches.is_empty() && self.patches.iter().all(is_restore)
+    }
+
+    /// Whether the caller has written every new value into it.
+    pub fn spells_out_values(&self) -> bool {
+        let has_mask = |entry: &ConfigEntry| contains_mask(&entry.config.to_value());
+        let is_derived =
+            self.revert.is_some() || self.parents.is_some() || !self.patches.is_empty();
+        !is_derived && !self.entries.iter().any(has_mask)
     }
 
     /// The plugins of which it creates or changes configurations.
@@ -400,14 +408,21 @@ impl Question {
         // patched path is only a prefix, or names a field of the plugin.
         let patched = self.request.patches.iter().filter_map(|patch| {
             let schema = kong.schemas.get(&patch.plugin);
+            // Resetting a key of a map would tell whether the map has it, so count that key too.
+            let mut patch = patch.clone();
+            for (_, value) in patch.values.iter_mut().filter(|(_, value)| value.is_null()) {
+                *value = MASK.into();
+            }
             patch.apply_to(&patch.build_empty_entry(), schema).ok()
         });
         let entries = self.request.entries.iter().map(Cow::Borrowed);
         entries.chain(patched.map(Cow::Owned)).find(|entry| {
-            let body = serde_json::json!({ "config": entry.config.to_value() });
-            kong.schemas
-                .get(&entry.name)
-                .is_some_and(|schema| Secrets::new(Some(schema)).is_revealed_in(&body))
+            kong.schemas.get(&entry.name).is_some_and(|schema| {
+                // Defaults are public, and a former name must not hide a secret field.
+                let body =
+                    serde_json::json!({ "config": minimize(schema, &entry.config.unpack()) });
+                Secrets::new(Some(schema)).is_revealed_in(&body)
+            })
         })
     }
 }

@@ -12,11 +12,11 @@ use crate::scope::{Scope, ScopeIndex};
 use crate::secret::Secrets;
 
 /// The entry for a row of `GET /plugins`: with names instead of ids, without defaults, and with
-/// masked secrets. Applying it changes nothing. `None`: the row is no plugin entity.
+/// the `secrets` masked, if any are given. Applying it changes nothing. `None`: the row is no plugin entity.
 pub fn export(
     row: &Map<String, Value>,
     schema: Option<&Schema>,
-    secrets: &Secrets,
+    secrets: Option<&Secrets>,
     objects: &ScopeIndex,
 ) -> Option<ConfigEntry> {
     let string_set = |field: &str| {
@@ -47,7 +47,10 @@ pub fn export(
             .get("instance_name")
             .and_then(Value::as_str)
             .map(str::to_owned),
-        config: secrets.masked_config(config),
+        config: match secrets {
+            Some(secrets) => secrets.masked_config(config),
+            None => config.into(),
+        },
         enabled: row.get("enabled").and_then(Value::as_bool).unwrap_or(true),
         protocols,
         tags,

@@ -131,7 +131,7 @@ proptest! {
         let objects = ScopeIndex::new(&fixture.objects);
         let export = |row: &Value| {
             let schema = fixture.schemas.get(row["name"].as_str()?);
-            export(row.as_object()?, schema, &Secrets::new(schema), &objects)
+            export(row.as_object()?, schema, Some(&Secrets::new(schema)), &objects)
         };
         let exported: Vec<ConfigEntry> = fixture.kong.rows().iter().filter_map(export).collect();
         let comparison = fixture.compare(exported.iter().enumerate());

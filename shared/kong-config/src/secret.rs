@@ -22,15 +22,26 @@ pub use self::finder::{Finder, MIN_DISTINCTIVE_BYTES};
 pub use self::masker::{KongText, Masker};
 use crate::PackedJson;
 use crate::schema::{AliasTarget, FieldKind, RecordSchema, Schema, SchemaField};
+use crate::variables::KEYS_SUFFIX;
 
-/// Stands for a secret value. In a configuration that a user writes it means: keep the value that
-/// Kong has.
+/// Stands for a secret value, or for the secret part of a text. In a configuration that a user
+/// writes it means: keep the value that Kong has.
 pub const MASK: &str = "****";
 
 /// The secret fields of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Secrets {
     paths: Vec<Vec<String>>,
+}
+
+/// Who may read a text or number of a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ValueKind {
+    Secret,
+    /// The viewers of its group.
+    Plain,
+    /// Every viewer, because it is the name of a header, a cookie or an argument.
+    Name,
 }
 
 impl Secrets {
@@ -122,8 +133,8 @@ impl Secrets {
     /// message of Kong's validator.
     pub fn scrub(&self, body: &Value, text: &KongText) -> String {
         let mut masker = Masker::default();
-        self.classify(body, |value, is_secret| {
-            if is_secret {
+        self.classify(body, |value, kind| {
+            if kind == ValueKind::Secret {
                 masker.add_secret(value);
             }
         });
@@ -131,31 +142,38 @@ impl Secrets {
         masker.mask(text, |_| false)
     }
 
-    /// Calls `visit` with each text and number in the `config` of `body`, and with whether it is
-    /// secret. A secret inside a public text gets a call of its own.
-    fn classify(&self, body: &Value, mut visit: impl FnMut(&str, bool)) {
+    /// Calls `visit` with each text and number in the `config` of `body`. A secret inside a longer
+    /// text gets a call of its own.
+    fn classify(&self, body: &Value, mut visit: impl FnMut(&str, ValueKind)) {
         let mut config = body["config"].clone();
         visit_leaves(&mut split_path("config"), &mut config, &mut |path, leaf| {
             let Some(text) = read_leaf(leaf) else { return };
-            visit(&text, self.is_secret(path));
+            if self.is_secret(path) {
+                visit(&text, ValueKind::Secret);
+            } else if signs::leads_to_name(path) {
+                visit(&text, ValueKind::Name);
+            } else {
+                visit(&text, ValueKind::Plain);
+            }
             let embedded = signs::find_embedded(&text);
             for secret in embedded.iter().chain(self.list_secret_keys(path)) {
-                visit(secret, true);
+                visit(secret, ValueKind::Secret);
             }
         });
     }
 
-    /// The keys of maps in `path` that are secrets themselves, as in `config.api_keys.a1b2c3`: they
-    /// look generated, and their map is secret.
-    fn list_secret_keys<'a>(&self, path: &'a [String]) -> Vec<&'a String> {
-        let mut keys = Vec::new();
-        for (depth, key) in path.iter().enumerate() {
-            let is_field_name = key.chars().all(|c| c.is_lowercase() || c == '_');
-            if !is_field_name && signs::looks_generated(key) && self.is_secret(&path[..depth]) {
-                keys.push(key);
-            }
-        }
-        keys
+    /// The keys of maps in `path` that are secrets themselves.
+    fn list_secret_keys<'a>(&self, path: &'a [String]) -> impl Iterator<Item = &'a String> {
+        let depths =
+            (0..path.len()).filter(|&depth| self.is_secret_key(&path[..depth], &path[depth]));
+        depths.map(|depth| &path[depth])
+    }
+
+    /// Whether a key of the map at `path` is a secret, as in `config.api_keys.a1b2c3`: it looks
+    /// generated, and its map is secret.
+    fn is_secret_key(&self, path: &[String], key: &str) -> bool {
+        let is_field_name = key.chars().all(|c| c.is_lowercase() || c == '_');
+        !is_field_name && signs::looks_generated(key) && self.is_secret(path)
     }
 
     /// Whether the path is marked as secret, or has a name that suggests one.
@@ -177,9 +195,12 @@ impl Secrets {
             .any(|secret| secret.len() <= path.len() && overlap(secret, path))
     }
 
-    /// Masks the secrets in the body of a plugin entity. References to vaults stay readable.
+    /// Masks the secrets in the body of a plugin entity: the marked ones, and those with the
+    /// [`signs`] of one. References to vaults stay readable.
     pub fn mask(&self, body: &mut Value) {
-        self.mask_below(&mut Vec::new(), body);
+        if let Some(config) = body.get_mut("config") {
+            self.mask_below(&mut split_path("config"), config);
+        }
     }
 
     /// Like [`Self::mask`], for the `config` of an entity alone.
@@ -190,15 +211,53 @@ impl Secrets {
     }
 
     fn mask_below(&self, path: &mut Vec<String>, value: &mut Value) {
-        // Most plugins mark no field, and a listing has thousands of configurations.
-        if self.paths.is_empty() {
-            return;
+        if self.has_secret_keys(path, value) {
+            *value = MASK.into();
+        } else if !value.is_object() && !value.is_array() {
+            self.mask_leaf(path, value);
         }
-        visit_leaves(path, value, &mut |path, leaf| {
-            if self.is_within_secret(path) {
-                mask(leaf);
-            }
-        });
+        for (part, inner) in list_children(value) {
+            path.push(part);
+            self.mask_below(path, inner);
+            path.pop();
+        }
+    }
+
+    /// Whether `value` must be masked as a whole, because a key in it is secret.
+    fn has_secret_keys(&self, path: &[String], value: &Value) -> bool {
+        match value {
+            Value::Object(_) | Value::Array(_) if self.has_keys_from_variable(path) => true,
+            Value::Object(map) => map.keys().any(|key| self.is_secret_key(path, key)),
+            _ => false,
+        }
+    }
+
+    fn has_keys_from_variable(&self, path: &[String]) -> bool {
+        let mut fields = self.paths.iter().filter_map(|secret| secret.get(1));
+        matches!(path, [_config, name] if fields.any(|field| field.strip_suffix(KEYS_SUFFIX) == Some(name)))
+    }
+
+    fn mask_leaf(&self, path: &[String], leaf: &mut Value) {
+        if self.is_within_secret(path) {
+            return mask(leaf);
+        }
+        let Some(text) = read_leaf(leaf) else { return };
+        // A small number is a limit, even under a name such as `max_tokens`.
+        let is_limit = leaf.is_number() && text.len() < MIN_DISTINCTIVE_BYTES;
+        if signs::leads_to_secret(path) && !is_limit {
+            mask(leaf);
+        } else if leaf.is_string() {
+            *leaf = mask_embedded(&text).into();
+        }
+    }
+}
+
+/// The fields of a map with their keys, or the elements of a list with their indices.
+fn list_children(value: &mut Value) -> Vec<(String, &mut Value)> {
+    match value {
+        Value::Object(map) => Vec::from_iter(map.iter_mut().map(|(k, v)| (k.clone(), v))),
+        Value::Array(list) => (0..).map(|index| index.to_string()).zip(list).collect(),
+        _ => Vec::new(),
     }
 }
 
@@ -208,12 +267,10 @@ fn visit_leaves(
     value: &mut Value,
     visit: &mut impl FnMut(&[String], &mut Value),
 ) {
-    let inner: Vec<(String, &mut Value)> = match value {
-        Value::Object(map) => Vec::from_iter(map.iter_mut().map(|(k, v)| (k.clone(), v))),
-        Value::Array(list) => (0..).map(|index| index.to_string()).zip(list).collect(),
-        leaf => return visit(path, leaf),
-    };
-    for (part, value) in inner {
+    if !value.is_object() && !value.is_array() {
+        return visit(path, value);
+    }
+    for (part, value) in list_children(value) {
         path.push(part);
         visit_leaves(path, value, visit);
         path.pop();
@@ -229,20 +286,13 @@ fn read_leaf(leaf: &Value) -> Option<String> {
     }
 }
 
-/// Masks what has the [`signs`] of a secret in the value of the field `path`. The result is only
-/// for display: Kong cannot fill in a value that is masked in part.
+/// Masks what has the [`signs`] of a secret in the value of the field `path`.
 pub fn mask_by_signs(path: &str, value: &mut Value) {
-    visit_leaves(&mut split_path(path), value, &mut |path, leaf| {
-        let Some(text) = read_leaf(leaf) else { return };
-        // A small number is a limit, even under a name such as `max_tokens`.
-        let is_limit = leaf.is_number() && text.len() < MIN_DISTINCTIVE_BYTES;
-        if signs::leads_to_secret(path) && !is_limit {
-            mask(leaf);
-        } else if leaf.is_string() {
-            let secrets = Finder::from_iter(signs::find_embedded(&text));
-            *leaf = secrets.mask(&text).into();
-        }
-    });
+    Secrets::NONE.mask_below(&mut split_path(path), value);
+}
+
+fn mask_embedded(text: &str) -> String {
+    Finder::from_iter(signs::find_embedded(text)).mask(text)
 }
 
 /// As [`mask_by_signs`], for both values of a field and for its path.
@@ -279,13 +329,13 @@ fn overlap(secret: &[String], path: &[String]) -> bool {
         .all(|(secret, part)| secret == "*" || secret == part)
 }
 
-/// Replaces these ranges of `text` by the mask. Overlapping ranges share one.
+/// Replaces these ranges of `text` by the mask. Ranges that overlap or touch share one.
 pub fn mask_ranges(text: &str, mut ranges: Vec<Range<usize>>) -> String {
     ranges.sort_by_key(|range| range.start);
     let mut masked = String::new();
     let mut done = 0;
     for range in ranges {
-        if range.start >= done {
+        if range.start > done || masked.is_empty() {
             masked.extend([&text[done..range.start], MASK]);
         }
         done = done.max(range.end);
@@ -306,10 +356,26 @@ pub fn mask(value: &mut Value) {
 
 /// Whether the value or a part of it is masked.
 pub fn contains_mask(value: &Value) -> bool {
+    !list_masked_texts(value).is_empty()
+}
+
+/// The texts in `value` that are a mask or contain one. A longer run of `*` is no mask.
+pub fn list_masked_texts(value: &Value) -> Vec<&str> {
     match value {
-        Value::Array(list) => list.iter().any(contains_mask),
-        Value::Object(map) => map.values().any(contains_mask),
-        value => is_masked(value),
+        Value::Array(list) => list.iter().flat_map(list_masked_texts).collect(),
+        Value::Object(map) => map.values().flat_map(list_masked_texts).collect(),
+        Value::String(text) if text.split(|sign| sign != '*').any(|run| run == MASK) => vec![text],
+        _ => Vec::new(),
+    }
+}
+
+/// Whether `masked` is how a read shows the `real` value. A mask within a text is no wildcard, so
+/// that nobody can probe a secret with parts of it.
+pub fn stands_for(masked: &Value, real: &Value) -> bool {
+    match (masked.as_str(), real.as_str()) {
+        (Some(MASK), _) => true,
+        (Some(masked), Some(real)) => masked.contains(MASK) && masked == mask_embedded(real),
+        _ => false,
     }
 }
 
@@ -396,8 +462,30 @@ mod tests {
             (
                 "url",
                 json!("https://app:pw@db.test/?token=abc&page=2"),
-                r#"url "https://app:****@db.test/?token=****&page=2""#,
+                r#"url "https://****@db.test/?token=****&page=2""#,
             ),
+            (
+                "code",
+                json!(r#"set("X-Up", "Bearer t0ken") set("X-Api-Key", "sesame")"#),
+                r#"code "set(\"X-Up\", \"Bearer ****\") set(\"X-Api-Key\", \"****\")""#,
+            ),
+            ("db", json!("pg://app:a@b/c@db/x"), r#"db "pg://****@db/x""#),
+            (
+                "git",
+                json!("https://otter@git/x"),
+                r#"git "https://****@git/x""#,
+            ),
+            (
+                "page",
+                json!("https://a.test/@b"),
+                r#"page "https://a.test/@b""#,
+            ),
+            (
+                "text",
+                json!("Bearer token is missing"),
+                r#"text "Bearer token is missing""#,
+            ),
+            ("keys", json!({"sk-a1b2c3": "ann"}), r#"keys "****""#),
             ("auth.user", json!("app"), r#"auth.user "****""#),
             ("auth.timeout", json!("5s"), r#"auth.timeout "5s""#),
             ("max_tokens", json!(4096), "max_tokens 4096"),

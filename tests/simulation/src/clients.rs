@@ -169,6 +169,7 @@ impl LogEntry {
                 file: "handler.lua".into(),
                 line: 5,
                 message: "made up".into(),
+                pattern: None,
             }));
         sample.crashes.extend(self.crashed_worker.map(|pid| Crash {
             pid,

@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 
 use kctl_kong_config::compare::ConfigComparison;
 use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet};
+use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_protocol::attention::join_names;
 use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
+use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
@@ -16,8 +18,9 @@ use kctl_state::state::changes::harm::TakenBack;
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::TrafficCheck;
 use kctl_views::ViewSources;
-use kctl_views::configs::{change_view, problem_view};
+use kctl_views::configs::{change_view, field_view, problem_view};
 use kctl_views::rehearsal_result::RehearsalResult;
+use kctl_views::secret_fields::mask_unmarked;
 use sha2::{Digest as _, Sha256};
 
 use super::{ensure_not_data_planes, is_read_only};
@@ -37,6 +40,10 @@ pub struct ComparedRequest {
     /// A warning for each harmful change that this request would repeat, and who took that change
     /// back: a person (a rescue), or kctl's rollback.
     pub former_harm: Vec<(String, TakenBack)>,
+    /// The fields that have had a value from a `DECK_` variable.
+    pub variable_fields: SecretFields,
+    /// The request has every new value itself, and takes none from Kong or from a revision.
+    pub spells_out_values: bool,
 }
 
 impl ComparedRequest {
@@ -51,8 +58,7 @@ impl ComparedRequest {
 
     /// A hash of the changes with their secrets masked, which is safe to give to a viewer.
     fn masked_fingerprint(&self) -> String {
-        let changes = &self.answer.comparison.changes;
-        let mut masked_changes = serde_json::json!(Vec::from_iter(changes.iter().map(change_view)));
+        let mut masked_changes = serde_json::json!(self.list_masked_changes());
         // Leave out the field `overwrites`, because the fingerprints in saved plans do not cover
         // it.
         let list = masked_changes.as_array_mut().into_iter().flatten();
@@ -60,6 +66,28 @@ impl ComparedRequest {
             fields.shift_remove("overwrites");
         }
         self.hash(&masked_changes)
+    }
+
+    fn list_masked_changes(&self) -> Vec<v1::ConfigChange> {
+        let changes = self.answer.comparison.changes.iter().map(change_view);
+        let mut changes = Vec::from_iter(changes);
+        mask_unmarked(&mut changes, &self.variable_fields);
+        changes
+    }
+
+    /// The changes for the caller. It knows its own variables, and can mask them more precisely.
+    fn list_shown_changes(&self) -> Vec<v1::ConfigChange> {
+        let mut shown = self.list_masked_changes();
+        if self.spells_out_values {
+            let changes = self.answer.comparison.changes.iter();
+            let fields = changes.flat_map(|change| &change.fields).map(field_view);
+            let masked_fields = shown.iter_mut().flat_map(|change| &mut change.fields);
+            for (masked, mut field) in masked_fields.zip(fields) {
+                mask_field_by_signs(&mut field);
+                masked.new = field.new;
+            }
+        }
+        shown
     }
 
     /// Checks that the comparison still has the result that the user approved.
@@ -102,7 +130,6 @@ impl ComparedRequest {
 
     pub fn view(&self, can_read_secrets: bool) -> v1::ConfigComparison {
         let ConfigComparison {
-            changes,
             problems,
             unchanged,
             ..
@@ -112,7 +139,7 @@ impl ComparedRequest {
         let mut former_harm = self.former_harm.iter();
         let undone_by_person = former_harm.find(|(_, taken_back)| taken_back.is_rescue());
         v1::ConfigComparison {
-            changes: changes.iter().map(change_view).collect(),
+            changes: self.list_shown_changes(),
             problems: problems.iter().map(problem_view).chain(failure).collect(),
             unchanged: u32::try_from(*unchanged).unwrap_or(u32::MAX),
             fingerprint: if can_read_secrets {

@@ -28,13 +28,21 @@ pub fn build(
     // A viewer could send a guess of a secret, and learn from "unchanged" that it is right. So it
     // gets a `blind` comparison, whose answer does not depend on secret values.
     let could_guess = request.list_named().next().is_some() || !assumptions.is_empty();
+    let blind = could_guess && !can_read_secrets;
+    // A plan shows the values that an operator has sent, also in fields that come from variables.
+    let configs = &sources.state.groups[group].configs;
+    let secrets = if could_guess && can_read_secrets {
+        configs.secrets.clone()
+    } else {
+        configs.list_secret_fields()
+    };
     Ok(Question {
         request,
         assumptions,
-        secrets: sources.state.groups[group].configs.secrets.clone(),
+        secrets,
         only_shown: is_read_only(sources, group),
         in_files: sources.state.has_configs_in_files(group),
-        blind: could_guess && !can_read_secrets,
+        blind,
         ..Question::default()
     })
 }

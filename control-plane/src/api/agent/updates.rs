@@ -16,6 +16,7 @@ use kctl_state::desired::node_spec;
 
 use super::handshake::ConnectedAgent;
 use super::{AgentStream, SessionEnded};
+use crate::api::probes;
 
 /// The values that the agent got last, so that only changes are sent.
 #[derive(Default)]
@@ -67,7 +68,7 @@ impl AgentStream {
         }
 
         let node = &agent.handle.node;
-        let Some(spec) = self.spec_if_present(node) else {
+        let Some(mut spec) = self.spec_if_present(node) else {
             return self.end_session_of_absent_node(agent).await;
         };
 
@@ -82,6 +83,10 @@ impl AgentStream {
             released_at: spec.released.then_some(spec.generation),
         };
         if last_sent.spec.as_ref() != Some(&key) {
+            if let Err(fault) = probes::unseal(&self.member.vault, &mut spec) {
+                tracing::error!(%fault, %node, "cannot open the probes of an operation");
+                return Err(SessionEnded);
+            }
             self.send(ToAgent::Spec((&spec).into())).await?;
             last_sent.spec = Some(key);
         }

@@ -80,6 +80,8 @@ impl ConfigApi {
         suspended::put_back(&mut answer.set, &suspended_entries);
         let former_harm = self.revisions.find_former_harm(&group, &answer).await?;
         Ok(ComparedRequest {
+            variable_fields: self.revisions.copy_variable_fields(&group),
+            spells_out_values: question.request.spells_out_values(),
             group,
             base,
             stored,

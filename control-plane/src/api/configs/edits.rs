@@ -12,7 +12,6 @@ use kctl_admission::configs::update::ConfigUpdate;
 use kctl_kong_config::compare::Action;
 use kctl_kong_config::edit::ConfigEdit;
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_kong_config::secret::mask_field_by_signs;
 use kctl_kong_config::{Scope, revert};
 use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
@@ -21,7 +20,7 @@ use kctl_protocol::proto::v1;
 use kctl_state::state::configs::RevisionEdits;
 use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
-use kctl_views::secret_fields::mask_fields;
+use kctl_views::secret_fields::{mask_fields, mask_unmarked};
 use prost::Message as _;
 
 use super::store::RevisionStore;
@@ -61,20 +60,14 @@ impl RevisionStore {
     /// Masks the values that may be secret although no schema or user says so: those that came from
     /// `DECK_` variables, and those that look like a secret.
     pub fn mask_unmarked(&self, group: &GroupName, changes: &mut [v1::ConfigChange]) {
-        let fields = self.copy_variable_fields(group);
-        for change in changes {
-            mask_fields(change, &fields);
-            change.fields.iter_mut().for_each(mask_field_by_signs);
-        }
+        mask_unmarked(changes, &self.copy_variable_fields(group));
     }
 
-    /// The fields that were filled from `DECK_` environment variables, as of the newest revision.
-    fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
-        let fields = self.member.with_state(|state| {
-            let newest = state.groups.get(group)?.configs.newest()?;
-            Some(newest.edits.as_ref()?.variable_fields.clone())
-        });
-        fields.unwrap_or_default()
+    pub(super) fn copy_variable_fields(&self, group: &GroupName) -> SecretFields {
+        self.member.with_state(|state| {
+            let group = state.groups.get(group);
+            group.map_or_default(|group| group.configs.variable_fields())
+        })
     }
 
     /// The edits of revision `number`, with secrets masked. Empty if they are no longer known.

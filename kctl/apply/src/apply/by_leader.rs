@@ -144,7 +144,7 @@ fn report_configs(step: StartedStep, files: &MergedDeckFiles) -> DiffOutput {
 async fn explain_rejection(
     results: &mut Results<'_>,
     change: &ChangeView,
-    mut fault: Fault,
+    fault: Fault,
     files: &MergedDeckFiles,
 ) -> CommandOutcome {
     // If the install was skipped, Kong lacks the new schema, and would object for the wrong reason.
@@ -162,7 +162,6 @@ async fn explain_rejection(
     let mut problems = report.problems.iter();
     let shows_same_fault = problems.any(|problem| problem.code == fault.code);
     if !shows_same_fault {
-        fault.message = report.masked_values.mask_text(&fault.message);
         return Err(fault.into());
     }
     if has_install(change, ChangeStepState::Succeeded) {

@@ -22,7 +22,6 @@ use serde_json::json;
 use crate::follow::result::RevisionResult;
 use crate::follow::wait_and_print;
 use crate::inline_json::inline_json;
-use crate::masking::mask_change;
 use crate::report::DiffOutput;
 
 /// How long a command that has failed or was interrupted waits for the latest state of its change.
@@ -153,8 +152,7 @@ impl<'a> Results<'a> {
     /// Waits for the end of the revision, and keeps its result for [`Self::finish`] to print.
     async fn record_revision(&mut self, revision: u32, flow: &FlowArgs) -> CommandOutcome {
         let report = self.report.get_or_insert_default();
-        let masked = report.masked_values.clone();
-        let result = RevisionResult::wait(self.ctx, &self.group, revision, masked, flow).await?;
+        let result = RevisionResult::wait(self.ctx, &self.group, revision, flow).await?;
         report.result = Some(result.to_view());
         result.add_to(&mut self.done);
         result.ensure_succeeded()
@@ -208,9 +206,6 @@ impl<'a> Results<'a> {
         };
         // If the refresh fails or times out, the output has the last known state.
         let _unanswered = tokio::time::timeout(limit, self.refresh()).await;
-        if let (Some(change), Some(report)) = (&mut self.change, &self.report) {
-            mask_change(change, &report.masked_values);
-        }
         if outcome.is_err() {
             if self.layout == Layout::OneReport {
                 // The steps that have succeeded may have warnings.

@@ -14,8 +14,7 @@ use kctl_protocol::report::change::Achievement;
 use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::{describe_harm, ensure_none_rejected, mask_messages, wait_for_newest_revision};
-use crate::environment::EnvValues;
+use super::{describe_harm, ensure_none_rejected, wait_for_newest_revision};
 
 #[derive(Debug)]
 pub struct RevisionResult {
@@ -24,7 +23,6 @@ pub struct RevisionResult {
     own_revision: ConfigRevisionView,
     /// The revision that Kong has now. It is a later one after an undo or another write.
     newest: ConfigRevisionView,
-    masked_values: EnvValues,
 }
 
 impl RevisionResult {
@@ -33,7 +31,6 @@ impl RevisionResult {
         ctx: &CommandContext,
         group: &str,
         revision: u32,
-        masked_values: EnvValues,
         flow: &FlowArgs,
     ) -> CommandOutcome<Self> {
         let revisions = wait_for_newest_revision(ctx, group, revision, flow).await?;
@@ -43,12 +40,11 @@ impl RevisionResult {
             group: group.to_owned(),
             own_revision: own_revision.cloned().unwrap_or_default(),
             newest: revisions.last().cloned().unwrap_or_default(),
-            masked_values,
         })
     }
 
     pub fn to_view(&self) -> ConfigRevisionView {
-        mask_messages(self.own_revision.clone(), &self.masked_values)
+        self.own_revision.clone()
     }
 
     /// Adds the revision to the command's successes, unless it did harm.
@@ -88,7 +84,7 @@ impl RevisionResult {
         if let Some(denials) = &own_revision.denials {
             warn_of_denials(denials);
         }
-        ensure_none_rejected(&self.newest, &self.masked_values)
+        ensure_none_rejected(&self.newest)
     }
 }
 

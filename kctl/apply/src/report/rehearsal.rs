@@ -18,6 +18,8 @@ use crate::problem::ProblemOutput;
 impl DiffOutput {
     /// Adds the rehearsal of the whole change, and the problem of a failed one.
     pub fn add_rehearsal(&mut self, mut comparison: ConfigComparison) {
+        let no_other_group = "";
+        self.masked_values.spare_names(no_other_group, &comparison);
         self.masked_values.mask(&mut comparison);
         self.rehearsal = comparison.rehearsal;
         let no_files = None;

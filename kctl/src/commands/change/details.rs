@@ -4,8 +4,6 @@
 //! A step installs or removes releases through operations, or writes a numbered revision of the
 //! group's plugin configurations. A step without a revision has the number 0.
 
-use kctl_apply::environment::EnvValues;
-use kctl_apply::follow::mask_messages;
 use kctl_apply::inline_json::inline_json;
 use kctl_client::output::{adapt_suggestions, join_lines};
 use kctl_client::progress::description::describe;
@@ -91,12 +89,8 @@ async fn fetch_result(
         return None;
     }
     let history = fetch_config_history(&ctx.client, group).await.ok()?;
-    let view = history
-        .revisions
-        .into_iter()
-        .find(|view| view.number == revision)?;
-    // Its texts may quote the value of a `DECK_` variable, which may be a secret.
-    Some(mask_messages(view, &EnvValues::without_files()))
+    let mut revisions = history.revisions.into_iter();
+    revisions.find(|view| view.number == revision)
 }
 
 fn describe_result(result: &ConfigRevisionView) -> Vec<String> {

@@ -5,7 +5,6 @@
 //! their own progress, and [`outcome`] says what is missing. Every call finds the current leader
 //! anew.
 
-use kctl_apply::environment::EnvValues;
 use kctl_apply::follow::result::RevisionResult;
 use kctl_client::options::FlowArgs;
 use kctl_client::progress::interrupt::until_ctrl_c;
@@ -59,9 +58,7 @@ async fn follow_steps(
         };
         if let Some(revision) = step.revision {
             let group = &followed.change.group;
-            // The values of `DECK_` variables may be secrets, so the output masks them.
-            let masked = EnvValues::without_files();
-            let result = RevisionResult::wait(ctx, group, revision, masked, flow).await?;
+            let result = RevisionResult::wait(ctx, group, revision, flow).await?;
             result.add_to(&mut followed.done);
             followed.revisions.push(result);
         }

@@ -1,7 +1,5 @@
 //! `kctl history`: lists the changes of a group, or shows one of them.
 
-use kctl_apply::environment::EnvValues;
-use kctl_apply::masking::{mask_change, mask_details};
 use kctl_client::client::ChangeApi;
 use kctl_client::names::{NameKind, explain_empty_list};
 use kctl_client::output::{Table, build_table, format_age, format_time, or_dash};
@@ -30,7 +28,7 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> CommandOutco
         brief: false,
         with_variable_values: false,
     };
-    let mut change = ctx.client.unary(ChangeApi::get, request).await?;
+    let change = ctx.client.unary(ChangeApi::get, request).await?;
     if let Some(plugin) = &args.plugin
         && let Some(view) = &change.change
         && !view.touches(plugin)
@@ -44,8 +42,6 @@ async fn show(ctx: &CommandContext, id: u32, args: &HistoryArgs) -> CommandOutco
             .hint(history)
             .into());
     }
-    // The values of `DECK_` variables may be secrets.
-    mask_details(&mut change, &EnvValues::without_files());
     let problems = fetch_problems(ctx).await;
     details::print(ctx, change, args.plugin.as_deref(), &problems).await
 }
@@ -56,15 +52,11 @@ async fn list(ctx: &CommandContext, args: &HistoryArgs) -> CommandOutcome {
         plugin: args.plugin.clone().unwrap_or_default(),
         ..ListChangesRequest::default()
     };
-    let mut changes = ctx.client.unary(ChangeApi::list, request).await?.changes;
+    let changes = ctx.client.unary(ChangeApi::list, request).await?.changes;
     if changes.is_empty()
         && let Some(plugin) = &args.plugin
     {
         explain_empty_list(ctx, NameKind::Plugin, plugin).await;
-    }
-    let values = EnvValues::without_files();
-    for change in &mut changes {
-        mask_change(change, &values);
     }
     let problems = fetch_problems(ctx).await;
     ctx.printer.print_list(

@@ -1,8 +1,6 @@
 //! The leader's plan for an undo, as a report for people and as JSON.
 
-use kctl_apply::environment::EnvValues;
 use kctl_apply::inline_json::inline_json;
-use kctl_apply::masking::mask_details;
 use kctl_client::output::adapt_suggestions;
 use kctl_install::konnect::adapt_for_konnect;
 use kctl_install::operation::plan_to_json;
@@ -24,8 +22,6 @@ pub(super) struct Plan {
 
 impl Plan {
     pub fn new(mut details: ChangeDetails) -> Self {
-        // The values of `DECK_` variables may be secrets.
-        mask_details(&mut details, &EnvValues::without_files());
         // The leader does not know whether the group uses Konnect, so correct its notes for that.
         for step in &mut details.steps {
             step.operations.iter_mut().for_each(adapt_for_konnect);

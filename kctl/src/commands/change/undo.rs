@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use kctl_apply::environment::EnvValues;
-use kctl_apply::masking::mask_change;
 use kctl_client::client::ChangeApi;
 use kctl_client::options::FlowArgs;
 use kctl_client::output::{adapt_suggestions, detail, render};
@@ -153,8 +151,6 @@ async fn finish(ctx: &CommandContext, plan: &Plan, flow: &FlowArgs) -> CommandOu
     }
 
     let mut followed = follow(ctx, &plan.change, flow).await?;
-    // The values of `DECK_` variables may be secrets.
-    mask_change(&mut followed.change, &EnvValues::without_files());
     // People get this text only after a success. Scripts get their document in any case.
     if followed.change.error.is_none() || !ctx.printer.is_table() {
         let text = describe_success(&mut followed);

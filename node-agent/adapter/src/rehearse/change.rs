@@ -7,6 +7,7 @@ use kctl_kong::conf::kong_env::KongEnv;
 use kctl_kong::logs::kong_messages::find_quotation;
 use kctl_kong::logs::subject::find_plugin_name;
 use kctl_kong::scratch::rehearsal::{Rehearser, ScratchSide, StartError};
+use kctl_kong::secrets;
 use kctl_kong_config::exchange::RehearsalRequest;
 use kctl_protocol::codes::Code;
 use kctl_protocol::rehearsal::{
@@ -25,6 +26,19 @@ use super::sides::{Sides, build_sides};
 use crate::entities::plan_change_rehearsal;
 use crate::preflight::ScratchTester;
 
+/// Learns which values are secret before and after the change, because the plan has no schemas.
+fn learn_secrets(change: &ChangeRehearsal) {
+    for (plugin, schema) in change.kong.schemas.iter().chain(&change.coming_schemas) {
+        let marked = secrets::learn_schema(schema);
+        let rows = change.kong.rows.iter().filter(|row| row.plugin == *plugin);
+        let changes = change.configs.iter().filter(|it| it.plugin == *plugin);
+        let bodies = changes.filter_map(|change| change.body.as_ref());
+        for entity in rows.map(|row| &row.fields).chain(bodies) {
+            secrets::learn(|masker| masker.add_entity(&entity.to_value(), &marked));
+        }
+    }
+}
+
 impl ScratchTester {
     /// `proven` has the plugins that Kong runs. `previewed` has those after the change, and is
     /// `None` if only configurations change.
@@ -36,6 +50,7 @@ impl ScratchTester {
     ) -> Result<RehearsalReport, Obstacle> {
         let prepared = self.node.read_prepared_cached()?;
         let plan = Box::pin(plan_change_rehearsal(&self.node, change)).await?;
+        learn_secrets(change);
         let plan = add_node_settings(&self.node, plan, &prepared);
         if plan.requests.is_empty()
             && !may_break_other_plugins(&self.node.dialect(), &change.request, &prepared)

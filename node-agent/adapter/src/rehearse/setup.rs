@@ -44,6 +44,7 @@ pub(super) fn add_node_settings(
         .collect();
     let plan = RehearsalPlan {
         secrets,
+        known_secrets: kctl_kong::secrets::list_secrets(),
         proxy_ports: proxy::find_ports(prepared.get("proxy_listen").unwrap_or_default()),
         body_buffer_bytes: proxy::find_body_buffer_bytes(prepared),
         ..plan

@@ -73,10 +73,8 @@ impl RawErrors {
         }));
         if let Some(history) = &mut sample.history {
             for (at, error) in self.past {
-                // An old error may quote a secret that Kong no longer has. `None` says that the
-                // known secrets may be incomplete, so that more words are masked.
-                let message = error.mask(None);
-                history.errors.push((at, error.with_message(message)));
+                // An old error may quote a secret that Kong no longer has, so no reading covers it.
+                history.errors.push((at, error.mask(None)));
             }
         }
     }

@@ -33,17 +33,14 @@ pub fn read(
         .map(handler)
         .collect();
 
+    let reading = kctl_kong::secrets::last_reading();
     let mut errors_by_plugin = BTreeMap::<String, RecentLuaErrors>::new();
     for path in logs {
         let (text, time_since_write) = error_log::tail(path, log::TAIL_BYTES);
         let errors = error_log::recent_entries(&text, time_since_write)
             .filter_map(|entry| uncaught::parse(&entry, env.dialect.version, &handlers))
-            .map(|raw_error| {
-                // The message may quote secrets, or parts of the request.
-                // `None` says that Kong's secrets were not read, so more words are masked.
-                let masked_message = raw_error.mask(None);
-                raw_error.with_message(masked_message)
-            })
+            // The message may quote secrets, or parts of the request.
+            .map(|raw_error| raw_error.mask(reading.as_ref()))
             // Workers from before a reload run old code, so their errors do not count.
             .filter(|error| tree.serving().any(|worker| worker.pid == error.pid))
             .filter(|error| !error.plugin.is_empty());

@@ -11,8 +11,10 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::workspace::NO_WORKSPACE;
-use super::{AdminApi, bad_response, error_excerpt, percent_encode, status_failure};
-use crate::secrets::mask_answer;
+use super::{
+    AdminApi, bad_response, error_message, percent_encode, status_failure, to_printable_line,
+};
+use crate::secrets::mask_complaint;
 
 impl AdminApi {
     /// The MD5 of the text that Kong loaded last; `None` if this Kong does not tell.
@@ -89,7 +91,7 @@ fn parse_rejected_plugins(body: &[u8]) -> Result<BTreeMap<String, KongText>, Fai
     let entities: Vec<_> = errors.filter_map(RejectedEntity::parse).collect();
     let invalid = |why: String| Err(Failure::new(Code::DECLARATIVE_CONFIG_INVALID, why));
     if entities.is_empty() {
-        return invalid(error_excerpt(body));
+        return invalid(to_printable_line(&mask_complaint(&error_message(body))));
     }
     let others = entities.iter().filter(|entity| entity.kind != "plugin");
     let other_errors = Vec::from_iter(others.map(RejectedEntity::describe));
@@ -137,7 +139,7 @@ impl RejectedEntity {
         } else {
             &self.name
         };
-        format!("{} {name}: {}", self.kind, mask_answer(&self.messages))
+        format!("{} {name}: {}", self.kind, mask_complaint(&self.messages))
     }
 }
 

@@ -205,7 +205,7 @@ pub(super) fn status_failure(path: &str, status: StatusCode, body: &[u8]) -> Fai
 
 /// The masked message of Kong's error object, or the beginning of a body without one.
 pub(super) fn error_excerpt(body: &[u8]) -> String {
-    to_printable_line(&secrets::mask_answer(&error_message(body)))
+    to_printable_line(&secrets::mask(&error_message(body)))
 }
 
 pub(super) fn error_message(body: &[u8]) -> KongText {

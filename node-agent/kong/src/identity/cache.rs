@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::KongIdentity;
+use super::{IdentitySource, KongIdentity};
 use crate::config::KongConfig;
 use crate::process::{ProcessId, ProcessTree, supervised};
 
@@ -36,7 +36,14 @@ impl IdentityCache {
             return cached.identity.clone();
         }
 
-        let identity = Arc::new(Self::find_and_save(config, tree));
+        let mut identity = Self::find_and_save(config, tree);
+        // The file has only some variables. A Kong that the agent restarts must get them all.
+        if let Some(cached) = &*cache
+            && identity.source == IdentitySource::LastMaster
+        {
+            identity.variables.extend(cached.identity.variables.clone());
+        }
+        let identity = Arc::new(identity);
         *cache = Some(CachedIdentity {
             identity: identity.clone(),
             master,

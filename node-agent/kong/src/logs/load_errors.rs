@@ -7,12 +7,21 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
 
 use super::error_log::LoggedError;
-use super::kong_messages::{load_failure_code, quote};
-use crate::phrases;
+use super::kong_messages::{QUOTE_PREFIX, load_failure_code, quote};
+use crate::{phrases, secrets};
 
 /// The first error of a worker that failed to initialize, or of a master that rejected its
 /// configuration.
 pub fn find_init_failure(errors: &[LoggedError]) -> Option<Failure> {
+    find_failure(errors, secrets::mask_worker_error)
+}
+
+/// The same for a scratch Kong. It has no values but those that the agent has given it.
+pub fn find_scratch_init_failure(errors: &[LoggedError]) -> Option<Failure> {
+    find_failure(errors, secrets::mask)
+}
+
+fn find_failure(errors: &[LoggedError], mask_worker: fn(&KongText) -> String) -> Option<Failure> {
     errors.iter().find_map(|error| match error {
         LoggedError::InitFailed(message) => {
             let code = load_failure_code(message, Code::RELOAD_NOT_TAKEN);
@@ -22,12 +31,11 @@ pub fn find_init_failure(errors: &[LoggedError]) -> Option<Failure> {
             Some(Failure::new(Code::RELOAD_NOT_TAKEN, quote(message)))
         }
         LoggedError::WorkerInit(message) | LoggedError::Unsafe(message) => {
-            let code = if message.contains(phrases::IN_USE_NOT_ENABLED) {
-                Code::IN_USE_NOT_ENABLED
-            } else {
-                Code::INIT_WORKER_FAILED
-            };
-            Some(Failure::new(code, quote(message)))
+            if message.contains(phrases::IN_USE_NOT_ENABLED) {
+                return Some(Failure::new(Code::IN_USE_NOT_ENABLED, quote(message)));
+            }
+            let words = format!("{QUOTE_PREFIX}{}", mask_worker(message));
+            Some(Failure::new(Code::INIT_WORKER_FAILED, words))
         }
         LoggedError::Runtime(_) => None,
     })

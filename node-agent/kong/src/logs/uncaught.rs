@@ -20,10 +20,11 @@ use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong_config::secret::KongText;
 use kctl_protocol::traffic::SCRUBBED;
 use kctl_reconcile::gateway::UncaughtError;
+use kctl_reconcile::traffic::tally::encode_pattern;
 use kctl_router::matching::url::split_target;
 
 use super::entry::{ErrorLogEntry, LogLevel, LuaMessage, first_line};
-use crate::secrets::{self, Reading, to_line};
+use crate::secrets::{self, IN_ERROR_LOG, Reading, to_line};
 
 /// Longest text of an error, in characters.
 const MAX_CHARS: usize = 200;
@@ -47,7 +48,7 @@ struct LuaError<'a> {
 /// An error or a message of a plugin, before it is masked.
 #[derive(Clone, Debug)]
 pub struct RawError {
-    /// The process, plugin, file and line. Its `message` is empty until [`Self::with_message`].
+    /// The process, plugin, file and line. Its `message` is empty.
     pub place: UncaughtError,
     pub text: KongText,
     /// The request's target and host.
@@ -66,6 +67,7 @@ impl RawError {
             file: to_line(file, MAX_CHARS),
             line,
             message: String::new(),
+            pattern: None,
         };
         Self {
             place,
@@ -74,10 +76,21 @@ impl RawError {
         }
     }
 
-    /// Masks the secrets in the text, and the request's path, query and host. `reading` tells how
-    /// completely the agent has read Kong's secrets; without it, more words are masked.
-    pub fn mask(&self, reading: Option<&Reading>) -> String {
-        let mut message = secrets::mask_words_of(&self.place.plugin, &self.text, reading);
+    /// The error as it may leave the node. `reading` tells how completely the agent has read Kong's
+    /// values; without it, no free text remains.
+    pub fn mask(&self, reading: Option<&Reading>) -> UncaughtError {
+        let plugin = &self.place.plugin;
+        let message = secrets::mask_words_of(plugin, &self.text, reading, IN_ERROR_LOG);
+        let known = secrets::mask_known_values(plugin, &self.text);
+        UncaughtError {
+            message: self.scrub_request(message),
+            pattern: Some(encode_pattern(&self.scrub_request(known))),
+            ..self.place.clone()
+        }
+    }
+
+    /// Removes the request's path, query and host.
+    fn scrub_request(&self, mut message: String) -> String {
         let [target, host] = self.request.each_ref().map(KongText::expose);
         let (path, query) = split_target(target);
         let values = query
@@ -94,13 +107,6 @@ impl RawError {
             }
         }
         to_line(&message, MAX_CHARS).trim().to_owned()
-    }
-
-    pub fn with_message(self, message: String) -> UncaughtError {
-        UncaughtError {
-            message,
-            ..self.place
-        }
     }
 }
 

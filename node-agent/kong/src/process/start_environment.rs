@@ -23,7 +23,7 @@ const OVERRIDES: &str = "is set in Kong's start environment and overrides kong.c
 
 /// Variables that Kong's own process reads besides its settings: a licence and the credentials of
 /// vaults.
-const READ_BY_KONG: [&str; 8] = [
+pub(crate) const READ_BY_KONG: [&str; 8] = [
     "KONG_LICENSE_DATA",
     "KONG_LICENSE_PATH",
     "AWS_ACCESS_KEY_ID",

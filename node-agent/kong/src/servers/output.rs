@@ -13,7 +13,7 @@ use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::ReleaseServer;
-use crate::secrets::mask_words_of;
+use crate::secrets::{last_reading, mask_words_of};
 
 const LOG_FILE: &str = "output.log";
 const EXITS_FILE: &str = "exits.json";
@@ -44,7 +44,9 @@ impl ReleaseServer {
 
     /// The masked reason for the last exit.
     pub fn describe_exit(&self) -> String {
-        let cause = mask_words_of(self.plugin.as_str(), &self.exits().last.into(), None);
+        let text = self.exits().last.into();
+        let log = "in the server's output on the node";
+        let cause = mask_words_of(self.plugin.as_str(), &text, last_reading().as_ref(), log);
         // The server's user can write this text, and it ends up in messages.
         cause.replace(char::is_control, " ")
     }

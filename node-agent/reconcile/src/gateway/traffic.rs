@@ -106,6 +106,8 @@ pub struct UncaughtError {
     pub file: String,
     pub line: u32,
     pub message: String,
+    /// Tells errors apart even if their messages were withheld. Without it, the message does.
+    pub pattern: Option<String>,
 }
 
 /// A worker that ended abnormally.

@@ -4,10 +4,13 @@
 //! error of its present series (`ongoing`), and the end of the series before (`earlier`). Its
 //! `pattern` is the part that all its messages share, which identifies the error in other releases.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use kctl_kong_config::secret::{MASK, signs};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::LuaError;
+use kctl_protocol::traffic::SCRUBBED;
 
 use crate::gateway::{ServerExit, UncaughtError};
 
@@ -45,6 +48,7 @@ impl Tally {
             file: occurrence.file.clone(),
             line: occurrence.line,
             words: occurrence.message.clone(),
+            pattern: (occurrence.pattern.clone()).unwrap_or_else(|| pattern(&occurrence.message)),
             ..LuaError::default()
         };
         self.add(error, now);
@@ -56,6 +60,7 @@ impl Tally {
             plugin: exit.plugin.to_string(),
             release: Some(exit.release),
             words: exit.message.clone(),
+            pattern: pattern(&exit.message),
             is_exit: true,
             ..LuaError::default()
         };
@@ -72,7 +77,6 @@ impl Tally {
     fn add(&mut self, occurrence: LuaError, now: Option<Timestamp>) {
         let plugin = occurrence.plugin.clone();
         let mut error = LuaError {
-            pattern: pattern(&occurrence.words),
             count: 1,
             ongoing: None,
             ..occurrence
@@ -200,6 +204,23 @@ pub fn pattern(message: &str) -> String {
         .join(" ")
 }
 
+/// The [`pattern`] of a message with one character for each word. It compares like the pattern, but
+/// may leave the node: a character stands for countless words.
+pub fn encode_pattern(message: &str) -> String {
+    pattern(message).split(' ').map(encode_word).collect()
+}
+
+fn encode_word(word: &str) -> String {
+    /// The start and the size of a range of printable characters that lacks [`SCRUBBED`].
+    const FIRST_CHARACTER: u32 = 0x4e00;
+    const CHARACTERS: u32 = 1024;
+    if word.contains(SCRUBBED) {
+        return SCRUBBED.to_owned();
+    }
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(word) as u32;
+    String::from_iter(char::from_u32(FIRST_CHARACTER + hash % CHARACTERS))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,7 +231,8 @@ mod tests {
             plugin: plugin.into(),
             file: "handler.lua".into(),
             line,
-            message: words.into(),
+            message: "withheld".into(),
+            pattern: Some(encode_pattern(words)),
         }
     }
 

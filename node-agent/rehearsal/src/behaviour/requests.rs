@@ -232,6 +232,7 @@ fn restore_request(
             path: secrets.fill_request(&saved.path)?,
             headers: restore_headers(&saved.headers, secrets)?,
             status: saved.expected_status,
+            sealed: Vec::new(),
         },
         body: secrets.fill_request(&saved.body)?,
         is_https: group.https,

@@ -176,22 +176,27 @@ impl Group {
         false
     }
 
-    pub fn write_line(&self, plan: &RehearsalPlan) -> Difference {
+    pub fn write_line(&self, plan: &RehearsalPlan, mask: &Mask) -> Difference {
         let change = &self.example.change;
         let request = self.example.find_request(plan);
+        let mask = mask.for_request(plan, request);
+        let description = request.map(explore::describe).unwrap_or_default();
+        let shown_description = mask.apply_to_names(&description);
+        // With a mask in place of a header's name, the command would not repeat the request.
+        let repeatable = request.filter(|_| shown_description == description);
         Difference {
             severity: change.severity,
             kind: change.kind,
             place: self.name_places(),
-            request: shorten(&request.map(explore::describe).unwrap_or_default()),
-            change: shorten(&describe(&self.example, Mask::new(plan, request))),
+            request: shorten(&shown_description),
+            change: shorten(&describe(&self.example, mask.clone())),
             repeats: self.repeats,
             assumptions: change
                 .assumptions
                 .iter()
-                .map(|assumption| shorten(&assumption.describe()))
+                .map(|assumption| shorten(&mask.apply_to_names(&assumption.describe())))
                 .collect(),
-            command: request
+            command: repeatable
                 .map(|request| explore::write_command(plan, request))
                 .unwrap_or_default(),
         }
@@ -224,7 +229,7 @@ fn describe(finding: &Finding, mask: Mask) -> String {
             let names = match finding.change.output.as_ref().map(|detail| &detail.part) {
                 // A body's field may be the key of a map, and so user data. Mask it like a value.
                 Some(MessagePart::Body(_)) => mask.apply(&names.join(", ").into()),
-                _ => mask.apply_to_names(names),
+                _ => mask.apply_to_names(&names.join(", ")),
             };
             vec![format!("{text}{plural} {names}")]
         }

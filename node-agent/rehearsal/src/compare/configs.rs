@@ -15,6 +15,7 @@ use kctl_protocol::rehearsal::{DifferenceKind, IntendedEffects, RehearsalReport,
 use super::findings::{Cause, Change, Finding, Findings, Quote};
 use super::noise::Noise;
 use super::outcome::{End, Outcome};
+use super::secrets::Mask;
 use super::upgrade::{Case, Round};
 use super::{background, errors, examine_runs, has_none_passed, is_cut_short, report, rounds};
 use crate::explore::Variant;
@@ -52,10 +53,11 @@ pub fn compare_change(
     drop_redundant_variants(plan, &mut findings.differences);
     let suspects = findings.list_suspects(plan);
     let needs_confirmation = findings.needs_confirmation(plan);
+    let mask = Mask::new(plan, former.iter().chain(new));
     let report = RehearsalReport {
         is_cut_short: is_cut_short(former, new),
         none_passed: has_none_passed(plan, &plugins, former, new),
-        ..report::condense(findings, plan, &plugins)
+        ..report::condense(findings, plan, &plugins, &mask)
     };
     ChangeVerdict {
         report,

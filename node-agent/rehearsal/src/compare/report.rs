@@ -8,6 +8,7 @@ use kctl_protocol::rehearsal::{Difference, RehearsalGap, RehearsalReport};
 
 use super::causes::{self, Group};
 use super::findings::Findings;
+use super::secrets::Mask;
 use crate::plan::RehearsalPlan;
 
 /// The report is replicated with its operation, so its texts have to stay short.
@@ -21,6 +22,7 @@ pub(super) fn condense(
     findings: Findings,
     plan: &RehearsalPlan,
     plugins: &[&PluginName],
+    mask: &Mask,
 ) -> RehearsalReport {
     let coverages = plugins.iter().filter_map(|name| plan.coverage.get(*name));
     let rehearsed = plugins
@@ -29,7 +31,7 @@ pub(super) fn condense(
         .sum();
 
     let groups = causes::group(plan, findings.differences);
-    let differences = write_lines(plan, &groups);
+    let differences = write_lines(plan, &groups, mask);
     let omitted = count(groups.len() - differences.len());
 
     let unseen_outputs = findings.remarks;
@@ -51,7 +53,7 @@ pub(super) fn condense(
     }
 }
 
-fn write_lines(plan: &RehearsalPlan, groups: &[Group]) -> Vec<Difference> {
+fn write_lines(plan: &RehearsalPlan, groups: &[Group], mask: &Mask) -> Vec<Difference> {
     let mut shown = Vec::new();
     let mut side_effects = 0;
     for group in groups {
@@ -62,7 +64,10 @@ fn write_lines(plan: &RehearsalPlan, groups: &[Group]) -> Vec<Difference> {
         }
     }
     shown.truncate(RehearsalReport::MAX_DIFFERENCES);
-    shown.iter().map(|group| group.write_line(plan)).collect()
+    shown
+        .iter()
+        .map(|group| group.write_line(plan, mask))
+        .collect()
 }
 
 /// Counts the rehearsed configurations. Of several equal ones, the plan tests only one, the sample.

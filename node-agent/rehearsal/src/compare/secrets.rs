@@ -1,6 +1,6 @@
 //! Removes secrets from the messages of Kong and its plugins, which may quote any value.
 
-use kctl_kong_config::secret::{Finder, KongText, Masker, Secrets, signs};
+use kctl_kong_config::secret::{KongText, Masker, Secrets, signs};
 use kctl_kong_config::unknown_fields;
 use serde_json::{Value, json};
 
@@ -8,33 +8,50 @@ use super::errors::{CHUNK_POSITION, ConfiguredCode, split_position};
 use crate::explore::list_secrets;
 use crate::plan::{PlannedRequest, RehearsalPlan};
 use crate::planner::INVENTED_TAG;
-use crate::run::Call;
+use crate::run::{Call, Run};
 
 /// A shorter word of a request would match a part of some configured value by chance.
 const MIN_PART_BYTES: usize = 4;
 
-/// Masks the secrets in the errors and outputs that one request has caused.
+/// Masks the secrets in the errors and outputs of a rehearsal.
+#[derive(Clone)]
 pub(super) struct Mask {
     /// Knows all values that may be secret: those of the configurations, probes and the request.
     masker: Masker,
-    /// Knows only the secrets in the request itself.
-    request_secrets: Finder,
+    /// Knows only the values that are secret for certain, or by their signs.
+    names: Masker,
 }
 
 impl Mask {
-    pub fn new(plan: &RehearsalPlan, request: Option<&PlannedRequest>) -> Self {
+    /// The `runs` have the defaults of the schemas, which stay readable.
+    pub fn new<'a>(plan: &RehearsalPlan, runs: impl IntoIterator<Item = &'a Run>) -> Self {
         let mut masker = Masker::default();
         add_documents(&mut masker, plan);
         add_probes(&mut masker, plan);
-        let request_secrets =
-            request.map_or_else(Finder::default, |request| find_sent_values(plan, request));
-        for secret in request_secrets.values().iter().chain(&plan.secrets) {
+        for plugin in runs.into_iter().flat_map(|run| &run.plugins) {
+            masker.add_defaults(&plugin.defaults, &Secrets::NONE);
+        }
+        for secret in &plan.known_secrets {
             masker.add_secret(secret);
         }
-        Self {
-            masker,
-            request_secrets,
+        let names = masker.clone();
+        for secret in &plan.secrets {
+            masker.add_secret(secret);
         }
+        Self { masker, names }
+    }
+
+    /// Also masks what `request` has taken from the configurations.
+    pub fn for_request(&self, plan: &RehearsalPlan, request: Option<&PlannedRequest>) -> Self {
+        let mut mask = self.clone();
+        let all_secrets = String::from_iter(self.names.secrets().clone()).to_lowercase();
+        for value in request.map_or_default(|request| list_sent_values(plan, request)) {
+            mask.masker.add_secret(&value);
+            if value.len() >= MIN_PART_BYTES && all_secrets.contains(&value.to_lowercase()) {
+                mask.names.add_secret(&value);
+            }
+        }
+        mask
     }
 
     pub fn apply(&self, text: &KongText) -> String {
@@ -44,9 +61,9 @@ impl Mask {
         self.masker.mask(&text.into(), is_about_any_plugin)
     }
 
-    /// Reports show the names of headers and arguments, unless they repeat a secret of the request.
-    pub fn apply_to_names(&self, names: &[String]) -> String {
-        self.request_secrets.mask(&names.join(", "))
+    /// Reports show the names of headers and arguments, unless a secret is used as one.
+    pub fn apply_to_names(&self, names: &str) -> String {
+        self.names.mask_names(names)
     }
 
     /// Describes the uncaught error of `call` in one line.
@@ -94,9 +111,9 @@ fn split_error(call: &Call) -> (String, &str) {
 
 /// Finds the secrets in a variant, a request that the rehearsal has edited to reach more code. It
 /// may contain configured values, values derived from them, and words that are a part of one.
-fn find_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Finder {
+fn list_sent_values(plan: &RehearsalPlan, request: &PlannedRequest) -> Vec<String> {
     let Some(variant) = &request.variant else {
-        return Finder::default();
+        return Vec::new();
     };
     // The configured values, joined into one text in which to search for each word.
     let all_configured = String::from_iter(list_secrets(plan).into_keys()).to_lowercase();

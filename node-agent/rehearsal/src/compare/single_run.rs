@@ -9,6 +9,7 @@ use super::findings::{Change, Findings};
 use super::history::History;
 use super::noise::Noise;
 use super::outcome::End;
+use super::secrets::Mask;
 use super::upgrade::{Case, Upgrade};
 use super::{causes, rounds};
 use crate::plan::RehearsalPlan;
@@ -42,7 +43,11 @@ pub fn find_errors(plan: &RehearsalPlan, run: &Run) -> Vec<Difference> {
         .collect();
     faults.retain(|fault| !causes_of_bases.contains(&fault.change.cause));
     let groups = causes::group(plan, faults);
-    groups.iter().map(|group| group.write_line(plan)).collect()
+    let mask = Mask::new(plan, [run]);
+    groups
+        .iter()
+        .map(|group| group.write_line(plan, &mask))
+        .collect()
 }
 
 /// Adds the faults of each request. If another plugin answered a request first, the run may have

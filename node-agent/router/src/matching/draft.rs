@@ -191,6 +191,7 @@ impl Draft {
             path,
             headers,
             status: None,
+            sealed: Vec::new(),
         }
     }
 }

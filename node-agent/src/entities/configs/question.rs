@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::exchange::LeaderExchange;
 use super::rehearsal::ConfigRehearser;
-use super::validation::{KongChecks, list_unstorable};
+use super::validation::{KongChecks, list_edited_masks, list_unstorable};
 
 /// Time limit for downloading a question.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -148,7 +148,15 @@ impl Questions {
             .assumptions
             .apply_to(kong, &question.secrets, question.blind);
         let checks = KongChecks::choose(&question, &forecast);
+        // Values that kctl has stored contain no masks, even if they look like one.
+        let request = &question.request;
+        let restores_values =
+            request.revert.is_some() || request.parents.is_some() || request.only_restores();
         let mut answer = question.answer(kong);
+        if !restores_values {
+            let edited_masks = list_edited_masks(&answer.comparison);
+            answer.comparison.problems.extend(edited_masks);
+        }
         answer.forecast = forecast;
         // Without a database, the digest of Kong's entities differs between the nodes of a group.
         // It would not identify the group's state, so leave it out.

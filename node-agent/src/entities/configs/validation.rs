@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::PackedJson;
-use kctl_kong_config::compare::ConfigComparison;
+use kctl_kong_config::compare::{ConfigComparison, FieldChange};
 use kctl_kong_config::exchange::{ConfigAnswer, Forecast, KongSnapshot, Question};
 use kctl_kong_config::problem::EntryProblem;
 use kctl_kong_config::scope::ScopeKind;
-use kctl_kong_config::secret::{Secrets, contains_mask};
+use kctl_kong_config::secret::{MASK, Secrets, contains_mask, list_masked_texts};
 use kctl_kong_config::writes::{self, Duty};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
@@ -187,6 +187,29 @@ fn find_entries_to_leave_unchecked(question: &Question) -> BTreeSet<usize> {
         }
     }
     indices
+}
+
+/// Finds the texts that would get into Kong with a mask in them. An unedited one has become Kong's
+/// own text by now, and a text that Kong has already is a real value.
+pub(super) fn list_edited_masks(comparison: &ConfigComparison) -> Vec<EntryProblem> {
+    let mut problems = Vec::new();
+    for change in &comparison.changes {
+        for FieldChange { path, old, new, .. } in &change.fields {
+            let in_kong = list_masked_texts(old);
+            if let Some(entry) = change.entry
+                && list_masked_texts(new)
+                    .iter()
+                    .any(|text| !in_kong.contains(text))
+            {
+                let message = format!(
+                    "`{path}` has {MASK} in a text that Kong does not have; write the whole text"
+                );
+                let code = Code::CONFIG_MASKED_VALUE;
+                problems.push(EntryProblem::new(code, entry, path, message));
+            }
+        }
+    }
+    problems
 }
 
 /// Finds the changes for plugins whose schema has no `config`. Kong's database cannot store them:

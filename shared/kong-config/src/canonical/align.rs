@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::canonical_elements;
 use crate::schema::SchemaField;
-use crate::secret::is_masked;
+use crate::secret::stands_for;
 
 /// For each wanted element, its counterpart: the live element that agrees in everything that is not
 /// masked, at the same position if possible; otherwise the one at the same position, if no other
@@ -58,7 +58,7 @@ pub(super) fn align<'a>(
 
 fn is_equal_except_masks(wanted: &Value, live: &Value) -> bool {
     match (wanted, live) {
-        _ if is_masked(wanted) => true,
+        _ if stands_for(wanted, live) => true,
         (Value::Object(wanted), Value::Object(live)) => wanted.iter().all(|(name, value)| {
             is_equal_except_masks(value, live.get(name).unwrap_or(&Value::Null))
         }),

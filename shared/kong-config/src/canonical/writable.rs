@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{align::align, is_unset, rename::apply_aliases};
 use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
-use crate::secret::{contains_mask, is_masked};
+use crate::secret::{contains_mask, is_masked, stands_for};
 
 /// Builds the configuration to write. It has the user's values, with deprecated field names
 /// replaced by current ones, and the masked and generated values from `live`. Kong fills in the
@@ -119,6 +119,10 @@ impl ConfigBuilder {
             };
             // Continue as if the user had written Kong's value, which needs no further look-up.
             return self.build_value(field, live, None, path);
+        }
+        // A text with a mask in it.
+        if let Some(live) = live.filter(|live| stands_for(value, live)) {
+            return live.clone();
         }
 
         match (field.map(|field| &field.kind), value) {

@@ -134,8 +134,10 @@ impl Listing {
             if is_in_kong || !selection.has_entry(entry) {
                 continue;
             }
-            let secrets = self.fields_to_mask(kong.schemas.get(&entry.name));
-            let config = secrets.masked_config(entry.config.unpack());
+            let config = match self.fields_to_mask(kong.schemas.get(&entry.name)) {
+                Some(secrets) => secrets.masked_config(entry.config.unpack()),
+                None => entry.config.clone(),
+            };
             configs.push(ListedConfig {
                 entry: ConfigEntry {
                     config,
@@ -158,19 +160,15 @@ impl Listing {
     ) -> Option<ConfigEntry> {
         let schema = kong.schemas.get(&row.plugin);
         let secrets = self.fields_to_mask(schema);
-        let entry = export(&row.fields.unpack(), schema, &secrets, index)?;
+        let entry = export(&row.fields.unpack(), schema, secrets.as_ref(), index)?;
         Some(ConfigEntry {
             id: Some(row.id.clone()),
             ..entry
         })
     }
 
-    fn fields_to_mask(&self, schema: Option<&Schema>) -> Secrets {
-        if self.with_secrets {
-            Secrets::NONE
-        } else {
-            Secrets::new(schema)
-        }
+    fn fields_to_mask(&self, schema: Option<&Schema>) -> Option<Secrets> {
+        (!self.with_secrets).then(|| Secrets::new(schema))
     }
 }
 

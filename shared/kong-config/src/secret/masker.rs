@@ -1,29 +1,26 @@
 //! Masks secrets and other configured values in the messages of Kong and its plugins, so that any
 //! user may read them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::LazyLock;
 
 use regex::Regex;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::signs::{self, CREDENTIAL_FIELDS, compile};
-use super::{Finder, MIN_DISTINCTIVE_BYTES, Secrets, mask_ranges};
+use super::{Finder, MIN_DISTINCTIVE_BYTES, Secrets, ValueKind, mask_ranges};
 
 /// A shorter value that is no secret, such as `1` or `on`, says nothing about a configuration.
 const MIN_VALUE_BYTES: usize = 3;
 
 /// The place of an error and Lua's own words for its cause. They quote only code, so they are
 /// never masked.
-static CODE_QUOTE: LazyLock<Regex> = LazyLock::new(|| {
-    compile(
-        r"(?x) [[:word:]./-]+ \.(?:lua|go) :[0-9]+ | bad\ argument\ \#[0-9]+\ to\ '[[:word:]]+'
-    | attempt\ to\ [a-z\ ]{4,32} (?:'[[:word:]]+'\ \()? a\ [[:word:]]+\ value",
-    )
-});
+static CODE_QUOTE: LazyLock<Regex> = LazyLock::new(|| compile(include_str!("code_quotes.regex")));
+/// Further words of Lua, Kong, Postgres, Go and the system, which remain of a text in doubt.
+static FIXED_WORDS: LazyLock<Regex> = LazyLock::new(|| compile(include_str!("fixed_words.regex")));
 /// For an error in Lua code from a configuration, Lua quotes the beginning of that code. No search
 /// for whole values finds that, so it is always masked.
 static CONFIGURED_CODE: LazyLock<Regex> = LazyLock::new(|| compile(r#"\[string ".*?"\]"#));
@@ -66,14 +63,15 @@ impl KongText {
 pub struct Masker {
     secrets: Finder,
     values_by_plugin: BTreeMap<String, Finder>,
-    spared: &'static [&'static str],
+    /// Words that anybody may know: Kong's phrases, the names of plugins and headers, and defaults.
+    public: BTreeSet<String>,
 }
 
 impl Masker {
     /// A masker that leaves these `phrases` readable, even if a value occurs within one.
-    pub fn sparing(phrases: &'static [&'static str]) -> Self {
+    pub fn sparing(phrases: &[&str]) -> Self {
         Self {
-            spared: phrases,
+            public: phrases.iter().map(ToString::to_string).collect(),
             ..Self::default()
         }
     }
@@ -81,9 +79,31 @@ impl Masker {
     /// Also adds its parts that a plugin may quote alone, such as one line of a key.
     pub fn add_secret(&mut self, secret: &str) {
         self.secrets.add(secret);
-        for part in signs::split_secret(secret).filter(|part| signs::looks_generated(part)) {
+        let url_parts = signs::split_url(secret).map(str::to_owned);
+        let parts = signs::split_secret(secret).chain(url_parts);
+        for part in parts.filter(|part| signs::looks_generated(part)) {
             self.secrets.add(&part);
         }
+    }
+
+    /// Makes the values of a schema's default `config` public: they are part of the plugin's code.
+    pub fn add_defaults(&mut self, config: &Value, marked: &Secrets) {
+        marked.classify(&json!({ "config": config }), |value, kind| {
+            // A schema may draw a random default for a secret.
+            if kind != ValueKind::Secret || !signs::looks_generated(value) {
+                self.add_public(value);
+            }
+        });
+    }
+
+    fn add_public(&mut self, word: &str) {
+        if word.len() >= MIN_VALUE_BYTES {
+            self.public.insert(word.to_owned());
+        }
+    }
+
+    pub fn secrets(&self) -> &BTreeSet<String> {
+        self.secrets.values()
     }
 
     /// Adds the values of a plugin entity or a vault, or the secrets of a credential. `marked` has
@@ -93,39 +113,58 @@ impl Masker {
             self.add_secret(secret);
         }
         let plugin = entity["name"].as_str().unwrap_or_default();
-        marked.classify(entity, |value, is_secret| {
-            // A short secret occurs in other texts by chance, so it counts only for its plugin.
-            if is_secret && value.len() >= MIN_DISTINCTIVE_BYTES {
-                self.add_secret(value);
-            } else if is_secret || value.len() >= MIN_VALUE_BYTES {
-                let values = self.values_by_plugin.entry(plugin.to_owned());
-                values.or_default().add(value);
+        self.add_public(plugin);
+        marked.classify(entity, |value, kind| {
+            match kind {
+                ValueKind::Name => self.add_public(value),
+                ValueKind::Secret if value.len() >= MIN_DISTINCTIVE_BYTES => self.add_secret(value),
+                ValueKind::Plain if value.len() < MIN_VALUE_BYTES => {}
+                // A short secret occurs in other texts by chance, so it counts only for its plugin.
+                ValueKind::Plain | ValueKind::Secret => self.add_value(plugin, value),
             }
+            signs::split_url(value).for_each(|part| self.add_value(plugin, part));
         });
     }
 
-    /// Masks the secrets, and the values of the plugins that the text `is_about`. An unknown word
-    /// is masked if it looks generated and has another sign of a secret, as in `token a1b2c3`.
+    fn add_value(&mut self, plugin: &str, value: &str) {
+        let values = self.values_by_plugin.entry(plugin.to_owned());
+        values.or_default().add(value);
+    }
+
+    /// Masks the secrets, and the values of the plugins that the text `is_about`. A client's token
+    /// is unknown, so a word is also masked if it has the signs of one, as in `token a1b2c3`.
     pub fn mask(&self, text: &KongText, is_about: impl Fn(&str) -> bool) -> String {
-        self.mask_words(&text.0, is_about, |previous, word| {
-            signs::names_secret(previous)
-                || previous == "Basic"
-                || !signs::find_embedded(word).is_empty()
-        })
+        mask_ranges(&text.0, self.find(&text.0, is_about))
     }
 
-    /// For a text that may quote secrets which this masker lacks. Masks all that looks generated.
+    /// Masks only the known secrets, in a text that consists of names.
+    pub fn mask_names(&self, text: &str) -> String {
+        mask_ranges(text, self.drop_public(text, self.secrets.find(text)))
+    }
+
+    /// For a text that may quote values which this masker lacks. Keeps only the place of an error,
+    /// public words, and those of Lua, Kong and Postgres.
     pub fn mask_in_doubt(&self, text: &KongText, is_about: impl Fn(&str) -> bool) -> String {
-        self.mask_words(&text.0, is_about, |_, _| true)
+        let text = text.expose();
+        let mut allowed = self.find_public(text);
+        allowed.extend(FIXED_WORDS.find_iter(text).map(|words| words.range()));
+        let mut ranges = self.find(text, is_about);
+        // Whether the previous word is masked. Then the new word joins its range.
+        let mut is_in_run = false;
+        for (start, word) in signs::split_words(text) {
+            let end = start + word.len();
+            let is_allowed = allowed.iter().any(|it| it.start <= start && end <= it.end);
+            match ranges.last_mut() {
+                _ if is_allowed => {}
+                Some(run) if is_in_run => run.end = end,
+                _ => ranges.push(start..end),
+            }
+            is_in_run = !is_allowed;
+        }
+        mask_ranges(text, ranges)
     }
 
-    /// A word that looks generated is masked if `is_suspect(previous_word, word)`.
-    fn mask_words(
-        &self,
-        text: &str,
-        is_about: impl Fn(&str) -> bool,
-        is_suspect: fn(&str, &str) -> bool,
-    ) -> String {
+    fn find(&self, text: &str, is_about: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
         let mut ranges = self.secrets.find(text);
         ranges.extend(CONFIGURED_CODE.find_iter(text).map(|code| code.range()));
         for (plugin, values) in &self.values_by_plugin {
@@ -135,27 +174,35 @@ impl Masker {
         }
         let mut previous = "";
         for (start, word) in signs::split_words(text) {
-            if signs::looks_generated(word) && is_suspect(previous, word) {
+            if signs::looks_generated(word) && has_sign(previous, word) {
                 ranges.push(start..start + word.len());
             }
             previous = word;
         }
-        for spared in self.find_spared(text) {
-            ranges.retain(|range| range.start < spared.start || range.end > spared.end);
-        }
-        mask_ranges(text, ranges)
+        self.drop_public(text, ranges)
     }
 
-    /// The names of plugins, spared phrases and quotes of code. Nothing within one is masked.
-    fn find_spared(&self, text: &str) -> Vec<Range<usize>> {
-        let mut ranges = Vec::from_iter(CODE_QUOTE.find_iter(text).map(|code| code.range()));
-        let plugins = self.values_by_plugin.keys().map(String::as_str);
-        for phrase in plugins.chain(self.spared.iter().copied()) {
-            let matches = text.match_indices(phrase);
-            ranges.extend(matches.map(|(start, _)| start..start + phrase.len()));
+    /// Drops the ranges that lie within a public word or a quote of code.
+    fn drop_public(&self, text: &str, mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
+        for public in self.find_public(text) {
+            ranges.retain(|range| range.start < public.start || range.end > public.end);
         }
         ranges
     }
+
+    fn find_public(&self, text: &str) -> Vec<Range<usize>> {
+        let mut ranges = Vec::from_iter(CODE_QUOTE.find_iter(text).map(|code| code.range()));
+        for word in &self.public {
+            let matches = text.match_indices(word);
+            ranges.extend(matches.map(|(start, _)| start..start + word.len()));
+        }
+        ranges
+    }
+}
+
+/// Whether `word`, or the `previous` one, says that it is a secret.
+fn has_sign(previous: &str, word: &str) -> bool {
+    signs::names_secret(previous) || previous == "Basic" || !signs::find_embedded(word).is_empty()
 }
 
 #[cfg(test)]
@@ -205,16 +252,63 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_needs_a_sign_or_a_doubt() {
+    fn an_unknown_word_is_masked_if_it_has_a_sign() {
         let text = "order ord-4711 has the token 9f8e7d6c: 10.0.0.1:6379 refused it".into();
-        let masker = Masker::default();
         assert_eq!(
-            masker.mask(&text, |_| true),
+            Masker::default().mask(&text, |_| true),
             "order ord-4711 has the token ****: 10.0.0.1:6379 refused it"
         );
+    }
+
+    #[test]
+    fn in_doubt_only_fixed_words_remain() {
+        for (text, shown) in [
+            ("a.lua:3: login failed with sunshine", "a.lua:3: ****"),
+            (
+                "db 10.0.0.1: connection refused",
+                "****: connection refused",
+            ),
+            ("attempt to login with sunshine a nil value", "****"),
+            ("timeouts", "****"),
+            (
+                r#"ERROR: could not create unique index "by_key" Key (key, n)=(lynx, 1) is duplicated."#,
+                r#"ERROR: could not create unique index "by_key" Key (****) is duplicated."#,
+            ),
+            (
+                r#"ERROR: invalid input syntax for type integer: "lynx""#,
+                r#"ERROR: invalid input syntax for type integer: "****""#,
+            ),
+            (
+                r#"relation "keys" violates check constraint "c" Failing row contains (1, lynx)."#,
+                r#"relation "keys" violates check constraint "c" Failing row contains (****)."#,
+            ),
+        ] {
+            let masked = Masker::default().mask_in_doubt(&text.into(), |_| true);
+            assert_eq!(masked, shown);
+        }
+    }
+
+    #[test]
+    fn defaults_and_the_names_of_headers_stay_unless_they_are_random() {
+        let defaults = json!({"cookie": "session", "secret": "r4ndomByte5"});
+        let mut masker = know(&defaults);
+        masker.add_entity(
+            &json!({"name": "gate", "config": {"header_name": "x-shop"}}),
+            &Secrets::NONE,
+        );
+        masker.add_defaults(&defaults, &Secrets::NONE);
         assert_eq!(
-            masker.mask_in_doubt(&text, |_| true),
-            "order **** has the token ****: 10.0.0.1:6379 refused it"
+            masker.mask(&"session_name, x-shop, r4ndomByte5".into(), |_| true),
+            "session_name, x-shop, ****"
+        );
+    }
+
+    #[test]
+    fn the_path_of_a_configured_url_is_masked_without_its_host() {
+        let masker = know(&json!({"marked": "https://hooks.test/in/badgerlamp?x=1"}));
+        assert_eq!(
+            masker.mask(&"POST /in/badgerlamp answered 404".into(), |_| true),
+            "POST /in/**** answered 404"
         );
     }
 

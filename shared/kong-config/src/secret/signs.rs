@@ -29,13 +29,20 @@ static SETTING_NAME: LazyLock<Regex> = LazyLock::new(|| {
     | ttl | timeout | lifetime | expiry | second | length | size ) s? $",
     )
 });
-/// A token behind its scheme, a password in a URL, or a JWT.
-static CREDENTIAL: LazyLock<Regex> = LazyLock::new(|| {
-    compile(
-        r"(?x) (?:[Bb]earer|Basic) \s+ ([[:word:]+/.~-]+=*) $ | :// [^/:@\s]* : ([^/@\s]+) @
-    | (?-u:\b) (eyJ[[:word:]-]+ \. [[:word:]-]+ \. [[:word:]-]+)",
-    )
-});
+/// Ends of the names of fields whose value is the name of a header, a cookie or an argument.
+static NAME_OF_NAME: LazyLock<Regex> =
+    LazyLock::new(|| compile("(?:header|key|cookie|param)_names?$"));
+/// A token behind its scheme. The second group is the start of a next word, as in a sentence.
+static TOKEN: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"(?:[Bb]earer|Basic)\s+([[:word:]+/.~-]+=*)( [[:alpha:]])?"));
+/// All of a URL's userinfo, and the password in it. A password may contain `@` and `/`, so it ends
+/// at the last `@`.
+static USERINFO: LazyLock<Regex> = LazyLock::new(|| compile(r"://([^/:\s]*:(\S*)|[^/\s]+)@"));
+static JWT: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"(?-u:\b)(eyJ[[:word:]-]+\.[[:word:]-]+\.[[:word:]-]+)"));
+/// A name and a quoted value in code or JSON: `token = "a"`, `"token": "a"`, `("Token", "a")`.
+static QUOTED: LazyLock<Regex> =
+    LazyLock::new(|| compile(r#"([[:word:]-]+)(?:\s*=|["']\]?\s*[:,=])\s*["']([^"']{6,})["']"#));
 /// An argument in a query or a form.
 static ARGUMENT: LazyLock<Regex> = LazyLock::new(|| compile(r#"([[:word:].-]+)=([^&;\s"]+)"#));
 /// `Name: value`, as `request-transformer` takes it. The value has at least six characters, so that
@@ -101,6 +108,19 @@ pub fn names_setting(name: &str) -> bool {
     SETTING_NAME.is_match(&name.to_lowercase())
 }
 
+/// Whether the field at `path` has the names of headers, cookies or arguments, as `key_names` does.
+pub fn leads_to_name(path: &[String]) -> bool {
+    let field = path.iter().rfind(|part| part.parse::<usize>().is_err());
+    field.is_some_and(|name| NAME_OF_NAME.is_match(name))
+}
+
+/// The segments of a URL's path and the values of its query. A webhook has its secret there.
+pub fn split_url(text: &str) -> impl Iterator<Item = &str> {
+    let address = text.split_once("://").unwrap_or_default().1;
+    let parts = address.split(['/', '?', '&', '=', '#']).skip(1);
+    parts.filter(|part| part.len() >= MIN_PART_BYTES)
+}
+
 /// The parts of a secret that a plugin may repeat, such as one cookie or one line of a key.
 pub fn split_secret(secret: &str) -> impl Iterator<Item = String> {
     let parts = secret.split(['\n', ' ', ',', ';', ':', '=', '&', '"']);
@@ -112,13 +132,24 @@ pub fn split_secret(secret: &str) -> impl Iterator<Item = String> {
 /// Finds the secrets within a longer text, such as a URL or a header, also in decoded form.
 pub fn find_embedded(text: &str) -> Vec<String> {
     let mut secrets = Vec::new();
-    for found in CREDENTIAL.captures_iter(text) {
-        for credential in found.iter().skip(1).flatten() {
-            secrets.push(credential.as_str().to_owned());
-            secrets.extend(decode_password(credential.as_str()));
+    for found in TOKEN.captures_iter(text) {
+        let token = &found[1];
+        // As in `Bearer token is missing` and `Basic realm="shop"`.
+        let is_prose = (found.get(2).is_some() && !looks_generated(token)) || token == "realm=";
+        if !is_prose {
+            secrets.push(token.to_owned());
+            secrets.extend(decode_password(token));
         }
     }
-    for pair in ARGUMENT.captures_iter(text).chain(HEADER.captures(text)) {
+    for found in USERINFO.captures_iter(text).chain(JWT.captures_iter(text)) {
+        for credential in found.iter().skip(1).flatten() {
+            secrets.extend([credential.as_str().into(), decode_url(credential.as_str())]);
+        }
+    }
+    let pairs = ARGUMENT
+        .captures_iter(text)
+        .chain(QUOTED.captures_iter(text));
+    for pair in pairs.chain(HEADER.captures(text)) {
         if names_secret(&pair[1]) {
             secrets.push(decode_url(&pair[2]));
             secrets.push(pair[2].to_owned());

@@ -23,6 +23,9 @@ pub struct Probe {
     pub headers: Vec<(String, String)>,
     /// The expected status. `None` accepts any 2xx or 3xx.
     pub status: Option<u16>,
+    /// In the members' files: the whole probe, encrypted. The other fields are then redacted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sealed: Vec<u8>,
 }
 
 impl Probe {
@@ -70,6 +73,7 @@ impl Probe {
             path: path.into(),
             headers,
             status,
+            sealed: Vec::new(),
         })
     }
 
@@ -92,6 +96,7 @@ impl Probe {
     pub fn redact(&mut self) {
         self.path.truncate(self.without_query().len());
         self.headers.clear();
+        self.sealed.clear();
     }
 
     fn without_query(&self) -> &str {

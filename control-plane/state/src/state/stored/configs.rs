@@ -336,6 +336,22 @@ impl Configs {
         self.revisions.last()
     }
 
+    /// The fields that have had a value from a `DECK_` variable.
+    pub fn variable_fields(&self) -> SecretFields {
+        let edits = self.newest().and_then(|newest| newest.edits.as_ref());
+        edits.map_or_default(|edits| edits.variable_fields.clone())
+    }
+
+    /// The secret fields that no schema marks: those that the group names, and those from variables.
+    pub fn list_secret_fields(&self) -> SecretFields {
+        let mut fields = self.variable_fields();
+        for (plugin, paths) in &self.secrets {
+            let known = fields.entry(plugin.clone()).or_default();
+            known.extend(paths.iter().cloned());
+        }
+        fields
+    }
+
     /// The revisions whose watch has no outcome yet, newest first.
     ///
     /// A newer revision ends the watch of an older one, unless the older one checks for denials.

@@ -25,8 +25,7 @@ fn parse_error(text: &str) -> Option<String> {
         KongVersion::new(3, 9, 1),
         &modules,
     )?;
-    let message = error.mask(Some(&Reading::default()));
-    let error = error.with_message(message);
+    let error = error.mask(Some(&Reading::default()));
     assert_eq!(error.pid, 77);
     Some(format!(
         "{} {}:{} {}",

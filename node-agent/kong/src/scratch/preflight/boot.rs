@@ -20,7 +20,7 @@ use crate::admin_api::secret::Secret;
 use crate::conf::inheritance::ScratchConfig;
 use crate::logs::error_log::LoggedError;
 use crate::logs::kong_messages::quote;
-use crate::logs::load_errors::{find_init_failure, find_runtime_error};
+use crate::logs::load_errors::{find_runtime_error, find_scratch_init_failure};
 use crate::phrases;
 use crate::process::ProcessTree;
 use crate::scratch::kong::ScratchKong;
@@ -137,7 +137,7 @@ impl PreflightRunner<'_> {
     ) -> Result<(), Failure> {
         let first_answer = wait_for_admin_api(api, &scratch.prefix(), self.launcher.timeout).await;
         let logged_errors = kong.read_error_log();
-        let init_failure = find_init_failure(&logged_errors);
+        let init_failure = find_scratch_init_failure(&logged_errors);
         if let Err(failure) = first_answer {
             return Err(
                 init_failure.unwrap_or_else(|| explain_api_failure(failure, &logged_errors))

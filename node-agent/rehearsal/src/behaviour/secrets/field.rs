@@ -67,9 +67,10 @@ impl SecretPosition<'_> {
     }
 }
 
-/// Whether the schema marks a field as secret: Kong encrypts it, or may read it from a vault.
+/// Whether the schema marks a field as secret: as encrypted, referenceable or confidential.
 pub fn is_marked(attributes: &BTreeMap<String, Value>) -> bool {
-    ["encrypted", "referenceable"]
-        .iter()
-        .any(|mark| attributes.get(*mark) == Some(&Value::Bool(true)))
+    let has = |name: &str, value: Value| attributes.get(name) == Some(&value);
+    has("encrypted", true.into())
+        || has("referenceable", true.into())
+        || has("classification", "confidential".into())
 }

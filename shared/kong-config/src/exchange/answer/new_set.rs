@@ -74,7 +74,10 @@ impl Question {
             if let Some(body) = new_bodies.get(id.as_str()) {
                 unmask_config(&mut entry, body);
             } else if let Some(row) = live.by_id(id) {
-                unmask_config(&mut entry, &row.fields);
+                // A stored entry has no masks, so `****` in it is a part of a real value.
+                if position < self.request.entries.len() {
+                    unmask_config(&mut entry, &row.fields);
+                }
                 // Another tool may have edited the unknown fields since kctl's last write.
                 if set.unknown_fields.contains_key(id) {
                     set.record_unknown_fields(id, &row.fields);

@@ -25,7 +25,7 @@ use serde_json::Value;
 use super::{POLL_INTERVAL, RELOAD_MARK, RehearsalKong, Worker};
 use crate::conf::inheritance::ScratchConfig;
 use crate::logs::error_log::ErrorLog;
-use crate::logs::load_errors::find_init_failure;
+use crate::logs::load_errors::find_scratch_init_failure;
 use crate::process::plugin_servers::PluginServer;
 use crate::scratch::kong::ScratchKong;
 use crate::scratch::listeners::{Entrance, PROXY_SOCKET};
@@ -235,7 +235,9 @@ impl Launch<'_> {
         // the initialization means that Kong itself has failed to start.
         let mut calls = trace.iter().flat_map(|trace| &trace.calls);
         let has_plugin_thrown = calls.any(|call| call.error.is_some());
-        if !has_plugin_thrown && let Some(failure) = find_init_failure(&kong.read_error_log()) {
+        if !has_plugin_thrown
+            && let Some(failure) = find_scratch_init_failure(&kong.read_error_log())
+        {
             return Err(failure);
         }
 

@@ -24,7 +24,8 @@ local function collect_defaults(record, depth)
   for _, field in ipairs(type(record.fields) == "table" and depth < MAX_DEPTH and record.fields or {}) do
     local name, attributes = next(field)
     -- Reports quote defaults, as they quote constants of the code.
-    if type(attributes) == "table" and not attributes.encrypted and not attributes.auto then
+    if type(attributes) == "table" and not attributes.encrypted and not attributes.auto
+        and attributes.classification ~= "confidential" then
       defaults[name] = copy_plain(attributes.default, 0) or (attributes.fields and collect_defaults(attributes, depth + 1))
     end
   end

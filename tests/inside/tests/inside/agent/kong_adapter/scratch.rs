@@ -87,12 +87,11 @@ async fn a_scratch_kong_inherits_the_environment_of_the_running_kong() {
     let wanted = node.write_plugin("hello", "1.0.0", "assert(os.getenv('HELLO_REGION'))");
     boot_preflight(&kong, &wanted).await.unwrap();
 
-    // The agent saved the master's variables, so it still has them while Kong is down.
+    // The agent remembers the master's variables, so it still has them while Kong is down.
     node.stop();
     boot_preflight(&kong, &wanted).await.unwrap();
 
-    // Without the saved variables the plugin fails, and the error says how to supply them.
-    fs::remove_file(node.path("state/master.json")).unwrap();
+    // No setting names the variable, so a new agent lacks it. The error says how to supply it.
     let failure = boot_preflight(&node.gateway(), &wanted).await.unwrap_err();
     assert!(
         failure.message.contains("set it for the agent too"),

@@ -21,7 +21,7 @@ use kctl_state::state::model::Group;
 use kctl_state::state::{ClusterState, Command};
 use serde_json::json;
 
-use crate::api::configs::store::{RevisionStore, load_set_json};
+use crate::api::configs::store::{RevisionStore, load_set_json, store_set_json};
 use crate::api::internal_error;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -144,7 +144,7 @@ async fn store_with_edits(
         ..after.clone()
     };
     let json = set.to_json().map_err(internal_error)?;
-    revisions.store_set(group, &json).await
+    store_set_json(&revisions.vault, group, &json).await
 }
 
 /// The configured values of all kept revisions.

@@ -5,6 +5,7 @@
 //!   in between.
 //! - [`configs`] compares and writes the entities that kctl manages.
 //! - [`references`] lists them for the preview of a removal.
+//! - `writer` makes a single write for `applier` or `configs`.
 //!
 //! [`applier`] and [`configs`] write only while this node holds the leader's [`lease`]. All three
 //! run beside the agent's main loop, and reach Kong only through the `Gateway` trait. The module
@@ -15,3 +16,4 @@ pub mod configs;
 pub mod lease;
 pub mod references;
 pub mod saved;
+mod writer;

@@ -96,6 +96,9 @@ pub struct ConfigAnswerHeader {
     /// Why the agent could not compare. No chunks follow.
     #[prost(message, optional, tag = "3")]
     pub failure: ::core::option::Option<Failure>,
+    /// In place of a question: the task whose set follows.
+    #[prost(message, optional, tag = "4")]
+    pub grant: ::core::option::Option<Grant>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigAnswered {}
@@ -1647,7 +1650,8 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("kctl.agent.v1.AgentService", "FetchConfigs"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Answers a CompareConfigs. First message: header; then chunks of a JSON object.
+        /// Answers a CompareConfigs, or returns a task's set with the values that Kong has stored. First message: header; then
+        /// chunks of a JSON object.
         pub async fn answer_configs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -1847,7 +1851,8 @@ pub mod agent_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Answers a CompareConfigs. First message: header; then chunks of a JSON object.
+        /// Answers a CompareConfigs, or returns a task's set with the values that Kong has stored. First message: header; then
+        /// chunks of a JSON object.
         fn answer_configs(
             &self,
             request: tonic::Request<tonic::Streaming<super::ConfigAnswerMessage>>,

@@ -1960,12 +1960,23 @@ pub struct ApproveRequest {
     pub reason: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
+    /// Ids of tokens from the backup that may act again. Needs the role admin.
+    #[prost(string, repeated, tag = "5")]
+    pub tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApproveResponse {
     #[prost(string, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the cluster has taken over from the nodes in place of the backup's releases, for people.
+    #[prost(string, repeated, tag = "3")]
+    pub followed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why it keeps a release of the backup that approved nodes do not run.
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4282,7 +4293,8 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("kctl.v1.NodeService", "Collect"));
             crate::wire::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Accepts nodes that were rejected after a restore, reinstall or decommission. Changes nothing on the nodes.
+        /// Accepts nodes that were rejected after a restore, reinstall or decommission, and restored tokens. Changes nothing on the
+        /// nodes. A restored cluster takes over the releases that its approved nodes run.
         pub async fn approve(
             &mut self,
             request: impl tonic::IntoRequest<super::ApproveRequest>,
@@ -4413,7 +4425,8 @@ pub mod node_service_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Accepts nodes that were rejected after a restore, reinstall or decommission. Changes nothing on the nodes.
+        /// Accepts nodes that were rejected after a restore, reinstall or decommission, and restored tokens. Changes nothing on the
+        /// nodes. A restored cluster takes over the releases that its approved nodes run.
         fn approve(
             &self,
             request: tonic::Request<super::ApproveRequest>,
@@ -8851,7 +8864,7 @@ pub struct TokenView {
     #[prost(message, optional, tag = "6")]
     #[serde(with = "crate::time::rfc3339", default)]
     pub expires_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// "valid", "expired", "revoked" or "used".
+    /// "valid", "expired", "revoked", "used", or "restored": from a backup, and not approved yet.
     #[prost(string, tag = "7")]
     pub state: ::prost::alloc::string::String,
     /// For joining: how many machines did, and how many may.

@@ -103,7 +103,8 @@ impl AgentService for AgentApi {
         &self,
         request: Request<Streaming<pb::ConfigAnswerMessage>>,
     ) -> Result<Response<pb::ConfigAnswered>, Status> {
-        configs::receive_answer(&self.questions, request.into_inner()).await
+        let stream = request.into_inner();
+        configs::receive_answer(&self.member, &self.vault, &self.questions, stream).await
     }
 
     async fn goodbye(

@@ -302,6 +302,9 @@ fn run_handler(
             node,
             replaces,
         } => configs::assign(state, at, &group, node, replaces),
+        Command::AmendConfigs { group, answer, set } => {
+            configs::amend(state, at, &group, answer, set)
+        }
         Command::ConcludeConfigs {
             group,
             answer,

@@ -104,8 +104,8 @@ impl Entities for Kong {
         database_writer::delete(&self.node, id).await
     }
 
-    async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
-        database_writer::put(&self.node, entity).await
+    async fn write_entity(&self, entity: &Entity, patch: Option<&Value>) -> Result<Value, Failure> {
+        database_writer::write(&self.node, entity, patch).await
     }
 
     async fn record_data_planes(&self) -> Result<(), Failure> {

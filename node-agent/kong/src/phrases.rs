@@ -27,6 +27,9 @@ phrases! {
     /// The declarative file has a configuration of such a plugin.
     DECLARED_NOT_ENABLED = "not enabled; add it to the 'plugins'";
 
+    /// A request has only some of the fields that a transformation takes. Their names follow.
+    FIELDS_NEEDED_TOGETHER = "all or none of these fields must be set: ";
+
     // A plugin does not load.
 
     PLUGINS_DO_NOT_LOAD = "error loading plugin schemas";

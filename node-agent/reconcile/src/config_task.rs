@@ -7,11 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::exchange::ConfigSet;
-use kctl_kong_config::writes::{DriftRepairs, Duty};
+use kctl_kong_config::writes::{DriftRepairs, Duty, Tense, Writes, describe};
+use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
 use kctl_protocol::mutant::Mutant;
-use kctl_protocol::spec::Failure;
+use kctl_protocol::spec::{Failure, Grant};
 use serde::{Deserialize, Serialize};
+
+/// Each write makes every node rebuild its plugins, so a change must not repeat it for ever.
+const MAX_WRITES: u32 = 3;
 
 /// A task whose revision this agent found in Kong, except for the configurations that Kong
 /// rejected.
@@ -89,6 +93,33 @@ impl FileProgress {
             task.revision
         };
         self.revision < expected
+    }
+}
+
+/// Counts for each configuration the rounds in a row that have written it under one grant.
+#[derive(Debug, Default)]
+pub struct WriteCounts {
+    grant: Grant,
+    by_id: BTreeMap<String, u32>,
+}
+
+impl WriteCounts {
+    /// Counts the `writes` of a round, and refuses the configurations that Kong does not keep.
+    pub fn refuse_endless(&mut self, grant: Grant, writes: &mut Writes) {
+        let mut former = std::mem::take(&mut self.by_id);
+        if std::mem::replace(&mut self.grant, grant) != grant {
+            former.clear();
+        }
+        for change in &writes.due {
+            let count = former.get(&change.id).map_or(1, |count| count + 1);
+            self.by_id.insert(change.id.clone(), count);
+            if count >= MAX_WRITES {
+                let difference = describe(change, Tense::Present);
+                let message = format!("{difference}, although kctl has written it {count} times");
+                let failure = Failure::new(Code::CONFIG_REJECTED, message);
+                writes.refused.entry(change.id.clone()).or_insert(failure);
+            }
+        }
     }
 }
 

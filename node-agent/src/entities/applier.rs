@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kctl_kong::entities::ingress;
+use kctl_kong_config::sending::{EntityWrite, Translations};
 use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
@@ -34,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::lease::{Lease, ensure_lease_lasts};
 use super::saved::SavedEntities;
+use super::writer::{self, Written};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause, while a removal only waits for its last scans.
@@ -89,6 +91,8 @@ struct Job {
     last_saved: Option<SavedCopy>,
     /// The entities to re-create by their ids, with the task that they were fetched for.
     fetched: Option<(EntityTask, BTreeMap<String, Entity>)>,
+    /// By id: the re-created entities in which Kong has changed a value.
+    damaged: BTreeMap<String, Failure>,
 }
 
 /// Entities that the control plane has a copy of, so that the next round need not send them again.
@@ -133,6 +137,7 @@ fn update_jobs(mut former_jobs: Vec<Job>, spec: Option<&NodeSpec>) -> Vec<Job> {
                 report,
                 last_saved: None,
                 fetched: None,
+                damaged: BTreeMap::new(),
             },
         });
     }
@@ -272,7 +277,8 @@ impl Applier {
 
     /// Does one round of an abort or undo, with the `entities` that Kong has now.
     async fn restore(&self, job: &mut Job, entities: Vec<Entity>) -> Result<(), Failure> {
-        let refused = self.create_missing(job, &entities).await?;
+        let mut refused = self.create_missing(job, &entities).await?;
+        refused.extend(job.damaged.clone());
         job.report.late = self.gateway.find_late_data_planes().await?;
         record_attach_scan(&mut job.report, &job.task, entities, refused);
         Ok(())
@@ -310,8 +316,18 @@ impl Applier {
                 refused.insert(id, Failure::new(Code::ENTITY_NOT_SAVED, message));
                 continue;
             };
-            match self.gateway.put_entity(entity).await {
-                Ok(()) => {
+            let mut wanted = serde_json::from_str(&entity.body).unwrap_or_default();
+            let translations = Translations::detach(&mut wanted);
+            let write = EntityWrite {
+                restored: wanted.clone().into(),
+                wanted,
+                live: None,
+                schema: None,
+                translations: translations.as_ref(),
+            };
+            match writer::write(&*self.gateway, &write, &entity.workspace).await {
+                Ok(Written::Damaged(why)) => drop(job.damaged.insert(id, why)),
+                Ok(Written::Stored(_)) => {
                     tracing::info!(plugin = %task.plugin, %id, "plugin configuration re-created")
                 }
                 Err(why) if why.code == Code::ENTITY_REFUSED => {

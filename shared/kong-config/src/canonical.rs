@@ -8,25 +8,69 @@
 //! - An empty string is no value, unless the schema says `len_min: 0`: Kong rejects it, and returns
 //!   an old one as null.
 //! - It returns old names beside the new ones (see [`crate::schema::Alias`]).
-//! - Sets have no order and no duplicates. Numbers have 14 digits, and `1.0` returns as `1`.
+//! - Sets have no duplicates, and `1.0` returns as `1`.
 //! - An empty map can look like an empty list, because Lua has one type for both.
+//!
+//! The canonical form loses nothing, so it may be written to Kong. [`to_comparable`] also hides the
+//! differences that have no meaning.
 
 mod align;
 mod minimal;
 mod rename;
 mod writable;
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Number, Value};
 
 pub use minimal::minimize;
+pub(crate) use rename::assume_translated;
 pub use writable::build_writable;
 
+use crate::edit::set_field;
 use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 
 /// The canonical form: every field of the schema with its value, fields that the schema does not
 /// know dropped. Generated values that are missing stay null. Idempotent.
 pub fn canonicalize(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
     canonical_record(&schema.config, config)
+}
+
+/// The canonical form with sorted sets and rounded fractions. Use it only to compare.
+pub fn to_comparable(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
+    let mut config = canonicalize(schema, config);
+    blur_record(&schema.config, &mut config);
+    config
+}
+
+fn blur_record(record: &RecordSchema, config: &mut Map<String, Value>) {
+    for (name, value) in config {
+        if let Some(field) = record.fields.get(name) {
+            blur(field, value);
+        }
+    }
+}
+
+fn blur(field: &SchemaField, value: &mut Value) {
+    match (&field.kind, value) {
+        (FieldKind::Record(record), Value::Object(config)) => blur_record(record, config),
+        (FieldKind::Map(inner), Value::Object(map)) => {
+            map.values_mut().for_each(|value| blur(inner, value));
+        }
+        (FieldKind::Array(inner) | FieldKind::Set(inner), Value::Array(list)) => {
+            list.iter_mut().for_each(|value| blur(inner, value));
+            if matches!(field.kind, FieldKind::Set(_)) {
+                list.sort_by_cached_key(Value::to_string);
+            }
+        }
+        (_, value) if value.is_f64() => *value = round_like_kong(value).into(),
+        _ => {}
+    }
+}
+
+/// Kong's database keeps 14 digits of a number, and before 3.6 the Admin API shows no more.
+pub(crate) fn round_like_kong(number: &Value) -> Option<f64> {
+    format!("{:.13e}", number.as_f64()?).parse().ok()
 }
 
 /// Adds the defaults that Kong would add. Unlike [`canonicalize`], it adds no null, which could
@@ -64,11 +108,21 @@ pub(crate) fn canonical_field(field: &SchemaField, given: &Value) -> Value {
 
 fn canonical_record(record: &RecordSchema, given: &Map<String, Value>) -> Map<String, Value> {
     let given = rename::apply_aliases(record, given);
-    record
+    let mut config: Map<_, _> = record
         .fields
         .iter()
         .map(|(name, field)| (name.clone(), value_or_default(field, given.get(name))))
-        .collect()
+        .collect();
+    // An old name that only Kong can translate takes the place of its targets.
+    for (name, alias) in &record.aliases {
+        if let Some(value) = given.get(name) {
+            for path in alias.targets() {
+                set_field(&mut config, path, None);
+            }
+            config.insert(name.clone(), value.clone());
+        }
+    }
+    config
 }
 
 fn value_or_default(field: &SchemaField, given: Option<&Value>) -> Value {
@@ -115,8 +169,8 @@ fn canonical_value(field: &SchemaField, value: &Value) -> Value {
         (FieldKind::Array(element), Value::Array(list)) => canonical_elements(element, list).into(),
         (FieldKind::Set(element), Value::Array(list)) => {
             let mut list = canonical_elements(element, list);
-            list.sort_by_cached_key(Value::to_string);
-            list.dedup();
+            let mut seen = HashSet::new();
+            list.retain(|value| seen.insert(value.clone()));
             Value::Array(list)
         }
         (FieldKind::Array(_) | FieldKind::Set(_), Value::Object(map)) if map.is_empty() => {
@@ -144,24 +198,17 @@ fn canonical_value(field: &SchemaField, value: &Value) -> Value {
     }
 }
 
-/// Kong writes numbers with 14 significant digits, and integers without a fraction.
+/// Lua has one type for numbers, and Kong may write a long integer with an exponent.
 fn canonical_number(number: &Number) -> Value {
-    /// Integers below this have at most 14 digits, so Kong keeps them exactly.
-    const EXACT_INTEGER_LIMIT: f64 = 1e14;
-    let Some(float) = number.as_f64() else {
-        return Value::Number(number.clone());
-    };
-    if !number.is_f64() && float.abs() < EXACT_INTEGER_LIMIT {
-        return Value::Number(number.clone());
+    const INTEGER_LIMIT: f64 = 1e18;
+    match number.as_f64() {
+        Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < INTEGER_LIMIT =>
+        {
+            #[expect(clippy::cast_possible_truncation, reason = "an integer below 10^18")]
+            Value::from(float as i64)
+        }
+        _ => Value::Number(number.clone()),
     }
-
-    // Round to one digit before the point and 13 after it.
-    let float = format!("{float:.13e}").parse().unwrap_or(float);
-    if float.fract() == 0.0 && float.abs() < EXACT_INTEGER_LIMIT {
-        #[expect(clippy::cast_possible_truncation, reason = "an integer below 10^14")]
-        return Value::from(float as i64);
-    }
-    Value::from(float)
 }
 
 #[cfg(test)]

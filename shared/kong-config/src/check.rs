@@ -10,6 +10,7 @@ use kctl_protocol::spelling::find_similar;
 use serde_json::{Map, Value};
 
 use crate::canonical::{canonical_field, is_unset};
+use crate::edit::get_field;
 use crate::schema::{Alias, AliasTarget, FieldKind, RecordSchema, Schema, SchemaField};
 use crate::secret::{is_masked, is_vault_reference};
 
@@ -72,6 +73,8 @@ impl Checker {
         let paths = match &alias.target {
             AliasTarget::At(paths) => paths,
             AliasTarget::Ignored => return,
+            // A deprecated name would lose against the default of its unknown target.
+            AliasTarget::Unknown if alias.is_opaque && !alias.is_deprecated => return,
             AliasTarget::Unknown => {
                 let message = format!(
                     "`{path}` is an old name, and Kong does not say what replaced it; \
@@ -89,9 +92,8 @@ impl Checker {
             let Some(field) = record.field_at(new_path) else {
                 continue;
             };
-            let Some(new_value) =
-                value_at(given, new_path).filter(|new_value| !new_value.is_null())
-            else {
+            let is_given = |new_value: &&Value| alias.is_opaque || !new_value.is_null();
+            let Some(new_value) = get_field(given, new_path).filter(is_given) else {
                 continue;
             };
             let translated = alias.translate(value, new_path, field);
@@ -188,12 +190,6 @@ fn describe_type(value: &Value) -> &'static str {
         Value::Array(_) => "a list",
         Value::Object(_) => "a map",
     }
-}
-
-fn value_at<'a>(given: &'a Map<String, Value>, path: &[String]) -> Option<&'a Value> {
-    let (first, rest) = path.split_first()?;
-    rest.iter()
-        .try_fold(given.get(first)?, |value, name| value.get(name))
 }
 
 /// The end of the message about an unknown field: a similar name, or else some that exist.

@@ -28,8 +28,8 @@ use serde_json::Value;
 
 pub use diff::FieldChange;
 pub(crate) use diff::diff;
-pub(crate) use entity::comparable_form;
 pub use entity::{TAG, has_tag};
+pub(crate) use entity::{comparable_form, exact_form};
 pub use id::{derived_id, named_id};
 pub(crate) use live::RowIndex;
 pub use live::{Row, live_scope};
@@ -102,9 +102,9 @@ pub struct EntityChange {
     /// The paths in `fields` that another writer has set. An empty path means the whole entity.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overwrites: Vec<String>,
-    /// The complete entity for `PUT /plugins/ID`, secrets included; `None` for a deletion. It can
-    /// also be an element of `plugins` in a declarative configuration, even if the objects that it
-    /// refers to have only names there.
+    /// The complete entity, secrets included; `None` for a deletion. It can be an element of
+    /// `plugins` in a declarative configuration, even if the objects that it refers to have only
+    /// names there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<PackedJson>,
 }

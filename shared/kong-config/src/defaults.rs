@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::canonical::{build_writable, canonicalize};
+use crate::canonical::{build_writable, to_comparable};
 use crate::schema::{FieldKind, RecordSchema, Schema};
 use crate::{ConfigEntry, PackedJson};
 
@@ -16,7 +16,7 @@ use crate::{ConfigEntry, PackedJson};
 pub type Defaults = BTreeMap<String, PackedJson>;
 
 pub fn list_defaults(schema: &Schema) -> PackedJson {
-    canonicalize(schema, &Map::new()).into()
+    to_comparable(schema, &Map::new()).into()
 }
 
 /// Adds to `entries` each `former` default that differs from the default in `schemas`.
@@ -48,13 +48,24 @@ pub(crate) fn pin<'a>(
 /// The `former` defaults that differ from those of `schema`, both in canonical form.
 fn select_changed(former: &Map<String, Value>, schema: &Schema) -> Map<String, Value> {
     let present = list_defaults(schema).unpack();
-    let mut changed = canonicalize(schema, former);
+    let mut changed = to_comparable(schema, former);
     changed.retain(|name, old| present.get(name) != Some(old));
     changed
 }
 
-fn add_missing(given: &mut Map<String, Value>, former: &Map<String, Value>, record: &RecordSchema) {
+/// Adds the `former` values of the fields that `given` leaves out, also under an old name.
+pub(crate) fn add_missing(
+    given: &mut Map<String, Value>,
+    former: &Map<String, Value>,
+    record: &RecordSchema,
+) {
     for (name, old) in former {
+        let has_old_name = record.aliases.iter().any(|(old_name, alias)| {
+            given.contains_key(old_name) && alias.targets().iter().any(|path| path[0] == *name)
+        });
+        if has_old_name {
+            continue;
+        }
         let value = given.entry(name).or_insert_with(|| old.clone());
         if let (Value::Object(given), Value::Object(old)) = (value, old)
             && let Some(FieldKind::Record(inner)) = record.fields.get(name).map(|field| &field.kind)

@@ -10,10 +10,13 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use crate::compare::Action;
+use crate::schema::Schema;
 use crate::{ConfigEntry, Scope};
 
+pub(crate) use replay::update;
 pub use replay::{ReplayedEdits, force, replay};
 pub use settings::ConfigSettings;
+pub(crate) use settings::{get_field, set_field};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConfigEdit {
@@ -118,6 +121,31 @@ impl ConfigEdit {
             }
         };
         self
+    }
+
+    /// If the edit expects Kong to have the value `before` of `replacement`, makes it expect the
+    /// value `after`.
+    pub(crate) fn replace_expected(&mut self, replacement: &FieldEdit, schema: Option<&Schema>) {
+        let FieldEdit {
+            path,
+            before,
+            after,
+        } = replacement;
+        match &mut self.kind {
+            EditKind::Create => {}
+            EditKind::Delete => {
+                if ConfigSettings::of(&self.entry, schema).has(path, before.as_ref()) {
+                    self.entry = update(&self.entry, [replacement].into_iter(), schema);
+                }
+            }
+            EditKind::Update(fields) => {
+                for field in fields {
+                    if field.path == *path && field.before == *before {
+                        field.before.clone_from(after);
+                    }
+                }
+            }
+        }
     }
 
     /// For two edits of one configuration: names a field to which both give the same value, or the

@@ -13,6 +13,7 @@
 //! configurations.
 
 mod answer;
+mod declared;
 mod forecast;
 mod json;
 mod listing;
@@ -40,6 +41,7 @@ use crate::schema::Schema;
 use crate::scope::{Scope, ScopeObjects};
 use crate::secret::{MASK, Secrets, contains_mask};
 
+pub use declared::DeclaredConfigs;
 pub use forecast::{Assumptions, Forecast, InheritedConfig};
 pub use json::Json;
 pub use misspelt::SuggestableNames;

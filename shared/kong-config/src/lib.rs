@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `deck` | What does a user's file say about plugins? |
 //! | `declarative` | How does a node's declarative file change, and is it what Kong runs? |
+//! | `depth` | Is a value of a request nested too deeply? |
 //! | `schema` | Which fields does a plugin have? |
 //! | `check` | Does a configuration fit the schema? |
 //! | `fit` | Which values does a release lack the fields for? |
@@ -29,6 +30,7 @@
 //! | `patch` | What do the assignments of `kctl config set` make of a configuration? |
 //! | `revert` | Which request takes a revision back? |
 //! | `writes` | What does an agent write now, and which drift does it report? |
+//! | `sending` | Which request makes a write? What has Kong made of it? |
 //! | `defaults` | Which values did an entry's defaults have when Kong stored them? |
 //! | `unknown_fields` | Which fields of an entity does kctl only pass on? |
 //! | `export` | How would a user describe what Kong has? |
@@ -43,6 +45,7 @@ pub mod compare;
 pub mod deck;
 pub mod declarative;
 pub mod defaults;
+pub mod depth;
 pub mod edit;
 pub mod effective;
 pub mod entry;
@@ -67,6 +70,7 @@ pub mod review;
 pub mod schema;
 pub mod scope;
 pub mod secret;
+pub mod sending;
 pub mod unknown_fields;
 pub mod variables;
 pub mod writes;

@@ -21,9 +21,8 @@ use crate::scope::Scope;
 pub struct Write {
     /// Position of its change in the given list.
     pub change: usize,
-    /// `PUT` or `DELETE /plugins/ID`.
     pub id: String,
-    /// The body for PUT; `None` for DELETE.
+    /// The whole entity after the write; `None` for a deletion.
     pub body: Option<PackedJson>,
 }
 

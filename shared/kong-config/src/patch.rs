@@ -6,8 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::canonical::build_writable;
 use crate::check::check;
+use crate::edit::{get_field, set_field};
 use crate::problem::EntryProblem;
-use crate::schema::Schema;
+use crate::schema::{FieldKind, RecordSchema, Schema};
 use crate::{ConfigEntry, Scope};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -56,14 +57,22 @@ impl Patch {
         }
         for (path, value) in &self.values {
             let path = strip_config_prefix(path, schema);
+            let record = schema.map(|schema| &schema.config);
+            let parts = split_path(path, record);
             // Kong drops the default of a record or map that is given. So start from that default.
-            if let Some((name, _)) = path.split_once('.')
-                && let Some(field) = schema.and_then(|schema| schema.config.fields.get(name))
+            if let [name, _, ..] = &parts[..]
+                && let Some(field) = record.and_then(|record| record.fields.get(name))
                 && let Some(default @ Value::Object(_)) = &field.default
             {
                 config.entry(name).or_insert_with(|| default.clone());
             }
-            assign(&mut config, path, value)?;
+            // A value under an old name replaces those under its new names.
+            if !value.is_null() {
+                for target in list_targets(&parts, record) {
+                    set_field(&mut config, &target, None);
+                }
+            }
+            assign_parts(&mut config, &parts, value)?;
         }
         Ok(ConfigEntry {
             config: config.into(),
@@ -82,7 +91,8 @@ impl Patch {
         let mut nulls = Map::new();
         for (path, _) in self.values.iter().filter(|(_, value)| value.is_null()) {
             let path = strip_config_prefix(path, Some(schema));
-            let _reported_elsewhere = set_field(&mut nulls, path, Value::Null);
+            let parts = split_path(path, Some(&schema.config));
+            set_field(&mut nulls, &parts, Some(&Value::Null));
         }
         check(schema, &nulls)
             .into_iter()
@@ -101,46 +111,72 @@ fn strip_config_prefix<'a>(path: &'a str, schema: Option<&Schema>) -> &'a str {
     path.trim_prefix("config.")
 }
 
+/// Splits a path at its dots. The key of a map may have dots too, as `service.name` has, unless
+/// the map's values have fields of their own.
+fn split_path(path: &str, record: Option<&RecordSchema>) -> Vec<String> {
+    let mut parts: Vec<_> = path.split('.').map(str::to_owned).collect();
+    let is_plain_map = |end: &usize| {
+        let field = record.and_then(|record| record.field_at(&parts[..*end]));
+        let Some(FieldKind::Map(values)) = field.map(|field| &field.kind) else {
+            return false;
+        };
+        !matches!(
+            values.kind,
+            FieldKind::Record(_) | FieldKind::Map(_) | FieldKind::Any
+        )
+    };
+    if let Some(end) = (1..parts.len()).find(is_plain_map) {
+        let key = parts.split_off(end).join(".");
+        parts.push(key);
+    }
+    parts
+}
+
+/// The paths of the fields that replaced the one at `path`, if that is an old name.
+fn list_targets(path: &[String], mut record: Option<&RecordSchema>) -> Vec<Vec<String>> {
+    let Some((name, parents)) = path.split_last() else {
+        return Vec::new();
+    };
+    for parent in parents {
+        record = match record.and_then(|record| Some(&record.fields.get(parent)?.kind)) {
+            Some(FieldKind::Record(inner)) => Some(inner),
+            _ => None,
+        };
+    }
+    let alias = record.and_then(|record| record.aliases.get(name));
+    let targets = alias.into_iter().flat_map(|alias| alias.targets());
+    targets.map(|target| [parents, target].concat()).collect()
+}
+
 /// Sets a field, or removes it for null: Kong fills in the default only for a missing field.
 pub fn assign(
     config: &mut Map<String, Value>,
     path: &str,
     value: &Value,
 ) -> Result<(), NotARecord> {
-    if value.is_null() {
-        remove_field(config, path);
-        return Ok(());
+    assign_parts(config, &split_path(path, None), value)
+}
+
+fn assign_parts(
+    config: &mut Map<String, Value>,
+    path: &[String],
+    value: &Value,
+) -> Result<(), NotARecord> {
+    let has_no_fields = |end: &usize| {
+        get_field(config, &path[..*end]).is_some_and(|inner| !inner.is_object() && !inner.is_null())
+    };
+    if !value.is_null()
+        && let Some(end) = (1..path.len()).find(has_no_fields)
+    {
+        return Err(NotARecord {
+            path: path.join("."),
+            part: path[end - 1].clone(),
+        });
     }
-    set_field(config, path, value.clone()).map_err(|part| NotARecord {
-        path: path.to_owned(),
-        part: part.to_owned(),
-    })
+    set_field(config, path, Some(value).filter(|value| !value.is_null()));
+    Ok(())
 }
 
 pub fn remove_field(fields: &mut Map<String, Value>, path: &str) {
-    match path.split_once('.') {
-        None => drop(fields.shift_remove(path)),
-        Some((record, rest)) => {
-            if let Some(Value::Object(inner)) = fields.get_mut(record) {
-                remove_field(inner, rest);
-            }
-        }
-    }
-}
-
-/// Creates missing records on the way. The error is the name of a field that is not a record.
-fn set_field<'a>(
-    fields: &mut Map<String, Value>,
-    path: &'a str,
-    new: Value,
-) -> Result<(), &'a str> {
-    let Some((name, rest)) = path.split_once('.') else {
-        fields.insert(path.to_owned(), new);
-        return Ok(());
-    };
-    let inner = fields.entry(name).or_insert(Value::Null);
-    if inner.is_null() {
-        *inner = Map::new().into();
-    }
-    set_field(inner.as_object_mut().ok_or(name)?, rest, new)
+    set_field(fields, &split_path(path, None), None);
 }

@@ -57,6 +57,8 @@ pub struct SchemaField {
     pub encrypted: bool,
     /// The value may be a reference to a vault.
     pub referenceable: bool,
+    /// Kong 3.17 and later mark secrets with `classification = "confidential"`.
+    pub confidential: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -119,6 +121,14 @@ impl Schema {
         })
     }
 
+    /// Marks the old names that only Kong can translate, see [`Alias::is_opaque`].
+    pub fn of_plugin(mut self, plugin: &str) -> Self {
+        if !alias::has_known_translations(plugin) {
+            self.config.make_aliases_opaque();
+        }
+        self
+    }
+
     /// Reads the answer of `GET /schemas/KIND`. The fields of the entity take the place of
     /// `config`.
     pub fn of_entity(answer: &Value) -> Self {
@@ -148,6 +158,15 @@ impl Schema {
 }
 
 impl RecordSchema {
+    fn make_aliases_opaque(&mut self) {
+        for alias in self.aliases.values_mut() {
+            alias.is_opaque = true;
+        }
+        for field in self.fields.values_mut() {
+            field.make_aliases_opaque();
+        }
+    }
+
     fn has_path(&self, path: &[&str]) -> bool {
         let Some((name, rest)) = path.split_first() else {
             return true;
@@ -164,12 +183,15 @@ impl RecordSchema {
         let value = value.get("schema").unwrap_or(value);
         let fields = named_fields(value.get("fields"))
             .map(|(name, field)| (name.to_owned(), SchemaField::parse(field)));
-        let fields: BTreeMap<String, SchemaField> = fields.collect();
+        let record = Self {
+            fields: fields.collect(),
+            aliases: BTreeMap::new(),
+        };
         let aliases = named_fields(value.get("shorthand_fields"))
-            .filter(|(name, _)| !fields.contains_key(*name))
-            .map(|(name, alias)| (name.to_owned(), Alias::parse(name, alias, &fields)))
+            .filter(|(name, _)| !record.fields.contains_key(*name))
+            .map(|(name, alias)| (name.to_owned(), Alias::parse(name, alias, &record)))
             .collect();
-        Self { fields, aliases }
+        Self { aliases, ..record }
     }
 
     /// The field at `path` below this record.
@@ -185,6 +207,16 @@ impl RecordSchema {
 }
 
 impl SchemaField {
+    fn make_aliases_opaque(&mut self) {
+        match &mut self.kind {
+            FieldKind::Record(record) => record.make_aliases_opaque(),
+            FieldKind::Array(inner) | FieldKind::Set(inner) | FieldKind::Map(inner) => {
+                inner.make_aliases_opaque();
+            }
+            _ => {}
+        }
+    }
+
     fn has_path(&self, path: &[&str]) -> bool {
         let Some((_index_or_key, path_in_element)) = path.split_first() else {
             return true;
@@ -225,6 +257,7 @@ impl SchemaField {
             len_min: value.get("len_min").and_then(Value::as_u64),
             encrypted: has_flag("encrypted"),
             referenceable: has_flag("referenceable"),
+            confidential: value["classification"] == "confidential",
         }
     }
 
@@ -238,10 +271,10 @@ impl SchemaField {
         self.auto || (self.encrypted && self.kind == FieldKind::String && self.default.is_some())
     }
 
-    /// Kong has no mark for secrets, so a field counts as one if it is encrypted or may come from a
-    /// vault.
+    /// Older schemas have no mark for secrets, so a field also counts as one if it is encrypted or
+    /// may come from a vault.
     pub fn is_secret(&self) -> bool {
-        self.encrypted || self.referenceable
+        self.confidential || self.encrypted || self.referenceable
     }
 }
 

@@ -13,12 +13,14 @@ use kctl_protocol::configs::Drift;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::Failure;
 
-use crate::compare::{Action, EntityChange};
+use crate::compare::{Action, EntityChange, Row};
 use crate::declarative::DeclarativeEdit;
 use crate::edit::Conflict;
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, KongSnapshot};
+use crate::order::Write;
 use crate::schema::Schema;
+use crate::sending::EntityWrite;
 
 pub use drift::{Tense, describe};
 
@@ -70,6 +72,34 @@ pub struct Writes {
     pub recreated: Vec<Drift>,
     /// The edit of the declarative file, if Kong has no database and the file has to change.
     pub file_edit: Option<DeclarativeEdit>,
+}
+
+impl Writes {
+    /// Collects what [`EntityWrite`] needs for one of these writes; `None` for a deletion. `row`
+    /// has the write's id in `kong`.
+    pub fn prepare<'a>(
+        &self,
+        write: &Write,
+        row: Option<&Row>,
+        set: &'a ConfigSet,
+        kong: &'a KongSnapshot,
+    ) -> Option<EntityWrite<'a>> {
+        let change = &self.due[write.change];
+        let updated_row = row.filter(|_| change.action == Action::Update);
+        let body = write.body.as_ref()?;
+        let restored = if self.repaired_ids.contains(&change.id) {
+            vec![body.to_value()]
+        } else {
+            set.restored.get(&change.id).cloned().unwrap_or_default()
+        };
+        Some(EntityWrite {
+            wanted: body.unpack(),
+            live: updated_row.map(|row| row.fields.unpack()),
+            schema: kong.schemas.get(&change.plugin),
+            translations: set.translations.get(&change.id),
+            restored: restored.into(),
+        })
+    }
 }
 
 /// Why an agent makes a change.

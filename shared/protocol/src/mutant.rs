@@ -57,6 +57,12 @@ mutants! {
     /// A new revision of the configurations also overwrites other tools' edits of those that it
     /// does not change.
     DriftOverwritten,
+    /// An update sends the whole entity, so Kong hashes a hash.
+    WholeEntityWritten,
+    /// An agent takes the values that it sent for those that Kong has stored.
+    KongsAnswerIgnored,
+    /// A generated value never conflicts, even if another writer has set it.
+    GeneratedNeverConflicts,
     /// A node writes configurations although another one has the task.
     ConfigTaskUnconfirmed,
     /// A node's answer about an older revision counts.

@@ -31,6 +31,7 @@ use kctl_reconcile::gateway::{
 };
 use kctl_reconcile::wanted::{PreviewedPlugins, ProvenPlugins, WantedPlugins};
 use rand::RngExt as _;
+use serde_json::Value;
 
 use crate::node::Node;
 use crate::world::{PluginRequest, SharedWorld, World, lock, now_ms};
@@ -408,7 +409,7 @@ impl Entities for Kong {
         Ok(())
     }
 
-    async fn put_entity(&self, entity: &Entity) -> Result<(), Failure> {
+    async fn write_entity(&self, entity: &Entity, _: Option<&Value>) -> Result<Value, Failure> {
         self.sleep_random_ms(5..40).await;
         self.ensure_admin_api()?;
         let mut world = lock(&self.world);
@@ -427,7 +428,7 @@ impl Entities for Kong {
         world
             .entities
             .insert(entity.id.clone(), (plugin, entity.clone()));
-        Ok(())
+        Ok(serde_json::from_str(&entity.body).unwrap())
     }
 
     async fn record_data_planes(&self) -> Result<(), Failure> {

@@ -16,6 +16,9 @@ use crate::fleet::Fleet;
 use crate::traffic::revision::{self, Progress};
 use crate::waiting::WaitingOn;
 
+/// After this time, the status lists a revision that is still being written.
+const USUAL_WRITING_MS: u64 = 120_000;
+
 /// Why the newest revision is not in Kong yet, or why its watch goes on.
 pub fn explain_wait(
     state: &ClusterState,
@@ -94,8 +97,19 @@ fn explain_writer(
     if let Some(obstacle) = report.and_then(|report| report.waiting.as_ref()) {
         return WaitingOn::new(Some(node), obstacle.code.clone(), &obstacle.message, since);
     }
-    let message = describe_writing(node, report);
-    WaitingOn::new(Some(node), Code::IN_PROGRESS, message, since)
+    // Newer revisions do not restart the clock, because Kong lacks the older ones too.
+    let unwritten = configs
+        .revisions
+        .iter()
+        .rev()
+        .take_while(|one| one.applied.is_none());
+    let since = unwritten.last().map_or(since, |oldest| oldest.at);
+    let reason = if now.since(since) > USUAL_WRITING_MS {
+        Code::NODE_DEADLINE
+    } else {
+        Code::IN_PROGRESS
+    };
+    WaitingOn::new(Some(node), reason, describe_writing(node, report), since)
 }
 
 /// Describes the progress of a node that is writing without any obstacle.

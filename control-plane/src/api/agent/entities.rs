@@ -9,19 +9,23 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kctl_kong_config::exchange::{ConfigSet, Json as _};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::save_entities_message::Part;
 use kctl_protocol::saved_entities::{check_size, decode, encode};
+use kctl_protocol::spec::Entity;
 use kctl_state::state::operation::{EntityWork, Operation};
 use kctl_storage::vault::Vault;
 use tonic::{Response, Status, Streaming};
 
 use super::{NO_HEADER, bad_message};
 use crate::access::{caller, ensure_own_node};
-use crate::api::LocalMember;
+use crate::api::configs::store::load_set_json;
+use crate::api::{LocalMember, internal_error};
 
 /// The associated data with which entities are encrypted. It keeps the entities of one
 /// plugin from being decrypted as those of another.
@@ -116,5 +120,29 @@ pub(super) async fn load(
             .filter(|entity| operation.entities.contains_key(&entity.id));
         by_id.extend(recorded.map(|entity| (entity.id.clone(), entity)));
     }
+    attach_translations(member, vault, &operation.group, &mut by_id).await?;
     encode(&by_id.into_values().collect::<Vec<_>>())
+}
+
+/// Tells the agent which inputs gave the saved values, so that Kong does not hash a hash.
+async fn attach_translations(
+    member: &LocalMember,
+    vault: &Vault,
+    group: &GroupName,
+    entities: &mut BTreeMap<String, Entity>,
+) -> Result<(), Fault> {
+    let newest = member.with_state(|state| Some(state.groups.get(group)?.configs.newest()?.set));
+    let Some(digest) = newest else {
+        return Ok(());
+    };
+    let json = load_set_json(vault, group, &digest).await?;
+    let set = ConfigSet::from_json(&json).map_err(internal_error)?;
+    for (id, translations) in &set.translations {
+        if let Some(entity) = entities.get_mut(id) {
+            let mut body = serde_json::from_str(&entity.body).map_err(internal_error)?;
+            translations.attach_to(&mut body);
+            entity.body = body.to_string();
+        }
+    }
+    Ok(())
 }

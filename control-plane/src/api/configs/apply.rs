@@ -19,6 +19,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::{Command, Event};
 
 use super::ConfigApi;
+use super::store::store_set_json;
 use crate::api::internal_error;
 
 /// How often a request is merged anew when others commit first. Among concurrent requests, the
@@ -136,7 +137,7 @@ impl ConfigApi {
         // Store the set before proposing the revision, which only refers to it.
         let bytes = compared.answer.set.to_json().map_err(internal_error)?;
         let (sealed_set, edits) = try_join(
-            self.revisions.store_set(&update.group, &bytes),
+            store_set_json(&self.revisions.vault, &update.group, &bytes),
             self.revisions
                 .store_edits(&update, compared, completed_changes),
         )

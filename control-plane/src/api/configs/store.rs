@@ -45,13 +45,6 @@ impl RevisionStore {
             .with_state(|state| suspended::list_plugins(state, group, set))
     }
 
-    /// Encrypts the set, and stores it on a majority of members.
-    pub async fn store_set(&self, group: &GroupName, json: &[u8]) -> Result<Digest, Fault> {
-        self.vault
-            .seal_and_store(&sealing_context(group), json)
-            .await
-    }
-
     /// Reads and unseals the set of a revision. `None` gives the empty set.
     pub async fn load_set(
         &self,
@@ -94,6 +87,15 @@ impl RevisionStore {
         });
         Ok(set)
     }
+}
+
+/// Encrypts the set, and stores it on a majority of members.
+pub(crate) async fn store_set_json(
+    vault: &Vault,
+    group: &GroupName,
+    json: &[u8],
+) -> Result<Digest, Fault> {
+    vault.seal_and_store(&sealing_context(group), json).await
 }
 
 pub(crate) async fn load_set_json(

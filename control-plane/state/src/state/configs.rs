@@ -2,7 +2,8 @@
 //!
 //! 1. [`set`] adds a revision: a new version of the group's whole set of configurations.
 //! 2. [`assign`] chooses the *applier*, the node that writes the revision to Kong.
-//! 3. [`conclude`] records that the applier has written it.
+//! 3. [`conclude`] records that the applier has written it. Before that, [`amend`] records the
+//!    values that Kong has stored in place of the given ones.
 //! 4. [`conclude_watch`] records whether traffic showed harm afterwards. Harm can lead to an undo.
 //!
 //! The state holds no value of any configuration. A revision names an encrypted artifact with the
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::HealReport;
+use kctl_protocol::digest::Digest;
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::{Failure, Grant};
@@ -172,6 +174,29 @@ pub(super) fn assign(
     Ok(vec![Event::ConfigApplierAssigned {
         group: group.clone(),
         node,
+    }])
+}
+
+/// Gives the newest revision another `set`, which the applier has made from the present one.
+///
+/// # Errors
+/// `SUPERSEDED` when the set is for another grant.
+pub(super) fn amend(
+    state: &mut ClusterState,
+    at: LogStamp,
+    group: &GroupName,
+    reported_grant: Grant,
+    set: Digest,
+) -> Result<Vec<Event>, Rejection> {
+    let rejection = || superseded(format!("group {group} waits for another answer"));
+    let configs = &mut state.groups.get_mut(group).ok_or_else(rejection)?.configs;
+    if configs.applier_grant() != Some(reported_grant) {
+        return Err(rejection());
+    }
+    configs.revisions.last_mut().ok_or_else(rejection)?.set = set;
+    state.mark_specs_changed(at);
+    Ok(vec![Event::ConfigsAmended {
+        group: group.clone(),
     }])
 }
 

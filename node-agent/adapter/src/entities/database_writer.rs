@@ -13,8 +13,15 @@ pub(super) async fn delete(node: &KongNode, id: &str) -> Result<(), Failure> {
     wait_for_api(node).await?.delete(id).await
 }
 
-pub(super) async fn put(node: &KongNode, entity: &Entity) -> Result<(), Failure> {
+pub(super) async fn write(
+    node: &KongNode,
+    entity: &Entity,
+    patch: Option<&Value>,
+) -> Result<Value, Failure> {
     let api = wait_for_api(node).await?;
+    if let Some(fields) = patch {
+        return api.patch(entity, fields).await;
+    }
     match api.put(entity).await {
         // The entity may have been saved under another release, whose schema had more fields.
         // Retry without those fields.

@@ -8,17 +8,21 @@ mod plugins_in_use;
 mod slow_root;
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
 
 use kctl_conf_editor::dialect::KongVersion;
 use kctl_kong::admin_api::{AdminApi, AdminRoot};
 use kctl_kong::process::{ProcessId, ProcessTree};
-use kctl_kong_config::exchange::{KongSnapshot, RequiredData};
+use kctl_kong_config::declarative;
+use kctl_kong_config::exchange::{DeclaredConfigs, KongSnapshot, RequiredData};
 use kctl_protocol::spec::{ConfigHome, Failure};
 use parking_lot::Mutex;
 
 use self::plugins_in_use::FileNames;
 use self::slow_root::SlowRoot;
-use super::declared::{api_with_load_timeout, require_declarative_file};
+use super::declared::{
+    api_with_load_timeout, hash_like_kong, read_declared_text, require_declarative_file,
+};
 use crate::node::KongNode;
 
 /// Caches that all tasks share.
@@ -31,6 +35,8 @@ pub(crate) struct Listings {
     slow_root: Mutex<SlowRoot>,
     /// The names of the plugins in Kong's declarative file, which is costly to parse.
     file_names: Mutex<Option<FileNames>>,
+    /// The configurations in the file that Kong has loaded, with Kong's hash of it.
+    loaded_file: Mutex<Option<(String, Arc<DeclaredConfigs>)>>,
 }
 
 /// Kong's answers stay the same until its configuration or its workers change.
@@ -65,7 +71,33 @@ impl Listings {
             None => api.configuration(needs).await?,
         };
         snapshot.declarative = declarative;
+        if declarative && let Some(file) = self.read_loaded_file(node, &api).await? {
+            snapshot.use_declared(&file);
+        }
         Ok(snapshot)
+    }
+
+    /// The configurations in the text that Kong runs; `None` if that is not its declarative file.
+    async fn read_loaded_file(
+        &self,
+        node: &KongNode,
+        api: &AdminApi,
+    ) -> Result<Option<Arc<DeclaredConfigs>>, Failure> {
+        let Some(hash) = api.configuration_hash().await? else {
+            return Ok(None);
+        };
+        let mut last = self.loaded_file.lock();
+        // The cache also serves after an edit of the file that Kong has not loaded.
+        if last.as_ref().is_none_or(|(known, _)| *known != hash) {
+            *last = None;
+            if let Ok(Some(declared)) = read_declared_text(node, &*node.read_prepared_cached()?)
+                && hash_like_kong(&declared.text) == hash
+                && let Ok(root) = declarative::read(&declared.text)
+            {
+                *last = Some((hash, Arc::new(DeclaredConfigs::of_file(&root))));
+            }
+        }
+        Ok(last.as_ref().map(|(_, file)| file.clone()))
     }
 
     async fn reuse_or_list(

@@ -101,7 +101,7 @@ impl AdminApi {
             return Ok(None);
         };
         Schema::parse(&value)
-            .map(Some)
+            .map(|schema| Some(schema.of_plugin(plugin)))
             .map_err(|e| bad_response(&format!("{path}: {e}")))
     }
 

@@ -9,9 +9,9 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Entity, Failure};
 use reqwest::{Method, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{AdminApi, Workspace, error_message, status_failure, to_printable_line};
+use super::{AdminApi, Workspace, bad_response, error_message, status_failure, to_printable_line};
 use crate::entities::ingress;
 use crate::phrases;
 
@@ -127,28 +127,52 @@ impl AdminApi {
         Ok(())
     }
 
-    /// Creates or replaces the entity with its id and body, in its workspace.
+    /// Creates or replaces the entity with its id and body, in its workspace. Returns it as Kong
+    /// has stored it.
     ///
     /// # Errors
     /// `ENTITY_REFUSED` with Kong's message, values masked, when Kong rejects the entity for good:
     /// an entity that it refers to is gone, another entity is in its place, or it no longer fits
     /// the schema. Otherwise as [`Self::delete`].
-    pub async fn put(&self, entity: &Entity) -> Result<(), Failure> {
+    pub async fn put(&self, entity: &Entity) -> Result<Value, Failure> {
+        self.write(Method::PUT, entity, &entity.body).await
+    }
+
+    /// Like [`Self::put`], but changes only `fields`. The entity's body serves to mask errors.
+    ///
+    /// # Errors
+    /// As [`Self::put`]; `CONFIG_CHANGED` when Kong lacks the entity.
+    pub async fn patch(&self, entity: &Entity, fields: &Value) -> Result<Value, Failure> {
+        self.write(Method::PATCH, entity, &fields.to_string()).await
+    }
+
+    async fn write(&self, method: Method, entity: &Entity, sent: &str) -> Result<Value, Failure> {
         check_id(&entity.id)?;
         let workspace = self.open(&entity.workspace);
         let path = workspace.path(&format!("plugins/{}", entity.id));
-        let (status, body) = self.send(Method::PUT, &path, Some(&entity.body)).await?;
+        let (status, body) = self.send(method.clone(), &path, Some(sent)).await?;
         let message = error_message(&body);
         match status {
-            StatusCode::OK | StatusCode::CREATED => Ok(()),
+            StatusCode::OK | StatusCode::CREATED => serde_json::from_slice(&body)
+                .map_err(|_| bad_response(&format!("{method} {path}: the answer is not JSON"))),
+            StatusCode::NOT_FOUND if method == Method::PATCH => {
+                let message = "a configuration is being deleted without kctl";
+                Err(Failure::new(Code::CONFIG_CHANGED, message))
+            }
             // "not enabled" is temporary: the worker that answered has not loaded the plugin yet.
             _ if is_refusal(status) && !message.contains(phrases::NOT_ENABLED) => {
                 // The viewers of all groups see the message, so no value may stay in it.
-                let sent = serde_json::from_str(&entity.body).unwrap_or_default();
-                let message = to_printable_line(&Secrets::all().scrub(&sent, &message));
-                Err(Failure::new(Code::ENTITY_REFUSED, message))
+                let values = [&entity.body[..], sent].map(|json| {
+                    let mut entity: Value = serde_json::from_str(json).unwrap_or_default();
+                    entity.get_mut("config").map(Value::take)
+                });
+                let message = Secrets::all().scrub(&json!({ "config": values }), &message);
+                Err(Failure::new(
+                    Code::ENTITY_REFUSED,
+                    to_printable_line(&message),
+                ))
             }
-            _ => Err(status_failure(&format!("PUT {path}"), status, &body)),
+            _ => Err(status_failure(&format!("{method} {path}"), status, &body)),
         }
     }
 
@@ -182,8 +206,8 @@ impl AdminApi {
     }
 }
 
-/// Whether this status of `PUT /plugins/ID` means that Kong rejects the entity. Kong before 1.0 has
-/// no such request, and answers 405.
+/// Whether this status of a write means that Kong rejects the entity. Kong before 1.0 has no
+/// `PUT /plugins/ID`, and answers 405.
 fn is_refusal(status: StatusCode) -> bool {
     matches!(
         status,

@@ -12,6 +12,7 @@ use kctl_kong_config::secret::KongText;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::{Entity, Failure, LatePlane};
+use serde_json::Value;
 
 use crate::config_task::FileProgress;
 
@@ -65,11 +66,12 @@ pub trait Entities: Send + Sync {
     /// Deletes one entity by id. A missing entity counts as success.
     async fn delete_entity(&self, id: &str) -> Result<(), Failure>;
 
-    /// Creates an entity again with its former id and body.
+    /// Creates or replaces an entity, or changes only the fields in `patch`. Returns the entity as
+    /// Kong has stored it.
     ///
     /// # Errors
     /// `ENTITY_REFUSED` when Kong rejects the entity for good; other errors may be temporary.
-    async fn put_entity(&self, entity: &Entity) -> Result<(), Failure>;
+    async fn write_entity(&self, entity: &Entity, patch: Option<&Value>) -> Result<Value, Failure>;
 
     /// Records what the data planes run, if this Kong is a control plane. Call it before writing
     /// entities.
@@ -90,7 +92,7 @@ pub trait Configurations: Entities {
     async fn configuration(&self, needs: &RequiredData) -> Result<KongSnapshot, Failure>;
 
     /// One plugin entity of the default workspace; `None` if Kong lacks it or does not answer.
-    async fn read_entity(&self, id: &str) -> Option<serde_json::Value>;
+    async fn read_entity(&self, id: &str) -> Option<Value>;
 
     /// The schema of a release that this node has run or tested.
     fn schema_of(&self, release: &Digest) -> Option<Schema>;
@@ -101,10 +103,7 @@ pub trait Configurations: Entities {
 
     /// Runs Kong's validator on the body of a plugin entity. Returns its errors by the path of the
     /// field.
-    async fn validate(
-        &self,
-        body: &serde_json::Value,
-    ) -> Result<BTreeMap<String, KongText>, Failure>;
+    async fn validate(&self, body: &Value) -> Result<BTreeMap<String, KongText>, Failure>;
 
     /// Which revision of configurations kctl has written to the declarative file, and which plugins
     /// it has taken out of it. [`Self::record_file_progress`] stores this.

@@ -31,6 +31,9 @@ pub trait LeaderExchange: Send + Sync {
     /// `STALE_GRANT`.
     async fn confirm(&self, task: &ConfigTask) -> Result<(), Failure>;
 
+    /// Replaces the task's set by one with the values that Kong has stored.
+    async fn amend_set(&self, task: &ConfigTask, set: &ConfigSet) -> Result<(), Failure>;
+
     /// Fetches the question that the session has announced under this id.
     async fn fetch_question(&self, id: u64) -> Result<Question, Failure>;
 
@@ -68,6 +71,22 @@ impl LeaderClient {
         T::from_json(&bytes)
             .map_err(|e| Fault::new(Code::BAD_MESSAGE, format!("configurations: {e}")))
     }
+
+    async fn upload(&self, header: ConfigAnswerHeader, json: Vec<u8>) -> Result<(), Fault> {
+        let body = chunks(&json.into()).map(|chunk| Part::Chunk(chunk.to_vec()));
+        let messages = std::iter::once(Part::Header(header))
+            .chain(body)
+            .map(|part| ConfigAnswerMessage { part: Some(part) });
+        let mut client = self.client().await?;
+        let response = client.answer_configs(tokio_stream::iter(messages)).await;
+        response.map_err(leader::fault)?;
+        Ok(())
+    }
+}
+
+fn encode(message: &impl Json) -> Result<Vec<u8>, Fault> {
+    let json = message.to_json();
+    json.map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))
 }
 
 #[async_trait]
@@ -87,6 +106,15 @@ impl LeaderExchange for LeaderClient {
         Ok(())
     }
 
+    async fn amend_set(&self, task: &ConfigTask, set: &ConfigSet) -> Result<(), Failure> {
+        let header = ConfigAnswerHeader {
+            node: self.node.to_string(),
+            grant: Some(task.grant.into()),
+            ..ConfigAnswerHeader::default()
+        };
+        Ok(self.upload(header, encode(set)?).await?)
+    }
+
     async fn fetch_question(&self, id: u64) -> Result<Question, Failure> {
         let request = ConfigWork {
             node: self.node.to_string(),
@@ -102,26 +130,13 @@ impl LeaderExchange for LeaderClient {
         question: u64,
         answer: Result<ConfigAnswer, Failure>,
     ) -> Result<(), Failure> {
-        let failure = answer.as_ref().err().map(Into::into);
-        let bytes = match answer {
-            Ok(answer) => answer
-                .to_json()
-                .map_err(|error| Fault::new(Code::INTERNAL, error.to_string()))?,
-            Err(_) => Vec::new(),
-        };
-
         let header = ConfigAnswerHeader {
             node: self.node.to_string(),
             question,
-            failure,
+            failure: answer.as_ref().err().map(Into::into),
+            grant: None,
         };
-        let body = chunks(&bytes.into()).map(|chunk| Part::Chunk(chunk.to_vec()));
-        let messages = std::iter::once(Part::Header(header))
-            .chain(body)
-            .map(|part| ConfigAnswerMessage { part: Some(part) });
-        let mut client = self.client().await?;
-        let response = client.answer_configs(tokio_stream::iter(messages)).await;
-        response.map_err(leader::fault)?;
-        Ok(())
+        let json = answer.as_ref().map_or(Ok(Vec::new()), encode)?;
+        Ok(self.upload(header, json).await?)
     }
 }

@@ -6,7 +6,8 @@
 //!
 //! 1. Stop early if neither the task nor Kong's entities have changed since the last idle round.
 //! 2. Fetch the revision's [`ConfigSet`] from the leader, and compare it with Kong.
-//! 3. Write through the Admin API or, if Kong has no database, into its declarative file.
+//! 3. Write through the Admin API or, if Kong has no database, into its declarative file. If Kong
+//!    stores other values than it got, the next round first gives them to the leader.
 //! 4. Report what differs, what Kong has refused, and which data planes lag behind.
 
 mod diff;
@@ -19,11 +20,12 @@ use std::time::Duration;
 
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::order::order;
+use kctl_kong_config::sending::WriteResults;
 use kctl_kong_config::writes::Writes;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::{ConfigReport, ConfigTask};
 use kctl_protocol::spec::{Failure, LatePlane, NodeSpec};
-use kctl_reconcile::config_task::{FinishedTask, remaining_task};
+use kctl_reconcile::config_task::{FinishedTask, WriteCounts, remaining_task};
 use kctl_reconcile::gateway::Configurations;
 use tokio::time::Instant;
 
@@ -59,6 +61,8 @@ pub(super) struct ConfigWorker {
     /// For [`REFUSAL_RETRY_PAUSE`] after this, the configurations that Kong has refused are not
     /// written again.
     refusal_pause_began_at: Option<Instant>,
+    results: WriteResults,
+    write_counts: WriteCounts,
 }
 
 /// Whether a round has tried to change any of Kong's entities.
@@ -93,12 +97,15 @@ impl ConfigWorker {
             last_idle_round: None,
             finished_task: None,
             refusal_pause_began_at: None,
+            results: WriteResults::default(),
+            write_counts: WriteCounts::default(),
         }
     }
 
     pub fn clear_caches(&mut self) {
         self.cached_set = None;
         self.last_idle_round = None;
+        self.results = WriteResults::default();
     }
 
     /// Compares once and writes the differences, if the task says so. Updates `report`.
@@ -120,11 +127,13 @@ impl ConfigWorker {
 
         let mut set = match self.cached_set.take() {
             Some((fetched_for, set)) if fetched_for == *task => set,
-            _ => self.exchange.fetch_set(task).await?,
+            _ => self.fetch_amended_set(task).await?,
         };
         let outcome = self.compare_and_write(task, &mut set, spec, report).await;
         // Keep the set even after a failure, so that the retry need not fetch it.
-        self.cached_set = Some((task.clone(), set));
+        if !self.results.amend(&mut set) {
+            self.cached_set = Some((task.clone(), set));
+        }
         let outcome = outcome?;
         report.late = self.find_late_planes(task, spec).await?;
 
@@ -133,6 +142,15 @@ impl ConfigWorker {
             self.record_round_without_writes(task, digest, report);
         }
         Ok(outcome)
+    }
+
+    /// Fetches the task's set. If it lacks results of this agent's writes, the leader gets them.
+    async fn fetch_amended_set(&mut self, task: &ConfigTask) -> Result<ConfigSet, Failure> {
+        let mut set = self.exchange.fetch_set(task).await?;
+        if self.results.amend(&mut set) {
+            self.exchange.amend_set(task, &set).await?;
+        }
+        Ok(set)
     }
 
     /// Compares the set with Kong's entities, writes the permitted changes, and reports both.
@@ -167,7 +185,13 @@ impl ConfigWorker {
 
         let writes = order(&diff.writes.due);
         report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
-        let outcome = self.write_changes(&remaining, &writes, &mut diff).await?;
+        let outcome = self
+            .write_changes(&remaining, set, &writes, &mut diff)
+            .await?;
+        if !task.held {
+            self.write_counts
+                .refuse_endless(task.grant, &mut diff.writes);
+        }
         // If the pause was over, this round has retried any earlier refusals, so the next pause
         // begins. A new refusal gets a full pause too.
         if is_pause_over || has_new_refusal(&diff, report) {

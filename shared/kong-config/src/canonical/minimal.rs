@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use super::{canonicalize, default_value};
 use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 
-/// The configuration without defaults and old names. It has the same canonical form.
+/// The configuration without defaults. It has the same canonical form.
 pub fn minimize(schema: &Schema, config: &Map<String, Value>) -> Map<String, Value> {
     minimize_record(&schema.config, &canonicalize(schema, config))
 }
@@ -18,6 +18,9 @@ fn minimize_record(record: &RecordSchema, config: &Map<String, Value>) -> Map<St
         {
             minimal.insert(name.clone(), minimize_value(field, value));
         }
+    }
+    for name in record.aliases.keys() {
+        minimal.extend(config.get(name).map(|value| (name.clone(), value.clone())));
     }
     minimal
 }

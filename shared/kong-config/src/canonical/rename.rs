@@ -1,11 +1,14 @@
 //! Moves values from the deprecated names of fields to the current ones, as Kong does: `redis_host`
-//! becomes `redis.host`.
+//! becomes `redis.host`. A value that only Kong can translate stays under its old name.
 
 use std::borrow::Cow;
 
 use serde_json::{Map, Value};
 
-use crate::schema::{Alias, AliasTarget, RecordSchema};
+use super::canonicalize;
+use crate::defaults::add_missing;
+use crate::edit::get_field;
+use crate::schema::{Alias, FieldKind, RecordSchema, Schema};
 
 /// The fields of a record under their present names. A value under the new name wins over the one
 /// under the old name.
@@ -24,11 +27,53 @@ pub(super) fn apply_aliases<'a>(
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
     for (name, alias) in &record.aliases {
-        if let Some(value) = given.get(name) {
-            move_to_new_names(record, alias, value, &mut config);
+        match given.get(name) {
+            Some(value) if !alias.is_opaque => move_to_new_names(record, alias, value, &mut config),
+            Some(value) if !value.is_null() && !has_new_names(alias, given) => {
+                config.insert(name.clone(), value.clone());
+            }
+            _ => {}
         }
     }
     Cow::Owned(config)
+}
+
+/// For a `config` that Kong has got already: replaces the old names that only Kong can translate.
+/// Any field that `config` leaves out may have their values, so these fields get those of `live`.
+/// Returns whether `config` had such a name.
+pub(crate) fn assume_translated(
+    schema: &Schema,
+    config: &mut Map<String, Value>,
+    live: impl FnOnce() -> Map<String, Value>,
+) -> bool {
+    let had_old_names = remove_opaque_names(&schema.config, config);
+    if had_old_names {
+        add_missing(config, &canonicalize(schema, &live()), &schema.config);
+    }
+    had_old_names
+}
+
+fn remove_opaque_names(record: &RecordSchema, config: &mut Map<String, Value>) -> bool {
+    let mut has_removed = false;
+    config.retain(|name, value| {
+        let kind = record.fields.get(name).map(|field| &field.kind);
+        if let (Some(FieldKind::Record(inner)), Value::Object(fields)) = (kind, value) {
+            has_removed |= remove_opaque_names(inner, fields);
+        }
+        let is_opaque = record
+            .aliases
+            .get(name)
+            .is_some_and(|alias| alias.is_opaque);
+        has_removed |= is_opaque;
+        !is_opaque
+    });
+    has_removed
+}
+
+/// Kong's rows show an old name beside the new ones, which then have the real values.
+fn has_new_names(alias: &Alias, given: &Map<String, Value>) -> bool {
+    let paths = alias.targets();
+    !paths.is_empty() && paths.iter().all(|path| get_field(given, path).is_some())
 }
 
 fn move_to_new_names(
@@ -37,9 +82,7 @@ fn move_to_new_names(
     value: &Value,
     config: &mut Map<String, Value>,
 ) {
-    let AliasTarget::At(paths) = &alias.target else {
-        return;
-    };
+    let paths = alias.targets();
     // Enterprise's `redis.timeout` stands for three fields and has no effect if it is null.
     if value.is_null() && paths.len() > 1 {
         return;

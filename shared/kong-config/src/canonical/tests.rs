@@ -16,9 +16,9 @@ fn object(value: Value) -> Map<String, Value> {
     value.as_object().unwrap().clone()
 }
 
-/// The canonical form of a configuration, without nulls.
+/// The comparable form of a configuration, without nulls.
 fn canonical_form(plugin: &str, config: Value) -> Value {
-    let mut canonical_form = canonicalize(&schema(plugin), &object(config));
+    let mut canonical_form = to_comparable(&schema(plugin), &object(config));
     canonical_form.retain(|_, value| !value.is_null());
     Value::Object(canonical_form)
 }
@@ -124,13 +124,36 @@ fn numbers_and_empty_collections_have_one_form() {
     );
     assert_equivalent(
         "rate-limiting",
-        json!({"minute": 123_456_789_012_345_678_i64}),
-        json!({"minute": 1.234_567_890_123_5e17}),
+        json!({"minute": 1_234_567_890_123_500_i64}),
+        json!({"minute": 1.234_567_890_123_5e15}),
     );
     assert_equivalent(
         "shapes",
         json!({"headers": [], "paths": {}, "account": []}),
         json!({"headers": {}, "paths": [], "account": {}}),
+    );
+}
+
+#[test]
+fn long_integers_differ_in_their_last_digit() {
+    let with_minute = |minute: i64| canonical_form("rate-limiting", json!({"minute": minute}));
+    assert_ne!(
+        with_minute(1_234_567_890_123_456),
+        with_minute(1_234_567_890_123_457)
+    );
+}
+
+#[test]
+fn the_canonical_form_keeps_the_order_of_a_set_and_every_digit() {
+    let set = canonicalize(
+        &schema("shapes"),
+        &object(json!({"methods": ["b", "a", "b"]})),
+    );
+    assert_eq!(set["methods"], json!(["b", "a"]));
+    let config = object(json!({"sync_rate": 446.3333333333333}));
+    assert_eq!(
+        canonicalize(&schema("rate-limiting"), &config)["sync_rate"],
+        446.3333333333333
     );
 }
 

@@ -17,6 +17,7 @@ use super::resolve::ResolvedEntry;
 use super::{Action, ComparisonInput, EntityChange};
 use crate::canonical::build_writable;
 use crate::problem::EntryProblem;
+use crate::schema::Schema;
 use crate::scope::ScopeIndex;
 use crate::secret::Secrets;
 use crate::unknown_fields;
@@ -66,6 +67,7 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         };
         let new = comparable_form(&body, schema);
         let mut fields = diff(&old, &new, self.secrets(&entry.name));
+        fields.retain(|field| !is_left_to_kong(&field.path, &new, wanted.schema));
         if action == Action::Create {
             fields.extend(list_unknown_fields(&body));
         } else if fields.is_empty() {
@@ -120,6 +122,19 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
     fn secrets(&self, plugin: &str) -> &Secrets {
         self.secrets.get(plugin).unwrap_or(&self.all_secret)
     }
+}
+
+/// Whether the field gets its value from an old name that only Kong can translate. The comparable
+/// form `new` lacks such a field.
+fn is_left_to_kong(path: &str, new: &Value, schema: &Schema) -> bool {
+    let path: Vec<_> = path.split('.').map(str::to_owned).collect();
+    let [_config, parents @ .., name] = &path[..] else {
+        return false;
+    };
+    let record = parents
+        .iter()
+        .fold(&new["config"], |record, name| &record[name]);
+    record.is_object() && record.get(name).is_none() && schema.config.field_at(&path[1..]).is_some()
 }
 
 /// Shows the fields that a re-created entity gets although no entry describes them, such as

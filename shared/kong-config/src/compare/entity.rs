@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::resolve::ResolvedEntry;
-use crate::canonical::canonicalize;
+use crate::canonical::{canonicalize, to_comparable};
 use crate::schema::Schema;
 
 /// The tag of all entities that kctl manages.
@@ -16,8 +16,8 @@ pub fn has_tag(entity: &Map<String, Value>) -> bool {
     string_set(entity, "tags").is_some_and(|tags| tags.contains(TAG))
 }
 
-/// The body for `PUT /plugins/ID`. `live` is the entity that Kong has now. PUT replaces all of it,
-/// so the body repeats the fields that kctl does not manage, such as Kong Enterprise's `condition`.
+/// The whole entity that Kong is to have. It repeats the fields of the `live` one that kctl does
+/// not manage, such as Kong Enterprise's `condition`.
 pub(super) fn build_body(
     wanted: &ResolvedEntry,
     id: &str,
@@ -56,10 +56,23 @@ pub(super) fn build_body(
 /// The form in which entities are compared, from a body or a row of Kong. Without a schema, the
 /// configuration stays as it is.
 pub(crate) fn comparable_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
+    build_form(entity, schema, to_comparable)
+}
+
+/// Like [`comparable_form`], with the values exactly as `entity` has them.
+pub(crate) fn exact_form(entity: &Map<String, Value>, schema: Option<&Schema>) -> Value {
+    build_form(entity, schema, canonicalize)
+}
+
+fn build_form(
+    entity: &Map<String, Value>,
+    schema: Option<&Schema>,
+    normalize: fn(&Schema, &Map<String, Value>) -> Map<String, Value>,
+) -> Value {
     let get = |name: &str| entity.get(name).cloned().unwrap_or(Value::Null);
     let config = match (get("config"), schema) {
-        (Value::Object(config), Some(schema)) => Value::Object(canonicalize(schema, &config)),
-        (Value::Null, Some(schema)) => Value::Object(canonicalize(schema, &Map::new())),
+        (Value::Object(config), Some(schema)) => Value::Object(normalize(schema, &config)),
+        (Value::Null, Some(schema)) => Value::Object(normalize(schema, &Map::new())),
         (config, _) => config,
     };
     let protocols = match (string_set(entity, "protocols"), schema) {

@@ -17,6 +17,8 @@ pub struct Row {
     pub instance_name: Option<String>,
     /// All fields, including those above.
     pub fields: PackedJson,
+    /// The `config` in the declarative file that Kong runs, if Kong has generated values for it.
+    pub declared: Option<PackedJson>,
 }
 
 impl Row {
@@ -32,7 +34,15 @@ impl Row {
             scope: live_scope(&fields),
             instance_name: text("instance_name"),
             fields: fields.into(),
+            declared: None,
         })
+    }
+
+    pub fn config(&self) -> Map<String, Value> {
+        match self.fields.unpack().remove("config") {
+            Some(Value::Object(config)) => config,
+            _ => Map::new(),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use super::document::parse_unquoted;
 use super::entities::{DeclaredEntities, DeclaredEntity, singular};
 use super::shorthand;
 use super::whole_config;
-use crate::canonical::{build_writable, canonicalize};
+use crate::canonical::{assume_translated, build_writable, round_like_kong, to_comparable};
 use crate::check::check;
 use crate::schema::Schema;
 use crate::secret::is_vault_reference;
@@ -274,9 +274,10 @@ fn find_changed_fields(
     if let Some(schema) = schema {
         // Copy the values that Kong generated, so that they are no difference. This fails only for
         // a masked secret (`****`) that Kong has no value for, which is then compared as text.
-        let with_generated = build_writable(schema, &written, Some(&loaded)).unwrap_or(written);
-        written = canonicalize(schema, &with_generated);
-        loaded = canonicalize(schema, &loaded);
+        let mut with_generated = build_writable(schema, &written, Some(&loaded)).unwrap_or(written);
+        assume_translated(schema, &mut with_generated, || loaded.clone());
+        written = to_comparable(schema, &with_generated);
+        loaded = to_comparable(schema, &loaded);
     }
     written.retain(|key, value| !is_equivalent(value, loaded.get(key).unwrap_or(&Value::Null)));
     written.into_iter().map(|(key, _)| key).collect()
@@ -300,7 +301,7 @@ fn is_equivalent(written: &Value, loaded: &Value) -> bool {
             let unquoted = parse_unquoted(text);
             !unquoted.is_string() && is_equivalent(&unquoted, loaded)
         }
-        (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
+        (Value::Number(_), Value::Number(_)) => round_like_kong(written) == round_like_kong(loaded),
         _ => written == loaded || (is_empty(written) && is_empty(loaded)),
     }
 }

@@ -3,9 +3,8 @@
 //! Every write and every undo passes through [`replay`]. Its rule: a field gets the edit's new
 //! value if it has the edit's former value. A third value is a conflict, and stays.
 //!
-//! The plugin's `schema` supplies the defaults of missing fields. Two kinds of fields are not
-//! comparable, and so never have a third value: those whose value Kong generates, and, without a
-//! schema, missing ones.
+//! The plugin's `schema` supplies the defaults of missing fields. A missing field whose value is
+//! unknown never has a third value: a generated one, or any without a schema.
 
 use super::settings::set_field;
 use super::{ConfigEdit, ConfigSettings, Conflict, EditKind, FieldEdit};
@@ -153,20 +152,22 @@ fn has_third_value(live: &ConfigSettings<'_>, field: &FieldEdit) -> bool {
 }
 
 /// Returns `entry` with the new values of `fields`, whatever values it had.
-fn update<'a>(
+pub(crate) fn update<'a>(
     entry: &ConfigEntry,
-    fields: impl Iterator<Item = &'a FieldEdit>,
+    fields: impl Iterator<Item = &'a FieldEdit> + Clone,
     schema: Option<&Schema>,
 ) -> ConfigEntry {
-    let mut settings = ConfigSettings::of(entry, schema);
+    let values = fields
+        .clone()
+        .map(|field| (&field.path[..], field.after.as_ref()));
+    let settings = ConfigSettings::of(entry, schema).with(values);
     let mut config = entry.config.unpack();
     for FieldEdit { path, after, .. } in fields {
-        settings = settings.with(path, after.as_ref());
         // `write_into` ignores a field that the schema lacks, or whose value Kong generates. So
         // those are set in `config` directly.
         if let [first, rest @ ..] = &path[..]
             && first == "config"
-            && (settings.get(path).is_none() || !settings.is_comparable(path))
+            && (settings.get(path).is_none() || settings.is_generated(path))
         {
             set_field(&mut config, rest, after.as_ref());
         }

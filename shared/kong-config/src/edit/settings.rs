@@ -3,22 +3,32 @@
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::mutant::Mutant;
 use serde_json::{Map, Value, json};
 
 use super::FieldEdit;
 use crate::ConfigEntry;
 use crate::canonical::{build_writable, minimize};
-use crate::compare::{TAG, comparable_form};
+use crate::compare::{TAG, comparable_form, exact_form};
 use crate::fit::carry_over;
-use crate::schema::Schema;
+use crate::schema::{Schema, SchemaField};
 use crate::secret::child_path;
 
 /// The editable fields of a configuration: not its id, plugin or scope, and not kctl's own tag.
 /// With a schema, the values are normalized, and the defaults are filled in.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct ConfigSettings<'a> {
+    /// Edits and writes take their values from here.
     values: Value,
+    /// The same values, with sorted sets and rounded fractions.
+    comparable: Value,
     schema: Option<&'a Schema>,
+}
+
+impl PartialEq for ConfigSettings<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.comparable == other.comparable
+    }
 }
 
 impl<'a> ConfigSettings<'a> {
@@ -36,18 +46,34 @@ impl<'a> ConfigSettings<'a> {
 
     /// `entity` is a row of Kong, or the body of a write.
     pub fn of_entity(entity: &Map<String, Value>, schema: Option<&'a Schema>) -> Self {
-        let mut values = comparable_form(entity, schema);
-        if let Value::Array(tags) = &mut values["tags"] {
-            tags.retain(|tag| tag != TAG);
+        let without_tag = |mut form: Value| {
+            if let Value::Array(tags) = &mut form["tags"] {
+                tags.retain(|tag| tag != TAG);
+            }
+            form
+        };
+        Self {
+            values: without_tag(exact_form(entity, schema)),
+            comparable: without_tag(comparable_form(entity, schema)),
+            schema,
         }
-        Self { values, schema }
     }
 
     /// The edits that lead to `other`.
     pub fn diff(&self, other: &Self) -> Vec<FieldEdit> {
-        let mut edits = Vec::new();
-        collect_edits(&[], Some(&self.values), Some(&other.values), &mut edits);
-        edits
+        let mut paths = Vec::new();
+        collect_differences(
+            &[],
+            Some(&self.comparable),
+            Some(&other.comparable),
+            &mut paths,
+        );
+        let edits = paths.into_iter().map(|path| FieldEdit {
+            before: self.get(&path).cloned(),
+            after: other.get(&path).cloned(),
+            path,
+        });
+        edits.collect()
     }
 
     /// The paths in which `other` differs, as far as they are [comparable](Self::is_comparable).
@@ -56,33 +82,50 @@ impl<'a> ConfigSettings<'a> {
         paths.filter(|path| self.is_comparable(path)).collect()
     }
 
-    /// Whether a difference in this field proves that a writer has changed it. It does not for a
-    /// generated value, which a Kong without a database chooses anew at each load. Nor does it for
-    /// a missing value without a schema, which stands for an unknown default.
+    /// Whether a difference in this field proves that a writer has changed it. It does not if the
+    /// value is missing and could be any: a generated one, or a default without a schema.
     pub(super) fn is_comparable(&self, path: &[String]) -> bool {
-        match (self.schema, path.split_first()) {
-            (Some(schema), Some((first, rest))) if first == "config" => {
-                let field = schema.config.field_at(rest);
-                field.is_none_or(|field| !field.is_generated())
-            }
-            (Some(_), _) => true,
-            (None, _) => self.get(path).is_some_and(|value| !value.is_null()),
+        if Mutant::GeneratedNeverConflicts.is_planted() && self.is_generated(path) {
+            return false;
         }
+        let has_known_default = self.schema.is_some() && !self.is_generated(path);
+        has_known_default || self.get(path).is_some_and(|value| !value.is_null())
     }
 
-    pub(super) fn get(&self, path: &[String]) -> Option<&Value> {
-        path.iter()
-            .try_fold(&self.values, |value, name| value.get(name))
+    pub(crate) fn is_generated(&self, path: &[String]) -> bool {
+        let field = match (self.schema, path.split_first()) {
+            (Some(schema), Some((first, rest))) if first == "config" => {
+                schema.config.field_at(rest)
+            }
+            _ => None,
+        };
+        field.is_some_and(SchemaField::is_generated)
+    }
+
+    pub(crate) fn get(&self, path: &[String]) -> Option<&Value> {
+        get_field(self.values.as_object()?, path)
+    }
+
+    pub(crate) fn config(&self) -> Map<String, Value> {
+        self.values["config"]
+            .as_object()
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Whether setting the field to `value` would change nothing.
-    pub(super) fn has(&self, path: &[String], value: Option<&Value>) -> bool {
-        self.get(path) == value || self.with(path, value) == *self
+    pub(crate) fn has(&self, path: &[String], value: Option<&Value>) -> bool {
+        self.get(path) == value || self.with([(path, value)]) == *self
     }
 
-    pub(super) fn with(&self, path: &[String], value: Option<&Value>) -> Self {
+    pub(super) fn with<'b>(
+        &self,
+        fields: impl IntoIterator<Item = (&'b [String], Option<&'b Value>)>,
+    ) -> Self {
         let mut entity = self.values.as_object().cloned().unwrap_or_default();
-        set_field(&mut entity, path, value);
+        for (path, value) in fields {
+            set_field(&mut entity, path, value);
+        }
         Self::of_entity(&entity, self.schema)
     }
 
@@ -116,16 +159,14 @@ impl<'a> ConfigSettings<'a> {
     /// Builds an entry's new `config` from its present one, `given`, whose normal form is `old`.
     /// Rewrites only the top-level fields in which `self` differs from `old`.
     fn build_config(&self, old: &Self, given: Map<String, Value>) -> Map<String, Value> {
-        let wanted = self.values["config"].as_object();
-        let wanted = wanted.cloned().unwrap_or_default();
+        let wanted = self.config();
         let Some(schema) = self.schema else {
             return wanted;
         };
         let mut edited_fields = BTreeSet::new();
         for FieldEdit { path, before, .. } in old.diff(self) {
             // If the entry leaves a value for Kong to generate, do not write Kong's choice into it.
-            let is_generated = !self.is_comparable(&path);
-            let is_left_to_kong = is_generated && before == Some(Value::Null);
+            let is_left_to_kong = self.is_generated(&path) && before == Some(Value::Null);
             if let [first, name, ..] = &path[..]
                 && first == "config"
                 && !is_left_to_kong
@@ -153,11 +194,11 @@ impl<'a> ConfigSettings<'a> {
     }
 }
 
-fn collect_edits(
+fn collect_differences(
     path: &[String],
     before: Option<&Value>,
     after: Option<&Value>,
-    edits: &mut Vec<FieldEdit>,
+    paths: &mut Vec<Vec<String>>,
 ) {
     match (before, after) {
         _ if before == after => {}
@@ -165,19 +206,21 @@ fn collect_edits(
             let added = after.keys().filter(|name| !before.contains_key(*name));
             for name in before.keys().chain(added) {
                 let path = child_path(path, name);
-                collect_edits(&path, before.get(name), after.get(name), edits);
+                collect_differences(&path, before.get(name), after.get(name), paths);
             }
         }
-        _ => edits.push(FieldEdit {
-            path: path.to_vec(),
-            before: before.cloned(),
-            after: after.cloned(),
-        }),
+        _ => paths.push(path.to_vec()),
     }
 }
 
+pub(crate) fn get_field<'a>(record: &'a Map<String, Value>, path: &[String]) -> Option<&'a Value> {
+    let (first, rest) = path.split_first()?;
+    rest.iter()
+        .try_fold(record.get(first)?, |value, name| value.get(name))
+}
+
 /// Sets the field and creates the records on the way, or removes the field for `None`.
-pub(super) fn set_field(record: &mut Map<String, Value>, path: &[String], value: Option<&Value>) {
+pub(crate) fn set_field(record: &mut Map<String, Value>, path: &[String], value: Option<&Value>) {
     match (path, value) {
         ([], _) => {}
         ([name], Some(value)) => drop(record.insert(name.clone(), value.clone())),

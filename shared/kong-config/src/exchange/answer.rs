@@ -53,6 +53,10 @@ impl Question {
 
         // A question that only lists the configurations has no request to compare.
         if let Some(listing) = &self.list {
+            let live = LiveConfigs::new(kong);
+            for entry in &mut self.stored.entries {
+                live.assume_translated(entry);
+            }
             return ConfigAnswer {
                 listed: listing.list_configs(&self.stored, kong, &index),
                 ..ConfigAnswer::default()
@@ -68,6 +72,10 @@ impl Question {
         let live = LiveConfigs::new(&kong_after_writes);
         let is_revert = self.request.revert.is_some();
         let has_derived_entries = is_revert || !self.request.patches.is_empty();
+        let restores = is_revert || self.request.parents.is_some() || self.request.only_restores();
+        for entry in &mut self.request.entries {
+            self.stored.skip_repeated_write(entry, &live);
+        }
         let expansion = self.expand_request(&live);
 
         // Step 4: compare.
@@ -103,6 +111,7 @@ impl Question {
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, &live);
         set.record_edits(&comparison.changes, &live);
+        set.record_restored(&comparison.changes, restores, &self.stored, &live);
         // The set was planned for `kong_after_writes`. The real Kong may still have an entity that
         // the set creates or deletes, and the writing agent must not blame another tool for that.
         let plans_creations = !set.created.is_empty();

@@ -103,7 +103,8 @@ impl Assumptions {
         let awaited = self.add_missing_objects(&mut kong.objects);
         let mut inherited = Vec::new();
         for (plugin, json) in &self.schemas {
-            if let Ok(mut schema) = Schema::parse(json) {
+            if let Ok(schema) = Schema::parse(json) {
+                let mut schema = schema.of_plugin(plugin);
                 schema.secrets = secret_fields.get(plugin).cloned().unwrap_or_default();
                 inherited.extend(replace_schema(kong, plugin, schema, hides_secrets));
             }

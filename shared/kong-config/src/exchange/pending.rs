@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ConfigSet, KongSnapshot, Listing};
 use crate::ConfigEntry;
+use crate::canonical::{assume_translated, build_writable};
 use crate::compare::{Action, EntityChange, Row, RowIndex, TAG, has_tag};
 use crate::edit::{ConfigEdit, ConfigSettings, Conflict, EditKind, replay};
 use crate::schema::Schema;
@@ -58,6 +59,10 @@ impl<'a> LiveConfigs<'a> {
         let mut entry = Listing::UNMASKED.export_row(row, self.kong, &self.index)?;
         // Use names instead of ids, which can differ between nodes without a database.
         entry.scope = self.index.to_portable(&row.scope);
+        // A value that Kong generates anew at each load was set by no writer.
+        if let Some(config) = &row.declared {
+            entry.config = config.clone();
+        }
         if has_tag(&row.fields.unpack()) {
             entry.tags.insert(TAG.to_owned());
         }
@@ -94,13 +99,37 @@ impl<'a> LiveConfigs<'a> {
         })
     }
 
-    /// Gives the edit's service, route and consumer their present names, as [`Self::export`]
-    /// spells them, so that the two scopes can be compared.
-    pub fn follow_renames(&self, edit: &mut ConfigEdit) {
+    /// For an entry that Kong has got already, see [`assume_translated`]. It has old names if a
+    /// release has renamed its fields.
+    pub fn assume_translated(&self, entry: &mut ConfigEntry) -> bool {
+        let row = entry.id.as_deref().and_then(|id| self.by_id(id));
+        let (Some(row), Some(schema)) = (row, self.schema(&entry.name)) else {
+            return false;
+        };
+        let mut config = entry.config.unpack();
+        let had_old_names = assume_translated(schema, &mut config, || row.config());
+        if had_old_names {
+            entry.config = config.into();
+        }
+        had_old_names
+    }
+
+    /// Makes the edit comparable with what [`Self::export`] returns. Its service, route and
+    /// consumer get their present names. A value that the edit leaves to Kong becomes the one that
+    /// Kong has generated in its database.
+    pub fn align(&self, edit: &mut ConfigEdit) {
         let entry = &mut edit.entry;
         super::set::follow_rename(entry, Some(&edit.parents), None, &self.index);
         let scope_by_ids = self.index.resolve_ids(&entry.scope);
         entry.scope = self.index.to_portable(&scope_by_ids);
+
+        if !self.kong.declarative
+            && let Some(row) = self.by_scope(&entry.name, &entry.scope)
+            && let Some(schema) = self.schema(&entry.name)
+            && let Ok(config) = build_writable(schema, &entry.config.unpack(), Some(&row.config()))
+        {
+            entry.config = config.into();
+        }
     }
 }
 
@@ -130,7 +159,7 @@ impl ConfigSet {
             return Vec::new();
         }
         let live = LiveConfigs::new(kong);
-        edits.iter_mut().for_each(|edit| live.follow_renames(edit));
+        edits.iter_mut().for_each(|edit| live.align(edit));
         let edits_by_id = group_by_id(&edits);
         let edited_ids = edits_by_id.keys().copied().collect();
 
@@ -149,13 +178,22 @@ impl ConfigSet {
             let in_kong = row.and_then(|row| live.export(row));
             let outcome = replay(config_edits, in_kong.as_ref(), Some(schema));
             conflicts.extend(outcome.conflicts);
-            // If Kong lacks the entity, no other writer's values need keeping. The entry stays.
-            if in_kong.is_some()
-                && let Some(rebased) = outcome.result
-                && let Some(entry) = entries_by_id.remove(&Some(id.to_string()))
-            {
+            let (Some(rebased), Some(entry)) =
+                (outcome.result, entries_by_id.remove(&Some(id.to_string())))
+            else {
+                continue;
+            };
+            if in_kong.is_some() {
                 *entry = ConfigSettings::of(&rebased, Some(schema)).write_into(entry);
                 entry.scope = rebased.scope;
+            } else if let Ok(config) = build_writable(
+                schema,
+                &entry.config.unpack(),
+                Some(&rebased.config.unpack()),
+            ) {
+                // No other writer's values need keeping. But the entry may leave a value to Kong
+                // that an earlier edit has set.
+                entry.config = config.into();
             }
         }
         conflicts

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::KongSnapshot;
 use super::answer::compare_usable;
@@ -25,6 +26,7 @@ use crate::entry::ConfigEntry;
 use crate::fit::carry_over;
 use crate::problem::EntryProblem;
 use crate::scope::{Scope, ScopeIndex, ScopeKind};
+use crate::sending::Translations;
 
 /// By the id of a configuration: the ids of the objects that it is limited to.
 pub type Parents = BTreeMap<String, Scope>;
@@ -71,6 +73,13 @@ pub struct ConfigSet {
     /// them again, the undo of its deletion conflicts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<DeletedConfig>,
+    /// For ids in `changed`: the values that kctl has read from Kong, and now puts back.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restored: BTreeMap<String, Vec<Value>>,
+    /// By id: the values that Kong has stored in another form than kctl sent. They outlast a
+    /// deletion, for its undo.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub translations: BTreeMap<String, Translations>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -95,6 +104,7 @@ impl ConfigSet {
             self.adopted.remove(&id);
             self.parents.remove(&id);
             self.unknown_fields.remove(&id);
+            self.translations.remove(&id);
         }
     }
 
@@ -106,6 +116,7 @@ impl ConfigSet {
     pub fn mark_applied(&mut self, was_refused: impl Fn(&str) -> bool) {
         self.owned = self.ids();
         self.changed.clear();
+        self.restored.clear();
         self.edits = None;
         self.earlier_edits.clear();
         self.created.retain(|id| was_refused(id));
@@ -151,8 +162,15 @@ impl ConfigSet {
     ) -> (ConfigComparison, BTreeMap<usize, EntryProblem>) {
         // Remove the values for which the running release has no field. Few entries have any.
         let mut fitted = BTreeMap::new();
+        let live = LiveConfigs::new(kong);
         for (position, mut entry) in self.entries.iter().cloned().enumerate() {
-            if entry.fit(&kong.schemas).is_some() {
+            let has_lost_values = entry.fit(&kong.schemas).is_some();
+            let is_pending = entry
+                .id
+                .as_ref()
+                .is_some_and(|id| self.changed.contains(id));
+            let has_old_names = !is_pending && live.assume_translated(&mut entry);
+            if has_lost_values || has_old_names {
                 fitted.insert(position, entry);
             }
         }

@@ -4,9 +4,11 @@
 //! functions, which the Admin API leaves out of a schema. So kctl infers the new name from, in this
 //! order: `deprecation.replaced_with` (since 3.9), the deprecation message, `translate_backwards`
 //! (3.6 to 3.8), and for the oldest names the tables below.
+//!
+//! A function may also change the value, as from seconds to milliseconds. kctl knows the functions
+//! of Kong's own plugins. For any other plugin, it sends the old name, and Kong translates it.
 
-use std::collections::BTreeMap;
-
+use kctl_protocol::name::is_bundled;
 use serde_json::{Map, Value, json};
 
 use super::{FieldKind, RecordSchema, SchemaField};
@@ -17,6 +19,10 @@ pub struct Alias {
     /// Type of the value under the old name.
     pub field: SchemaField,
     pub target: AliasTarget,
+    /// kctl does not know which values the target gets.
+    pub is_opaque: bool,
+    /// Kong ignores a deprecated name if its target has a value. Any other old name wins.
+    pub is_deprecated: bool,
 }
 
 /// Where the value of an old name belongs today.
@@ -56,18 +62,26 @@ const IGNORED_SUFFIXES: [&str; 4] = [
     "session_compressor",
 ];
 
+/// The plugins of Kong Enterprise that have old names.
+const ENTERPRISE_PLUGINS: [&str; 8] = [
+    "ai-rate-limiting-advanced",
+    "graphql-proxy-cache-advanced",
+    "graphql-rate-limiting-advanced",
+    "openid-connect",
+    "proxy-cache-advanced",
+    "rate-limiting-advanced",
+    "saml",
+    "service-protection",
+];
+
+pub(super) fn has_known_translations(plugin: &str) -> bool {
+    is_bundled(plugin) || ENTERPRISE_PLUGINS.contains(&plugin)
+}
+
 impl Alias {
-    /// Parses the shorthand field `name`. `fields` are the regular fields of the same record.
-    pub(super) fn parse(
-        name: &str,
-        definition: &Value,
-        fields: &BTreeMap<String, SchemaField>,
-    ) -> Self {
-        let record = RecordSchema {
-            fields: fields.clone(),
-            aliases: BTreeMap::new(),
-        };
-        let paths = find_new_paths(name, definition, &record);
+    /// Parses the shorthand field `name`. `record` has the regular fields beside it.
+    pub(super) fn parse(name: &str, definition: &Value, record: &RecordSchema) -> Self {
+        let paths = find_new_paths(name, definition, record);
         let target = if !paths.is_empty() {
             AliasTarget::At(paths)
         } else if IGNORED_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
@@ -78,6 +92,16 @@ impl Alias {
         Self {
             field: SchemaField::parse(definition),
             target,
+            is_opaque: false,
+            is_deprecated: definition.get("deprecation").is_some(),
+        }
+    }
+
+    /// The paths of the fields that replaced the old name, as far as they are known.
+    pub fn targets(&self) -> &[Vec<String>] {
+        match &self.target {
+            AliasTarget::At(paths) => paths,
+            AliasTarget::Ignored | AliasTarget::Unknown => &[],
         }
     }
 
@@ -179,18 +203,14 @@ fn find_paths_in_message(message: &str, record: &RecordSchema) -> Vec<Vec<String
 /// Finds the field of `record` that a word such as `config.redis.host` names. The record may be
 /// nested in `config`, so this tries `config.redis.host`, then `redis.host`, then `host`.
 fn find_field_path(word: &str, record: &RecordSchema) -> Option<Vec<String>> {
-    let mut path: Vec<String> = word
+    let path: Vec<String> = word
         .trim_matches('.')
         .split('.')
         .map(str::to_owned)
         .collect();
-    while !path.is_empty() {
-        if record.field_at(&path).is_some() {
-            return Some(path);
-        }
-        path.remove(0);
-    }
-    None
+    let mut endings = (0..path.len()).map(|start| &path[start..]);
+    let ending = endings.find(|ending| record.field_at(ending).is_some())?;
+    Some(ending.to_vec())
 }
 
 fn look_up_rename(name: &str) -> Option<Vec<String>> {

@@ -147,6 +147,13 @@ fn old_names_without_a_hint_are_looked_up_in_the_tables() {
 }
 
 #[test]
+fn a_confidential_field_is_secret() {
+    let config = json!({"type": "record", "fields": [
+        {"pin": {"type": "string", "classification": "confidential"}}]});
+    assert!(record(config).fields["pin"].is_secret());
+}
+
+#[test]
 fn a_secret_default_is_a_generated_value() {
     // `session` makes a new default at each start of Kong.
     let config = json!({"type": "record", "fields": [

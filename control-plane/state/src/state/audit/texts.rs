@@ -370,6 +370,11 @@ pub(super) fn describe_command(command: &Command) -> AuditDraft {
             group_node_subject(group, node),
             String::new(),
         ),
+        Command::AmendConfigs { group, .. } => AuditDraft::new(
+            "config.stored",
+            group_subject(group),
+            "Kong has generated or changed values".to_owned(),
+        ),
         Command::ConcludeConfigs { group, refused, .. } => {
             let without = if refused.is_empty() {
                 String::new()

@@ -284,6 +284,13 @@ pub enum Command {
         node: NodeId,
         replaces: Option<Grant>,
     },
+    /// Replaces the set of the newest revision by one with the values that Kong has stored for
+    /// it. The node answered the grant `answer`.
+    AmendConfigs {
+        group: GroupName,
+        answer: Grant,
+        set: Digest,
+    },
     /// Kong has the newest configurations, except those that it rejected. The node answered the
     /// grant `answer`.
     ConcludeConfigs {

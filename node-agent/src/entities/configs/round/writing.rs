@@ -4,22 +4,25 @@
 //! The node may write only while it has the leader's task. So it first asks the leader to confirm
 //! the task, and stops its requests to the Admin API when its lease lapses.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use futures_util::{StreamExt as _, stream};
 use kctl_kong_config::compare::{EntityChange, Row};
-use kctl_kong_config::exchange::KongSnapshot;
+use kctl_kong_config::exchange::ConfigSet;
 use kctl_kong_config::order::Write;
+use kctl_kong_config::sending::WriteResult;
 use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
-use kctl_protocol::spec::{Entity, Failure};
+use kctl_protocol::spec::Failure;
 use kctl_reconcile::config_task::must_confirm_task;
+use kctl_reconcile::gateway::Configurations;
 use parking_lot::Mutex;
 
 use super::diff::RoundDiff;
 use super::{ConfigWorker, RoundOutcome};
 use crate::entities::lease::UnbrokenLease;
+use crate::entities::writer::{self, Written};
 
 /// How many independent writes run at the same time. decK uses the same number.
 const CONCURRENT_WRITES: usize = 10;
@@ -31,8 +34,9 @@ impl ConfigWorker {
     /// Makes the writes unless a person has put the task on hold, and adds Kong's refusals to
     /// `diff`.
     pub(super) async fn write_changes(
-        &self,
+        &mut self,
         task: &ConfigTask,
+        set: &ConfigSet,
         writes: &[Write],
         diff: &mut RoundDiff,
     ) -> Result<RoundOutcome, Failure> {
@@ -55,7 +59,21 @@ impl ConfigWorker {
         let refused = match &diff.writes.file_edit {
             // If entities change, Kong has to load the file even if its text stays the same.
             Some(edit) => self.gateway.declare(edit, changes_entities).await?,
-            None => self.write_through_api(writes, diff, &lease).await?,
+            None => {
+                let writer = ApiWriter {
+                    gateway: &*self.gateway,
+                    set,
+                    diff,
+                    lease,
+                    results: Mutex::default(),
+                };
+                let refused = writer.write_all(writes).await;
+                // The results count even if a later write has failed.
+                let results = writer.results.into_inner();
+                self.results
+                    .add(results, set, task.revision, &diff.kong.schemas);
+                refused?
+            }
         };
         diff.writes.refused.extend(refused);
         Ok(if changes_entities {
@@ -64,32 +82,41 @@ impl ConfigWorker {
             RoundOutcome::WroteNothing
         })
     }
+}
 
-    async fn write_through_api(
-        &self,
-        writes: &[Write],
-        diff: &RoundDiff,
-        lease: &Mutex<UnbrokenLease<'_>>,
-    ) -> Result<Refusals, Failure> {
+/// Makes the writes of one round through the Admin API.
+struct ApiWriter<'a> {
+    gateway: &'a dyn Configurations,
+    set: &'a ConfigSet,
+    diff: &'a RoundDiff,
+    lease: Mutex<UnbrokenLease<'a>>,
+    /// By id.
+    results: Mutex<BTreeMap<String, WriteResult>>,
+}
+
+impl ApiWriter<'_> {
+    async fn write_all(&self, writes: &[Write]) -> Result<Refusals, Failure> {
+        let diff = self.diff;
         // Record what the data planes run before entities change, to tell later which ones are
         // behind.
         self.gateway.record_data_planes().await?;
         let mut refused = Refusals::new();
         // A row is an entity as the comparison has read it. Only the first write to an id is
         // checked against it, because after that the row is out of date by kctl's own doing.
-        let rows = diff.kong.rows.iter();
-        let mut unwritten_rows: HashMap<_, _> = rows.map(|row| (&row.id, row)).collect();
+        let rows: HashMap<_, _> = diff.kong.rows.iter().map(|row| (&row.id, row)).collect();
+        let mut written_ids = HashSet::new();
         for batch in split_into_batches(writes, &diff.writes.due) {
             let mut requests = Vec::new();
             for write in batch {
-                let compared_row = unwritten_rows.remove(&write.id);
+                let row = rows.get(&write.id).copied();
+                let is_first_write = written_ids.insert(&write.id);
                 requests.push(async move {
                     let change = &diff.writes.due[write.change];
-                    if let Some(row) = compared_row {
-                        self.ensure_unchanged(row, change, &diff.kong).await?;
+                    if is_first_write && let Some(row) = row {
+                        self.ensure_unchanged(row, change).await?;
                     }
-                    lease.lock().ensure_unbroken()?;
-                    self.write_entity(write, change).await
+                    self.lease.lock().ensure_unbroken()?;
+                    self.write_entity(write, change, row).await
                 });
             }
             let outcomes = stream::iter(requests).buffer_unordered(CONCURRENT_WRITES);
@@ -102,14 +129,9 @@ impl ConfigWorker {
 
     /// Reads the entity again, and fails if it differs from `row`. Kong has no compare-and-swap, so
     /// another tool's edit can still be lost, but only during one request.
-    async fn ensure_unchanged(
-        &self,
-        row: &Row,
-        change: &EntityChange,
-        kong: &KongSnapshot,
-    ) -> Result<(), Failure> {
+    async fn ensure_unchanged(&self, row: &Row, change: &EntityChange) -> Result<(), Failure> {
         let entity = self.gateway.read_entity(&row.id).await;
-        if entity.is_some_and(|entity| kong.has_row(row, &entity)) {
+        if entity.is_some_and(|entity| self.diff.kong.has_row(row, &entity)) {
             return Ok(());
         }
         let message = format!(
@@ -125,33 +147,32 @@ impl ConfigWorker {
         &self,
         write: &Write,
         change: &EntityChange,
+        row: Option<&Row>,
     ) -> Result<Refusals, Failure> {
-        let Some(body) = &write.body else {
+        let RoundDiff { writes, kong, .. } = self.diff;
+        let Some(entity) = writes.prepare(write, row, self.set, kong) else {
             self.gateway.delete_entity(&write.id).await?;
             tracing::info!(id = %write.id, "plugin configuration deleted");
             return Ok(Refusals::new());
         };
 
-        let body = body.to_value();
-        let entity = Entity {
-            id: body["id"].as_str().unwrap_or_default().to_owned(),
-            body: body.to_string(),
-            ..Entity::default()
-        };
-        match self.gateway.put_entity(&entity).await {
-            Ok(()) => {
+        let default_workspace = "";
+        let why = match writer::write(self.gateway, &entity, default_workspace).await {
+            Ok(Written::Stored(result)) => {
                 tracing::info!(id = %write.id, "plugin configuration written");
-                Ok(Refusals::new())
+                self.results
+                    .lock()
+                    .extend(result.map(|result| (write.id.clone(), result)));
+                return Ok(Refusals::new());
             }
-            Err(why) if why.code == Code::ENTITY_REFUSED => {
-                let subject = change.names.subject(&change.plugin);
-                let why =
-                    Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {}", why.message));
-                tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
-                Ok(Refusals::from([(write.id.clone(), why)]))
-            }
-            Err(transient) => Err(transient),
-        }
+            Ok(Written::Damaged(why)) => why,
+            Err(why) if why.code == Code::ENTITY_REFUSED => why,
+            Err(transient) => return Err(transient),
+        };
+        let subject = change.names.subject(&change.plugin);
+        let why = Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {}", why.message));
+        tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
+        Ok(Refusals::from([(write.id.clone(), why)]))
     }
 }
 

@@ -5,7 +5,7 @@
 //! A change is one difference between the two, and an edit is its stored form, which an undo can
 //! invert. `****` in an entry stands for the secret that Kong has.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde_json::Value;
 
@@ -18,9 +18,9 @@ use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
 /// An entry cannot describe some fields of an entity, such as Kong Enterprise's `condition`. The
-/// set keeps these [`unknown_fields`] after a deletion, so that an undo can restore them. If it has
-/// them for more deleted entities than this, the next deletion drops those of all deleted ones.
-const MAX_LEFTOVER_UNKNOWN_FIELDS: usize = 1_000;
+/// set keeps these [`unknown_fields`] and Kong's translations after a deletion, for its undo. If it
+/// has them for more deleted entities than this, the next deletion drops those of all deleted ones.
+const MAX_LEFTOVERS: usize = 1_000;
 /// Limits the history in [`ConfigSet::deleted`], because every revision stores it.
 const MAX_DELETION_HISTORY: usize = 200;
 
@@ -44,7 +44,8 @@ impl Question {
             ..self.stored.clone()
         };
         if changes.iter().any(|change| change.action == Action::Delete) {
-            set.trim_leftover_unknown_fields();
+            trim_leftovers(&mut set.unknown_fields, &set.owned);
+            trim_leftovers(&mut set.translations, &set.owned);
         }
         set.extend_deletion_history(changes);
         set.record_changes(changes, live);
@@ -115,6 +116,35 @@ impl ConfigSet {
         }
     }
 
+    /// Records which values of `changes` came from Kong. All do if the request `restores`. A
+    /// creation may also repeat the values of an entry in `stored`, or of an entity that it replaces.
+    pub(super) fn record_restored(
+        &mut self,
+        changes: &[EntityChange],
+        restores: bool,
+        stored: &Self,
+        live: &LiveConfigs<'_>,
+    ) {
+        let entries = stored.index_by_id();
+        for change in changes.iter().filter(|change| change.body.is_some()) {
+            let mut values = Vec::new();
+            if restores {
+                values.extend(change.fields.iter().map(|field| field.new.clone()));
+            } else if change.action == Action::Create {
+                let entry = entries.get(change.id.as_str());
+                values.extend(entry.map(|entry| entry.config.to_value()));
+                let replaced = live.by_scope(&change.plugin, &change.scope);
+                values.extend(replaced.map(|row| row.config().into()));
+            }
+            if !values.is_empty() {
+                self.restored
+                    .entry(change.id.clone())
+                    .or_default()
+                    .append(&mut values);
+            }
+        }
+    }
+
     /// Keeps the agent that writes this set from taking an entity in `kong` for another tool's.
     ///
     /// The set was planned as if all earlier revisions were written. But `kong` may still have an
@@ -166,16 +196,6 @@ impl ConfigSet {
         self.deleted.drain(..excess);
     }
 
-    /// Drops the unknown fields of deleted entities, whose ids have left `owned`, if there are too
-    /// many.
-    fn trim_leftover_unknown_fields(&mut self) {
-        let ids = self.unknown_fields.keys();
-        let leftover_count = ids.filter(|id| !self.owned.contains(*id)).count();
-        if leftover_count > MAX_LEFTOVER_UNKNOWN_FIELDS {
-            self.unknown_fields.retain(|id, _| self.owned.contains(id));
-        }
-    }
-
     fn record_unknown_fields(&mut self, id: &str, entity: &PackedJson) {
         let fields = unknown_fields::select(&entity.unpack());
         if fields.is_empty() {
@@ -195,6 +215,13 @@ impl ConfigSet {
         {
             self.adopted.insert(id.to_owned(), original);
         }
+    }
+}
+
+/// Drops what belongs to deleted entities, whose ids have left `owned`, if there are too many.
+fn trim_leftovers<T>(by_id: &mut BTreeMap<String, T>, owned: &BTreeSet<String>) {
+    if by_id.keys().filter(|id| !owned.contains(*id)).count() > MAX_LEFTOVERS {
+        by_id.retain(|id, _| owned.contains(id));
     }
 }
 

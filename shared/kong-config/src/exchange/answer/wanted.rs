@@ -112,7 +112,8 @@ impl Question {
         expansion: &mut Expansion,
     ) {
         for edit in &mut revert.edits {
-            live.follow_renames(edit);
+            live.align(edit);
+            self.stored.follow_translations(edit, live);
         }
         let edits_by_id = group_by_id(&revert.edits);
         let edited_ids: BTreeSet<_> = edits_by_id.keys().copied().collect();

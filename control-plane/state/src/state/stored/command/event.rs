@@ -132,6 +132,9 @@ pub enum Event {
         group: GroupName,
         node: NodeId,
     },
+    ConfigsAmended {
+        group: GroupName,
+    },
     ConfigsApplied {
         group: GroupName,
         revision: u32,

@@ -43,6 +43,10 @@ impl LeaderExchange for FakeLeader {
         Ok(())
     }
 
+    async fn amend_set(&self, _: &ConfigTask, _: &ConfigSet) -> Result<(), Failure> {
+        unreachable!("Kong stores nothing")
+    }
+
     async fn fetch_question(&self, _: u64) -> Result<Question, Failure> {
         unreachable!("the rounds ask no questions")
     }

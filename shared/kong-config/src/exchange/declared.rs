@@ -1,0 +1,85 @@
+//! Gives the rows of a Kong without a database the values of the declarative file that it runs.
+//!
+//! A plugin's schema may change values at each load, for example by hashing a pin. Writing Kong's
+//! value into the file would hash it twice. So kctl compares, edits and undoes the file's values.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+
+use super::KongSnapshot;
+use super::pending::LiveConfigs;
+use crate::canonical::{build_writable, minimize};
+use crate::compare::diff;
+use crate::declarative::DeclaredEntities;
+use crate::secret::Secrets;
+use crate::sending::list_missing;
+use crate::{ConfigEntry, PackedJson};
+
+/// The plugin configurations of a declarative file.
+#[derive(Debug)]
+pub struct DeclaredConfigs(Vec<ConfigEntry>);
+
+impl DeclaredConfigs {
+    pub fn of_file(root: &Value) -> Self {
+        let entities = DeclaredEntities::new(root);
+        let entries = entities.plugins().filter_map(|row| {
+            let config = row.fields.get("config").and_then(Value::as_object);
+            Some(ConfigEntry {
+                id: row.id.clone(),
+                config: config.cloned().unwrap_or_default().into(),
+                ..ConfigEntry::new(row.name()?.to_owned(), entities.scope(row))
+            })
+        });
+        Self(entries.collect())
+    }
+
+    /// Each `config`, by the id of its row in `kong`.
+    fn index_by_row(&self, kong: &KongSnapshot) -> BTreeMap<String, &PackedJson> {
+        let live = LiveConfigs::new(kong);
+        let pairs = self.0.iter().filter_map(|entry| {
+            let by_id = entry.id.as_deref().and_then(|id| live.by_id(id));
+            let row = by_id.or_else(|| live.by_scope(&entry.name, &entry.scope))?;
+            Some((row.id.clone(), &entry.config))
+        });
+        pairs.collect()
+    }
+}
+
+impl KongSnapshot {
+    /// Replaces the values of the rows by those of the file that Kong has loaded.
+    pub fn use_declared(&mut self, file: &DeclaredConfigs) {
+        let declared = file.index_by_row(self);
+        for row in &mut self.rows {
+            let schema = self.schemas.get_mut(&row.plugin);
+            let (Some(schema), Some(declared)) = (schema, declared.get(&row.id)) else {
+                continue;
+            };
+            let stored = row.config();
+            let declared = minimize(schema, &declared.unpack());
+            if declared == stored {
+                continue;
+            }
+            schema.secrets.extend(list_hidden_texts(&declared, &stored));
+
+            let Ok(config) = build_writable(schema, &declared, Some(&stored)) else {
+                continue;
+            };
+            row.declared = (config != declared).then(|| declared.into());
+            let mut fields = row.fields.unpack();
+            fields.insert("config".to_owned(), config.into());
+            row.fields = fields.into();
+        }
+    }
+}
+
+/// The paths of the texts that the Admin API does not show. They are secret, like a pin.
+fn list_hidden_texts(declared: &Map<String, Value>, stored: &Map<String, Value>) -> Vec<String> {
+    let declared = Value::Object(declared.clone());
+    let mut changes = diff(&declared, &stored.clone().into(), &Secrets::NONE);
+    changes.retain(|change| list_missing(&change.old, &change.new).any(Value::is_string));
+    let paths = changes
+        .iter()
+        .map(|change| format!("config.{}", change.path));
+    paths.collect()
+}

@@ -41,6 +41,7 @@ pub mod release;
 pub mod removal_preview;
 mod remove;
 pub mod request;
+pub mod restore;
 pub mod revision;
 pub mod token;
 mod undo;

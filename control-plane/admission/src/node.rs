@@ -1,5 +1,7 @@
 //! Validates the requests that approve, hold or decommission nodes.
 
+use std::collections::BTreeSet;
+
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
@@ -18,7 +20,7 @@ pub fn select_rejected_agents(
 ) -> Result<Vec<(NodeId, RejectedAgent)>, Fault> {
     let named = parse_nodes(&request.nodes)?;
     let has_both = request.all_nodes && !named.is_empty();
-    let has_neither = !request.all_nodes && named.is_empty();
+    let has_neither = !request.all_nodes && named.is_empty() && request.tokens.is_empty();
     if has_both || has_neither {
         let message = "name nodes or use --all-nodes, not both";
         return Err(Fault::new(Code::TARGET_REQUIRED, message)
@@ -107,6 +109,9 @@ pub fn parse_hold(what: &str) -> Result<NodeChange, Fault> {
     }
 }
 
+/// Leaves out repetitions, because each node costs an entry of the log.
 fn parse_nodes(names: &[String]) -> Result<Vec<NodeId>, Fault> {
-    names.iter().map(|name| request::parse_node(name)).collect()
+    let mut seen = BTreeSet::new();
+    let distinct = names.iter().filter(|name| seen.insert(*name));
+    distinct.map(|name| request::parse_node(name)).collect()
 }

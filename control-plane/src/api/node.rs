@@ -1,13 +1,15 @@
 //! The gRPC service for nodes. Besides reads, it has these changes:
 //!
-//! - `Approve` accepts an agent that the leader has rejected.
+//! - `Approve` accepts an agent that the leader has rejected, or a token from a backup.
 //! - `Hold` stops or allows changes on a node, and `Decommission` removes it from the cluster.
 //! - `Reconcile` lets an agent try again to reach its desired state.
 //! - `Collect` uploads a plugin that was installed on a node without this cluster. It is the first
 //!   step of `kctl node adopt`, which puts that plugin under kctl's management.
 
 mod collect;
+mod restore;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kctl_admission::node::{
@@ -18,12 +20,14 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::proto::v1;
 use kctl_protocol::proto::v1::node_service_server::NodeService;
+use kctl_rollout::fleet::RejectReason;
 use kctl_state::state::Command;
+use kctl_state::state::access::{AccessChange, Role};
 use kctl_state::state::maintenance::{NodeChange, unknown_node};
 use tonic::{Request, Response, Status};
 
 use super::LocalMember;
-use crate::access::{caller, ensure_own_node};
+use crate::access::{caller, ensure_own_node, ensure_role};
 
 pub struct NodeApi {
     pub member: Arc<LocalMember>,
@@ -33,6 +37,31 @@ impl NodeApi {
     fn parse_nodes(&self, names: &[String]) -> Result<Vec<NodeId>, Fault> {
         self.member
             .with_state(|state| parse_registered_nodes(state, names))
+    }
+
+    async fn approve_tokens(
+        &self,
+        request: &v1::ApproveRequest,
+        reason: &str,
+    ) -> Result<(), Fault> {
+        if request.tokens.is_empty() {
+            return Ok(());
+        }
+        ensure_role(Role::Admin, "approving a token")?;
+        let approve = |id: &String| Command::ChangeAccess {
+            change: Box::new(AccessChange::ApproveToken { id: id.clone() }),
+            reason: reason.to_owned(),
+        };
+        let commands = Vec::from_iter(
+            BTreeSet::from_iter(&request.tokens)
+                .into_iter()
+                .map(approve),
+        );
+        // The dry run keeps a request with a mistyped id from approving the others.
+        self.member.dry_run(commands.clone(), |_| ()).await?;
+        self.member
+            .propose_or_dry_run(commands, request.dry_run, |_| ())
+            .await
     }
 
     async fn change_nodes(
@@ -108,7 +137,12 @@ impl NodeService for NodeApi {
             .iter()
             .map(|(node, _)| node.to_string())
             .collect();
+        self.approve_tokens(&request, &reason).await?;
+        let mut moving = Vec::new();
         for (node, agent) in rejected_agents {
+            if agent.why == RejectReason::Epoch {
+                moving.push(node.clone());
+            }
             let connected = self.member.inventory.is_connected(&node);
             let command = self.member.with_state(|state| {
                 agent.into_approval(state, node.clone(), connected, reason.clone())
@@ -120,7 +154,15 @@ impl NodeService for NodeApi {
                 self.member.inventory.clear_rejection(&node);
             }
         }
-        Ok(Response::new(v1::ApproveResponse { nodes }))
+        let mut response = v1::ApproveResponse {
+            nodes,
+            tokens: request.tokens,
+            ..Default::default()
+        };
+        if !request.dry_run {
+            restore::follow_nodes(&self.member, &moving, &mut response).await;
+        }
+        Ok(Response::new(response))
     }
 
     async fn hold(

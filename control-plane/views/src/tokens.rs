@@ -24,6 +24,8 @@ pub fn token_view(id: &str, token: &TokenRecord, now: Timestamp) -> v1::TokenVie
         "expired"
     } else if uses != USES_NOT_COUNTED && used >= uses {
         "used"
+    } else if token.restored {
+        "restored"
     } else {
         "valid"
     };

@@ -32,7 +32,8 @@ pub enum NodeCommand {
     Adopt(AdoptArgs),
     /// Accept nodes that were rejected after a restore, reinstall or decommission.
     ///
-    /// Nothing on the nodes changes.
+    /// Nothing on the nodes changes. A restored cluster takes over the releases that its approved
+    /// nodes run. It also rejects the backup's tokens until an administrator names them here.
     Approve(ApproveArgs),
     /// Change nothing on these nodes until `unhold`.
     Hold(NodesArgs),
@@ -94,7 +95,7 @@ pub struct DecommissionArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct ApproveArgs {
-    /// Names of the nodes.
+    /// Names of the nodes, or token/ID for a token from the backup.
     #[arg(takes_name = NameKind::Node)]
     pub nodes: Vec<String>,
     /// All rejected nodes.

@@ -47,20 +47,22 @@ impl Packages {
         names
             .into_iter()
             .map(|plugin| match record.proven.listed.get(&plugin) {
-                Some(release) => self.describe_own_plugin(plugin, release, kong),
+                Some(release) => {
+                    let is_loaded = kong.has_loaded(plugin.as_str());
+                    self.describe_own_plugin(plugin, release, is_loaded)
+                }
                 None => describe_foreign_plugin(plugin, kong, &mut cache),
             })
             .collect()
     }
 
     /// Describes a plugin that kctl itself has installed, from its release in the ledger.
-    fn describe_own_plugin(
+    pub fn describe_own_plugin(
         &self,
         plugin: PluginName,
         release: &ReleaseRef,
-        kong: &KongObservation,
+        is_loaded: bool,
     ) -> FoundPlugin {
-        let is_loaded = kong.has_loaded(plugin.as_str());
         let dir = self.placed_dir(&plugin, &release.placement());
         // The status shows the version that Kong runs, so it is empty for a plugin that is not
         // loaded.

@@ -42,15 +42,28 @@ impl AgentSession {
         });
     }
 
-    /// Finds the discovered plugin, if it still has the digest that the leader asks for.
+    /// Finds the plugin, if it still has the digest that the leader asks for. It is a discovered
+    /// one, or a release that the node got after the cluster's backup.
     fn find_requested_plugin(&self, request: &pb::Collect) -> Option<FoundPlugin> {
         let status = self.status.borrow();
-        let found = status
-            .found
-            .iter()
-            .find(|found| found.plugin.as_str() == request.plugin)?;
+        let plugin = request.plugin.parse().ok()?;
+        let is_loaded = true;
+        let found = match status
+            .plugins
+            .get(&plugin)
+            .and_then(|report| report.loaded.as_ref())
+        {
+            Some(release) => self
+                .packages
+                .describe_own_plugin(plugin, release, is_loaded),
+            None => status
+                .found
+                .iter()
+                .find(|found| found.plugin == plugin)?
+                .clone(),
+        };
         let is_unchanged = found.digest?.to_string() == request.digest;
-        is_unchanged.then(|| found.clone())
+        is_unchanged.then_some(found)
     }
 }
 

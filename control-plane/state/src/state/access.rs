@@ -42,7 +42,7 @@ impl AccessState {
     /// Finds the token with this id and this hash of its secret, if it is valid at `now`.
     ///
     /// # Errors
-    /// `TOKEN_UNKNOWN`, `TOKEN_REVOKED`, `TOKEN_EXPIRED`.
+    /// `TOKEN_UNKNOWN`, `TOKEN_REVOKED`, `TOKEN_EXPIRED`, `TOKEN_RESTORED`.
     pub fn find(&self, id: &str, hash: &Digest, now: Timestamp) -> Result<&TokenRecord, Fault> {
         let Some(token) = self.tokens.get(id).filter(|token| token.hash == *hash) else {
             return Err(Fault::new(
@@ -51,18 +51,11 @@ impl AccessState {
             )
             .hint("check the address, or ask an administrator for: kctl auth token create"));
         };
-        if token.revoked {
-            return Err(
-                Fault::new(Code::TOKEN_REVOKED, format!("the token {id} was revoked"))
-                    .hint("ask an administrator for: kctl auth token create"),
-            );
-        }
-        if token.expires_at <= now {
-            return Err(Fault::new(
-                Code::TOKEN_EXPIRED,
-                format!("the token {id} expired at {}", token.expires_at),
-            )
-            .hint("ask an administrator for a new one"));
+        token.ensure_not_ended(id, now)?;
+        if token.restored {
+            let message = format!("the token {id} comes from a backup, and is not approved yet");
+            let hint = format!("ask an administrator for: kctl node approve token/{id}");
+            return Err(Fault::new(Code::TOKEN_RESTORED, message).hint(hint));
         }
         Ok(token)
     }
@@ -89,6 +82,23 @@ impl AccessState {
 }
 
 impl TokenRecord {
+    fn ensure_not_ended(&self, id: &str, now: Timestamp) -> Result<(), Fault> {
+        if self.revoked {
+            return Err(
+                Fault::new(Code::TOKEN_REVOKED, format!("the token {id} was revoked"))
+                    .hint("ask an administrator for: kctl auth token create"),
+            );
+        }
+        if self.expires_at <= now {
+            return Err(Fault::new(
+                Code::TOKEN_EXPIRED,
+                format!("the token {id} expired at {}", self.expires_at),
+            )
+            .hint("ask an administrator for a new one"));
+        }
+        Ok(())
+    }
+
     /// Checks that the token would let another node join `group`.
     ///
     /// # Errors

@@ -22,6 +22,8 @@ use super::{grouping, interning, maintenance, step_nodes};
 pub(super) use ending::{end, finish, forget_details};
 
 /// Starts an operation. `reloaded_with` are the plugins that change in the same reload.
+///
+/// An operation without steps records what the nodes did after a backup, and ends at once.
 pub(super) fn start(
     state: &mut ClusterState,
     at: LogStamp,
@@ -56,9 +58,16 @@ pub(super) fn start(
     if is_start_visible_in_specs(state, &operation) {
         state.mark_specs_changed(at);
     }
+    let has_steps = !operation.steps.is_empty();
     state.operations.insert(id.clone(), operation);
     maintenance::drop_non_staying_nodes(state, &id);
-    Ok(vec![Event::OperationStarted { operation: id }])
+    let mut events = vec![Event::OperationStarted {
+        operation: id.clone(),
+    }];
+    if !has_steps {
+        events.extend(end(state, at, &id, Phase::Succeeded));
+    }
+    Ok(events)
 }
 
 /// A [`Churn`] records the nodes that come and go during the operation. Only a group with ephemeral
@@ -117,6 +126,10 @@ fn lock_plugin(state: &mut ClusterState, at: LogStamp, operation: &Operation) {
             pinned: None,
         });
     plugin.operation = Some(operation.id.clone());
+    if operation.steps.is_empty() {
+        // The nodes could get another version only because the backup's pin was lifted.
+        plugin.pinned.take_if(|pinned| *pinned != operation.version);
+    }
 }
 
 /// Whether the mere start of the operation may change a spec, before any node is dispatched.

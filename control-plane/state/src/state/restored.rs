@@ -3,11 +3,13 @@
 //! The new cluster has another epoch, the number that identifies a cluster. So an agent follows it
 //! only after `kctl node approve`, which names the former epoch in the node's spec. If a node's
 //! plugins differ from the restored state, its agent keeps them until there is a new decision.
+//! Tokens need an approval too.
 
 use std::collections::BTreeMap;
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::name::{GroupName, PluginName};
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::Failure;
 
@@ -19,6 +21,16 @@ use super::operation::Phase;
 use super::{changes, lifecycle};
 
 const REASON: &str = "the cluster was restored from a backup";
+
+impl ClusterState {
+    /// Whether the cluster was restored, and knows of the plugin only what the backup said.
+    pub fn is_plugin_from_backup(&self, group: &GroupName, plugin: &PluginName) -> bool {
+        let group = self.groups.get(group);
+        let newest = group.and_then(|group| group.history.get(plugin)?.last());
+        self.restored_clock
+            .is_some_and(|clock| newest.is_none_or(|revision| revision.at <= clock))
+    }
+}
 
 /// Sets the new epoch and members, and aborts all running operations: the nodes have moved on since
 /// the backup, so its old decisions must not be carried out. Returns the aborted operations.
@@ -64,6 +76,11 @@ pub fn restore_from_backup(
     state.mark_specs_changed(at);
     // Approvals for nodes to move were given for the former epoch.
     state.approved.clear();
+    state.restored_clock = Some(state.clock);
+    // The leader then finds no administrator's token that is valid, and creates one.
+    for token in state.access.tokens.values_mut() {
+        token.restored = true;
+    }
 
     // Kong's configurations may be newer than the backup. Until a person decides, agents only
     // compare them.

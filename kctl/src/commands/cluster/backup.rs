@@ -166,7 +166,8 @@ pub fn restore(printer: &Printer, args: &RestoreArgs) -> CommandOutcome {
             ));
         }
         out.push_str(
-            "  start the member, then approve the agents: kctl node approve --all-nodes\n",
+            "  start the member, then approve the agents: kctl node approve --all-nodes\n  \
+             tokens need an approval too; to log in, use admin-token in the leader's data directory\n",
         );
         out
     })

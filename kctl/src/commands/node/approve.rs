@@ -1,5 +1,5 @@
-//! `kctl node approve`: accepts nodes that the cluster rejects, for example after it was restored
-//! from a backup.
+//! `kctl node approve`: accepts nodes and tokens that the cluster rejects, for example after it was
+//! restored from a backup.
 
 use kctl_client::client::NodeApi;
 use kctl_client::{CliError, CommandContext, CommandOutcome};
@@ -9,19 +9,26 @@ use kctl_protocol::proto::v1::ApproveRequest;
 
 use crate::cli::ApproveArgs;
 
+/// As in the output of `kctl auth token list -o name`. No name of a node has a slash.
+const TOKEN_PREFIX: &str = "token/";
+
 pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> CommandOutcome {
-    let has_names = !args.nodes.is_empty();
-    let has_both_or_neither = has_names == args.all_nodes;
-    if has_both_or_neither {
+    let mut nodes = args.nodes;
+    let tokens = nodes.extract_if(.., |name| name.starts_with(TOKEN_PREFIX));
+    let tokens = Vec::from_iter(tokens.map(|name| name.trim_prefix(TOKEN_PREFIX).to_owned()));
+    let has_both = args.all_nodes && !nodes.is_empty();
+    let has_nothing = !args.all_nodes && nodes.is_empty() && tokens.is_empty();
+    if has_both || has_nothing {
         let fault = Fault::new(Code::TARGET_REQUIRED, "no nodes to approve were named")
             .hint("kctl node approve NODE, or --all-nodes");
         return Err(CliError::Usage(fault));
     }
     let request = ApproveRequest {
-        nodes: args.nodes,
+        nodes,
         all_nodes: args.all_nodes,
         reason: args.reason.text,
         dry_run: args.dry_run,
+        tokens,
     };
     let response = ctx.client.unary(NodeApi::approve, request).await?;
     let result = if args.dry_run {
@@ -29,12 +36,17 @@ pub(crate) async fn run(ctx: &CommandContext, args: ApproveArgs) -> CommandOutco
     } else {
         "is accepted by this cluster"
     };
-    ctx.printer
-        .print_value(&response, "nodes", || match response.nodes.as_slice() {
-            [] => "✔ no node waits for approval\n".into(),
-            nodes => nodes
-                .iter()
-                .map(|node| format!("✔ {node} {result}; nothing on the node changes\n"))
-                .collect(),
-        })
+    let mut text = String::new();
+    for node in &response.nodes {
+        text += &format!("✔ {node} {result}; nothing on the node changes\n");
+    }
+    for id in &response.tokens {
+        text += &format!("✔ {TOKEN_PREFIX}{id} {result}\n");
+    }
+    if text.is_empty() {
+        text += "✔ no node waits for approval\n";
+    }
+    text.extend(response.followed.iter().map(|line| format!("✔ {line}\n")));
+    text.extend(response.warnings.iter().map(|line| format!("▲ {line}\n")));
+    ctx.printer.print_value(&response, "nodes", || text)
 }

@@ -5,13 +5,15 @@
 
 use std::path::{Path, PathBuf};
 
+use kctl_net::tls::Token;
 use kctl_tests::cluster::{Cluster, KctlOutput};
 use kctl_tests::container::Pod;
-use kctl_tests::daemon::{Daemon, MemberFile};
+use kctl_tests::daemon::{Daemon, MemberFile, Workstation};
 use kctl_tests::extra_nodes::agent_config;
-use kctl_tests::kong_nodes::{restart_with_settings, stop_kong};
+use kctl_tests::kong_nodes::{restart_with_settings, stop_kong, str_field};
 use kctl_tests::output::assert_contains;
 use kctl_tests::process::{kill, stop};
+use kctl_tests::web::read_admin_token;
 use kctl_tests::{exit_code, plugins, until};
 use serde_json::Value;
 
@@ -248,25 +250,26 @@ fn other_member_id(cluster: &Cluster, excluded_ids: &[u64]) -> u64 {
 }
 
 #[test]
-fn restoring_an_older_backup_does_not_change_the_nodes() {
+fn a_restored_cluster_follows_its_approved_nodes_and_changes_none() {
     let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
     let root = cluster.temp();
     let write_release = |name: &str, version: &str| plugins::working(root, name, version);
     cluster.install(&write_release("kept", "1.0.0")).ok();
     cluster.install(&write_release("moved", "1.0.0")).ok();
+    cluster.kctl(&["plugin", "pin", "moved"]).ok();
     let backup_file = root.join("backup.tar");
     take_backup(&cluster, &backup_file);
 
     // After the backup, one plugin is added, one upgraded and one removed.
     cluster.install(&write_release("later", "1.0.0")).ok();
+    cluster.kctl(&["plugin", "unpin", "moved"]).ok();
     cluster.install(&write_release("moved", "2.0.0")).ok();
     cluster.remove("kept").ok();
     let before = snapshot_nodes(&cluster);
 
     // The restored cluster has a new epoch, the number that tells it from the original. So the
     // nodes follow it only after an approval.
-    let config = kill_member_and_restore(&cluster, &backup_file);
-    let _restored_member = Daemon::member(&config);
+    let _restored_member = restore_with_own_token(&cluster, &backup_file);
     wait_until_nodes_are_rejected(&cluster);
     assert_eq!(snapshot_nodes(&cluster), before);
     approve_nodes(&cluster);
@@ -277,24 +280,112 @@ fn restoring_an_older_backup_does_not_change_the_nodes() {
     );
     assert_restore_is_audited(&cluster);
 
-    // A person repeats the changes that the backup lacks. The nodes have them already, so they only
-    // delete what they fetched of the older release, and no Kong reloads.
-    cluster.kctl(&["node", "adopt", "kong-1", "later"]).ok();
-    cluster.install(&root.join("moved-2.0.0")).ok();
-    until("the nodes to look as before", || {
-        (snapshot_nodes(&cluster) == before).then_some(())
-    });
+    let pod = Pod::new(&cluster, "pod");
+    let mut container = pod.start(&cluster);
+    for (name, version) in [
+        ("moved", Some("2.0.0")),
+        ("later", Some("1.0.0")),
+        ("kept", None),
+    ] {
+        assert_eq!(cluster.loaded_version(&pod.node, name).as_deref(), version);
+    }
+    container.stop("TERM");
+    assert_eq!(snapshot_nodes(&cluster), before);
 
-    cluster.remove("kept").ok();
-    assert_eq!(
-        cluster.loaded_versions("later"),
-        vec![Some("1.0.0".to_owned()); 2]
-    );
+    // What the cluster has taken over is in its history.
+    cluster.undo_release("moved", &[]).ok();
     assert_eq!(
         cluster.loaded_versions("moved"),
-        vec![Some("2.0.0".to_owned()); 2]
+        vec![Some("1.0.0".to_owned()); 2]
     );
-    assert_eq!(cluster.loaded_versions("kept"), vec![None; 2]);
+}
+
+#[test]
+fn a_node_that_is_approved_late_does_not_replace_a_newer_decision() {
+    let cluster = Cluster::start_with(1, 2, &["--no-restart"]);
+    let write_release = |version| plugins::working(cluster.temp(), "moved", version);
+    let backup = cluster.temp().join("backup.tar");
+    cluster
+        .kctl(&["cluster", "backup", backup.to_str().unwrap()])
+        .ok();
+    cluster.install(&write_release("1.0.0")).ok();
+    let _member = restore_with_own_token(&cluster, &backup);
+    wait_until_nodes_are_rejected(&cluster);
+
+    let output = cluster.kctl(&["node", "approve", "kong-1"]).ok();
+    assert_contains(&output, "group default has moved 1.0.0");
+    cluster
+        .kctl(&[
+            "node",
+            "decommission",
+            "kong-2",
+            "--attest",
+            "--yes",
+            "-m",
+            "lost",
+        ])
+        .ok();
+    cluster.remove("moved").ok();
+    cluster
+        .kctl(&["node", "decommission", "kong-1", "--yes"])
+        .ok();
+
+    // The first approval is for the restore, and the second for the decommission.
+    until("the node to return", || {
+        cluster.kctl(&["node", "approve", "kong-2"]);
+        let status = get_node(&cluster, "kong-2")?;
+        (status["found"][0]["name"] == "moved").then_some(())
+    });
+    cluster.kctl(&["node", "approve", "--all-nodes"]).ok();
+    assert_eq!(cluster.json(&["plugin", "list"]), serde_json::json!([]));
+}
+
+#[test]
+fn a_restored_token_acts_only_after_an_administrator_has_approved_it() {
+    let cluster = Cluster::start_with(1, 1, &["--no-restart"]);
+    let create = || cluster.json(&["auth", "token", "create", "--role", "operator"]);
+    let [kept, leaked, revoked] = [create(), create(), create()];
+    let name_of = |token: &Value| format!("token/{}", str_field(token, "id"));
+    let run_as = |token: &Value, args: &[&str]| -> KctlOutput {
+        let mut kctl = cluster.command(args);
+        kctl.env("KCTL_TOKEN", str_field(token, "token"));
+        kctl.output().unwrap().into()
+    };
+    let pod = Pod::new(&cluster, "pod");
+    cluster
+        .kctl(&["auth", "token", "revoke", &name_of(&revoked)])
+        .ok();
+    let backup = cluster.temp().join("backup.tar");
+    cluster
+        .kctl(&["cluster", "backup", backup.to_str().unwrap()])
+        .ok();
+    cluster
+        .kctl(&["auth", "token", "revoke", &name_of(&leaked)])
+        .ok();
+
+    let (_member, admin) = restore_and_log_in(&cluster, &backup);
+    cluster.kctl(&["status"]).fails_with("TOKEN_RESTORED");
+    run_as(&kept, &["node", "list"]).fails_with(&format!("kctl node approve {}", name_of(&kept)));
+    assert_contains(&admin.kctl(&["auth", "token", "list"]).ok(), "restored");
+    let container = pod.spawn(pod.supervised_command(&[pod.kong(), "start"]));
+    until("the join token to be rejected", || {
+        container
+            .read_log()
+            .contains("TOKEN_RESTORED")
+            .then_some(())
+    });
+
+    admin
+        .kctl(&["node", "approve", &name_of(&leaked), &name_of(&revoked)])
+        .fails_with("TOKEN_REVOKED");
+    admin
+        .kctl(&["node", "approve", &name_of(&leaked), "--dry-run"])
+        .ok();
+    admin.kctl(&["node", "approve", &name_of(&kept)]).ok();
+    run_as(&kept, &["node", "approve", "--all-nodes"]).ok();
+    run_as(&kept, &["node", "approve", &name_of(&leaked)]).fails_with("ROLE_TOO_LOW");
+    run_as(&leaked, &["node", "list"]).fails_with("TOKEN_RESTORED");
+    assert_contains(&admin.kctl(&["audit"]).ok(), "token.approve");
 }
 
 #[test]
@@ -306,17 +397,24 @@ fn after_a_restore_kong_starts_as_it_was_until_a_person_installs_the_backups_rel
     cluster
         .kctl(&["cluster", "backup", backup.to_str().unwrap()])
         .ok();
-    cluster.install(&write_release("2.0.0")).ok();
-    let _member = Daemon::member(&kill_member_and_restore(&cluster, &backup));
+    // The cluster is lost in the middle of an upgrade, so its nodes differ.
+    let flags = ["--waves", "1,100%", "--pause-after", "1", "--detach"];
+    cluster.install_with(&write_release("2.0.0"), &flags).ok();
+    until("the first wave to end", || {
+        (cluster.newest_operation()["phase"] == "Paused").then_some(())
+    });
+    let versions = cluster.loaded_versions("moved");
+    assert_eq!(versions, ["2.0.0", "1.0.0"].map(|v| Some(v.to_owned())));
+
+    let _member = restore_with_own_token(&cluster, &backup);
     wait_until_nodes_are_rejected(&cluster);
-    cluster.kctl(&["node", "approve", "--all-nodes"]).ok();
+    let output = cluster.kctl(&["node", "approve", "--all-nodes"]).ok();
+    assert_contains(&output, "the nodes kong-1 and kong-2 differ");
     let wait_until_held = || {
-        for node in cluster.nodes() {
-            until("the node to hold its release", || {
-                let status = get_node(&cluster, &node.id)?;
-                (status["state"] == "Live" && status["plugins"][0]["state"] == "held").then_some(())
-            });
-        }
+        until("the node to hold its release", || {
+            let status = get_node(&cluster, "kong-1")?;
+            (status["state"] == "Live" && status["plugins"][0]["state"] == "held").then_some(())
+        });
     };
     wait_until_held();
     let status = cluster.kctl(&["status"]).stdout;
@@ -349,10 +447,7 @@ fn after_a_restore_kong_starts_as_it_was_until_a_person_installs_the_backups_rel
     restart_with_settings(node, &[]);
     let _agent = Daemon::agent(&config);
     wait_until_held();
-    assert_eq!(
-        cluster.loaded_versions("moved"),
-        vec![Some("2.0.0".to_owned()); 2]
-    );
+    assert_eq!(cluster.loaded_versions("moved"), versions);
 
     cluster.install(&write_release("1.0.0")).ok();
     assert_eq!(
@@ -368,14 +463,18 @@ fn after_a_restore_a_restarted_container_keeps_its_plugins() {
     let pod = Pod::new(&cluster, "pod");
     let container = pod.start(&cluster);
     install("moved", "1.0.0").ok();
+    // While nodes are missing, the restored cluster takes no release over.
+    let expect_nodes = |count| cluster.kctl(&["group", "set", "default", "--expect-nodes", count]);
+    expect_nodes("3").ok();
     let backup = cluster.temp().join("backup.tar");
     cluster
         .kctl(&["cluster", "backup", backup.to_str().unwrap()])
         .ok();
+    expect_nodes("0").ok();
     install("moved", "2.0.0").ok();
     install("later", "1.0.0").ok();
 
-    let _member = Daemon::member(&kill_member_and_restore(&cluster, &backup));
+    let _member = restore_with_own_token(&cluster, &backup);
     until("the pod to hold its release", || {
         cluster.kctl(&["node", "approve", "--all-nodes"]);
         let plugins = get_node(&cluster, "pod")?["plugins"].to_string();
@@ -390,6 +489,12 @@ fn after_a_restore_a_restarted_container_keeps_its_plugins() {
             Some(version)
         );
     }
+
+    expect_nodes("0").ok();
+    until("a repeated approval to take the release over", || {
+        let output = cluster.kctl(&["node", "approve", "--all-nodes"]).ok();
+        output.contains("has moved 2.0.0").then_some(())
+    });
 }
 
 fn take_backup(cluster: &Cluster, file: &Path) {
@@ -482,6 +587,31 @@ fn kill_member_and_restore(cluster: &Cluster, file: &Path) -> PathBuf {
     config
 }
 
+/// Replaces the member with a restored one. The administrator logs in with its `admin-token`.
+fn restore_and_log_in(cluster: &Cluster, file: &Path) -> (Daemon, Workstation) {
+    let former = &cluster.members()[0];
+    let member = MemberFile {
+        path: kill_member_and_restore(cluster, file),
+        data_dir: cluster.temp().join("restored"),
+        grpc: str_field(former, "grpc").into(),
+        http: str_field(former, "http").into(),
+    };
+    let daemon = Daemon::member(&member.path);
+    let admin = Workstation::default();
+    admin.login(&member);
+    (daemon, admin)
+}
+
+/// Like [`restore_and_log_in`], and approves the token that `cluster` uses.
+fn restore_with_own_token(cluster: &Cluster, file: &Path) -> Daemon {
+    let token: Token = read_admin_token(&cluster.dir).parse().unwrap();
+    let (daemon, admin) = restore_and_log_in(cluster, file);
+    admin
+        .kctl(&["node", "approve", &format!("token/{}", token.id())])
+        .ok();
+    daemon
+}
+
 /// `None` while the restored member does not answer yet.
 fn get_node(cluster: &Cluster, id: &str) -> Option<Value> {
     cluster.try_json(&["node", "get", id])
@@ -505,50 +635,25 @@ fn wait_until_nodes_are_rejected(cluster: &Cluster) {
     }
 }
 
-/// Approves all nodes, and checks how they report their differences from the backup.
+/// Approves all nodes, and checks that the cluster takes over what they run.
 fn approve_nodes(cluster: &Cluster) {
     assert_eq!(cluster.kctl(&["node", "approve"]).code, exit_code::USAGE);
 
-    cluster
-        .kctl(&[
-            "node",
-            "approve",
-            "--all-nodes",
-            "-m",
-            "the machine was lost",
-        ])
-        .ok();
-    let plugin = |status: &Value, name: &str| {
-        status["plugins"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|p| p["name"] == name)
-            .cloned()
-            .unwrap_or_default()
-    };
-
-    // A plugin that differs from the backup is `held`: the agent does not change it. A plugin
-    // that the backup does not know is reported as unmanaged.
-    for node in cluster.nodes() {
-        let status = until("the node to follow the restored cluster", || {
-            let status = get_node(cluster, &node.id)?;
-            (status["state"] == "Live" && plugin(&status, "moved")["state"] == "held")
-                .then_some(status)
-        });
-        assert_eq!(
-            plugin(&status, "kept")["code"],
-            "HELD_AFTER_RESTORE",
-            "{status:#}"
-        );
-        let unmanaged_plugins = status["found"].as_array().unwrap();
-        assert!(
-            unmanaged_plugins
-                .iter()
-                .any(|f| f["name"] == "later" && f["method"] == "store"),
-            "{status:#}"
-        );
+    let approve = [
+        "node",
+        "approve",
+        "--all-nodes",
+        "-m",
+        "the machine was lost",
+    ];
+    let output = cluster.kctl(&approve).ok();
+    for outcome in ["no kept", "later 1.0.0", "moved 2.0.0"] {
+        assert_contains(&output, &format!("group default has {outcome}"));
     }
+    until("the nodes to match the cluster", || {
+        let status = cluster.kctl(&["status"]).stdout;
+        status.contains("Nothing needs attention").then_some(())
+    });
 }
 
 fn assert_restore_is_audited(cluster: &Cluster) {

@@ -29,6 +29,7 @@ pub(in crate::state) fn is_already_applied(state: &ClusterState, change: &Access
     let tokens = &state.access.tokens;
     match change {
         AccessChange::RevokeToken { id } => tokens.get(id).is_some_and(|token| token.revoked),
+        AccessChange::ApproveToken { id } => tokens.get(id).is_some_and(|token| !token.restored),
         AccessChange::Require => state.access.required,
         // `key` is the hash of the machine's request. A retry does not count as another use.
         AccessChange::Redeem { id, key, .. } => {
@@ -73,7 +74,12 @@ pub(in crate::state) fn change(
         AccessChange::ExchangeToken { used, id, token } => {
             exchange_token(state, at, used, id, token)?
         }
-        AccessChange::RevokeToken { id } => revoke_token(state, &id)?,
+        AccessChange::RevokeToken { id } => token_mut(state, &id)?.revoked = true,
+        AccessChange::ApproveToken { id } => {
+            let token = token_mut(state, &id)?;
+            token.ensure_not_ended(&id, at.proposed_at)?;
+            token.restored = false;
+        }
         AccessChange::Redeem {
             id,
             hash,
@@ -213,13 +219,11 @@ fn exchange_token(
     Ok(())
 }
 
-fn revoke_token(state: &mut ClusterState, id: &str) -> Result<(), Rejection> {
-    let Some(token) = state.access.tokens.get_mut(id) else {
+fn token_mut<'a>(state: &'a mut ClusterState, id: &str) -> Result<&'a mut TokenRecord, Rejection> {
+    state.access.tokens.get_mut(id).ok_or_else(|| {
         let message = format!("there is no token {id}");
-        return Err(Rejection::new(Code::TOKEN_NOT_FOUND, message).hint("kctl auth token list"));
-    };
-    token.revoked = true;
-    Ok(())
+        Rejection::new(Code::TOKEN_NOT_FOUND, message).hint("kctl auth token list")
+    })
 }
 
 /// Counts a use of a join token. For a node, also remembers the group that the token was for, which

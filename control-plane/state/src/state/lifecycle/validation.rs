@@ -82,7 +82,10 @@ fn validate_releases(
         // Only the signatures that are stored with the release count here.
         let no_new_signature = "";
         catalogue::ensure_signed(state, group, plugin, &operation.release, no_new_signature)?;
-        ensure_version_allowed(state, operation)?;
+        // Without steps, it records a release that the nodes run already.
+        if !operation.steps.is_empty() {
+            ensure_version_allowed(state, operation)?;
+        }
     }
     Ok(())
 }
@@ -139,7 +142,9 @@ fn is_attach_valid(state: &ClusterState, operation: &Operation) -> bool {
 
 fn validate_steps(state: &ClusterState, operation: &Operation) -> Result<(), Rejection> {
     let group = &operation.group;
-    if operation.steps.is_empty() || operation.steps.iter().any(OperationStep::is_over) {
+    let lacks_steps =
+        operation.steps.is_empty() && !state.is_plugin_from_backup(group, &operation.plugin);
+    if lacks_steps || operation.steps.iter().any(OperationStep::is_over) {
         return Err(Rejection::new(
             Code::INVALID_OPERATION,
             "an operation must start with steps that are all pending",

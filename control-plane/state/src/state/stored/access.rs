@@ -97,6 +97,10 @@ pub struct TokenRecord {
     pub created_at: Timestamp,
     pub expires_at: Timestamp,
     pub revoked: bool,
+    /// It comes from a backup, and may have been revoked since. An administrator's approval clears
+    /// this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restored: bool,
     /// Counts the uses of a limited join token: one hash for each certificate that was issued,
     /// taken over the machine's key, subject and installation.
     pub keys: BTreeSet<Digest>,
@@ -151,14 +155,15 @@ impl TokenRecord {
             created_at,
             expires_at,
             revoked: false,
+            restored: false,
             keys: BTreeSet::new(),
             joins: None,
         }
     }
 
-    /// Whether it is neither revoked nor expired.
+    /// Whether it is neither revoked nor expired, and needs no approval.
     pub fn is_valid(&self, now: Timestamp) -> bool {
-        !self.revoked && self.expires_at > now
+        !self.revoked && !self.restored && self.expires_at > now
     }
 
     pub(in crate::state) fn is_unlimited(&self) -> bool {

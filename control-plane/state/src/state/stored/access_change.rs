@@ -32,6 +32,10 @@ pub enum AccessChange {
     RevokeToken {
         id: String,
     },
+    /// Lets a token from a backup act again.
+    ApproveToken {
+        id: String,
+    },
     /// Uses the token with this `id` and `hash` to get a certificate for `subject`.
     Redeem {
         id: String,
@@ -67,6 +71,7 @@ impl AccessChange {
             Self::CreateToken { .. } => "token.create",
             Self::ExchangeToken { .. } => "token.exchange",
             Self::RevokeToken { .. } => "token.revoke",
+            Self::ApproveToken { .. } => "token.approve",
             Self::Redeem { .. } | Self::RedeemEphemeral { .. } => "token.use",
             Self::AddAuthority { .. } => "authority.add",
             Self::RetireAuthorities => "authority.retire",
@@ -81,7 +86,7 @@ impl AccessChange {
             | Self::ExchangeToken { id, token, .. } => {
                 format!("{id}: {}, until {}", token.purpose, token.expires_at)
             }
-            Self::RevokeToken { id } => id.clone(),
+            Self::RevokeToken { id } | Self::ApproveToken { id } => id.clone(),
             Self::Redeem { id, subject, .. } => format!("{id}: {subject}"),
             Self::RedeemEphemeral { id, node, .. } => format!("{id}: node/{node}"),
             Self::Require | Self::AddAuthority { .. } | Self::RetireAuthorities => String::new(),

@@ -94,6 +94,9 @@ pub struct ClusterState {
     /// The newest requests to delete releases, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prunes: Vec<PruneRecord>,
+    /// The `clock` of the backup, if the cluster was restored from one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_clock: Option<Timestamp>,
 }
 
 /// A person's decision that a node or group must not be changed.
@@ -137,6 +140,7 @@ impl Default for ClusterState {
             former_format: FormerFormat::default(),
             sealing: None,
             prunes: Vec::new(),
+            restored_clock: None,
         }
     }
 }

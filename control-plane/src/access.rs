@@ -19,6 +19,7 @@ pub mod identity;
 mod names;
 mod new_tokens;
 mod node_tokens;
+pub mod request_limits;
 
 pub use acceptor::{AcceptedConnection, Acceptor, ConnectionPeer};
 pub use authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};

@@ -36,6 +36,7 @@ use state::{Context, HandlerState, HttpState};
 
 pub use guard::hosts_for;
 pub use listener::serve;
+pub(crate) use rpc::method::find_input;
 
 /// Largest body of a request: a form with a token and a reason.
 const MAX_FORM_BYTES: usize = 16 << 10;

@@ -1,6 +1,7 @@
 //! Parses what a comparison with Kong is to assume: schemas of plugins, and objects such as routes
 //! and consumers. Kong lacks them now, but will have them by the time of the change.
 
+use kctl_kong_config::depth::check_depth;
 use kctl_kong_config::exchange::Assumptions;
 use kctl_kong_config::message::non_empty;
 use kctl_kong_config::schema::Schema;
@@ -31,6 +32,7 @@ pub fn parse_assumptions(
 /// Returns the plugin's name and its schema.
 fn parse_schema(coming: v1::ComingSchema) -> Result<(String, Value), Fault> {
     let plugin = request::parse_plugin(&coming.plugin)?;
+    check_depth(&format!("the schema of {plugin}"), &coming.schema)?;
     // Invalid JSON becomes `null`, which the next check rejects.
     let json: Value = serde_json::from_str(&coming.schema).unwrap_or_default();
     if Schema::parse(&json).is_err() {

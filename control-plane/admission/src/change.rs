@@ -212,7 +212,9 @@ fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Faul
     // The names go into the log before Kong has checked them.
     let names: String = step.plugins.iter().map(String::as_str).collect();
     if names.len() > MAX_NAMES_BYTES || names.contains(char::is_control) {
-        return Err(invalid("a planned change names no plugin"));
+        return Err(invalid(format!(
+            "the plugins of a step need valid names, of {MAX_NAMES_BYTES} bytes together"
+        )));
     }
     Ok(step)
 }

@@ -17,6 +17,7 @@ pub mod update;
 
 use std::collections::BTreeSet;
 
+use kctl_kong_config::depth::check_depth;
 use kctl_kong_config::exchange;
 use kctl_kong_config::message::{parse_entry, parse_patch};
 use kctl_protocol::attention::join_names;
@@ -237,6 +238,15 @@ pub fn ensure_not_busy<'a>(
 }
 
 pub fn parse_change(request: &v1::ConfigsRequest) -> Result<exchange::ConfigRequest, Fault> {
+    for entry in &request.configs {
+        check_depth("config", &entry.config)?;
+        check_depth("ordering", &entry.ordering)?;
+    }
+    for assignment in request.patches.iter().flat_map(|patch| &patch.values) {
+        // As for a whole entry, `config` is a level. So kctl can apply the export of what it wrote.
+        let path = format!("config.{}", assignment.path.trim_prefix("config."));
+        check_depth(&path, &assignment.value)?;
+    }
     Ok(exchange::ConfigRequest {
         entries: request
             .configs

@@ -1,5 +1,6 @@
 //! Parses a request to change a group's settings.
 
+use kctl_kong_config::depth::check_depth;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::node_state::HoldChange;
@@ -7,8 +8,12 @@ use kctl_protocol::proto::v1;
 use kctl_protocol::signature;
 use kctl_state::state::maintenance::GroupChange;
 use kctl_state::state::window::Window;
+use prost::Message as _;
 
 use crate::max_watch;
+
+/// Secret fields go into the log, with one entry for each plugin, and into every spec.
+const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 /// Parses a request into one change for each setting that it names.
 /// `ensure_admin` is called if the request changes who may sign plugins.
@@ -16,6 +21,10 @@ pub fn parse_changes(
     request: &v1::SetGroupRequest,
     ensure_admin: impl FnOnce() -> Result<(), Fault>,
 ) -> Result<Vec<GroupChange>, Fault> {
+    if request.encoded_len() > MAX_REQUEST_BYTES {
+        let message = format!("the settings in one request may have {MAX_REQUEST_BYTES} bytes");
+        return Err(invalid_setting(message));
+    }
     let mut changes = match HoldChange::parse(&request.hold) {
         None if request.hold.is_empty() => Vec::new(),
         Some(HoldChange::Hold) => vec![GroupChange::Hold],
@@ -89,6 +98,9 @@ fn parse_secret_fields(fields: &v1::SecretFields) -> Result<GroupChange, Fault> 
     if let Some(path) = fields.paths.iter().find(|path| !is_field_path(path)) {
         let message = format!("{path:?} is not the path of a field, such as config.redis.password");
         return Err(invalid_setting(message));
+    }
+    for path in &fields.paths {
+        check_depth(path, "")?;
     }
     Ok(GroupChange::SecretFields {
         plugin: fields.plugin.clone(),

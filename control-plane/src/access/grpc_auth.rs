@@ -25,8 +25,10 @@ use tonic::server::NamedService;
 use super::acceptor::ConnectionPeer;
 use super::authorizer::{Authorizer, MAX_ANONYMOUS_MESSAGE, Permit};
 use super::forward::{self, Forwarder};
+use super::request_limits::{HEADER_BYTES, limit_messages};
 use super::table;
 use super::{Caller, Privilege};
+use crate::http::find_input;
 
 /// The size of the pieces that [`split_into_pieces`] makes.
 const SESSION_PIECE_BYTES: usize = 256;
@@ -120,6 +122,8 @@ where
         let is_agent_session = request.uri().path().ends_with("/Session");
         let request = if is_agent_session {
             request.map(split_into_pieces)
+        } else if let Some(input) = find_input(request.uri().path()) {
+            request.map(|body| limit_messages(body, input))
         } else {
             request
         };
@@ -174,8 +178,6 @@ where
 /// tonic limits messages for a whole service. That is not enough for the service of agents, which
 /// takes large messages but also has methods that need no credentials.
 fn limit_to_anonymous_size(body: Body) -> Body {
-    /// gRPC puts a flag and the length in front of a message.
-    const HEADER_BYTES: usize = 5;
     let limited = Limited::new(body, HEADER_BYTES + MAX_ANONYMOUS_MESSAGE);
     Body::new(limited.map_err(|error| match error.downcast::<Status>() {
         Ok(status) => *status,

@@ -177,7 +177,7 @@ impl From<Fault> for Rejection {
 impl From<Status> for Rejection {
     fn from(status: Status) -> Self {
         match status.code() {
-            // tonic's answer to a message above the limit of the service.
+            // The answer to a message above a limit, from tonic or from `request_limits`.
             tonic::Code::OutOfRange => request::too_large(status.message()),
             code => {
                 let (fault, _leader_url) = Fault::from_status(&status);

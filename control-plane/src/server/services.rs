@@ -24,9 +24,9 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 
 use super::{AuthLayer, Parts, Tasks};
 use crate::access::MAX_ANONYMOUS_MESSAGE;
+use crate::access::request_limits::MAX_REQUEST_BYTES;
 use crate::api::agent::AgentApi;
 use crate::api::artifact::ArtifactApi;
-use crate::api::artifact::import::MAX_IMPORT_MESSAGE;
 use crate::api::auth::AuthApi;
 use crate::api::changes::ChangeApi;
 use crate::api::changes::driver::StepDriver;
@@ -140,10 +140,11 @@ pub(super) fn start(
         AuthServiceServer::new(credentials).max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
     let health = health.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
 
-    let changes = ChangeServiceServer::new(changes).max_decoding_message_size(MAX_MESSAGE);
-    let configs = ConfigServiceServer::from_arc(configs).max_decoding_message_size(MAX_MESSAGE);
+    let changes = ChangeServiceServer::new(changes).max_decoding_message_size(MAX_REQUEST_BYTES);
+    let configs =
+        ConfigServiceServer::from_arc(configs).max_decoding_message_size(MAX_REQUEST_BYTES);
     let artifacts =
-        ArtifactServiceServer::new(artifacts).max_decoding_message_size(MAX_IMPORT_MESSAGE);
+        ArtifactServiceServer::new(artifacts).max_decoding_message_size(MAX_REQUEST_BYTES);
     let agents = AgentServiceServer::new(agents).max_decoding_message_size(MAX_MESSAGE);
 
     let reflection_error = |e| Fault::new(Code::INTERNAL, format!("reflection: {e}"));

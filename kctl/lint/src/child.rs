@@ -3,16 +3,15 @@
 
 use std::io::{Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
-use std::time::Duration;
 use std::{fmt, thread};
 
 use super::job::{ChildMessage, Job};
 
 /// The hidden subcommand that runs the child.
 pub const SANDBOX_SUBCOMMAND: &str = "lint-sandbox";
-/// Wall-clock limit for one job; the limit for its processor time is lower.
-const DEADLINE: Duration = Duration::from_secs(6);
+/// The child's limit of processor time. Most plugins load in milliseconds. The child has nothing to
+/// wait for, so it needs no limit by the clock, which a busy machine would reach.
+pub(crate) const CPU_SECONDS: u64 = 2;
 /// Limit for a child's output, in bytes.
 const MAX_OUTPUT_BYTES: u64 = 4 << 20;
 /// Keeps the child's allocator, mimalloc, from reserving 1 GiB at its start. The limit on address
@@ -32,7 +31,7 @@ pub struct ChildOutput {
 /// Why a child ended before its output was complete.
 #[derive(Debug)]
 pub enum Death {
-    /// It reached the limit for wall-clock time or for processor time.
+    /// It reached the limit for processor time.
     OutOfTime,
     Signal(i32),
     Exit(i32),
@@ -42,7 +41,10 @@ pub enum Death {
 impl fmt::Display for Death {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::OutOfTime => f.write_str("it did not come to an end"),
+            Self::OutOfTime => write!(
+                f,
+                "it did not end within {CPU_SECONDS} seconds of processor time"
+            ),
             Self::Signal(signal) => write!(f, "it was killed by signal {signal}"),
             Self::Exit(code) => write!(f, "it ended with {code}"),
             Self::WaitFailed(error) => error.fmt(f),
@@ -83,17 +85,9 @@ fn communicate(child: &mut Child, input: Vec<u8>) -> (Vec<u8>, Death) {
     // Write and read at the same time, so that a full pipe cannot block both processes.
     // Errors of the pipes need no handling: the output then lacks its final `Done`.
     let writer = thread::spawn(move || stdin.map(|mut pipe| pipe.write_all(&input)));
-    let (end_sender, end_of_output) = mpsc::channel();
-    let reader = thread::spawn(move || {
-        let mut text = Vec::new();
-        let _read_result = stdout.map(|pipe| pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
-        let _send_result = end_sender.send(());
-        text
-    });
-
-    let is_late = end_of_output.recv_timeout(DEADLINE).is_err();
-    let death = reap(child, is_late);
-    let text = reader.join().unwrap_or_default();
+    let mut text = Vec::new();
+    let _read_result = stdout.map(|pipe| pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut text));
+    let death = reap(child);
     let _write_result = writer.join();
     (text, death)
 }
@@ -114,14 +108,10 @@ fn parse_output(output: &[u8], death: Death) -> ChildOutput {
     }
 }
 
-/// Waits for the child, or kills it if it is late. The result matters only for incomplete output.
-fn reap(child: &mut Child, is_late: bool) -> Death {
+/// Waits for the child. The result matters only for incomplete output.
+fn reap(child: &mut Child) -> Death {
     use std::os::unix::process::ExitStatusExt as _;
-    if is_late {
-        let _may_have_exited = child.kill();
-    }
     match child.wait() {
-        _ if is_late => Death::OutOfTime,
         Ok(status) => match status.signal() {
             // The kernel sends SIGKILL if the soft and the hard limit are reached at once.
             Some(SIGXCPU | SIGKILL) => Death::OutOfTime,

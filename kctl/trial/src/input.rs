@@ -10,6 +10,7 @@ use kctl_export::{TreeRelease, check_no_conflicts};
 use kctl_install::resolve::resolve;
 use kctl_install::source::{InstallDestination, NewLock};
 use kctl_kong::scratch::rehearsal::Confinement;
+use kctl_kong_config::depth::check_depth;
 use kctl_kong_config::patch::{assign, parse_value};
 use kctl_lint::KongTarget;
 use kctl_protocol::codes::Code;
@@ -94,6 +95,7 @@ impl TrialInput {
         let probes = probes::read(args).map_err(CliError::Usage)?;
         let mut config = serde_json::Map::new();
         for (path, text) in &assignments {
+            check_depth(&format!("config.{path}"), text)?;
             assign(&mut config, path, &parse_value(text)).map_err(reject_path)?;
         }
         Ok(Self {

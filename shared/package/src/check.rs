@@ -165,7 +165,10 @@ fn check_file(file: &str, bytes: &[u8]) -> Result<(), Fault> {
 fn too_long(file: &str) -> Fault {
     packing_error(
         Code::PATH_TOO_LONG,
-        format!("{} is too long for an artifact", quote_name(file)),
+        format!(
+            "{} is too long for an artifact: a path may have 255 bytes, and its last part 100",
+            quote_name(file)
+        ),
     )
 }
 

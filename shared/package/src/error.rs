@@ -6,6 +6,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 
+use super::limits::{MAX_FILE_BYTES, MAX_TOTAL_BYTES};
+
 /// A reason for [`not_canonical`].
 pub(super) const OTHER_BYTES: &str = "its bytes are not the ones that kctl writes for these files";
 const MAX_NAME_CHARS: usize = 120;
@@ -173,14 +175,16 @@ pub(super) fn native_library_error(path: &str) -> Fault {
     )
 }
 
+/// The error for a file that is too large by itself, or together with those before it.
 pub(super) fn file_too_large(path: &str, size: u64) -> Fault {
-    packing_error(
-        Code::ARCHIVE_TOO_LARGE,
-        format!(
-            "{} ({size} bytes) is too large for a release",
-            quote_name(path)
-        ),
-    )
+    let message = format!(
+        "{} ({size} bytes) does not fit into a release: its files may have {} MiB together, and \
+         {} MiB each",
+        quote_name(path),
+        MAX_TOTAL_BYTES >> 20,
+        MAX_FILE_BYTES >> 20
+    );
+    packing_error(Code::ARCHIVE_TOO_LARGE, message)
 }
 
 pub(super) fn not_canonical(why: &str) -> Fault {

@@ -118,7 +118,10 @@ fn walk(
     files: &mut Vec<FileEntry>,
 ) -> io::Result<()> {
     if ancestors.depth() > MAX_DEPTH {
-        return Err(invalid_entry("is too deep", dir));
+        return Err(invalid_entry(
+            &format!("is more than {MAX_DEPTH} levels deep"),
+            dir,
+        ));
     }
 
     for entry in fs::read_dir(dir)? {

@@ -69,8 +69,9 @@ impl Read for GuardedInput<'_> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let left = self.allowance.get().checked_sub(len as u64);
-        self.allowance
-            .set(left.ok_or_else(|| io::Error::other("an extended header is too large"))?);
+        let too_large =
+            || io::Error::other(format!("an entry's headers exceed {MAX_HEADERS} bytes"));
+        self.allowance.set(left.ok_or_else(too_large)?);
         Ok(len)
     }
 }

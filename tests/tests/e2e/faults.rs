@@ -7,4 +7,5 @@ mod kills;
 mod late_answers;
 mod partitions;
 mod removal_kills;
+mod requests;
 mod sequences;

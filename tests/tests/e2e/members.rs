@@ -4,5 +4,6 @@
 mod absence;
 mod audit;
 mod grpc;
+mod limits;
 mod membership;
 mod storage;

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use kctl_admission::release::validate;
 use kctl_admission::request;
 use kctl_kong_config::message::non_empty;
-use kctl_package::limits::MAX_COMPRESSED;
 use kctl_package::{ImportedPackage, LoadOptions};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -25,9 +24,6 @@ pub(super) struct PackedRelease {
     pub artifact: Bytes,
     pub warnings: Vec<String>,
 }
-
-/// Largest `ImportRequest`: the archive, and room for the other fields.
-pub const MAX_IMPORT_MESSAGE: usize = MAX_COMPRESSED as usize + (64 << 10);
 
 pub(super) async fn pack(request: ImportRequest) -> Result<PackedRelease, Fault> {
     // The thread keeps the permit, because it goes on when the client disconnects.

@@ -50,6 +50,14 @@ pub fn all() -> Vec<RpcMethod> {
     methods
 }
 
+/// The type of the requests to a path of gRPC; `None` outside the public API.
+pub fn find_input(path: &str) -> Option<MessageDescriptor> {
+    let (service, name) = path.trim_start_matches('/').split_once('/')?;
+    let service = POOL.get_service_by_name(service)?;
+    let method = service.methods().find(|method| method.name() == name)?;
+    (service.package_name() == PACKAGE).then(|| method.input())
+}
+
 impl RpcMethod {
     pub fn path(&self) -> String {
         format!(

@@ -18,6 +18,7 @@ use serde_json::value::RawValue;
 
 use super::Rejection;
 use super::method::{JSON, RpcMethod};
+use crate::access::request_limits::{check_value_count, count_in_text};
 use crate::http::errors::OPENAPI_HINT;
 
 /// Most messages of a client's stream. The largest artifact has a hundred chunks of the usual size.
@@ -45,6 +46,7 @@ pub(super) async fn read(
         // Without a body, all fields have their default values.
         vec![DynamicMessage::new(method.descriptor.input())]
     } else if media_type == JSON {
+        check_value_count(count_in_text(&body))?;
         parse_json(method, body).await?
     } else {
         vec![wrap_file(method, &media_type, body)?]

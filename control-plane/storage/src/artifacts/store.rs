@@ -171,7 +171,7 @@ impl FileStore {
 /// Checks that the bytes are the canonical artifact of `digest`, or sealed bytes with that digest.
 ///
 /// # Errors
-/// `DIGEST_MISMATCH`, and those of an invalid package.
+/// `DIGEST_MISMATCH`, `RESOURCE_EXHAUSTED`, and those of an invalid package.
 pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
     if is_sealed(blob) {
         verify_sealed_digest(digest, blob)
@@ -182,11 +182,16 @@ pub(crate) fn verify_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
 
 /// The digest of a sealed file is the hash of its bytes.
 fn verify_sealed_digest(digest: &Digest, blob: &Blob) -> Result<(), Fault> {
-    if blob.size() <= MAX_SEALED_BYTES {
-        let bytes = blob.to_bytes().map_err(|e| store_error(&e))?;
-        if Digest::of(&bytes) == *digest {
-            return Ok(());
-        }
+    if blob.size() > MAX_SEALED_BYTES {
+        let message = format!(
+            "kctl would store {} bytes of configurations; the limit is {MAX_SEALED_BYTES}",
+            blob.size()
+        );
+        return Err(Fault::new(Code::RESOURCE_EXHAUSTED, message).hint("use smaller values"));
+    }
+    let bytes = blob.to_bytes().map_err(|e| store_error(&e))?;
+    if Digest::of(&bytes) == *digest {
+        return Ok(());
     }
     let message = format!("the sealed bytes do not match the digest {digest}");
     Err(Fault::new(Code::DIGEST_MISMATCH, message).hint("send it again"))

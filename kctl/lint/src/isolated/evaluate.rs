@@ -34,12 +34,17 @@ pub fn evaluate_rockspec(name: &str, source: &[u8]) -> Result<RockspecGlobals, (
     budget.renew(MAX_INSTRUCTIONS);
     let outcome = chunk.call::<()>(());
     if budget.is_spent() {
-        return Err(endless("running it does not come to an end"));
+        return Err(endless(&format!(
+            "it does not end within {MAX_INSTRUCTIONS} instructions"
+        )));
     }
     match outcome {
         Ok(()) => {}
         Err(mlua::Error::MemoryError(_)) => {
-            return Err(endless("running it takes too much memory"));
+            return Err(endless(&format!(
+                "it needs more than {} MiB",
+                vm::MAX_MEMORY_BYTES >> 20
+            )));
         }
         Err(e) => return Err(invalid(extract_lua_message(&e.to_string()))),
     }
@@ -60,7 +65,10 @@ fn copy_globals(
     for entry in globals.pairs::<LuaValue, LuaValue>() {
         let (key, value) = entry.map_err(|e| (Code::ROCKSPEC_INVALID, format!("{name}: {e}")))?;
         let Some(value) = convert_value(&value, 0, &mut value_count) else {
-            let message = format!("{name}: its values are too large");
+            let message = format!(
+                "{name} may have {MAX_VALUES} values in {MAX_DEPTH} levels, and \
+                 texts of {MAX_STRING_BYTES} bytes"
+            );
             return Err((Code::ROCKSPEC_ENDLESS, message));
         };
         if let LuaValue::String(key) = key {

@@ -5,8 +5,8 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-/// Seconds of processor time. Loading takes milliseconds.
-const CPU_SECONDS: u64 = 2;
+use crate::child::CPU_SECONDS;
+
 /// Bytes of memory beyond what the process has when it starts.
 const EXTRA_MEMORY_BYTES: u64 = 384 << 20;
 /// The pages that count as used if `/proc` does not tell: 1 GiB with pages of 4 KiB.

@@ -10,7 +10,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, VmState};
 
 /// Bytes that Lua may hold.
-const MAX_MEMORY_BYTES: usize = 192 << 20;
+pub const MAX_MEMORY_BYTES: usize = 192 << 20;
 /// Instructions between two checks of the budget.
 const CHECK_INTERVAL: u32 = 10_000;
 

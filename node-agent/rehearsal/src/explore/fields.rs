@@ -3,6 +3,7 @@
 //! An edit's text may be a word or token that the rehearsal invents. `spell` returns the text to
 //! send, with the number `serial` in such a word, so that no cache has it yet.
 
+use kctl_kong_config::depth::check_depth;
 use kctl_router::matching::draft::is_same_header;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -119,6 +120,10 @@ pub fn edit_json(
 
 /// Sets or removes the field at a path with dots, and creates the objects on the way.
 pub fn set_field(document: &mut Value, path: &str, value: Option<Value>) {
+    // The path is a name that the plugin has read, and may have any number of dots.
+    if check_depth(path, "").is_err() {
+        return;
+    }
     let (name, rest) = path.split_once('.').unwrap_or((path, ""));
     if !rest.is_empty() {
         set_field(get_or_create_child(document, name), rest, value);

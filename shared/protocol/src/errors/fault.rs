@@ -105,6 +105,8 @@ fn infer_code(status: &Status) -> Code {
         Grpc::Unknown => Code::UNREACHABLE,
         Grpc::Internal if is_local => Code::UNREACHABLE,
         Grpc::NotFound => Code::NOT_FOUND,
+        // The message was above a limit, which the text names.
+        Grpc::OutOfRange => Code::RESOURCE_EXHAUSTED,
         Grpc::Unauthenticated | Grpc::PermissionDenied => Code::NOT_ALLOWED,
         _ => Code::INTERNAL,
     }

@@ -106,7 +106,10 @@ fn tokenize(text: &str) -> Result<(Vec<Token>, usize), ExpressionError> {
         tokens.push(token);
         rest = &rest[length..];
     }
-    Err(error("an expression is too long", USAGE_HINT))
+    Err(error(
+        format!("an expression has more than {MAX_TOKENS} parts"),
+        USAGE_HINT,
+    ))
 }
 
 /// Reads a name or a number, and returns it with its length.

@@ -240,6 +240,18 @@ mod tests {
     }
 
     #[test]
+    fn the_name_of_the_group_stays_in_a_command_but_not_in_a_value() {
+        let mut values = EnvValues::new(["staging", "t0ken"].map(str::to_owned));
+        values.spare_names("staging", &ConfigComparison::default());
+
+        assert_eq!(
+            values.mask_text("bad t0ken: kctl undo 8 --group staging"),
+            "bad ****: kctl undo 8 --group staging"
+        );
+        assert_eq!(values.mask_json(&json!("staging")), "****");
+    }
+
+    #[test]
     fn a_value_is_masked_in_every_form_that_yaml_gives_it() {
         for (variable, value, masked) in [
             (

@@ -7,6 +7,7 @@ use std::fs;
 
 use kctl_tests::cluster::{Cluster, KctlOutput, request};
 use kctl_tests::exit_code;
+use kctl_tests::kong_nodes::create_entity;
 use kctl_tests::output::assert_contains;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -242,4 +243,24 @@ fn plans_mask_values_from_the_environment() {
     assert!(
         stdout_with_env("hush-2", &["diff", "-f", &file, "--show-env-values"]).contains("x-hush-2")
     );
+}
+
+#[test]
+fn a_variable_hides_no_name_of_a_route() {
+    let cluster = Cluster::start(1, 1);
+    let service = json!({"name": "s", "url": "http://127.0.0.1:9"});
+    create_entity(&cluster, "/services", service);
+    let route = json!({"name": "staging-api", "paths": ["/api"]});
+    create_entity(&cluster, "/services/s/routes", route);
+
+    for line in [
+        "config set cors --route staging-api -y",
+        "history 1",
+        "undo 1 --dry-run",
+    ] {
+        let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
+        let output = KctlOutput::from(command.env("DECK_STAGE", "staging").output().unwrap());
+        assert!(!format!("{output:?}").contains("****"), "{output:?}");
+        assert_contains(&output.ok(), "route staging-api");
+    }
 }

@@ -9,8 +9,8 @@ use super::job::{ChildMessage, Job};
 
 /// The hidden subcommand that runs the child.
 pub const SANDBOX_SUBCOMMAND: &str = "lint-sandbox";
-/// The child's limit of processor time. Most plugins load in milliseconds. The child has nothing to
-/// wait for, so it needs no limit by the clock, which a busy machine would reach.
+/// The child gets this much processor time, and as much again for each MiB that it has to compile.
+/// It has nothing to wait for, so it needs no limit by the clock, which a busy machine would reach.
 pub(crate) const CPU_SECONDS: u64 = 2;
 /// Limit for a child's output, in bytes.
 const MAX_OUTPUT_BYTES: u64 = 4 << 20;
@@ -43,7 +43,7 @@ impl fmt::Display for Death {
         match self {
             Self::OutOfTime => write!(
                 f,
-                "it did not end within {CPU_SECONDS} seconds of processor time"
+                "it did not end within its processor time: {CPU_SECONDS} s, and {CPU_SECONDS} s per MiB"
             ),
             Self::Signal(signal) => write!(f, "it was killed by signal {signal}"),
             Self::Exit(code) => write!(f, "it ended with {code}"),

@@ -38,7 +38,7 @@ fn run() -> io::Result<()> {
     let job: Job = serde_json::from_str(&header)?;
     let mut rest = Vec::new();
     input.read_to_end(&mut rest)?;
-    limits::set()?;
+    limits::set(rest.len())?;
     run_job(&job, &rest, Rc::new(|message| write_message(&message)));
     write_message(&ChildMessage::Done);
     Ok(())

@@ -12,6 +12,7 @@
 //! | `deck` | What does a user's file say about plugins? |
 //! | `declarative` | How does a node's declarative file change, and is it what Kong runs? |
 //! | `depth` | Is a value of a request nested too deeply? |
+//! | `filled_size` | Is a request too large with the defaults of its own schemas? |
 //! | `schema` | Which fields does a plugin have? |
 //! | `check` | Does a configuration fit the schema? |
 //! | `fit` | Which values does a release lack the fields for? |
@@ -53,6 +54,7 @@ pub mod exchange;
 pub mod export;
 #[cfg(test)]
 mod fake;
+pub mod filled_size;
 pub mod fit;
 pub mod late_defaults;
 pub mod message;

@@ -9,6 +9,7 @@ use kctl_admission::configs::compared::{ComparedRequest, add_warnings};
 use kctl_admission::configs::ensure_loaded_everywhere;
 use kctl_admission::configs::{question, suspended};
 use kctl_kong_config::exchange::{self, Assumptions, Listing, Question, RehearsalRequest};
+use kctl_kong_config::filled_size::check_filled_size;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
@@ -119,6 +120,7 @@ impl ConfigApi {
         request: exchange::ConfigRequest,
         assumptions: Assumptions,
     ) -> Result<(Question, u32), Fault> {
+        check_filled_size(&request, &assumptions)?;
         // To a new leader, a node seems to lack every plugin until it has reported.
         let plugins = request.list_configured_plugins();
         let check = |sources: ViewSources<'_>| ensure_loaded_everywhere(sources, group, &plugins);

@@ -14,7 +14,7 @@ const ASSUMED_PAGES: u64 = 1 << 18;
 
 /// # Errors
 /// Those of the kernel. Without limits, nothing may run.
-pub fn set() -> io::Result<()> {
+pub fn set(input_bytes: usize) -> io::Result<()> {
     let limit = |resource, value: u64| {
         setrlimit(
             resource,
@@ -25,7 +25,8 @@ pub fn set() -> io::Result<()> {
         )
     };
     limit(Resource::Core, 0)?;
-    limit(Resource::Cpu, CPU_SECONDS)?;
+    let input_mib = input_bytes as u64 >> 20;
+    limit(Resource::Cpu, CPU_SECONDS * (1 + input_mib))?;
     limit(Resource::As, read_address_space_size() + EXTRA_MEMORY_BYTES)?;
     // From here on, the process cannot open a file, socket or pipe, write to a file, or start a
     // process.

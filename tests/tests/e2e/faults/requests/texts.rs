@@ -162,7 +162,7 @@ pub fn build_schema(rng: &mut SeededRng, is_extreme: bool) -> String {
     let leaf = r#"{"type":"string","default":"d"}"#;
     let mut field = leaf.to_owned();
     let mut aliases = String::new();
-    match rng.below(6) {
+    match rng.below(7) {
         _ if !is_extreme => {}
         0 => field = nest(r#"{"type":"array","elements":"#, leaf, "}", depth),
         1 => {
@@ -170,6 +170,13 @@ pub fn build_schema(rng: &mut SeededRng, is_extreme: bool) -> String {
             field = nest(open, leaf, "}]}", depth / 3);
         }
         2 => field = format!(r#"{{"type":"json","default":{}}}"#, build_json(rng)),
+        5 => {
+            let items = ["{}"; 1_000].join(",");
+            let open = format!(
+                r#"{{"type":"array","default":[{items}],"elements":{{"type":"record","fields":[{{"a":"#
+            );
+            field = nest(&open, leaf, "}]}}", 5);
+        }
         3 => {
             let deprecation = json!({"message": format!("please use {}a", "a.".repeat(depth))});
             aliases = json!({"origins": {"deprecation": deprecation}}).to_string();

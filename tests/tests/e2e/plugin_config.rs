@@ -8,6 +8,7 @@ mod declarative;
 mod one_change;
 mod other_tools;
 mod plans;
+mod rewriting_schemas;
 
 use std::path::{Path, PathBuf};
 

@@ -88,11 +88,11 @@ async fn run_job(worker: Rc<WorkerState>, job: Job) {
     let answer = match job.server {
         ServerKind::Admin => {
             let mut log_entry = LogVariables::begin(&job.incoming);
-            let is_post = job.incoming.parts.method == http::Method::POST;
+            let is_write = !job.incoming.parts.method.is_safe();
             let response = api::serve_admin(&worker, job.incoming).await;
             log_entry.status = response.status().as_u16();
-            // An agent reads this log only for `POST /config`, so the stand-in logs only POSTs.
-            if is_post {
+            // Agents and tests read this log only for writes, so the stand-in logs no reads.
+            if is_write {
                 access_log::write_for_admin_api(worker.conf(), &log_entry);
             }
             NodeReply::Response(response)

@@ -17,6 +17,7 @@ mod history;
 mod model;
 mod other_tool;
 mod releases;
+mod rewriting;
 mod script;
 mod user;
 mod websockets;
@@ -298,12 +299,38 @@ fn a_deployed_file_stays_until_a_plan_replaces_its_values() {
 }
 
 #[test]
+fn values_that_kong_rewrites_survive_both_writers_in_a_database() {
+    assert_passes(&Script::parse(
+        "postgres cluster lua few-routes short-requests
+         undo-over-rotation undo-beside-rotation adopt-creation",
+    ));
+}
+
+#[test]
+fn values_that_kong_rewrites_survive_both_writers_in_a_file() {
+    assert_passes(&Script::parse(
+        "db-less local lua few-routes short-requests
+         undo-over-rotation adopt-creation undo-rewritten",
+    ));
+}
+
+#[test]
 #[ignore = "takes long; tests/scripts/soak runs it"]
 fn many_seeds_keep_the_invariants() {
+    assert_seeds_pass(Repertoire::All);
+}
+
+#[test]
+#[ignore = "takes long"]
+fn seeds_with_other_writers_keep_the_invariants() {
+    assert_seeds_pass(Repertoire::OtherWriters);
+}
+
+fn assert_seeds_pass(repertoire: Repertoire) {
     let first = env_number("KCTL_TEST_SEED", 0);
     let length = env_number("KCTL_TEST_COMMANDS", 25).try_into().unwrap();
     for seed in first..first + env_number("KCTL_TEST_SEQUENCES", 40) {
-        let script = Script::random(seed, length, Repertoire::All);
+        let script = Script::random(seed, length, repertoire);
         println!("seed {seed}: {}", script.setup);
         assert_passes(&script);
     }

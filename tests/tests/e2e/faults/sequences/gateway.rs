@@ -15,6 +15,7 @@ use kctl_tests::{DevNode, until};
 use serde_json::{Value, json};
 
 use super::model::{Route, shared};
+use super::rewriting;
 use super::script::{Connections, Control, Language, Layout, Routes, Setup, Store};
 use super::websockets::{self, UPSTREAM};
 use crate::kong_setups::hybrid::{make_control_plane, make_data_plane, wait_for_data_planes};
@@ -49,8 +50,9 @@ impl Gateway {
         let member_count = 1;
         let cluster = Cluster::start_with(member_count, node_count, &["--no-restart"]);
         let nodes = cluster.nodes();
+        let lua_path = rewriting::write_plugin(cluster.temp());
         for node in &nodes {
-            configure(node, setup);
+            configure(node, setup, &lua_path);
         }
 
         if setup.store.has_database() {
@@ -223,14 +225,17 @@ impl Gateway {
 }
 
 /// Restarts the node's Kong with the settings that the setup needs.
-fn configure(node: &DevNode, setup: Setup) {
+fn configure(node: &DevNode, setup: Setup, lua_path: &str) {
     // Two setups need a single worker. With websockets, one connection must keep all workers from
     // before a reload alive. With Go, Kong 3.4 can give the plugin the wrong configuration if it
     // has several workers.
     let needs_single_worker =
         setup.connections == Connections::Websockets || setup.language == Language::Go;
     let workers = if needs_single_worker { "1" } else { "2" };
+    let plugins = format!("bundled,{}", shared::PLUGIN);
     let mut lines = vec![
+        ("plugins", plugins.as_str()),
+        ("lua_package_path", lua_path),
         ("nginx_main_worker_processes", workers),
         ("db_update_frequency", "0.5"),
         ("worker_state_update_frequency", "0.5"),

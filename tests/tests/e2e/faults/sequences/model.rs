@@ -22,6 +22,7 @@ use kctl_tests::random::SeededRng;
 use self::changes::{Change, Kind, State};
 use self::neighbours::LATENT_KEY;
 use self::shared::Shared;
+use super::rewriting::Values;
 use super::script::{Command, Language, Setup, Store};
 
 pub const DEFAULT_EXTRA: u32 = 5;
@@ -166,6 +167,10 @@ pub struct Model {
     /// The first file that was applied, which [`Command::ApplyFormer`] applies again.
     pub oldest_file: Option<ApplyFile>,
     pub shared: Shared,
+    /// What the shared configuration has in the fields that Kong rewrites, while it exists.
+    pub shared_values: Values,
+    /// Whether the other tool has created the shared configuration.
+    is_shared_adopted: bool,
 }
 
 impl Model {
@@ -183,6 +188,8 @@ impl Model {
             by_hand: None,
             oldest_file: None,
             shared: Shared::Absent,
+            shared_values: Values::WithoutSecrets(0),
+            is_shared_adopted: false,
         }
     }
 
@@ -399,7 +406,12 @@ impl Model {
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
-            | Command::SetConcurrently => self.allows_shared(command),
+            | Command::SetConcurrently
+            | Command::SetRewritten
+            | Command::UndoRewritten
+            | Command::UndoOverRotation
+            | Command::UndoBesideRotation
+            | Command::AdoptCreation => self.allows_shared(command),
         }
     }
 
@@ -507,7 +519,12 @@ impl Model {
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
-            | Command::SetConcurrently => self.perform_shared(command),
+            | Command::SetConcurrently
+            | Command::SetRewritten
+            | Command::UndoRewritten
+            | Command::UndoOverRotation
+            | Command::UndoBesideRotation
+            | Command::AdoptCreation => self.perform_shared(command),
             // These commands fail, are aborted, or change nothing.
             Command::InstallThrowing
             | Command::AddOptionalDefault

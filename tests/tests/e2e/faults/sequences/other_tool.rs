@@ -8,12 +8,14 @@ use kctl_tests::DevNode;
 use kctl_tests::cluster::request;
 use kctl_tests::kong_nodes::run_kong;
 use kctl_tests::workers::replace_workers;
+use regex::Regex;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::checks::{items, text};
 use super::gateway::{Gateway, create, declarative_file};
 use super::model::shared::{PLUGIN, ROUTE};
+use super::rewriting::is_generated;
 use super::script::Store;
 use super::writes::read;
 
@@ -26,20 +28,55 @@ pub fn read_config(node: &DevNode) -> Value {
     entity.cloned().unwrap_or_default()
 }
 
-/// Sets the field with this JSON pointer, on all nodes.
-pub fn edit(gateway: &Gateway, pointer: &str, value: &Value) {
+/// Sets the fields of `patch` on all nodes, and keeps the others.
+pub fn edit(gateway: &Gateway, patch: &Value) {
     for node in gateway.stores() {
         let entity = read_config(node);
-        let mut fields = copy_fields(&entity);
-        *fields.pointer_mut(pointer).unwrap() = value.clone();
-        if gateway.setup.store == Store::DbLess {
-            fields["id"] = entity["id"].clone();
-            fields["tags"] = entity["tags"].clone();
-            fields["route"] = ROUTE.into();
-            deploy(node, &format!("- {fields}\n"));
-        } else {
-            write(node, Method::PATCH, &entity, Some(fields));
+        if gateway.setup.store != Store::DbLess {
+            write(node, Method::PATCH, &entity, Some(patch.clone()));
+            continue;
         }
+        let mut config = read_declared_values(node, &entity);
+        config.extend(patch["config"].as_object().cloned().unwrap_or_default());
+        let fields = json!({
+            "id": entity["id"],
+            "name": PLUGIN,
+            "route": ROUTE,
+            "tags": entity["tags"],
+            "enabled": patch.get("enabled").unwrap_or(&entity["enabled"]),
+            "config": config,
+        });
+        deploy(node, &format!("- {fields}\n"));
+    }
+}
+
+/// The entity's `config` as the node's file has it: with the pin in place of its hash, with the
+/// old name `timeout`, and without generated values.
+fn read_declared_values(node: &DevNode, entity: &Value) -> Map<String, Value> {
+    let file = fs::read_to_string(declarative_file(node)).unwrap();
+    let pin = Regex::new(r"pin-\d+").unwrap().find(&file);
+    let pin = pin.unwrap_or_else(|| panic!("the file has lost the pin\n{file}"));
+    let mut config = entity["config"].as_object().unwrap().clone();
+    config["pin"] = pin.as_str().into();
+    let timeout_ms = config.remove("timeout_ms").unwrap().as_u64().unwrap();
+    config.insert("timeout".to_owned(), json!(timeout_ms / 1000));
+    config.retain(|field, value| !is_generated(field, value));
+    config
+}
+
+/// Creates the configuration on all nodes.
+pub fn create_config(gateway: &Gateway, config: &Value) {
+    let mut fields = json!({"name": PLUGIN, "config": config});
+    if gateway.setup.store != Store::DbLess {
+        return create(
+            &gateway.nodes[0],
+            &format!("/routes/{ROUTE}/plugins"),
+            fields,
+        );
+    }
+    fields["route"] = ROUTE.into();
+    for node in gateway.stores() {
+        deploy(node, &format!("- {fields}\n"));
     }
 }
 
@@ -53,16 +90,10 @@ pub fn delete(gateway: &Gateway) {
     }
 }
 
-/// Replaces the configuration in the database by one with the same values and a new id.
-pub fn recreate(gateway: &Gateway) {
-    let node = &gateway.nodes[0];
-    let fields = copy_fields(&read_config(node));
+/// Replaces the configuration in the database by one with these values and a new id.
+pub fn recreate(gateway: &Gateway, config: &Value) {
     delete(gateway);
-    create(node, &format!("/routes/{ROUTE}/plugins"), fields);
-}
-
-fn copy_fields(entity: &Value) -> Value {
-    json!({"name": PLUGIN, "enabled": entity["enabled"], "config": entity["config"]})
+    create_config(gateway, config);
 }
 
 fn write(node: &DevNode, method: Method, entity: &Value, body: Option<Value>) {
@@ -71,19 +102,24 @@ fn write(node: &DevNode, method: Method, entity: &Value, body: Option<Value>) {
     assert!(matches!(status, 200 | 204), "{url}: {status} {answer}");
 }
 
-/// Replaces the configuration's lines in the node's file, and reloads Kong as the user who runs it.
+/// Replaces or adds the configuration's lines in the node's file, and reloads Kong as the user who
+/// runs it.
 fn deploy(node: &DevNode, new_lines: &str) {
     let path = declarative_file(node);
-    let mut content = String::new();
-    for block in split_into_blocks(&fs::read_to_string(&path).unwrap()) {
-        content += if block.contains(PLUGIN) {
-            new_lines
-        } else {
-            &block
-        };
+    let mut blocks = split_into_blocks(&fs::read_to_string(&path).unwrap());
+    match blocks.iter_mut().find(|block| block.contains(PLUGIN)) {
+        Some(block) => new_lines.clone_into(block),
+        None => {
+            // kctl leaves `plugins: []` when it deletes the last configuration.
+            blocks.retain(|block| block != "plugins: []\n");
+            if !blocks.iter().any(|block| block == "plugins:\n") {
+                blocks.push("plugins:\n".to_owned());
+            }
+            blocks.push(new_lines.to_owned());
+        }
     }
     // The list of plugins is last. Without an element, it would be null.
-    fs::write(path, content.trim_suffix("plugins:\n")).unwrap();
+    fs::write(path, blocks.concat().trim_suffix("plugins:\n")).unwrap();
 
     replace_workers(Path::new(&node.prefix), || {
         // Without `-c`, Kong keeps its entities and does not read the file.

@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::model::neighbours::{LATENT_KEY, THROWING_KEY};
 use super::model::{ApplyFile, DEFAULT_EXTRA, Flaw, Plugin, Release, shared};
+use super::rewriting::Values;
 use super::script::{Language, Setup, Store};
 
 /// The header with the plugin's version and the value of `extra`.
@@ -127,10 +128,11 @@ pub fn write_file(root: &Path, setup: Setup, file: &ApplyFile) -> PathBuf {
 }
 
 /// A file with only the shared configuration.
-pub fn write_shared_file(root: &Path, max_age: u32) -> PathBuf {
+pub fn write_shared_file(root: &Path, number: u32) -> PathBuf {
     let path = root.join("shared.json");
-    let entry =
-        json!({"name": shared::PLUGIN, "route": shared::ROUTE, "config": {"max_age": max_age}});
+    let mut config = Values::WithSecrets(number).inputs();
+    config.insert("max_age".to_owned(), number.into());
+    let entry = json!({"name": shared::PLUGIN, "route": shared::ROUTE, "config": config});
     let content = json!({"_format_version": "3.0", "plugins": [entry]});
     std::fs::write(&path, content.to_string()).unwrap();
     path

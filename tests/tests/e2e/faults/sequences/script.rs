@@ -196,6 +196,16 @@ word_enum! {
         UndoAfterRecreationByHand = "undo-after-recreation-by-hand",
         /// Two users run `kctl config set` at the same time, for different fields.
         SetConcurrently = "set-concurrently",
+        /// The user sets the fields that Kong rewrites or generates.
+        SetRewritten = "set-rewritten",
+        /// The same, and then the user runs `kctl undo`.
+        UndoRewritten = "undo-rewritten",
+        /// The other tool first rotates one of these values, so the undo stops.
+        UndoOverRotation = "undo-over-rotation",
+        /// The other tool sets these fields, and the user undoes an edit of another field.
+        UndoBesideRotation = "undo-beside-rotation",
+        /// The other tool creates the configuration, and the user adopts it.
+        AdoptCreation = "adopt-creation",
     }
 }
 
@@ -204,7 +214,25 @@ word_enum! {
 pub enum Repertoire {
     /// See [`Command::is_basic`].
     Basic,
+    /// The commands with a second writer, and a few that reload Kong or prune between them.
+    OtherWriters,
     All,
+}
+
+impl Repertoire {
+    fn has(self, command: Command) -> bool {
+        match self {
+            Self::Basic => command.is_basic(),
+            Self::OtherWriters => {
+                command >= Command::EditByHand
+                    || matches!(
+                        command,
+                        Command::Install | Command::Apply | Command::Restart
+                    )
+            }
+            Self::All => true,
+        }
+    }
 }
 
 impl Command {
@@ -217,7 +245,7 @@ impl Command {
     pub fn creates_shared_config(self) -> bool {
         matches!(
             self,
-            Self::UndoAfterRecreation | Self::UndoAfterRecreationByHand
+            Self::UndoAfterRecreation | Self::UndoAfterRecreationByHand | Self::AdoptCreation
         )
     }
 
@@ -246,6 +274,7 @@ impl Command {
             | Self::InstallRescued
             | Self::ApplyFormer
             | Self::InstallThrowing
+            | Self::UndoOverRotation
             | Self::Remove => 2,
             _ => 1,
         }
@@ -335,7 +364,7 @@ impl Script {
         });
         let weighted = Command::ALL
             .iter()
-            .filter(|command| repertoire == Repertoire::All || command.is_basic())
+            .filter(|command| repertoire.has(**command))
             .flat_map(|command| vec![*command; command.weight()]);
         let strategy = select(Vec::from_iter(weighted));
         let random = std::iter::repeat_with(|| strategy.new_tree(&mut runner).unwrap().current());

@@ -30,7 +30,9 @@ use super::releases::{write_empty_file, write_file, write_release};
 use super::script::{Command, Connections, Control, Language, Setup, Store};
 use super::websockets::Websocket;
 use super::writes::Snapshot;
-use crate::faults::sequences::user::second_writer::{execute_shared, write_by_hand};
+use crate::faults::sequences::user::second_writer::{
+    assert_rewritten_values, execute_shared, write_by_hand,
+};
 
 /// Only a command that waits for a client's connection reaches this timeout.
 const TIMEOUT: &str = "100s";
@@ -108,6 +110,7 @@ impl User {
         self.last_command = Some(command);
 
         checks::assert_served(&self.gateway, &self.model);
+        assert_rewritten_values(self);
         assert!(
             self.websockets.iter().flatten().all(Websocket::echoes),
             "{command} has cut a websocket"
@@ -365,7 +368,12 @@ impl User {
             | Command::UndoAfterDeletion
             | Command::UndoAfterRecreation
             | Command::UndoAfterRecreationByHand
-            | Command::SetConcurrently => execute_shared(self, command, before),
+            | Command::SetConcurrently
+            | Command::SetRewritten
+            | Command::UndoRewritten
+            | Command::UndoOverRotation
+            | Command::UndoBesideRotation
+            | Command::AdoptCreation => execute_shared(self, command, before),
         }
     }
 

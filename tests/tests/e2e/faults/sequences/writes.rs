@@ -14,6 +14,7 @@ use super::checks::{items, text};
 use super::gateway::{Gateway, declarative_file};
 use super::history::EXTRA;
 use super::model::shared;
+use super::rewriting::{REWRITTEN_FIELDS, is_generated};
 use super::script::Store;
 
 /// Kong sets these at each write, and without a database at each load.
@@ -46,6 +47,10 @@ impl Snapshot {
                 let mut fields = Fields::new();
                 flatten("", entity, &mut fields);
                 fields.retain(|path, _| !TIMESTAMPS.contains(&path.as_str()));
+                // Without a database, each load generates these anew.
+                if !gateway.setup.store.has_database() {
+                    fields.retain(|path, value| !is_generated(path.trim_prefix("config."), value));
+                }
                 configs.insert(identify(node, entity), fields);
             }
             if gateway.setup.store == Store::DbLess {
@@ -129,8 +134,15 @@ fn find_hidden_field(states: [&Fields; 2], details: &[&str]) -> Option<String> {
     })
 }
 
-/// Whether the line has the field, with the value that Kong had and the one that it gets.
+/// Whether the line has the field, with the value that Kong had and the one that it gets. No plan
+/// can know what Kong stores in a rewritten field, so the model checks those values.
 fn shows(line: &str, path: &str, values: [Option<&Value>; 2]) -> bool {
+    let field = path.trim_prefix("config.");
+    if let Some((_, input)) = REWRITTEN_FIELDS.iter().find(|(name, _)| *name == field) {
+        return [field, input]
+            .iter()
+            .any(|name| line.contains(&format!("config.{name}: ")));
+    }
     let mut values = values.into_iter().flatten();
     line.contains(&format!("{path}: ")) && values.all(|value| line.contains(&value.to_string()))
 }

@@ -17,6 +17,7 @@ use super::super::model::Model;
 use super::super::model::shared::{PLUGIN, ROUTE, Shared};
 use super::super::other_tool::{self, read_config};
 use super::super::releases::write_shared_file;
+use super::super::rewriting::{REWRITTEN_FIELDS, Values, is_generated};
 use super::super::script::{Command, Control, Store};
 use super::super::writes::Snapshot;
 use super::fixes::{find_undo_line, split_fix};
@@ -29,13 +30,14 @@ const OTHER_TOOLS_FIELD: &str = "/config/exposed_headers";
 const ENABLED: &str = "/enabled";
 
 const LOST_WRITE: &str = "an acknowledged write is lost";
+const DAMAGED_VALUE: &str = "Kong does not store what a writer's input gives";
 const WRONG_UNDO: &str = "an undo does not restore the value that Kong had";
 
 pub(super) fn execute_shared(user: &mut User, command: Command, before: &Model) {
     let number = before.new_number();
     match (before.shared, command.creates_shared_config()) {
         (Shared::Absent, false) => {
-            set_shared(user, number + 1);
+            create_shared(user, number + 1);
         }
         (Shared::InSync | Shared::Edited, true) => delete_shared(user),
         _ => {}
@@ -57,27 +59,102 @@ pub(super) fn execute_shared(user: &mut User, command: Command, before: &Model) 
         Command::UndoOverEdit => undo_over_edit(user, number),
         Command::UndoAfterDeletion => undo_after_deletion(user, number),
         Command::UndoAfterRecreation => {
-            let undo = set_shared(user, number);
+            let undo = create_shared(user, number);
             delete_shared(user);
-            set_shared(user, number);
+            create_shared(user, number);
             undo_creation(user, &undo);
         }
         Command::UndoAfterRecreationByHand => {
-            let undo = set_shared(user, number);
-            write_by_hand(user, "create it again", other_tool::recreate);
+            let undo = create_shared(user, number);
+            write_by_hand(user, "create it again", |gateway| {
+                other_tool::recreate(gateway, &build_new_config(number));
+            });
             undo_creation(user, &undo);
         }
         Command::SetConcurrently => set_concurrently(user, number),
+        Command::SetRewritten => {
+            set_rewritten(user, number);
+        }
+        Command::UndoRewritten => {
+            let undo = set_rewritten(user, number);
+            user.run_fix(&undo);
+        }
+        Command::UndoOverRotation => {
+            let field = before.choose(["pin", "token", "secret"]).unwrap();
+            undo_over_rotation(user, number, field);
+        }
+        Command::UndoBesideRotation => undo_beside_rotation(user, number),
+        Command::AdoptCreation => {
+            write_by_hand(user, "create it", |gateway| {
+                other_tool::create_config(gateway, &build_new_config(number));
+            });
+            user.kctl(
+                &["config", "adopt", PLUGIN, "--route", ROUTE, "-y"],
+                SUCCESS,
+            );
+        }
         _ => unreachable!("{command} has no second writer"),
     }
 }
 
+/// Checks that the fields that Kong rewrites have what the model says.
+pub(super) fn assert_rewritten_values(user: &User) {
+    if user.model.shared != Shared::Absent {
+        assert_stored(user, user.model.shared_values, DAMAGED_VALUE);
+    }
+}
+
+fn assert_stored(user: &User, values: Values, violation: &str) {
+    for node in user.gateway.stores() {
+        let entity = read_config(node);
+        let mut stored = entity["config"].as_object().cloned().unwrap_or_default();
+        stored.retain(|field, _| REWRITTEN_FIELDS.iter().any(|(name, _)| name == field));
+        stored.retain(|field, value| !is_generated(field, value));
+        let expected = values.stored(user.gateway.setup.store);
+        assert!(
+            stored == expected,
+            "{violation}\n{}: not {} in {entity:#}\n{}",
+            node.id,
+            json!(expected),
+            user.output
+        );
+    }
+}
+
+fn build_new_config(number: u32) -> Value {
+    let mut config = json!(Values::WithoutSecrets(number).inputs());
+    config["max_age"] = number.into();
+    config
+}
+
+/// Like [`set_shared`], for a configuration that does not exist.
+fn create_shared(user: &mut User, number: u32) -> String {
+    let undo = set_fields(user, &build_new_config(number));
+    assert_field(user, USERS_FIELD, &json!(number), LOST_WRITE);
+    assert_stored(user, Values::WithoutSecrets(number), DAMAGED_VALUE);
+    undo
+}
+
+/// Like [`set_shared`], for the fields that Kong rewrites.
+fn set_rewritten(user: &mut User, number: u32) -> String {
+    let values = Values::WithSecrets(number);
+    let undo = set_fields(user, &json!(values.inputs()));
+    assert_stored(user, values, DAMAGED_VALUE);
+    undo
+}
+
 /// Sets the user's field. Returns the undo that kctl prints.
 fn set_shared(user: &mut User, number: u32) -> String {
-    let start = user.output.len();
-    let assignment = format_assignment(USERS_FIELD, &json!(number));
-    user.kctl(&build_set_args(&assignment), SUCCESS);
+    let undo = set_fields(user, &json!({"max_age": number}));
     assert_field(user, USERS_FIELD, &json!(number), LOST_WRITE);
+    undo
+}
+
+fn set_fields(user: &mut User, config: &Value) -> String {
+    let start = user.output.len();
+    let fields = config.as_object().unwrap().iter();
+    let assignments = Vec::from_iter(fields.map(|(field, value)| format_assignment(field, value)));
+    user.kctl(&build_set_args(&assignments), SUCCESS);
     let output = &user.output[start..];
     let undo = find_undo_line(output);
     undo.unwrap_or_else(|| panic!("kctl prints no undo\n{output}"))
@@ -101,10 +178,17 @@ pub(super) fn write_by_hand(user: &mut User, what: &str, write: impl FnOnce(&Gat
 }
 
 fn edit_by_hand(user: &mut User, pointer: &str, value: &Value) {
-    write_by_hand(user, &format!("{pointer} = {value}"), |gateway| {
-        other_tool::edit(gateway, pointer, value);
-    });
+    let patch = pointer[1..]
+        .rsplit('/')
+        .fold(value.clone(), |inner, key| json!({key: inner}));
+    patch_by_hand(user, &patch);
     assert_field(user, pointer, value, LOST_WRITE);
+}
+
+fn patch_by_hand(user: &mut User, patch: &Value) {
+    write_by_hand(user, &patch.to_string(), |gateway| {
+        other_tool::edit(gateway, patch)
+    });
     user.wait_for_right_answers();
 }
 
@@ -234,6 +318,24 @@ fn undo_over_edit(user: &mut User, number: u32) {
     assert_field(user, OTHER_TOOLS_FIELD, &other_value, LOST_WRITE);
 }
 
+/// The other tool replaces one of the values that the user has just set.
+fn undo_over_rotation(user: &mut User, number: u32, field: &str) {
+    let undo = set_rewritten(user, number);
+    let rotated = &Values::WithSecrets(number + 2).inputs()[field];
+    patch_by_hand(user, &json!({"config": {field: rotated}}));
+    overwrite_after_conflict(user, &undo);
+}
+
+/// The other tool's values must survive the undo. The user then sets them, which ends the drift.
+fn undo_beside_rotation(user: &mut User, number: u32) {
+    let undo = set_shared(user, number);
+    let rotated = Values::WithSecrets(number + 2);
+    patch_by_hand(user, &json!({"config": rotated.inputs()}));
+    user.run_fix(&undo);
+    assert_stored(user, rotated, LOST_WRITE);
+    set_rewritten(user, number);
+}
+
 fn undo_after_deletion(user: &mut User, number: u32) {
     let former = read_field(user, USERS_FIELD);
     let undo = set_shared(user, number);
@@ -274,8 +376,8 @@ fn set_concurrently(user: &mut User, number: u32) {
     user.assert_writes_stay();
     let mut children = Vec::new();
     for (pointer, value) in &writes {
-        let assignment = format_assignment(pointer, value);
-        let args = [&build_set_args(&assignment)[..], &["--timeout", TIMEOUT]].concat();
+        let assignments = [format_assignment(pointer, value)];
+        let args = [&build_set_args(&assignments)[..], &["--timeout", TIMEOUT]].concat();
         let mut command = user.gateway.command(&args);
         command
             .stdin(Stdio::null())
@@ -309,8 +411,10 @@ fn format_assignment(pointer: &str, value: &Value) -> String {
     format!("{}={value}", pointer.trim_start_matches("/config/"))
 }
 
-fn build_set_args(assignment: &str) -> [&str; 7] {
-    ["config", "set", PLUGIN, assignment, "--route", ROUTE, "-y"]
+fn build_set_args(assignments: &[String]) -> Vec<&str> {
+    let mut args = vec!["config", "set", PLUGIN, "--route", ROUTE, "-y"];
+    args.extend(assignments.iter().map(String::as_str));
+    args
 }
 
 /// The first command that `status` suggests for each drift.

@@ -22,22 +22,32 @@ pub(super) async fn write(
     workspace: &str,
 ) -> Result<Written, Failure> {
     let mut request = write.build_request();
-    let mut outcome = send(gateway, write, &request, workspace).await;
-    if let Err(refusal) = &outcome
-        && let Some(completed) = write.add_needed(&request, &parse_needed_fields(&refusal.message))
-    {
-        request = completed;
-        outcome = send(gateway, write, &request, workspace).await;
-    }
-    let mut answer = outcome?;
-    let verdict = write.judge(&request, &answer);
-    if let Some(correction) = &verdict.correction {
-        answer = send(gateway, write, correction, workspace).await?;
+    let mut answer = send_completely(gateway, write, &mut request, workspace).await?;
+    let mut verdict = write.judge(&request, &answer);
+    if let Some(correction) = &mut verdict.correction {
+        answer = send_completely(gateway, write, correction, workspace).await?;
     }
     Ok(match verdict.explain_damage() {
         Some(message) => Written::Damaged(Failure::new(Code::ENTITY_REFUSED, message)),
         None => Written::Stored(write.find_result(&request, &answer)),
     })
+}
+
+/// Sends the request, and again with more fields if Kong demands those.
+async fn send_completely(
+    gateway: &dyn Entities,
+    write: &EntityWrite<'_>,
+    request: &mut Request,
+    workspace: &str,
+) -> Result<Map<String, Value>, Failure> {
+    let outcome = send(gateway, write, request, workspace).await;
+    if let Err(refusal) = &outcome
+        && let Some(completed) = write.add_needed(request, &parse_needed_fields(&refusal.message))
+    {
+        *request = completed;
+        return send(gateway, write, request, workspace).await;
+    }
+    outcome
 }
 
 /// Reads the paths from Kong's `… must be set: 'config.pin', 'config.salt')`.

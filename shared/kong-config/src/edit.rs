@@ -30,6 +30,9 @@ pub struct ConfigEdit {
     /// The edit was planned for one node's declarative file. A node where it conflicts skips it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_optional: bool,
+    /// The edit with the values that were asked for, if Kong has stored others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_planned: Option<Box<Self>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -110,6 +113,7 @@ impl ConfigEdit {
     /// The edit that takes this one back.
     pub fn invert(mut self) -> Self {
         self.is_optional = false;
+        self.as_planned = None;
         self.kind = match self.kind {
             EditKind::Create => EditKind::Delete,
             EditKind::Delete => EditKind::Create,

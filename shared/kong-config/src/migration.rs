@@ -38,6 +38,7 @@ pub fn derive_edits(
                 entry: entry.clone(),
                 parents: set.parents.get(id).cloned().unwrap_or_default(),
                 is_optional: false,
+                as_planned: None,
             });
         };
         let is_created_by_revision = after.created.contains(id) && !before.created.contains(id);

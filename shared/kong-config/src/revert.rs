@@ -101,6 +101,7 @@ pub fn explains(change: &ConfigChange, conflict: &Conflict) -> bool {
 pub fn list_repeated(planned: &[ConfigEdit], earlier: &[ConfigEdit]) -> BTreeSet<Conflict> {
     let by_scope: HashMap<_, _> = earlier
         .iter()
+        .map(|edit| edit.as_planned.as_deref().unwrap_or(edit))
         .map(|edit| ((&edit.entry.name, &edit.entry.scope), edit))
         .collect();
     planned

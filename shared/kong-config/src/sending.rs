@@ -81,7 +81,9 @@ impl EntityWrite<'_> {
         }
         let values = exact_form(&self.use_inputs(), self.schema);
         for path in needed {
-            set_field(&mut patch, path, get_field(values.as_object()?, path));
+            if get_field(&patch, path).is_none() {
+                set_field(&mut patch, path, get_field(values.as_object()?, path));
+            }
         }
         Some(Request::Patch(patch))
     }
@@ -143,7 +145,10 @@ impl EntityWrite<'_> {
             let former = before.as_ref().and_then(|before| before.get(path));
             let former_leaves = former.map(list_leaves).unwrap_or_default();
             let came_from_kong = |leaf| restored.contains(&leaf) || former_leaves.contains(&leaf);
-            if list_missing(sent, stored).any(came_from_kong) {
+            let is_input = self
+                .list_inputs()
+                .any(|input| input.before.as_ref() == Some(sent));
+            if !is_input && list_missing(sent, stored).any(came_from_kong) {
                 // Deeper parts of the path can be keys of a map, which may be secret.
                 verdict.damaged.insert(path[..path.len().min(2)].join("."));
                 if let Some(input) = self.find_input(path, former) {

@@ -239,7 +239,14 @@ fn refuse_conflicts(
                 "{} was changed without kctl since the plan",
                 conflict.subject()
             );
-            (conflict.id, Failure::new(Code::CONFIG_CHANGED, message))
+            // The value is kctl's own if its last write has failed halfway.
+            let own_failure = duty.recently_refused.get(&conflict.id);
+            let own_failure = own_failure
+                .filter(|why| why.code == Code::CONFIG_REJECTED)
+                .cloned();
+            let failure =
+                own_failure.unwrap_or_else(|| Failure::new(Code::CONFIG_CHANGED, message));
+            (conflict.id, failure)
         })
         .collect()
 }

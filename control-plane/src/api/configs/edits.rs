@@ -17,6 +17,7 @@ use kctl_protocol::configs::SecretFields;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
+use kctl_state::state::changes::progress::find_written;
 use kctl_state::state::configs::RevisionEdits;
 use kctl_state::state::operation::{Operation, OperationKind, decode_place};
 use kctl_views::configs::{change_view, field_view};
@@ -111,6 +112,10 @@ impl RevisionStore {
             return Ok(None);
         };
         let mut set = self.load_set(group, Some(revision.set)).await?;
+        let carrier = find_written(&configs, number).or(configs.newest());
+        if let Some(later) = carrier.filter(|carrier| carrier.number != number) {
+            set.copy_results(&self.load_set(group, Some(later.set)).await?);
+        }
         Ok(set.edits.take().map(|edits| (edits, set)))
     }
 

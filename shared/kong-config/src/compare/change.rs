@@ -22,6 +22,9 @@ use crate::scope::ScopeIndex;
 use crate::secret::Secrets;
 use crate::unknown_fields;
 
+/// What a plan shows in place of a value that only Kong can compute.
+const LEFT_TO_KONG: &str = "(set by Kong)";
+
 pub(super) struct ChangeBuilder<'a, 'b> {
     input: &'b ComparisonInput<'a>,
     /// Kong's routes, services and consumers, to turn the ids in a scope into names.
@@ -67,7 +70,11 @@ impl<'a, 'b> ChangeBuilder<'a, 'b> {
         };
         let new = comparable_form(&body, schema);
         let mut fields = diff(&old, &new, self.secrets(&entry.name));
-        fields.retain(|field| !is_left_to_kong(&field.path, &new, wanted.schema));
+        for field in &mut fields {
+            if is_left_to_kong(&field.path, &new, wanted.schema) {
+                field.new = LEFT_TO_KONG.into();
+            }
+        }
         if action == Action::Create {
             fields.extend(list_unknown_fields(&body));
         } else if fields.is_empty() {

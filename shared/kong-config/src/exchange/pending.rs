@@ -96,6 +96,7 @@ impl<'a> LiveConfigs<'a> {
             parents: change.scope.clone(),
             // A node may not skip this edit if it conflicts.
             is_optional: false,
+            as_planned: None,
         })
     }
 
@@ -183,16 +184,14 @@ impl ConfigSet {
             else {
                 continue;
             };
+            // If Kong lacks the entity, no other writer's values need keeping.
             if in_kong.is_some() {
                 *entry = ConfigSettings::of(&rebased, Some(schema)).write_into(entry);
                 entry.scope = rebased.scope;
-            } else if let Ok(config) = build_writable(
-                schema,
-                &entry.config.unpack(),
-                Some(&rebased.config.unpack()),
-            ) {
-                // No other writer's values need keeping. But the entry may leave a value to Kong
-                // that an earlier edit has set.
+            }
+            // The entry may leave a generated value to Kong that an earlier edit has set.
+            let edited = rebased.config.unpack();
+            if let Ok(config) = build_writable(schema, &entry.config.unpack(), Some(&edited)) {
                 entry.config = config.into();
             }
         }

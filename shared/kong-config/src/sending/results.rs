@@ -81,6 +81,9 @@ impl WriteResults {
                 .and_then(|edit| self.schemas.get(&edit.entry.name));
             let written_count = edits.len().min(*edit_count);
             let (written, later) = edits.split_at_mut(written_count);
+            for edit in written.iter_mut().filter(|edit| edit.as_planned.is_none()) {
+                edit.as_planned = Some(Box::new(ConfigEdit::clone(edit)));
+            }
             for rewrite in &result.rewrites {
                 record_result(written, rewrite, schema);
                 for edit in &mut *later {
@@ -89,6 +92,19 @@ impl WriteResults {
             }
         }
         !unrecorded.is_empty()
+    }
+}
+
+impl ConfigSet {
+    /// Kong has got this set's edits together with those of a `later` one, which alone has their
+    /// results. Copies them from there.
+    pub fn copy_results(&mut self, later: &Self) {
+        let amended = later.earlier_edits.iter().skip(self.earlier_edits.len());
+        for (own, amended) in self.edits.iter_mut().flatten().zip(amended) {
+            if own.id() == amended.id() {
+                own.clone_from(amended);
+            }
+        }
     }
 }
 

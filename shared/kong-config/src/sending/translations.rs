@@ -122,15 +122,12 @@ impl ConfigSet {
             {
                 continue;
             }
-            // An edit has the input itself if Kong got it together with a later revision.
-            for expected in [&input.before, &input.after] {
-                let replacement = FieldEdit {
-                    path: input.path.clone(),
-                    before: expected.clone(),
-                    after: value.cloned(),
-                };
-                edit.replace_expected(&replacement, schema);
-            }
+            let replacement = FieldEdit {
+                path: input.path.clone(),
+                before: input.after.clone(),
+                after: value.cloned(),
+            };
+            edit.replace_expected(&replacement, schema);
         }
     }
 }

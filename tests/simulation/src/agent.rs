@@ -33,7 +33,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use super::applier::TaskWork;
-use super::configs::{ConfigStore, ConfigWork, Write};
+use super::configs::{Amendment, ConfigStore, ConfigWork, Write};
 use super::machine::{Machine, Workers};
 use change::{Change, ChangeStep};
 pub use monitor::Monitor;
@@ -64,6 +64,8 @@ pub struct Environment<'a> {
     pub config_grant: Option<Grant>,
     /// The writes of configurations in this step, for the invariants.
     pub writes: Vec<Write>,
+    /// The set that the agent sends to the leader in this step.
+    pub amendment: Option<Amendment>,
 }
 
 /// An event on a node that the invariants check.

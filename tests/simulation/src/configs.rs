@@ -5,7 +5,7 @@
 //! to write it ([`agent`]) into Kong ([`kong`]). Meanwhile, [`other_writer`] changes Kong directly.
 //! That is *drift*, which a group may choose to *heal*.
 //!
-//! [`laws`] checks C1 to C5, and [`fixes`] checks C6:
+//! [`fixes`] checks C6, and [`laws`] the others:
 //!
 //! - **C1** A node does not write for an older grant after another node has written for a newer
 //!   one.
@@ -16,6 +16,9 @@
 //! - **C5** Every acknowledged write stays, until a plan shows that it replaces that value, or the
 //!   group heals it as drift.
 //! - **C6** Every fix that kctl prints is accepted on the state that it was printed for.
+//! - **C7** An update keeps each other field as Kong has stored it. A write hashes a hash only if
+//!   kctl has never seen the pin, and then it fails.
+//! - **C8** What kctl has written is neither drift nor a conflict, whatever Kong has made of it.
 
 mod agent;
 pub mod checked;
@@ -31,6 +34,7 @@ use std::collections::BTreeMap;
 
 use kctl_kong_config::exchange::ConfigSet;
 use kctl_protocol::digest::Digest;
+use kctl_state::state::Command;
 use kctl_state::state::configs::{Configs, suspended_plugins};
 
 use super::control::group;
@@ -39,11 +43,11 @@ use kong::{Kong, Row};
 use laws::Laws;
 use leader::Plan;
 
-pub use agent::ConfigWork;
+pub use agent::{Amendment, ConfigWork};
 pub use laws::Write;
 
 /// Counters that must be raised in a large number of schedules; otherwise the laws prove nothing.
-pub const REQUIRED_FAULTS: [&str; 20] = [
+pub const REQUIRED_FAULTS: [&str; 22] = [
     "configurations set",
     "configurations applied",
     "drift treated in another way",
@@ -63,6 +67,8 @@ pub const REQUIRED_FAULTS: [&str; 20] = [
     "other writer: deleted",
     "other writer: created anew",
     "other writer: deployed a file",
+    "set amended with Kong's answer",
+    "write failed for a hashed value",
     "edit lost in the gap before a write",
 ];
 
@@ -108,6 +114,28 @@ impl ConfigStore {
         self.write_without_revision(id, Some(row), None);
         true
     }
+}
+
+/// Stores an agent's amended set, as the leader does.
+pub fn propose_amendment(world: &mut World, amendment: Amendment) {
+    let Amendment {
+        task,
+        set,
+        versions,
+    } = amendment;
+    let digest = Digest::of(&world.next_serial().to_be_bytes());
+    let store = &mut world.config_store;
+    let mut plan = store.plans[&task.set].clone();
+    plan.set = set;
+    store.plans.insert(digest, plan);
+    store.laws.note_amendment(digest, versions);
+    world.count("set amended with Kong's answer");
+    let command = Command::AmendConfigs {
+        group: group(),
+        answer: task.grant,
+        set: digest,
+    };
+    world.propose(world.leader, vec![command], None);
 }
 
 /// Describes how the configurations in Kong still differ from the newest revision, if they do.

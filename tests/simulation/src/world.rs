@@ -336,12 +336,21 @@ impl World {
             config_store: &mut self.config_store,
             config_grant,
             writes: Vec::new(),
+            amendment: None,
         };
         let did_work = node.agent.step(&mut node.machine, &mut env);
-        let Environment { events, writes, .. } = env;
+        let Environment {
+            events,
+            writes,
+            amendment,
+            ..
+        } = env;
 
         for write in writes {
             check_config_write(self, id, &write)?;
+        }
+        if let Some(amendment) = amendment {
+            crate::configs::propose_amendment(self, amendment);
         }
         self.check_agent(id, events)?;
         self.send_messages(id);

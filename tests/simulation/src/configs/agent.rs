@@ -8,27 +8,35 @@
 //! 1. It reads Kong, and the planner decides on the writes.
 //! 2. It lets the leader confirm that its grant is still current.
 //! 3. For each write, it reads the row again if it had one, and then writes, while its lease lasts.
-//! 4. It reports the result.
+//! 4. It reports the result. If Kong has stored other values than it got, the next round first
+//!    gives the leader the amended set.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use kctl_kong_config::exchange::KongSnapshot;
+use kctl_kong_config::exchange::{ConfigSet, KongSnapshot};
 use kctl_kong_config::order::{self, order};
+use kctl_kong_config::sending::{Request, WriteResults};
 use kctl_kong_config::writes::{self, Writes};
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::{ConfigReport, ConfigTask};
+use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
-use kctl_reconcile::config_task::{FinishedTask, choose_duty, must_confirm_task, remaining_task};
+use kctl_reconcile::config_task::{
+    FinishedTask, WriteCounts, choose_duty, must_confirm_task, remaining_task,
+};
 
 use super::Write;
 use super::kong::{Kong, Row, has_loaded};
+use super::laws::Outcome;
 use crate::agent::{Environment, Process};
 use crate::applier::SCAN_EVERY_MS;
 use crate::machine::Machine;
 
 /// The pause before the agent writes a configuration again that Kong has refused.
 const TRY_REFUSED_EVERY_MS: u64 = 60_000;
+/// The pause before the agent sends an amended set again.
+const AMEND_AGAIN_MS: u64 = 2_000;
 
 /// An agent's work on configurations.
 #[derive(Debug, Default)]
@@ -42,6 +50,21 @@ pub struct ConfigWork {
     done: Option<FinishedTask>,
     /// What the last round has compared, if it had nothing to write.
     idle: Option<Compared>,
+    results: WriteResults,
+    /// Kong's version after each write whose result is in `results`.
+    result_versions: Vec<u64>,
+    write_counts: WriteCounts,
+    /// The task for which the agent waits for the leader to take an amended set, and until when.
+    amending: Option<(ConfigTask, Timestamp)>,
+}
+
+/// A set that an agent sends to the leader.
+#[derive(Debug)]
+pub struct Amendment {
+    pub task: ConfigTask,
+    pub set: ConfigSet,
+    /// Kong's version after each write whose result it has.
+    pub versions: Vec<u64>,
 }
 
 impl ConfigWork {
@@ -68,6 +91,7 @@ struct Compared {
 #[derive(Debug)]
 struct Round {
     compared: Compared,
+    set: ConfigSet,
     kong: KongSnapshot,
     /// The Kong that answered the comparison. A restart of Kong closes the round's connections.
     pid: u32,
@@ -86,7 +110,12 @@ struct Round {
 impl Round {
     /// Reads the row of the next write again, or makes that write. Fails if the row has changed
     /// since the comparison.
-    fn send_request(&mut self, machine: &Machine, env: &mut Environment<'_>) -> Result<(), Code> {
+    fn send_request(
+        &mut self,
+        work: &mut ConfigWork,
+        machine: &Machine,
+        env: &mut Environment<'_>,
+    ) -> Result<(), Code> {
         let id = &self.pending_writes[0].id;
         let compared_row = self.kong.rows.iter().find(|row| row.id == *id);
         if let Some(compared_row) = compared_row
@@ -95,40 +124,76 @@ impl Round {
             let row = env.config_store.kong.rows.get(id);
             let row = row.filter(|row| self.kong.has_row(compared_row, &row.to_entity(id)));
             self.checked_row = Some(row.ok_or(Code::CONFIG_CHANGED)?.clone());
-        } else {
-            self.write_next(machine, env);
+            return Ok(());
         }
-        Ok(())
+        self.write_next(work, machine, env)
     }
 
-    fn write_next(&mut self, machine: &Machine, env: &mut Environment<'_>) {
-        let order::Write { id, body, .. } = self.pending_writes.pop_front().unwrap();
-        let seen = self.checked_row.take();
-        let written = body.map(|body| Row::of_body(&body.to_value()));
+    fn write_next(
+        &mut self,
+        work: &mut ConfigWork,
+        machine: &Machine,
+        env: &mut Environment<'_>,
+    ) -> Result<(), Code> {
+        let write = self.pending_writes.pop_front().unwrap();
+        let id = write.id.clone();
+        let task = &self.compared.task;
         let kong = &mut env.config_store.kong;
-        match &written {
-            Some(Row { place, .. }) => {
-                let is_taken = kong.find(*place).is_some_and(|(holder, _)| *holder != id);
-                if is_taken || !has_loaded(machine, place.plugin) {
-                    let failure = Failure::new(Code::ENTITY_REFUSED, "taken or not enabled");
-                    self.writes.refused.insert(id, failure);
-                    return;
-                }
-                let entity = place.custom_plugin().map(|plugin| (id.clone(), plugin));
-                env.entities.extend(entity);
-            }
-            None => drop(env.entities.remove(&id)),
-        }
-        let replaced = kong.rows.get(&id).cloned();
-        kong.write(&id, written.clone());
-        env.writes.push(Write {
-            id,
-            seen,
-            replaced,
-            written,
-            task: self.compared.task.clone(),
+        let mut record = Write {
+            id: id.clone(),
+            seen: self.checked_row.take(),
+            replaced: kong.rows.get(&id).cloned(),
+            written: None,
+            task: task.clone(),
             is_confirmed: self.confirmed,
-        });
+            outcome: Outcome::AsSent,
+        };
+        let row = self.kong.rows.iter().find(|row| row.id == id);
+        if let Some(entity) = self.writes.prepare(&write, row, &self.set, &self.kong) {
+            let is_whole = Mutant::WholeEntityWritten.is_planted();
+            let request = if is_whole {
+                Request::Put(entity.wanted.clone())
+            } else {
+                entity.build_request()
+            };
+            let row = Row::of_request(&request, record.replaced.as_ref(), kong.version);
+            let mut row = row.ok_or(Code::CONFIG_CHANGED)?;
+            let place = row.place;
+            let is_taken = kong.find(place).is_some_and(|(holder, _)| *holder != id);
+            if is_taken || !has_loaded(machine, place.plugin) {
+                let failure = Failure::new(Code::ENTITY_REFUSED, "taken or not enabled");
+                self.writes.refused.insert(id, failure);
+                return Ok(());
+            }
+
+            let answer_with = |row: &Row| serde_json::from_value(row.to_entity(&id)).unwrap();
+            let verdict = entity.judge(&request, &answer_with(&row));
+            if let Some(correction) = &verdict.correction {
+                row = Row::of_request(correction, Some(&row), kong.version).unwrap();
+            }
+            if let Some(why) = verdict.explain_damage() {
+                record.outcome = Outcome::Damaged;
+                self.writes
+                    .refused
+                    .insert(id.clone(), Failure::new(Code::CONFIG_REJECTED, why));
+            } else if let Some(result) = entity.find_result(&request, &answer_with(&row))
+                && !Mutant::KongsAnswerIgnored.is_planted()
+            {
+                record.outcome = Outcome::Rewritten;
+                let results = BTreeMap::from([(id.clone(), result)]);
+                work.results
+                    .add(results, &self.set, task.revision, &self.kong.schemas);
+                work.result_versions.push(kong.version + 1);
+            }
+            env.entities
+                .extend(place.custom_plugin().map(|plugin| (id.clone(), plugin)));
+            record.written = Some(row);
+        } else {
+            env.entities.remove(&id);
+        }
+        kong.write(&id, record.written.clone());
+        env.writes.push(record);
+        Ok(())
     }
 }
 
@@ -168,7 +233,7 @@ impl Process {
                 return self.abandon_round(&round, Code::STALE_GRANT);
             }
             round.confirmed = true;
-        } else if let Err(code) = round.send_request(machine, env) {
+        } else if let Err(code) = round.send_request(&mut self.configs, machine, env) {
             return self.abandon_round(&round, code);
         }
         self.configs.round = Some(round);
@@ -183,8 +248,13 @@ impl Process {
     }
 
     /// Reports a round. The task is done only after a round that had nothing to write.
-    fn finish_round(&mut self, round: Round, now: Timestamp) {
+    fn finish_round(&mut self, mut round: Round, now: Timestamp) {
         let task = &round.compared.task;
+        if !task.held {
+            self.configs
+                .write_counts
+                .refuse_endless(task.grant, &mut round.writes);
+        }
         let mut report = self.report_on(task);
         let mut refused = round.writes.refused;
         let has_new_refusal = refused.keys().any(|id| !report.refused.contains_key(id));
@@ -218,11 +288,13 @@ impl Process {
 
     /// Compares Kong with the task's revision, which begins a round. Returns whether it did
     /// anything.
-    fn begin_round_if_due(&mut self, machine: &Machine, env: &Environment<'_>) -> bool {
+    fn begin_round_if_due(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
         let spec = self.ledger.spec.as_ref();
         let Some(task) = spec.and_then(|spec| spec.configs.clone()) else {
             // Without a task, the only work is to withdraw the report on the former one.
             self.configs.idle = None;
+            self.configs.results = WriteResults::default();
+            self.configs.result_versions.clear();
             return self.configs.report.take().is_some();
         };
         let mut report = self.report_on(&task);
@@ -233,6 +305,11 @@ impl Process {
         if !machine.kong.is_up || !machine.has_admin_api || !self.has_lease(env.now) {
             report.waiting = Some(Failure::new(Code::LEASE_LOST, "made up"));
             return self.publish(report);
+        }
+
+        let mut set = env.config_store.load_set(task.set);
+        if self.configs.results.amend(&mut set) {
+            return self.send_amendment(task, set, env);
         }
 
         self.configs.compared_at = env.now;
@@ -248,20 +325,43 @@ impl Process {
             return self.publish(report);
         }
         self.configs.idle = None;
-        self.configs.round = Some(self.plan_round(compared, report, machine, env));
+        self.configs.round = Some(self.plan_round(compared, set, report, machine, env));
+        true
+    }
+
+    /// The agent does nothing else until its task names the amended set.
+    fn send_amendment(
+        &mut self,
+        task: ConfigTask,
+        set: ConfigSet,
+        env: &mut Environment<'_>,
+    ) -> bool {
+        let amending = self.configs.amending.as_ref();
+        let is_waiting =
+            amending.is_some_and(|(sent_for, until)| *sent_for == task && env.now < *until);
+        if is_waiting || env.config_grant != Some(task.grant) {
+            return false;
+        }
+        self.configs.amending = Some((task.clone(), env.now.plus_ms(AMEND_AGAIN_MS)));
+        let versions = self.configs.result_versions.clone();
+        env.amendment = Some(Amendment {
+            task,
+            set,
+            versions,
+        });
         true
     }
 
     fn plan_round(
         &self,
         compared: Compared,
+        mut set: ConfigSet,
         report: ConfigReport,
         machine: &Machine,
         env: &Environment<'_>,
     ) -> Round {
         // Once the agent has seen the revision in Kong, its remaining task no longer writes it.
         let task = remaining_task(&compared.task, self.configs.done.as_ref());
-        let mut set = env.config_store.load_set(task.set);
         if !task.write {
             set.mark_applied(|id| task.refused.contains_key(id) || report.refused.contains_key(id));
         }
@@ -278,6 +378,7 @@ impl Process {
         let pending_writes = VecDeque::from(order(&writes.due));
         Round {
             compared,
+            set,
             kong,
             pid: machine.kong.pid,
             lease_end: self.lease_until,

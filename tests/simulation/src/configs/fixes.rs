@@ -15,7 +15,7 @@ use kctl_views::ViewSources;
 use rand::RngExt as _;
 
 use super::ConfigStore;
-use super::kong::Place;
+use super::kong::{MINUTES, PIN, Place, SECRET, TIERS, WINDOW};
 use super::leader::{ConfigCommand, Plan, Refusal};
 use crate::configs::leader::plan_command;
 use crate::configs::users::keep_draft;
@@ -45,6 +45,7 @@ pub(super) fn follow_status(world: &mut World) -> CheckResult {
                 require("C6", !plan.changes.is_empty(), || {
                     format!("the status offers {command:?}, which changes nothing")
                 })?;
+                world.config_store.check_drift_is_foreign(&plan)?;
                 world.count("fix checked: restore");
                 plans.push(plan);
             }
@@ -97,7 +98,20 @@ fn is_drift_report_current(world: &World) -> bool {
 /// Whether the leader has what it needs to foresee the conflict.
 fn can_know(world: &World, conflict: &Conflict, is_report_current: bool) -> bool {
     let place = Place::of_scope(&conflict.plugin, &conflict.scope);
-    is_report_current || !world.config_store.laws.is_disturbed_since(place, 0)
+    let translated_field = match conflict.field.as_str() {
+        PIN => Some(PIN),
+        TIERS => Some(TIERS),
+        WINDOW | MINUTES => Some(WINDOW),
+        _ => None,
+    };
+    if translated_field
+        .is_some_and(|field| world.config_store.laws.overtaken.contains(&(place, field)))
+    {
+        return false;
+    }
+    // Replacing a generated value is no drift.
+    let is_reported = is_report_current && conflict.field != SECRET;
+    is_reported || !world.config_store.laws.is_disturbed_since(place, 0)
 }
 
 /// The fixes of the status that are about configurations.

@@ -2,6 +2,9 @@
 //!
 //! A *row* is a configuration with its values. A *place* is a plugin on a route; Kong allows one row
 //! in each. The model has four places, so that writers often meet.
+//!
+//! The plugins' schema changes what it gets: it hashes a pin, sorts a list, scales a value under an
+//! old name, and generates a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,6 +14,7 @@ use kctl_kong_config::compare::{TAG, derived_id};
 use kctl_kong_config::exchange::KongSnapshot;
 use kctl_kong_config::schema::Schema;
 use kctl_kong_config::scope::ScopeRoute;
+use kctl_kong_config::sending::Request;
 use kctl_kong_config::{ConfigEntry, Scope};
 use kctl_protocol::name::PluginName;
 use serde_json::{Map, Value, json};
@@ -36,11 +40,21 @@ pub const PLACES: [Place; 4] = [
 pub const LIMIT: &str = "config.limit";
 /// The field with a default.
 pub const WINDOW: &str = "config.window";
+/// Kong stores a hash of it.
+pub const PIN: &str = "config.pin";
+/// Kong sorts it.
+pub const TIERS: &str = "config.tiers";
+/// Kong generates it if it is missing.
+pub const SECRET: &str = "config.secret";
+/// An old name of [`WINDOW`], in another unit. No row has it.
+pub const MINUTES: &str = "config.minutes";
 pub const ENABLED: &str = "enabled";
 /// It has kctl's tag, or nothing.
 pub const TAGS: &str = "tags";
 /// The fields that users set.
-pub const FIELDS: [&str; 3] = [LIMIT, WINDOW, ENABLED];
+pub const FIELDS: [&str; 6] = [LIMIT, WINDOW, PIN, TIERS, SECRET, ENABLED];
+const CONFIG_FIELDS: [&str; 5] = [LIMIT, WINDOW, PIN, TIERS, SECRET];
+const GENERATED_PREFIX: &str = "generated-";
 const DEFAULT_WINDOW: u64 = 60;
 
 /// The schema of every plugin and release.
@@ -48,9 +62,35 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let fields = json!([
         {"limit": {"type": "integer"}},
         {"window": {"type": "integer", "default": DEFAULT_WINDOW}},
+        {"pin": {"type": "string"}},
+        {"tiers": {"type": "array", "elements": {"type": "integer"}}},
+        {"secret": {"type": "string", "auto": true, "encrypted": true}},
     ]);
-    Schema::parse(&json!({"fields": [{"config": {"type": "record", "fields": fields}}]})).unwrap()
+    let deprecation = json!({"replaced_with": [{"path": ["window"]}]});
+    let config = json!({"type": "record", "fields": fields,
+        "shorthand_fields": [{"minutes": {"type": "integer", "deprecation": deprecation}}]});
+    let schema = Schema::parse(&json!({"fields": [{"config": config}]})).unwrap();
+    schema.of_plugin(PLUGINS[0])
 });
+
+/// What a value means to its writer, whether Kong has stored it or not: the pin behind a hash, a
+/// list in any order, and no value for a generated one.
+pub fn meaning_of(field: &str, value: &Value) -> Value {
+    match (field, value) {
+        (PIN, Value::String(pin)) => json!(pin.rsplit('#').next()),
+        (SECRET, Value::String(secret)) if secret.starts_with(GENERATED_PREFIX) => Value::Null,
+        (TIERS, Value::Array(tiers)) => {
+            let mut tiers = tiers.clone();
+            tiers.sort_by_key(Value::as_u64);
+            tiers.into()
+        }
+        _ => value.clone(),
+    }
+}
+
+pub fn convert_minutes(minutes: &Value) -> Value {
+    json!(minutes.as_u64().unwrap() * 60)
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
@@ -124,20 +164,71 @@ impl Row {
         let values = BTreeMap::from([
             (LIMIT, Value::Null),
             (WINDOW, json!(DEFAULT_WINDOW)),
+            (PIN, Value::Null),
+            (TIERS, Value::Null),
+            (SECRET, Value::Null),
             (ENABLED, json!(true)),
             (TAGS, json!([TAG])),
         ]);
         Self { place, values }
     }
 
-    /// The row that Kong stores for the body of a `PUT`.
-    pub fn of_body(body: &Value) -> Self {
-        let plugin = body["name"].as_str().unwrap();
-        let place = Place::find(plugin, body["route"]["id"].as_str().unwrap());
-        let mut row = Self::of_config(place, body["config"].as_object().unwrap());
-        row.values.insert(ENABLED, body["enabled"].clone());
-        row.values.insert(TAGS, body["tags"].clone());
-        row
+    /// Stores the `value` that a request has for `field`. `serial` salts the hashes of one plugin.
+    pub fn store(&mut self, field: &'static str, value: &Value, serial: u64) {
+        let stored = match (field, value) {
+            (PIN, Value::String(pin)) if self.place.plugin == PLUGINS[0] => {
+                json!(format!("{serial}#{pin}"))
+            }
+            (PIN, Value::String(pin)) => json!(format!("#{pin}")),
+            (TIERS, _) => meaning_of(field, value),
+            _ => value.clone(),
+        };
+        self.values.insert(field, stored);
+    }
+
+    /// The row that Kong stores for a request. `row` is the one with its id; a `PATCH` needs it.
+    pub fn of_request(request: &Request, row: Option<&Self>, serial: u64) -> Option<Self> {
+        let body = Value::Object(request.body().clone());
+        let mut row = match request {
+            Request::Patch(_) => row?.clone(),
+            Request::Put(_) => {
+                let route = body["route"]["id"].as_str().unwrap();
+                let mut row =
+                    Self::with_defaults(Place::find(body["name"].as_str().unwrap(), route));
+                row.generate_secret(serial);
+                row
+            }
+        };
+        for field in CONFIG_FIELDS {
+            if let Some(value) = body["config"].get(name_in_config(field)) {
+                row.store(field, value, serial);
+            }
+        }
+        if let Some(minutes) = body["config"].get(name_in_config(MINUTES)) {
+            assert_eq!(
+                body["config"].get("window"),
+                None,
+                "Kong rejects both names"
+            );
+            row.values.insert(WINDOW, convert_minutes(minutes));
+        }
+        for field in [ENABLED, TAGS] {
+            row.values
+                .extend(body.get(field).map(|value| (field, value.clone())));
+        }
+        Some(row)
+    }
+
+    pub fn generate_secret(&mut self, serial: u64) {
+        self.values
+            .insert(SECRET, json!(format!("{GENERATED_PREFIX}{serial}")));
+    }
+
+    /// Whether no client's pin matches, because Kong has hashed a hash.
+    pub fn has_damaged_pin(&self) -> bool {
+        self.values[PIN]
+            .as_str()
+            .is_some_and(|pin| pin.matches('#').count() > 1)
     }
 
     pub fn of_entry(entry: &ConfigEntry) -> Self {
@@ -149,10 +240,13 @@ impl Row {
 
     fn of_config(place: Place, config: &Map<String, Value>) -> Self {
         let mut row = Self::with_defaults(place);
-        for field in [LIMIT, WINDOW] {
+        for field in CONFIG_FIELDS {
             if let Some(value) = config.get(name_in_config(field)) {
                 row.values.insert(field, value.clone());
             }
+        }
+        if let Some(minutes) = config.get(name_in_config(MINUTES)) {
+            row.values.insert(WINDOW, convert_minutes(minutes));
         }
         row
     }
@@ -161,7 +255,7 @@ impl Row {
     pub fn to_entry(&self) -> ConfigEntry {
         let defaults = Self::with_defaults(self.place);
         let mut config = Map::new();
-        for field in [LIMIT, WINDOW] {
+        for field in CONFIG_FIELDS {
             if self.values[field] != defaults.values[field] {
                 config.insert(name_in_config(field).to_owned(), self.values[field].clone());
             }
@@ -184,15 +278,23 @@ impl Row {
         self.values[TAGS] == json!([TAG])
     }
 
-    /// Compares all fields except kctl's tag.
+    /// Compares all fields except kctl's tag, and a secret that `other` leaves to Kong.
     pub fn has_values_of(&self, other: &Self) -> bool {
         FIELDS
             .into_iter()
-            .all(|field| self.values[field] == other.values[field])
+            .filter(|field| *field != SECRET || !other.values[field].is_null())
+            .all(|field| {
+                meaning_of(field, &self.values[field]) == meaning_of(field, &other.values[field])
+            })
     }
 
     /// The answer to `GET /plugins/ID`.
     pub fn to_entity(&self, id: &str) -> Value {
+        let config = CONFIG_FIELDS
+            .map(|field| (name_in_config(field).to_owned(), self.values[field].clone()));
+        let mut config = Map::from_iter(config);
+        // Kong shows an old name with the value of the new one.
+        config.insert("minutes".to_owned(), self.values[WINDOW].clone());
         json!({
             "id": id,
             "name": self.place.plugin,
@@ -201,20 +303,14 @@ impl Row {
             "enabled": self.values[ENABLED],
             "protocols": SCHEMA.protocols,
             "tags": self.values[TAGS],
-            "config": {"limit": self.values[LIMIT], "window": self.values[WINDOW]},
+            "config": config,
         })
     }
 }
 
 impl fmt::Debug for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [limit, window, enabled] = FIELDS.map(|field| &self.values[field]);
-        let tags = &self.values[TAGS];
-        let place = self.place;
-        write!(
-            f,
-            "{place:?}(limit={limit} window={window} enabled={enabled} tags={tags})"
-        )
+        write!(f, "{:?}{}", self.place, json!(self.values))
     }
 }
 

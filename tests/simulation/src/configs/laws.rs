@@ -1,14 +1,16 @@
-//! Checks the invariants C1 to C5 of [`super`] on each write of an agent and each revision.
+//! Checks all invariants but C6 of [`super`] on each write of an agent and each revision.
 //!
 //! The checks share no logic with the planner. They know only Kong's rows, and the fields that each
 //! plan has shown to its user. A revision is *open* until the leader concludes it or a later one.
 //!
 //! Kong cannot compare and write in one step. So a write is judged by the row that the agent has
-//! read last: an edit in the *gap* between that read and the write may be lost.
+//! read last: an edit in the *gap* between that read and the write may be lost, or be undone with
+//! the write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_kong_config::compare::{Action, EntityChange};
+use kctl_kong_config::compare::{Action, EntityChange, FieldChange};
+use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::NodeId;
@@ -19,7 +21,9 @@ use kctl_state::state::{ClusterState, Command};
 use serde_json::Value;
 
 use super::ConfigStore;
-use super::kong::{FIELDS, Kong, Place, Row};
+use super::kong::{
+    FIELDS, Kong, MINUTES, PIN, Place, Row, SECRET, WINDOW, convert_minutes, meaning_of,
+};
 use super::leader::Plan;
 use crate::control::group;
 use crate::invariants::{CheckResult, require};
@@ -38,9 +42,20 @@ pub struct Write {
     pub(super) task: ConfigTask,
     /// Whether the leader has confirmed the task at the start of the round.
     pub(super) is_confirmed: bool,
+    pub(super) outcome: Outcome,
 }
 
-/// One line of a plan. `None` means that the row does not exist.
+/// What the agent has concluded from Kong's answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    AsSent,
+    /// Kong has stored other values, which the agent will give to the leader.
+    Rewritten,
+    /// The write has failed, because Kong has changed a former value.
+    Damaged,
+}
+
+/// One line of a plan, with the [meanings](meaning_of) of its values. `None` means that the row does not exist.
 #[derive(Clone, Debug)]
 pub struct ShownField {
     pub id: String,
@@ -63,8 +78,14 @@ pub fn list_shown_fields(changes: &[EntityChange]) -> Vec<ShownField> {
         for field in FIELDS {
             let default = &defaults[field];
             let line = change.fields.iter().find(|line| line.path == field);
+            let minutes = change.fields.iter().find(|line| line.path == MINUTES);
+            // The old name stands for the window on the side of the plan that has it.
+            let read = |side: fn(&FieldChange) -> &Value| match minutes.map(side) {
+                Some(minutes) if field == WINDOW && !minutes.is_null() => convert_minutes(minutes),
+                _ => meaning_of(field, line.map_or(default, side)),
+            };
             let (old, new) = match line {
-                Some(line) => (line.old.clone(), line.new.clone()),
+                Some(_) => (read(|line| &line.old), read(|line| &line.new)),
                 None if change.action == Action::Update => continue,
                 None => (default.clone(), default.clone()),
             };
@@ -112,10 +133,24 @@ pub struct Laws {
     drift_since_applied: BTreeMap<String, u32>,
     /// Kong's version after the last write that no plan has shown: another writer's, or a repair.
     disturbed_at: BTreeMap<Place, u64>,
+    /// By Kong's version: the writes whose result the leader lacks. It never gets that of an agent
+    /// that dies in between.
+    unrecorded: BTreeMap<u64, Place>,
+    /// The same for all writes with a result.
+    rewritten: BTreeMap<u64, Place>,
+    /// The places where kctl has taken an edit in the gap for a part of Kong's answer.
+    pub(super) misattributed: BTreeSet<Place>,
+    /// The fields that a revision has edited while an earlier one with an edit of them was open.
+    /// Kong may never have translated the earlier value.
+    pub(super) overtaken: BTreeSet<(Place, &'static str)>,
+    /// By the digest of an amended set: the versions of the writes whose results it has.
+    amendments: BTreeMap<Digest, Vec<u64>>,
+    /// By Kong's version: the id of a row and the hash that kctl has written into it from a pin.
+    own_hashes: BTreeMap<u64, (String, Value)>,
 }
 
-fn value_of<'a>(row: Option<&'a Row>, field: &str) -> Option<&'a Value> {
-    row.map(|row| &row.values[field])
+fn value_of(row: Option<&Row>, field: &str) -> Option<Value> {
+    row.map(|row| meaning_of(field, &row.values[field]))
 }
 
 impl Laws {
@@ -132,9 +167,9 @@ impl Laws {
         self.disturbed_at.insert(place, kong.version + 1);
         for field in FIELDS {
             if let Some(promise) = self.promises.get_mut(&(id.to_owned(), field)) {
-                let promised = promise.shown.new.as_ref();
+                let promised = &promise.shown.new;
                 promise.is_superseded |=
-                    value_of(old, field) == promised && value_of(new, field) != promised;
+                    value_of(old, field) == *promised && value_of(new, field) != *promised;
             }
         }
         if let Some(newest) = configs.and_then(Configs::newest)
@@ -146,8 +181,14 @@ impl Laws {
     }
 
     /// Whether the place has had a write that no plan has shown, since Kong had this `version`.
+    /// kctl cannot tell its own write from another's if it has lost Kong's answer.
     pub fn is_disturbed_since(&self, place: Place, version: u64) -> bool {
         self.disturbed_at.get(&place) > Some(&version)
+            || self.unrecorded.values().any(|own| *own == place)
+    }
+
+    pub fn note_amendment(&mut self, set: Digest, versions: Vec<u64>) {
+        self.amendments.insert(set, versions);
     }
 }
 
@@ -169,15 +210,111 @@ impl ConfigStore {
         for field in FIELDS {
             let old = value_of(write.seen.as_ref(), field);
             let new = value_of(write.written.as_ref(), field);
-            if old != new {
-                self.check_field(write, field, old, new)?;
+            // An update keeps what another writer has set in the gap.
+            let is_kept = new == value_of(write.replaced.as_ref(), field);
+            if old != new && !is_kept {
+                self.check_field(write, field, old.as_ref(), new.as_ref())?;
             }
         }
+        self.check_stored_values(write)?;
 
         self.check_deletes_planned_row(write)?;
 
         self.laws.drift_since_applied.remove(&write.id);
         self.laws.last_write = Some((write.task.grant, node.clone()));
+        Ok(())
+    }
+
+    /// C7.
+    fn check_stored_values(&mut self, write: &Write) -> CheckResult {
+        let Write { id, task, .. } = write;
+        let Some(row) = &write.written else {
+            return Ok(());
+        };
+        for field in FIELDS {
+            let is_shown = self
+                .list_open_plans(task)
+                .any(|plan| plan.list_lines_about(id, field).next().is_some());
+            let is_kept = write
+                .replaced
+                .as_ref()
+                .is_none_or(|former| former.values[field] == row.values[field]);
+            require("C7", is_kept || is_shown || task.heal, || {
+                format!(
+                    "no plan has shown {field}, but {:?} became {row:?}",
+                    write.replaced
+                )
+            })?;
+        }
+
+        let hash = &row.values[PIN];
+        let is_new_hash = write
+            .replaced
+            .as_ref()
+            .is_none_or(|former| former.values[PIN] != *hash);
+        if is_new_hash && row.has_damaged_pin() {
+            require("C7", write.outcome == Outcome::Damaged, || {
+                format!("{row:?} counts as written")
+            })?;
+            let (_, sent) = hash.as_str().unwrap().split_once('#').unwrap();
+            let is_known = self
+                .laws
+                .own_hashes
+                .iter()
+                .any(|(version, (own_id, own_hash))| {
+                    own_id == id && own_hash == sent && !self.laws.unrecorded.contains_key(version)
+                });
+            let has_inputs = self.plans[&task.set].set.translations.contains_key(id);
+            require("C7", !is_known || !has_inputs, || {
+                format!("kctl knows the pin of {row:?}")
+            })?;
+        }
+
+        let version = self.kong.version;
+        let is_in_gap = write.seen != write.replaced;
+        if write.outcome == Outcome::Damaged || is_in_gap {
+            self.laws.disturbed_at.insert(row.place, version);
+        }
+        if write.outcome == Outcome::Rewritten {
+            self.laws.unrecorded.insert(version, row.place);
+            self.laws.rewritten.insert(version, row.place);
+            if is_in_gap {
+                self.laws.misattributed.insert(row.place);
+            } else if is_new_hash {
+                self.laws
+                    .own_hashes
+                    .insert(version, (id.clone(), hash.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// C8, for the conflicts with which a revision ends.
+    fn check_conflicts(&self, newest: u32, refused: &BTreeMap<String, Failure>) -> CheckResult {
+        let open_plans = || self.list_plans(self.laws.concluded + 1, newest);
+        let oldest_version = open_plans().map(|plan| plan.kong_version).min();
+        for line in open_plans().flat_map(|plan| &plan.shown) {
+            let conflict = refused
+                .get(&line.id)
+                .filter(|why| why.code == Code::CONFIG_CHANGED);
+            let is_disturbed = self
+                .laws
+                .is_disturbed_since(line.place, oldest_version.unwrap());
+            require("C8", conflict.is_none() || is_disturbed, || {
+                format!("no other writer has come, but revision {newest} ends with {conflict:?}")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// C8, for the drift that the restore `plan` would end.
+    pub(super) fn check_drift_is_foreign(&self, plan: &Plan) -> CheckResult {
+        for line in &plan.shown {
+            let is_own = self.is_own_value(&line.id, plan.base, line.field, line.old.as_ref());
+            require("C8", !is_own, || {
+                format!("kctl takes its own value for drift: {line:?}")
+            })?;
+        }
         Ok(())
     }
 
@@ -237,7 +374,11 @@ impl ConfigStore {
                 reachable.push(line.new.as_ref());
             }
         }
-        if reachable.contains(&new) {
+        let is_misattributed = write
+            .seen
+            .iter()
+            .any(|row| self.laws.misattributed.contains(&row.place));
+        if reachable.contains(&new) || (is_misattributed && !lines.is_empty()) {
             return Ok(());
         }
 
@@ -255,9 +396,11 @@ impl ConfigStore {
             )
         };
         if task.heal {
-            require("C5", !self.is_own_value(write, field, old), || {
-                format!("{} as drift, but kctl itself has written that", describe())
-            })?;
+            require(
+                "C5",
+                !self.is_own_value(id, task.revision, field, old),
+                || format!("{} as drift, but kctl itself has written that", describe()),
+            )?;
             self.laws.disturbed_at.insert(place, self.kong.version);
             return Ok(());
         }
@@ -291,10 +434,10 @@ impl ConfigStore {
 
     /// Whether the field has `value` from the last plan that showed it, and no other writer has come
     /// since.
-    fn is_own_value(&self, write: &Write, field: &str, value: Option<&Value>) -> bool {
-        let mut newest_first = self.list_plans(1, write.task.revision).rev();
+    fn is_own_value(&self, id: &str, revision: u32, field: &str, value: Option<&Value>) -> bool {
+        let mut newest_first = self.list_plans(1, revision).rev();
         let last = newest_first.find_map(|plan| {
-            let line = plan.list_lines_about(&write.id, field).last()?;
+            let line = plan.list_lines_about(id, field).last()?;
             Some((plan, line))
         });
         last.is_some_and(|(plan, line)| {
@@ -309,10 +452,17 @@ impl ConfigStore {
             Command::SetConfigs { revision, .. } => {
                 self.record_revision(revision.number, revision.set);
             }
+            Command::AmendConfigs { set, .. } => {
+                let versions = &self.laws.amendments[set];
+                self.laws
+                    .unrecorded
+                    .retain(|version, _| !versions.contains(version));
+            }
             Command::ConcludeConfigs { refused, .. } => {
                 let record = &cluster.groups[&group()];
                 let newest = record.configs.newest().unwrap().number;
                 self.check_promises(cluster, record, refused)?;
+                self.check_conflicts(newest, refused)?;
                 for plan in self.list_plans(self.laws.concluded + 1, newest) {
                     self.check_fix_is_written(plan, refused)?;
                 }
@@ -330,6 +480,19 @@ impl ConfigStore {
             .revisions
             .insert(number, Revision { set, first_open });
         let plan = &self.plans[&set];
+        // The plan's set lacks the results of later writes, until their agent amends it too.
+        self.laws
+            .unrecorded
+            .extend(self.laws.rewritten.range(plan.kong_version + 1..));
+        for shown in &plan.shown {
+            if self
+                .laws
+                .promises
+                .contains_key(&(shown.id.clone(), shown.field))
+            {
+                self.laws.overtaken.insert((shown.place, shown.field));
+            }
+        }
         // A plan cannot show the deletion of a row that Kong has never got.
         if plan.command.can_delete() {
             let ids = plan.set.ids();
@@ -365,7 +528,9 @@ impl ConfigStore {
                 ..
             } = &promise.shown;
             let row = self.kong.rows.get(id);
-            let is_kept = promise.is_superseded || value_of(row, field) == new.as_ref();
+            // A creation without a secret may follow a deletion that Kong has never got.
+            let is_left_to_kong = *field == SECRET && *new == Some(Value::Null) && row.is_some();
+            let is_kept = promise.is_superseded || is_left_to_kong || value_of(row, field) == *new;
             // kctl leaves a plugin alone while it is being installed or removed.
             let revision = record.configs.revision(promise.revision);
             let is_left_alone = is_suspended(cluster, record, place.plugin)
@@ -391,6 +556,9 @@ pub fn check_config_write(world: &mut World, node: &NodeId, write: &Write) -> Ch
         )
     });
     world.count("configuration written by an agent");
+    if write.outcome == Outcome::Damaged {
+        world.count("write failed for a hashed value");
+    }
     if write.seen != write.replaced {
         world.count("edit lost in the gap before a write");
     }

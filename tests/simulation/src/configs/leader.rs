@@ -16,6 +16,7 @@ use kctl_kong_config::patch::Patch;
 use kctl_kong_config::revert::{self, Undone};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::proto::v1;
+use kctl_state::state::changes::progress::find_written;
 use kctl_state::state::configs::{ConfigRevision, RevisionEdits, is_outdated, is_suspended};
 use kctl_state::state::model::Group;
 use kctl_state::state::operation::RequestKey;
@@ -80,7 +81,7 @@ pub enum Refusal {
 }
 
 /// What a command would do.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Plan {
     pub command: ConfigCommand,
     /// The newest revision when the plan was made.
@@ -290,7 +291,10 @@ impl Planner<'_> {
         let later = lasting
             .into_iter()
             .flat_map(|later| &plan_of(later).changes);
-        let set = &plan_of(number).set;
+        let set = &mut plan_of(number).set.clone();
+        let configs = &self.record.configs;
+        let carrier = find_written(configs, number).or(configs.newest()).unwrap();
+        set.copy_results(&plan_of(carrier.number).set);
         let undone = Undone {
             edits: set.edits.as_ref().unwrap(),
             set,

@@ -6,7 +6,7 @@ use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
-use super::kong::{ENABLED, PLACES, Place, Row, TAGS};
+use super::kong::{ENABLED, FIELDS, PLACES, Place, Row, SECRET, TAGS};
 use super::users::{draw_row, edit_at_random};
 use crate::control::group;
 use crate::world::World;
@@ -47,7 +47,8 @@ pub(super) fn act_as_other_writer(world: &mut World) {
 
     match (act, present) {
         (Act::Edit, Some((id, mut row))) => {
-            edit_at_random(&mut row, rng);
+            let field = edit_at_random(&mut row, rng);
+            row.store(field, &row.values[field].clone(), world.next_serial());
             world.count("other writer: edited");
             put_by_hand(world, &id, row);
         }
@@ -91,6 +92,12 @@ fn create_anew(world: &mut World, place: Place) {
     }
     if !world.config_rng.random_bool(KEEP_CHANCE) {
         row = draw_row(place, &mut world.config_rng);
+        for field in FIELDS {
+            row.store(field, &row.values[field].clone(), world.next_serial());
+        }
+    }
+    if row.values[SECRET].is_null() {
+        row.generate_secret(world.next_serial());
     }
     row.values.insert(TAGS, json!([]));
     delete_by_hand(world, place);

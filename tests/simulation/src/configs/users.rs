@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::{Value, json};
 
-use super::kong::{ENABLED, FIELDS, PLACES, Place, Row, TAGS};
+use super::kong::{ENABLED, FIELDS, MINUTES, PIN, PLACES, Place, Row, SECRET, TAGS, TIERS, WINDOW};
 use super::leader::{ConfigCommand, Plan, Refusal};
 use crate::configs::fixes::run_overwrite;
 use crate::configs::leader::plan_command;
@@ -36,6 +36,7 @@ const HEAL_CHANCE: f64 = 0.2;
 #[derive(Clone, Copy)]
 enum Verb {
     Set,
+    SetOldName,
     Restore,
     Adopt,
     Delete,
@@ -45,8 +46,9 @@ enum Verb {
     ReturnTo,
 }
 
-const VERB_WEIGHTS: [(Verb, u32); 8] = [
+const VERB_WEIGHTS: [(Verb, u32); 9] = [
     (Verb::Set, 8),
+    (Verb::SetOldName, 1),
     (Verb::Restore, 1),
     (Verb::Adopt, 1),
     (Verb::Delete, 2),
@@ -60,17 +62,24 @@ const VERB_WEIGHTS: [(Verb, u32); 8] = [
 pub fn draw_assignment(rng: &mut SmallRng) -> (&'static str, Value) {
     match *FIELDS.choose(rng).unwrap() {
         ENABLED => (ENABLED, json!(rng.random::<bool>())),
-        field if rng.random_bool(DEFAULT_VALUE_CHANCE) => (field, Value::Null),
+        field if field != SECRET && rng.random_bool(DEFAULT_VALUE_CHANCE) => (field, Value::Null),
+        field @ (PIN | SECRET) => (field, json!(format!("v{}", rng.random_range(VALUES)))),
+        TIERS => (
+            TIERS,
+            json!([rng.random_range(VALUES), rng.random_range(VALUES)]),
+        ),
         field => (field, json!(rng.random_range(VALUES))),
     }
 }
 
-pub fn edit_at_random(row: &mut Row, rng: &mut SmallRng) {
+/// Returns the field that it has edited.
+pub fn edit_at_random(row: &mut Row, rng: &mut SmallRng) -> &'static str {
     let (field, mut value) = draw_assignment(rng);
     if value.is_null() {
         value = Row::with_defaults(row.place).values[field].clone();
     }
     row.values.insert(field, value);
+    field
 }
 
 pub fn draw_row(place: Place, rng: &mut SmallRng) -> Row {
@@ -144,6 +153,7 @@ fn draw_command(world: &mut World) -> Option<ConfigCommand> {
             let (field, value) = draw_assignment(rng);
             ConfigCommand::Set(place, field, value)
         }
+        Verb::SetOldName => ConfigCommand::Set(place, MINUTES, json!(rng.random_range(VALUES))),
         Verb::Restore => ConfigCommand::Restore(place),
         Verb::Adopt => {
             world.config_store.kong.find(place)?;
@@ -213,6 +223,7 @@ fn check_plan_keeps_to_command(world: &World, plan: &Plan) -> CheckResult {
     let configs = &group_at_leader(world).unwrap().configs;
     let undone = plan.reverts.and_then(|number| configs.revision(number));
     let named: Vec<_> = match (&plan.command, undone) {
+        (ConfigCommand::Set(place, MINUTES, _), _) => vec![(*place, WINDOW)],
         (ConfigCommand::Set(place, field, _), _) => vec![(*place, *field)],
         (_, Some(undone)) => {
             let shown = world.config_store.plans[&undone.set].shown.iter();
@@ -224,7 +235,11 @@ fn check_plan_keeps_to_command(world: &World, plan: &Plan) -> CheckResult {
     let updates = plan.changes.iter();
     for change in updates.filter(|own| own.action == Action::Update && own.entry.is_some()) {
         let place = Place::of_scope(&change.plugin, &change.names);
+        if undone.is_some() && world.config_store.laws.misattributed.contains(&place) {
+            continue;
+        }
         for path in change.fields.iter().map(|field| field.path.as_str()) {
+            let path = if path == MINUTES { WINDOW } else { path };
             require("C4", path == TAGS || named.contains(&(place, path)), || {
                 format!("{:?} plans to change {path} of {place:?}", plan.command)
             })?;

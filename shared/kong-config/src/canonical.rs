@@ -60,12 +60,20 @@ fn blur(field: &SchemaField, value: &mut Value) {
         (FieldKind::Array(inner) | FieldKind::Set(inner), Value::Array(list)) => {
             list.iter_mut().for_each(|value| blur(inner, value));
             if matches!(field.kind, FieldKind::Set(_)) {
-                list.sort_by_cached_key(Value::to_string);
+                list.sort_by_cached_key(order_in_set);
             }
         }
         (_, value) if value.is_f64() => *value = round_like_kong(value).into(),
         _ => {}
     }
+}
+
+/// Orders by the masked form first. A plan shows the order, and it must not tell a viewer how its
+/// own element compares with a secret.
+fn order_in_set(element: &Value) -> (String, String) {
+    let mut masked = element.clone();
+    crate::secret::mask_by_signs("", &mut masked);
+    (masked.to_string(), element.to_string())
 }
 
 /// Kong's database keeps 14 digits of a number, and before 3.6 the Admin API shows no more.

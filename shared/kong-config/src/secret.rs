@@ -511,6 +511,26 @@ mod tests {
     }
 
     #[test]
+    fn the_order_of_a_set_does_not_depend_on_a_secret() {
+        let urls = json!({"type": "set", "elements": {"type": "string"}});
+        let config = json!({"type": "record", "fields": [{"urls": urls}]});
+        let schema = Schema::parse(&json!({"fields": [{"config": config}]})).unwrap();
+        let probe = "pg://app:m";
+        for url in ["pg://app:a@db", "pg://app:z@db"] {
+            let config = json!({"urls": [probe, url]});
+            let sorted = crate::canonical::to_comparable(&schema, config.as_object().unwrap());
+            assert_eq!(sorted["urls"], json!([url, probe]));
+        }
+    }
+
+    #[test]
+    fn a_mask_within_a_text_is_no_wildcard() {
+        let real = json!("pg://app:sesame@db");
+        assert!(stands_for(&json!("pg://****@db"), &real));
+        assert!(!stands_for(&json!("pg://app:s****@db"), &real));
+    }
+
+    #[test]
     fn overlapping_secrets_leave_no_part_in_a_message() {
         let body = json!({"config": {"a": "north-gate", "b": "gate-keeper"}});
         assert_eq!(

@@ -153,6 +153,8 @@ pub fn find_embedded(text: &str) -> Vec<String> {
         if names_secret(&pair[1]) {
             secrets.push(decode_url(&pair[2]));
             secrets.push(pair[2].to_owned());
+            // In code, the end of a string may follow.
+            secrets.push(pair[2].trim_end_matches(['\'', ')', ',']).to_owned());
             // A form writes a space as `+`.
             secrets.push(decode_url(&pair[2].replace('+', " ")));
         }

@@ -260,7 +260,8 @@ fn a_variable_hides_no_name_of_a_route() {
     ] {
         let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
         let output = KctlOutput::from(command.env("DECK_STAGE", "staging").output().unwrap());
-        assert!(!format!("{output:?}").contains("****"), "{output:?}");
-        assert_contains(&output.ok(), "route staging-api");
+        let printed = format!("{}{}", output.stdout, output.stderr);
+        assert!(!printed.contains("****"), "{printed}");
+        assert_contains(&printed, "route staging-api");
     }
 }

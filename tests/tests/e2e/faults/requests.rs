@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use kctl_protocol::codes::Code;
 use kctl_protocol::proto::DESCRIPTORS;
 use kctl_tests::random::{SeededRng, env_number};
-use kctl_tests::{Cluster, plugins};
+use kctl_tests::{Cluster, plugins, until};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use serde_json::Value;
 
@@ -135,7 +135,12 @@ impl<'a> Round<'a> {
             }
         }
         // The member and the agent still work together.
-        self.cluster.kctl(&["config", "list"]).ok();
+        until("the agent to answer", || {
+            self.cluster
+                .try_json(&["config", "list"])?
+                .as_array()
+                .cloned()
+        });
 
         for name in FINAL_METHODS {
             let method = methods.iter().find(|method| method.name() == name);

@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 /// The plugin that each round begins with.
 pub const PLUGIN: &str = "guard";
 
-/// Around kctl's limit of nesting, around that of serde_json, and enough to overflow a stack.
-const DEPTHS: [usize; 12] = [2, 20, 31, 32, 62, 63, 64, 65, 120, 127, 3_000, 100_000];
+/// Around kctl's limit of nesting, and around that of serde_json.
+const DEPTHS: [usize; 11] = [2, 20, 31, 32, 61, 62, 63, 64, 120, 127, 3_000];
+const DEPTH_BEYOND_ANY_STACK: usize = 100_000;
 const LENGTHS: [usize; 8] = [63, 65, 129, 257, 1_001, 5_000, 70_000, 1 << 20];
 const ODD_TEXTS: [&str; 30] = [
     "",
@@ -137,7 +138,10 @@ pub fn build_odd_text(rng: &mut SeededRng) -> String {
 }
 
 pub fn pick_depth(rng: &mut SeededRng) -> usize {
-    *rng.pick(&DEPTHS)
+    match rng.below(4) {
+        0 => DEPTH_BEYOND_ANY_STACK,
+        _ => *rng.pick(&DEPTHS),
+    }
 }
 
 pub fn nest(open: &str, core: &str, close: &str, depth: usize) -> String {

@@ -322,6 +322,11 @@ impl Inventory {
         self.inner.lock().sessions.contains_key(node)
     }
 
+    /// Identifies the present stream of the node's agent.
+    pub fn session_id(&self, node: &NodeId) -> Option<u64> {
+        Some(self.inner.lock().sessions.get(node)?.id)
+    }
+
     /// The version of the desired state that the node last reported; 0 if it never reported.
     pub fn observed_generation(&self, node: &NodeId) -> u64 {
         self.inner

@@ -163,8 +163,12 @@ impl Comparisons {
             answer,
         });
         let starts = self.count_agent_starts(&node);
-        self.member
-            .ask_agent(&node, AgentRequest::Configs { question: id })?;
+        let send = || {
+            let request = AgentRequest::Configs { question: id };
+            self.member.ask_agent(&node, request)
+        };
+        let mut asked_session = self.member.inventory.session_id(&node);
+        send()?;
 
         let is_silent = || {
             self.member
@@ -173,7 +177,14 @@ impl Comparisons {
         };
         let give_up = Poller::every(LIVENESS_INTERVAL)
             .for_at_most(question.time_limit + TRANSFER_TIME)
-            .until(|| (skip_if_silent && is_silent()) || self.count_agent_starts(&node) != starts);
+            .until(|| {
+                // A stream that ends, such as for a new certificate, may take the request with it.
+                let session = self.member.inventory.session_id(&node);
+                if session != asked_session && send().is_ok() {
+                    asked_session = session;
+                }
+                (skip_if_silent && is_silent()) || self.count_agent_starts(&node) != starts
+            });
         let answer = tokio::select! {
             biased;
             answer = receiver => answer.ok(),

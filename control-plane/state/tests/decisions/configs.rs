@@ -440,6 +440,52 @@ fn a_revision_waits_for_a_disconnected_data_plane_only_while_it_serves() {
 }
 
 #[test]
+fn a_write_that_does_not_end_needs_attention_even_after_a_newer_revision() {
+    let mut cluster = Cluster::new();
+    let reason = |cluster: &Cluster| {
+        let configs = &cluster.state.groups[&group()].configs;
+        let wait = explain_wait(
+            &cluster.state,
+            &cluster.fleet,
+            cluster.now,
+            &group(),
+            configs,
+        );
+        wait.unwrap().reason
+    };
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+    assert_eq!(reason(&cluster), Code::IN_PROGRESS);
+
+    cluster.now = cluster.now.plus_ms(121_000);
+    cluster.report(0, None);
+    cluster.set_revision(revision(2)).unwrap();
+    assert_eq!(reason(&cluster), Code::NODE_DEADLINE);
+}
+
+#[test]
+fn only_the_present_grant_amends_the_newest_set() {
+    let mut cluster = Cluster::new();
+    let set = Digest::of(b"as Kong has stored it");
+    let amend = |answer| Command::AmendConfigs {
+        group: group(),
+        answer,
+        set,
+    };
+    cluster.set_revision(revision(1)).unwrap();
+    cluster.run_leader();
+    let former_grant = cluster.task(0).unwrap().grant;
+    cluster.set_revision(revision(2)).unwrap();
+    let rejection = cluster.apply(amend(former_grant)).unwrap_err();
+    assert_eq!(rejection.code, Code::SUPERSEDED);
+
+    cluster
+        .apply(amend(cluster.task(0).unwrap().grant))
+        .unwrap();
+    assert_eq!(cluster.task(0).unwrap().set, set);
+}
+
+#[test]
 fn another_node_takes_over_only_after_the_lease() {
     let mut cluster = Cluster::new();
     cluster.set_revision(revision(1)).unwrap();

@@ -18,6 +18,7 @@ use super::KongSnapshot;
 use super::answer::compare_usable;
 use super::pending::LiveConfigs;
 use crate::PackedJson;
+use crate::canonical::build_writable;
 use crate::compare::{ConfigComparison, Row, has_tag};
 use crate::declarative::DeclarativeEdit;
 use crate::defaults::{self, Defaults};
@@ -80,6 +81,9 @@ pub struct ConfigSet {
     /// deletion, for its undo.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub translations: BTreeMap<String, Translations>,
+    /// By id: the generated values that an entity had when kctl deleted it. Its entry lacks them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generated: BTreeMap<String, PackedJson>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -105,6 +109,7 @@ impl ConfigSet {
             self.parents.remove(&id);
             self.unknown_fields.remove(&id);
             self.translations.remove(&id);
+            self.generated.remove(&id);
         }
     }
 
@@ -150,6 +155,18 @@ impl ConfigSet {
     pub(super) fn recall_unknown_fields(&self, entry: &mut ConfigEntry) {
         let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
         entry.unknown_fields = saved.cloned();
+    }
+
+    /// Gives `entry` the generated values of its deleted entity, unless another has taken its place.
+    pub(super) fn recall_generated(&self, entry: &mut ConfigEntry, live: &LiveConfigs<'_>) {
+        if let Some(saved) = entry.id.as_ref().and_then(|id| self.generated.get(id))
+            && live.by_scope(&entry.name, &entry.scope).is_none()
+            && let Some(schema) = live.schema(&entry.name)
+            && let Ok(config) =
+                build_writable(schema, &entry.config.unpack(), Some(&saved.unpack()))
+        {
+            entry.config = config.into();
+        }
     }
 
     /// Compares the entries with Kong, except those of the `suspended` plugins, which are not

@@ -104,14 +104,15 @@ fn can_know(world: &World, conflict: &Conflict, is_report_current: bool) -> bool
         WINDOW | MINUTES => Some(WINDOW),
         _ => None,
     };
-    if translated_field
-        .is_some_and(|field| world.config_store.laws.overtaken.contains(&(place, field)))
-    {
+    let laws = &world.config_store.laws;
+    let is_overtaken =
+        translated_field.is_some_and(|field| laws.overtaken.contains(&(place, field)));
+    if is_overtaken || laws.misattributed.contains(&place) {
         return false;
     }
     // Replacing a generated value is no drift.
     let is_reported = is_report_current && conflict.field != SECRET;
-    is_reported || !world.config_store.laws.is_disturbed_since(place, 0)
+    is_reported || !laws.is_disturbed_since(place, 0)
 }
 
 /// The fixes of the status that are about configurations.

@@ -84,7 +84,7 @@ pub fn list_shown_fields(changes: &[EntityChange]) -> Vec<ShownField> {
                 Some(minutes) if field == WINDOW && !minutes.is_null() => convert_minutes(minutes),
                 _ => meaning_of(field, line.map_or(default, side)),
             };
-            let (old, new) = match line {
+            let (old, new) = match line.or(minutes.filter(|_| field == WINDOW)) {
                 Some(_) => (read(|line| &line.old), read(|line| &line.new)),
                 None if change.action == Action::Update => continue,
                 None => (default.clone(), default.clone()),
@@ -378,7 +378,15 @@ impl ConfigStore {
             .seen
             .iter()
             .any(|row| self.laws.misattributed.contains(&row.place));
-        if reachable.contains(&new) || (is_misattributed && !lines.is_empty()) {
+        // A creation keeps the secret of a row in its place that Kong had at the plan.
+        let is_left_to_kong = field == SECRET
+            && old.is_none()
+            && reachable.contains(&Some(&Value::Null))
+            && self.list_open_plans(task).any(|plan| {
+                let mut deleted = plan.shown.iter().filter(|line| line.new.is_none());
+                deleted.any(|line| line.field == SECRET && line.old.as_ref() == new)
+            });
+        if reachable.contains(&new) || is_left_to_kong || (is_misattributed && !lines.is_empty()) {
             return Ok(());
         }
 

@@ -622,6 +622,12 @@ fn an_undo_stops_at_a_rotated_secret_in_a_database() {
         [str_field(&generated, "token"), "rotated"],
     );
     gateway.assert_conflicts(&undo_creation);
+
+    // A return to the creation brings back the values that the deleted entity had last.
+    let rotated = gateway.config("keeper", "c");
+    gateway.change("config delete keeper --route c");
+    gateway.change(&undo_creation.replace("undo", "undo --to"));
+    assert_eq!(gateway.config("keeper", "c"), rotated);
 }
 
 #[test]

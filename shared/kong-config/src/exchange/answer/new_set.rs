@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
+use crate::canonical::build_writable;
 use crate::compare::{Action, ConfigComparison, EntityChange, TAG, has_tag};
 use crate::defaults::list_defaults;
 use crate::entry::ConfigEntry;
@@ -18,8 +19,8 @@ use crate::secret::contains_mask;
 use crate::{PackedJson, unknown_fields};
 
 /// An entry cannot describe some fields of an entity, such as Kong Enterprise's `condition`. The
-/// set keeps these [`unknown_fields`] and Kong's translations after a deletion, for its undo. If it
-/// has them for more deleted entities than this, the next deletion drops those of all deleted ones.
+/// set keeps these [`unknown_fields`], Kong's translations and generated values after a deletion, for
+/// its undo. If it has them for more deleted entities than this, the next deletion drops them all.
 const MAX_LEFTOVERS: usize = 1_000;
 /// Limits the history in [`ConfigSet::deleted`], because every revision stores it.
 const MAX_DELETION_HISTORY: usize = 200;
@@ -46,6 +47,7 @@ impl Question {
         if changes.iter().any(|change| change.action == Action::Delete) {
             trim_leftovers(&mut set.unknown_fields, &set.owned);
             trim_leftovers(&mut set.translations, &set.owned);
+            trim_leftovers(&mut set.generated, &set.owned);
         }
         set.extend_deletion_history(changes);
         set.record_changes(changes, live);
@@ -174,7 +176,10 @@ impl ConfigSet {
                 self.record_unknown_fields(id, entity);
             }
             self.changed.insert(id.clone());
+            self.generated.remove(id);
             if change.action == Action::Delete {
+                self.generated
+                    .extend(select_generated(id, live).map(|values| (id.clone(), values)));
                 // `owned` has the ids that kctl manages. An agent deletes those without an entry.
                 self.owned.insert(id.clone());
             } else if live_fields.is_none() {
@@ -216,6 +221,14 @@ impl ConfigSet {
             self.adopted.insert(id.to_owned(), original);
         }
     }
+}
+
+/// The generated values of an entity, if it has any.
+fn select_generated(id: &str, live: &LiveConfigs<'_>) -> Option<PackedJson> {
+    let row = live.by_id(id)?;
+    let values =
+        build_writable(live.schema(&row.plugin)?, &Map::new(), Some(&row.config())).ok()?;
+    (!values.is_empty()).then(|| values.into())
 }
 
 /// Drops what belongs to deleted entities, whose ids have left `owned`, if there are too many.

@@ -104,12 +104,23 @@ pub struct WriteCounts {
 }
 
 impl WriteCounts {
+    /// Counts a write at which Kong has failed. Returns whether it was the last try.
+    pub fn count_failure(&mut self, grant: Grant, id: &str) -> bool {
+        let count = self.select(grant).entry(id.to_owned()).or_default();
+        *count += 1;
+        *count >= MAX_WRITES
+    }
+
+    fn select(&mut self, grant: Grant) -> &mut BTreeMap<String, u32> {
+        if std::mem::replace(&mut self.grant, grant) != grant {
+            self.by_id.clear();
+        }
+        &mut self.by_id
+    }
+
     /// Counts the `writes` of a round, and refuses the configurations that Kong does not keep.
     pub fn refuse_endless(&mut self, grant: Grant, writes: &mut Writes) {
-        let mut former = std::mem::take(&mut self.by_id);
-        if std::mem::replace(&mut self.grant, grant) != grant {
-            former.clear();
-        }
+        let former = std::mem::take(self.select(grant));
         for change in &writes.due {
             let count = former.get(&change.id).map_or(1, |count| count + 1);
             self.by_id.insert(change.id.clone(), count);

@@ -23,7 +23,19 @@ pub(super) async fn write(
 ) -> Result<Written, Failure> {
     let mut request = write.build_request();
     let mut answer = send_completely(gateway, write, &mut request, workspace).await?;
+    let mut probe = None;
+    if let Some(mut repetition) = write.build_repetition(&request, &answer) {
+        let second = send_completely(gateway, write, &mut repetition, workspace).await?;
+        probe = write.build_probe(&request, [&answer, &second]);
+        answer = second;
+    }
     let mut verdict = write.judge(&request, &answer);
+    // Kong rejects a field that a transformation only needs, such as a salt.
+    if let Some(probe) = probe
+        && let Ok(probed) = send(gateway, write, &probe, workspace).await
+    {
+        write.judge_probe([&answer, &probed], &mut verdict);
+    }
     if let Some(correction) = &mut verdict.correction {
         answer = send_completely(gateway, write, correction, workspace).await?;
     }

@@ -133,7 +133,7 @@ fn split_path(path: &str, record: Option<&RecordSchema>) -> Vec<String> {
 }
 
 /// The paths of the fields that replaced the one at `path`, if that is an old name.
-fn list_targets(path: &[String], mut record: Option<&RecordSchema>) -> Vec<Vec<String>> {
+pub(crate) fn list_targets(path: &[String], mut record: Option<&RecordSchema>) -> Vec<Vec<String>> {
     let Some((name, parents)) = path.split_last() else {
         return Vec::new();
     };

@@ -3,12 +3,13 @@
 //! A plugin's schema may run Lua at each write: it hashes a pin, sorts a list, or translates an
 //! old name. The Admin API does not show that Lua, so kctl cannot predict what Kong stores.
 //!
-//! - An update sends only the fields that differ. Kong keeps the others untouched.
+//! - An update sends only the fields that differ. Kong mostly keeps the others; see [`side_effects`].
 //! - Kong's answer is the result of the edit. [`WriteResults`] records it in the set.
 //! - A value that came from Kong must not be translated twice. If kctl knows the *input* that gave
 //!   it, kctl sends that. If Kong still stores another value, the field is *damaged*.
 
 mod results;
+mod side_effects;
 mod translations;
 
 use std::collections::{BTreeSet, HashSet};
@@ -149,8 +150,7 @@ impl EntityWrite<'_> {
                 .list_inputs()
                 .any(|input| input.before.as_ref() == Some(sent));
             if !is_input && list_missing(sent, stored).any(came_from_kong) {
-                // Deeper parts of the path can be keys of a map, which may be secret.
-                verdict.damaged.insert(path[..path.len().min(2)].join("."));
+                verdict.add_damage(path);
                 if let Some(input) = self.find_input(path, former) {
                     set_field(&mut corrected, path, Some(input));
                 }
@@ -165,11 +165,17 @@ impl EntityWrite<'_> {
 
     /// What the set has to learn from Kong's last `answer`; `None` if Kong has the wanted values.
     pub fn find_result(&self, request: &Request, answer: &Entity) -> Option<WriteResult> {
+        let known_inputs = self.use_inputs();
         let wanted = self.settings(&self.wanted);
         let stored = self.settings(answer);
         let rewrites = wanted.diff(&stored);
         let inputs = rewrites.iter().filter_map(|rewrite| {
-            let input = get_field(request.body(), &rewrite.path)?;
+            // A repetition for a side effect has sent the known input too.
+            let known = get_field(&known_inputs, &rewrite.path).filter(|_| {
+                self.find_input(&rewrite.path, rewrite.before.as_ref())
+                    .is_some()
+            });
+            let input = get_field(request.body(), &rewrite.path).or(known)?;
             let stored = rewrite.after.as_ref()?;
             // A list that Kong has only sorted can be sent as Kong has it.
             let is_needed = !stored.is_null() && list_missing(input, stored).next().is_some();
@@ -178,7 +184,8 @@ impl EntityWrite<'_> {
                 ..rewrite.clone()
             })
         });
-        let translations = Translations::new(&wanted, &stored, inputs.collect());
+        let translations =
+            Translations::new(&self.settings(&known_inputs), &stored, inputs.collect());
         (!rewrites.is_empty()).then_some(WriteResult {
             rewrites,
             translations,
@@ -270,6 +277,11 @@ pub(crate) fn list_missing<'a>(
 }
 
 impl Verdict {
+    fn add_damage(&mut self, path: &[String]) {
+        // Deeper parts of the path can be keys of a map, which may be secret.
+        self.damaged.insert(path[..path.len().min(2)].join("."));
+    }
+
     /// Says why the write has failed, if it has.
     pub fn explain_damage(&self) -> Option<String> {
         let field = self.damaged.first()?.trim_prefix("config.");

@@ -123,6 +123,7 @@ impl ConfigCatalog {
             scope: Scope::from_fn(|kind| row::parent(row, kind.as_str()).map(str::to_owned)),
             is_http: row::has_protocol(row, &["http", "https", "grpc", "grpcs"]),
             settings: None,
+            new_fields: Vec::new(),
         }
     }
 

@@ -94,7 +94,7 @@ impl Contents {
         side: GatewaySide,
     ) -> Value {
         for route in self.routes.values() {
-            let plugins = self.write_plugins(lookup.catalog, route, side);
+            let plugins = self.write_plugins(lookup, route, side);
             tables.add(EntityKind::Plugins, plugins);
         }
         let mut document = json!({
@@ -163,10 +163,11 @@ impl Contents {
 
     fn write_plugins(
         &self,
-        catalog: &ConfigCatalog,
+        lookup: &Lookup<'_>,
         route: &MatchableRoute,
         side: GatewaySide,
     ) -> Vec<Value> {
+        let catalog = lookup.catalog;
         let mut rows = Vec::new();
         for config in self.list_configs(catalog, route) {
             // A rehearsal leaves some plugins out, such as loggers. An added or deleted
@@ -175,6 +176,11 @@ impl Contents {
                 continue;
             }
             let mut row = write_plugin(config, route);
+            // Unless Kong transforms the whole document, the observer does so for these fields.
+            if !lookup.source.has_plain_passwords() {
+                let fields = config.new_fields.iter();
+                row["tags"] = fields.filter(|name| is_tag(name)).cloned().collect();
+            }
             // Drop the demands of an authentication plugin that invented credentials cannot meet.
             self.inventions.relax(&config.id, &mut row);
             // Lift the rate limits of bundled plugins, and set fixed secrets. Skip an upgraded
@@ -280,6 +286,10 @@ fn write_plugin(config: &RehearsedConfig, route: &MatchableRoute) -> Value {
         row["instance_name"] = json!(config.instance_name);
     }
     row
+}
+
+fn is_tag(text: &str) -> bool {
+    text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// The id that a route's configuration has on the copy of that route.

@@ -11,6 +11,7 @@ use crate::ConfigEntry;
 use crate::canonical::{build_writable, minimize};
 use crate::compare::{TAG, comparable_form, exact_form};
 use crate::fit::carry_over;
+use crate::patch::list_targets;
 use crate::schema::{Schema, SchemaField};
 use crate::secret::child_path;
 
@@ -124,6 +125,12 @@ impl<'a> ConfigSettings<'a> {
     ) -> Self {
         let mut entity = self.values.as_object().cloned().unwrap_or_default();
         for (path, value) in fields {
+            // The fields that replaced an old name would overrule it.
+            if let (Some(_), [top, rest @ ..]) = (value, path) {
+                for target in list_targets(rest, self.schema.map(|schema| &schema.config)) {
+                    set_field(&mut entity, &[vec![top.clone()], target].concat(), None);
+                }
+            }
             set_field(&mut entity, path, value);
         }
         Self::of_entity(&entity, self.schema)

@@ -16,11 +16,11 @@ use super::other_tools::{kctl_ok, send_to_admin_api};
 
 const ROUTES: [&str; 3] = ["a", "b", "c"];
 
-/// Lets only the right pin in. The stored pin is `SALT:HASH`.
+/// Lets only the right pin in. The stored pin is `SALT:HASH`; a plain one fails each request.
 const DOOR_HANDLER: &str = "local Handler = { PRIORITY = 1000, VERSION = '1.0.0' }
 function Handler:access(conf)
   local salt, hash = conf.pin:match('^(.*):(.*)$')
-  local is_right = salt and ngx.md5(salt .. (kong.request.get_query_arg('pin') or '')) == hash
+  local is_right = ngx.md5(salt .. (kong.request.get_query_arg('pin') or '')) == hash
   return kong.response.exit(is_right and 200 or 401)
 end
 return Handler
@@ -98,6 +98,25 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
     return { config = { level = level } }
   end,
 } } }
+";
+
+/// Kong transforms `code` again whenever it transforms `pin`, and stores an unsent `key` as read.
+const SAFE_SCHEMA: &str = "local function set(fields) return { config = fields } end
+return { name = 'NAME', fields = { { config = { type = 'record', fields = {
+  { pin = { type = 'string' } },
+  { hint = { type = 'string' } },
+  { code = { type = 'string' } },
+  { key = { type = 'string' } },
+  { note = { type = 'string' } },
+} } } }, transformations = {
+  { input = { 'config.pin' }, on_write = function(pin)
+    assert(pin ~= 'weak')
+    return set({ pin = '#' .. pin, hint = pin:sub(1, 1) })
+  end },
+  { input = { 'config.code' }, on_write = function(code) return set({ code = '#' .. code }) end },
+  { input = { 'config.key' }, on_write = function(key) return set({ key = '<' .. key }) end,
+    on_read = function(key) return set({ key = key:sub(2) }) end },
+} }
 ";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -557,12 +576,13 @@ fn translate_old_names(gateway: &Gateway) {
     gateway.assert_no_drift("client");
 }
 
-fn let_kong_decide_values(store: Store) {
+fn let_kong_decide_values(store: Store) -> Gateway {
     let gateway = Gateway::start(store);
     gateway.install("sorter", "1.0.0", SORTER_SCHEMA);
     accept_rewritten_values(&gateway);
     keep_numbers_sets_and_keys(&gateway);
     translate_old_names(&gateway);
+    gateway
 }
 
 #[test]
@@ -572,7 +592,44 @@ fn what_kong_stores_in_a_database_is_the_result_of_an_edit() {
 
 #[test]
 fn what_kong_loads_from_a_file_is_the_result_of_an_edit() {
-    let_kong_decide_values(Store::File);
+    let gateway = let_kong_decide_values(Store::File);
+
+    // Another tool has replaced the old name in the file.
+    gateway.change("config delete client --route b");
+    gateway.change("config set client timeout=101 --route b");
+    let undo = gateway.change("config set client timeout=100 --route b");
+    gateway.deploy(|text| text.replace("timeout: 100\n", "timeout_ms: 7\n"));
+    gateway.assert_conflicts(&undo);
+    gateway.change(&format!("{undo} --overwrite"));
+    assert_eq!(gateway.config("client", "b")["timeout_ms"], 101_000);
+}
+
+#[test]
+fn a_write_keeps_the_texts_that_kong_changes_beside_it_or_fails() {
+    let gateway = Gateway::start(Store::Database);
+    gateway.install("safe", "1.0.0", SAFE_SCHEMA);
+
+    gateway.create_by_hand("safe", "a", json!({"key": "plain"}));
+    gateway.change("config adopt safe --route a");
+    gateway.change("config set safe note=first --route a");
+    assert_eq!(gateway.config("safe", "a")["key"], "plain");
+
+    gateway.change("config set safe pin=one --route b");
+    gateway.change("config set safe pin=two --route b");
+    gateway.change("config set safe code=known --route b");
+    gateway.change("config set safe pin=six --route b");
+    let expected = json!({"pin": "#six", "hint": "s", "code": "#known", "key": null, "note": null});
+    assert_eq!(gateway.config("safe", "b"), expected);
+    gateway.assert_no_drift("safe");
+
+    let output = gateway.try_change("config set safe pin=weak --route b");
+    output.fails_with("the cause is in Kong's error log");
+    assert_eq!(gateway.config("safe", "b"), expected);
+
+    gateway.create_by_hand("safe", "c", json!({"code": "unknown"}));
+    gateway.change("config adopt safe --route c");
+    let output = gateway.try_change("config set safe pin=one --route c");
+    output.fails_with("config.code");
 }
 
 fn stop_undos_at_rotated_values(gateway: &Gateway) {

@@ -90,6 +90,12 @@ impl ConfigCatalog {
             if let Some(former) = former {
                 substitutes::keep_generated_secret(former, &mut row);
             }
+            let stored = former
+                .map(RehearsedConfig::parse_fields)
+                .unwrap_or_default();
+            let fields = row::sort_fields(&row["config"]).into_iter();
+            let new_fields = fields.filter(|(name, value)| stored[name] != **value);
+            config.new_fields = new_fields.map(|(name, _)| name.to_string()).collect();
             config.settings = Some(self.intern_settings(row));
             written.push(config);
         }

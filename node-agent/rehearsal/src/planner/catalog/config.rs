@@ -65,6 +65,8 @@ pub struct RehearsedConfig {
     /// The fields that decide its behavior, as JSON with sorted keys. Equal configurations share
     /// the text. `None` if it [is left out](Self::is_left_out).
     pub settings: Option<Arc<str>>,
+    /// The fields of `config` that a change sets, and that Kong has yet to transform.
+    pub new_fields: Vec<String>,
 }
 
 impl RehearsedConfig {

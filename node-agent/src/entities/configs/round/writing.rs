@@ -14,8 +14,8 @@ use kctl_kong_config::sending::WriteResult;
 use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
-use kctl_protocol::spec::Failure;
-use kctl_reconcile::config_task::must_confirm_task;
+use kctl_protocol::spec::{Failure, Grant};
+use kctl_reconcile::config_task::{WriteCounts, must_confirm_task};
 use kctl_reconcile::gateway::Configurations;
 use parking_lot::Mutex;
 
@@ -65,6 +65,8 @@ impl ConfigWorker {
                     set,
                     diff,
                     lease,
+                    grant: task.grant,
+                    write_counts: Mutex::new(&mut self.write_counts),
                     results: Mutex::default(),
                 };
                 let refused = writer.write_all(writes).await;
@@ -90,6 +92,8 @@ struct ApiWriter<'a> {
     set: &'a ConfigSet,
     diff: &'a RoundDiff,
     lease: Mutex<UnbrokenLease<'a>>,
+    grant: Grant,
+    write_counts: Mutex<&'a mut WriteCounts>,
     /// By id.
     results: Mutex<BTreeMap<String, WriteResult>>,
 }
@@ -167,6 +171,19 @@ impl ApiWriter<'_> {
             }
             Ok(Written::Damaged(why)) => why,
             Err(why) if why.code == Code::ENTITY_REFUSED => why,
+            // Kong answers 500 both if a schema's Lua fails and if its database does. A former value
+            // has passed the schema, so an undo keeps trying.
+            Err(mut why)
+                if why.code == Code::ADMIN_API_BROKEN
+                    && !self.set.restored.contains_key(&write.id)
+                    && self
+                        .write_counts
+                        .lock()
+                        .count_failure(self.grant, &write.id) =>
+            {
+                why.message += "; the cause is in Kong's error log";
+                why
+            }
             Err(transient) => return Err(transient),
         };
         let subject = change.names.subject(&change.plugin);

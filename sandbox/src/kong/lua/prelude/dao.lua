@@ -170,11 +170,11 @@ function M.insert(kind, given, is_text, context, by_name)
 end
 
 -- A plugin of a declarative configuration as Kong stores it. Its transformations see no nulls.
-function M.transform(row)
+function M.transform(row, request)
   local schema = schema_for("plugins", row)
   if not schema.transformations then return row end
   local bare = require("kong.standin.db").without_nulls(row)
-  return records.merge(schema, transformations.apply(schema, "on_write", bare, bare), row)
+  return records.merge(schema, transformations.apply(schema, "on_write", bare, request or bare), row)
 end
 
 -- A stored row in the shape of the present schemas. A plugin that is not loaded keeps its row as it is. `bare` leaves

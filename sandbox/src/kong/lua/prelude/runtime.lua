@@ -32,6 +32,7 @@ end
 function M.setup_db()
   _G.kong.db = db.new(_G.kong.configuration.database)
   _G.kong.db.plugins.get_handlers = get_handlers
+  _G.kong.db.plugins.schema = { transform = function(_, row, sent) return dao.transform(row, sent) end }
 end
 
 function M.setup_plugins(loader, names)

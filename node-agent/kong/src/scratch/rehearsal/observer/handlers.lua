@@ -6,6 +6,7 @@ local environment = require "kctl.environment"
 local lines = require "kctl.lines"
 local records = require "kctl.records"
 local response = require "kctl.response"
+local schemas = require "kctl.schemas"
 
 local handlers = {}
 
@@ -27,6 +28,7 @@ local function observe_phase(plugin, handler, phase)
     if not IS_BACKGROUND[phase] then
       context.prepare(record)
       response.observe_log()
+      schemas.transform_new_values(plugin, config)
     end
 
     local call = calls.create(record, plugin, phase, config)

@@ -1,5 +1,4 @@
--- Reads the defaults of a plugin's schema. A declarative file leaves them out, and a release may
--- change them.
+-- Reads the defaults of a plugin's schema, and runs its transformations.
 local schemas = {}
 
 -- A schema may contain itself.
@@ -32,9 +31,38 @@ local function collect_defaults(record, depth)
   return defaults
 end
 
-function schemas.list_defaults(plugin)
+local function find_schema(plugin)
   local schema = package.loaded["kong.plugins." .. plugin .. ".schema"]
-  return type(schema) == "table" and collect_defaults(schema, 0).config or nil
+  return type(schema) == "table" and schema or {}
+end
+
+-- A declarative file leaves them out, and a release may change them.
+function schemas.list_defaults(plugin)
+  return collect_defaults(find_schema(plugin), 0).config
+end
+
+local is_transformed = setmetatable({}, { __mode = "k" })
+
+-- Kong has loaded the values as it stores them, such as hashed. The new values of a change are not
+-- yet, and the tags of their row name them. This treats them as a PATCH would.
+function schemas.transform_new_values(plugin, config)
+  if not find_schema(plugin).transformations or is_transformed[config] then
+    return
+  end
+  is_transformed[config] = true
+  local row = config.__plugin_id and kong.db.plugins:select({ id = config.__plugin_id })
+  local sent = {}
+  for _, field in ipairs(row and row.tags or {}) do
+    sent[field] = config[field]
+  end
+  local schema = kong.db.plugins.schema
+  local has_run, stored = pcall(schema.transform, schema, { name = plugin, config = config }, { config = sent }, "update")
+  for field, value in pairs(next(sent) and has_run and stored and stored.config or {}) do
+    if value == ngx.null then
+      value = nil
+    end
+    config[field] = value
+  end
 end
 
 return schemas

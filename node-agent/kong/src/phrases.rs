@@ -151,8 +151,13 @@ pub const COMPLAINTS_WITH_VALUE: [&str; 4] = [
     "uniqueness violation: ",
 ];
 
-/// Postgres and Kong's DAO quote the keys or the row of a plugin's own table with these.
-pub const ROW_QUOTES: [&str; 3] = ["Key (", "Failing row contains", " violation detected on '"];
+/// Postgres and Kong's DAO quote a value, the keys or the row of a plugin's own table with these.
+pub const ROW_QUOTES: [&str; 4] = [
+    "Key (",
+    "Failing row contains",
+    "invalid input ",
+    " violation detected on '",
+];
 
 /// Postgres rejects the password, the user or the name of the database.
 pub const LOGIN_ERRORS: [&str; 3] = ["password", "authentication", "does not exist"];

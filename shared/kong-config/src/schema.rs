@@ -13,15 +13,22 @@
 mod alias;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
+use regex::Regex;
 use serde_json::{Map, Value};
 
 pub use alias::{Alias, AliasTarget};
 
 use crate::scope::ScopeKind;
+use crate::secret::signs::compile;
+use crate::secret::split_path;
 
 /// Protocols of an entity if neither the user nor the plugin names any.
 const DEFAULT_PROTOCOLS: [&str; 4] = ["grpc", "grpcs", "http", "https"];
+/// As in `input = { "config.pin" }`.
+static TRANSFORMATION_INPUT: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"input\s*=\s*\{([^}]*)\}"));
 
 /// The schema of one plugin.
 #[derive(Clone, Debug, PartialEq)]
@@ -150,6 +157,19 @@ impl Schema {
         }
     }
 
+    /// Marks the texts as secret that the `source` of the schema transforms. Kong may store only
+    /// their hashes, and the Admin API does not show transformations.
+    pub fn mark_transformed(&mut self, source: &str) {
+        for list in TRANSFORMATION_INPUT.captures_iter(source) {
+            for path in list[1].split(['"', '\'']).skip(1).step_by(2) {
+                let field = self.config.field_at(&split_path(path)[1..]);
+                if field.is_some_and(SchemaField::can_hold_text) {
+                    self.secrets.insert(path.to_owned());
+                }
+            }
+        }
+    }
+
     /// Whether the plugin has the field at a path such as `config.targets.*.key`.
     pub fn has_field(&self, path: &str) -> bool {
         let parts: Vec<&str> = path.split('.').collect();
@@ -207,6 +227,13 @@ impl RecordSchema {
 }
 
 impl SchemaField {
+    pub(crate) fn can_hold_text(&self) -> bool {
+        !matches!(
+            self.kind,
+            FieldKind::Integer | FieldKind::Number | FieldKind::Boolean
+        )
+    }
+
     fn make_aliases_opaque(&mut self) {
         match &mut self.kind {
             FieldKind::Record(record) => record.make_aliases_opaque(),

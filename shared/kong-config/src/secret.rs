@@ -28,6 +28,9 @@ use crate::variables::KEYS_SUFFIX;
 /// writes it means: keep the value that Kong has.
 pub const MASK: &str = "****";
 
+/// A text is masked whole if its bytes times the secrets in it exceed this.
+const MAX_SEARCH_STEPS: usize = 100_000;
+
 /// The secret fields of one plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Secrets {
@@ -99,7 +102,9 @@ impl Secrets {
                 AliasTarget::At(new) => new
                     .iter()
                     .any(|new| self.overlaps_secret(&[path, new].concat())),
-                AliasTarget::Ignored | AliasTarget::Unknown => false,
+                // It may stand for any field of its record.
+                AliasTarget::Unknown => alias.field.can_hold_text() && self.overlaps_secret(path),
+                AliasTarget::Ignored => false,
             };
             if is_secret || alias.field.is_secret() {
                 self.paths.push(child_path(path, name));
@@ -292,7 +297,12 @@ pub fn mask_by_signs(path: &str, value: &mut Value) {
 }
 
 fn mask_embedded(text: &str) -> String {
-    Finder::from_iter(signs::find_embedded(text)).mask(text)
+    let secrets = BTreeSet::from_iter(signs::find_embedded(text));
+    // The search takes time for each byte and each secret.
+    if secrets.len() * text.len() > MAX_SEARCH_STEPS {
+        return MASK.to_owned();
+    }
+    Finder::from_iter(secrets).mask(text)
 }
 
 /// As [`mask_by_signs`], for both values of a field and for its path.
@@ -412,6 +422,31 @@ mod tests {
                 .map(str::to_owned)
                 .into()
         );
+    }
+
+    #[test]
+    fn a_transformed_text_and_an_old_name_beside_a_secret_are_secret() {
+        let field = |name: &str, kind: &str| json!({name: {"type": kind}});
+        let config = json!({
+            "type": "record",
+            "fields": [field("code", "string"), field("wait", "number"), field("note", "string")],
+            "shorthand_fields": [field("legacy", "string"), field("pause", "number")],
+        });
+        let mut schema = Schema::parse(&json!({"fields": [{"config": config}]})).unwrap();
+        assert_eq!(Secrets::new(Some(&schema)), Secrets::NONE);
+
+        schema.mark_transformed(
+            "transformations = { { input = { 'config.code', \"config.wait\" } } }",
+        );
+        let paths = Secrets::new(Some(&schema)).paths();
+        assert_eq!(Vec::from_iter(paths), ["config.code", "config.legacy"]);
+    }
+
+    #[test]
+    fn a_long_text_with_many_secrets_is_masked_whole() {
+        let mut text = Value::from("password=".repeat(20_000));
+        mask_by_signs("config.body", &mut text);
+        assert_eq!(text, MASK);
     }
 
     #[test]

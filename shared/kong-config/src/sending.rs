@@ -51,8 +51,19 @@ pub struct EntityWrite<'a> {
 pub struct Verdict {
     /// Such as `config.pin`.
     pub damaged: BTreeSet<String>,
+    damage: Damage,
     /// A second request, which takes damage back as far as kctl knows the inputs.
     pub correction: Option<Request>,
+}
+
+/// What clients notice of the damaged fields. The greatest counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Damage {
+    #[default]
+    TakenBack,
+    Remains,
+    /// The entity did not run before the write, and the correction disables it.
+    Disabled,
 }
 
 impl Request {
@@ -150,16 +161,28 @@ impl EntityWrite<'_> {
                 .list_inputs()
                 .any(|input| input.before.as_ref() == Some(sent));
             if !is_input && list_missing(sent, stored).any(came_from_kong) {
-                verdict.add_damage(path);
-                if let Some(input) = self.find_input(path, former) {
-                    set_field(&mut corrected, path, Some(input));
+                let input = self.find_input(path, former);
+                verdict.add_damage(path, input.map_or(Damage::Remains, |_| Damage::TakenBack));
+                if input.is_some() {
+                    set_field(&mut corrected, path, input);
                 }
             }
         }
+        let mut patch = None;
         if corrected != *answer {
-            let patch = self.build_patch(answer, &corrected, &corrected);
-            verdict.correction = patch.map(Request::Patch);
+            patch = self.build_patch(answer, &corrected, &corrected);
         }
+        let has_run = self
+            .live
+            .as_ref()
+            .is_some_and(|live| live.get("enabled") != Some(&false.into()));
+        if verdict.damage == Damage::Remains && !has_run {
+            verdict.damage = Damage::Disabled;
+            patch
+                .get_or_insert_default()
+                .insert("enabled".to_owned(), false.into());
+        }
+        verdict.correction = patch.map(Request::Patch);
         verdict
     }
 
@@ -277,18 +300,23 @@ pub(crate) fn list_missing<'a>(
 }
 
 impl Verdict {
-    fn add_damage(&mut self, path: &[String]) {
+    fn add_damage(&mut self, path: &[String], damage: Damage) {
+        self.damage = self.damage.max(damage);
         // Deeper parts of the path can be keys of a map, which may be secret.
         self.damaged.insert(path[..path.len().min(2)].join("."));
     }
 
     /// Says why the write has failed, if it has.
     pub fn explain_damage(&self) -> Option<String> {
-        let field = self.damaged.first()?.trim_prefix("config.");
         let fields = Vec::from_iter(self.damaged.iter().cloned()).join(", ");
+        let (outcome, advice) = match self.damage {
+            _ if fields.is_empty() => return None,
+            Damage::TakenBack => ("kctl cannot put the stored value back", ""),
+            Damage::Remains => ("Kong now serves a wrong value", ""),
+            Damage::Disabled => ("the configuration is disabled", ", with --enabled true"),
+        };
         Some(format!(
-            "the plugin changes {fields} at each write, so kctl cannot put the stored value back; \
-             set {field} to its original value again"
+            "the plugin changes {fields} at each write, so {outcome}; set the original value of each again{advice}"
         ))
     }
 }

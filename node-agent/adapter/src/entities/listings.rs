@@ -11,7 +11,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use kctl_conf_editor::dialect::KongVersion;
+use kctl_host::guarded;
 use kctl_kong::admin_api::{AdminApi, AdminRoot};
+use kctl_kong::installation::resolve::resolve;
 use kctl_kong::process::{ProcessId, ProcessTree};
 use kctl_kong_config::declarative;
 use kctl_kong_config::exchange::{DeclaredConfigs, KongSnapshot, RequiredData};
@@ -71,6 +73,7 @@ impl Listings {
             None => api.configuration(needs).await?,
         };
         snapshot.declarative = declarative;
+        mark_transformed(node, &mut snapshot)?;
         if declarative && let Some(file) = self.read_loaded_file(node, &api).await? {
             snapshot.use_declared(&file);
         }
@@ -131,6 +134,22 @@ impl Listings {
         }
         Ok(snapshot)
     }
+}
+
+fn mark_transformed(node: &KongNode, snapshot: &mut KongSnapshot) -> Result<(), Failure> {
+    let lua_path = node.running_lua_path(&*node.read_prepared_cached()?);
+    let directory = node.working_dir();
+    for (plugin, schema) in &mut snapshot.schemas {
+        if let Some(file) = resolve(
+            &lua_path,
+            &directory,
+            &format!("kong.plugins.{plugin}.schema"),
+        ) && let Ok(source) = guarded::read_to_string(file)
+        {
+            schema.mark_transformed(&source);
+        }
+    }
+    Ok(())
 }
 
 /// A hash that changes with Kong's plugin entities, and with its declarative file.

@@ -19,6 +19,8 @@ pub struct Row {
     pub fields: PackedJson,
     /// The `config` in the declarative file that Kong runs, if Kong has generated values for it.
     pub declared: Option<PackedJson>,
+    /// What Kong has made of the `config` in that file, if it differs.
+    pub loaded: Option<PackedJson>,
 }
 
 impl Row {
@@ -35,6 +37,7 @@ impl Row {
             instance_name: text("instance_name"),
             fields: fields.into(),
             declared: None,
+            loaded: None,
         })
     }
 

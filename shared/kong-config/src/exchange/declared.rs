@@ -5,13 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::KongSnapshot;
 use super::pending::LiveConfigs;
-use crate::canonical::{build_writable, minimize};
-use crate::compare::diff;
+use crate::canonical::{assume_translated, build_writable, minimize};
+use crate::compare::{Row, diff};
 use crate::declarative::DeclaredEntities;
+use crate::patch::Patch;
+use crate::schema::{AliasTarget, FieldKind, RecordSchema, Schema};
 use crate::secret::Secrets;
 use crate::sending::list_missing;
 use crate::{ConfigEntry, PackedJson};
@@ -66,11 +68,55 @@ impl KongSnapshot {
                 continue;
             };
             row.declared = (config != declared).then(|| declared.into());
+            row.loaded = Some(stored.into());
             let mut fields = row.fields.unpack();
             fields.insert("config".to_owned(), config.into());
             row.fields = fields.into();
         }
     }
+}
+
+/// An old name in the file overrules the fields that it stands for. If kctl does not know these, it
+/// applies `patch` to what Kong has made of the old names in `entry`.
+pub(super) fn patch_translated(
+    patch: &Patch,
+    entry: &ConfigEntry,
+    row: &Row,
+    schema: &Schema,
+) -> Option<ConfigEntry> {
+    let mut config = entry.config.unpack();
+    if patch.values.is_empty() || !has_unknown_target(&schema.config, &config) {
+        return None;
+    }
+    let loaded = row.loaded.as_ref()?;
+    assume_translated(schema, &mut config, || loaded.unpack());
+    let translated = ConfigEntry {
+        config: minimize(schema, &config).into(),
+        ..entry.clone()
+    };
+    let patched = patch.apply_to(&translated, Some(schema)).ok()?;
+
+    // A text that neither the file nor the patch has may be a hash, which must not get into the file.
+    let given = json!([row.config(), patch.values]);
+    let given_text = given.to_string();
+    let is_plain = list_missing(&patched.config.to_value(), &given)
+        .filter_map(Value::as_str)
+        .all(|text| given_text.contains(text));
+    is_plain.then_some(patched)
+}
+
+fn has_unknown_target(record: &RecordSchema, config: &Map<String, Value>) -> bool {
+    config.iter().any(|(name, value)| {
+        match (record.fields.get(name).map(|field| &field.kind), value) {
+            (Some(FieldKind::Record(inner)), Value::Object(fields)) => {
+                has_unknown_target(inner, fields)
+            }
+            _ => record
+                .aliases
+                .get(name)
+                .is_some_and(|alias| alias.target == AliasTarget::Unknown),
+        }
+    })
 }
 
 /// The paths of the texts that the Admin API does not show. They are secret, like a pin.

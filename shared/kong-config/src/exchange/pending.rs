@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Map;
+
 use super::{ConfigSet, KongSnapshot, Listing};
 use crate::ConfigEntry;
 use crate::canonical::{assume_translated, build_writable};
@@ -107,6 +109,10 @@ impl<'a> LiveConfigs<'a> {
         let (Some(row), Some(schema)) = (row, self.schema(&entry.name)) else {
             return false;
         };
+        // The row of a declarative file may have the old names too, and is comparable as it is.
+        if row.loaded.is_some() && assume_translated(schema, &mut row.config(), Map::new) {
+            return false;
+        }
         let mut config = entry.config.unpack();
         let had_old_names = assume_translated(schema, &mut config, || row.config());
         if had_old_names {

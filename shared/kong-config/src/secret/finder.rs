@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::{LazyLock, OnceLock};
 
-use aho_corasick::AhoCorasick;
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use percent_encoding::percent_decode;
 use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
@@ -114,6 +114,8 @@ impl Finder {
         let with_spaces = self.values.iter().filter(|value| value.contains(' '));
         let in_forms = with_spaces.map(|value| value.replace(' ', "+"));
         AhoCorasick::builder()
+            // A DFA takes quadratic time to build for a long value that repeats itself.
+            .kind(Some(AhoCorasickKind::ContiguousNFA))
             .ascii_case_insensitive(true)
             .build(self.values.iter().cloned().chain(in_forms))
             .expect("the values are below 2 GiB")

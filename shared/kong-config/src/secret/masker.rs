@@ -25,6 +25,11 @@ static FIXED_WORDS: LazyLock<Regex> = LazyLock::new(|| compile(include_str!("fix
 /// for whole values finds that, so it is always masked.
 static CONFIGURED_CODE: LazyLock<Regex> = LazyLock::new(|| compile(r#"\[string ".*?"\]"#));
 
+/// The value of a client's header that has several parts, as a line or in JSON.
+static LOGIN_HEADER: LazyLock<Regex> = LazyLock::new(|| {
+    compile(r#"(?i-u:cookie|authorization)(?:":\s*"((?:[^"\\]|\\.)+)|: ((?:\S+ )?[^\s=]+=.*))"#)
+});
+
 /// Text from Kong or from a plugin, which may quote any value. It cannot be formatted or
 /// serialized, so it gets into a message, a log or a report only through a [`Masker`].
 #[derive(Clone, Default, PartialEq, Eq, Hash, Deserialize)]
@@ -167,6 +172,9 @@ impl Masker {
     fn find(&self, text: &str, is_about: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
         let mut ranges = self.secrets.find(text);
         ranges.extend(CONFIGURED_CODE.find_iter(text).map(|code| code.range()));
+        for header in LOGIN_HEADER.captures_iter(text) {
+            ranges.extend(header.iter().skip(1).flatten().map(|value| value.range()));
+        }
         for (plugin, values) in &self.values_by_plugin {
             if is_about(plugin) {
                 ranges.extend(values.find(text));
@@ -258,6 +266,23 @@ mod tests {
             Masker::default().mask(&text, |_| true),
             "order ord-4711 has the token ****: 10.0.0.1:6379 refused it"
         );
+    }
+
+    #[test]
+    fn all_parts_of_a_clients_cookie_or_login_are_masked() {
+        for (text, shown) in [
+            ("bad Cookie: theme=dark; sid=lynx", "bad Cookie: ****"),
+            (
+                r#"{"authorization":"Digest response=\"lynx\"","a":1}"#,
+                r#"{"authorization":"****","a":1}"#,
+            ),
+            (
+                "invalid cookie: no signature",
+                "invalid cookie: no signature",
+            ),
+        ] {
+            assert_eq!(Masker::default().mask(&text.into(), |_| true), shown);
+        }
     }
 
     #[test]

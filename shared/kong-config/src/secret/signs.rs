@@ -26,7 +26,7 @@ static SETTING_NAME: LazyLock<Regex> = LazyLock::new(|| {
     compile(
         r"(?x) (?: name | header | param | claim | field | prefix | type | method | mode | algorithm | scheme
     | url | uri | endpoint | path | host | port | domain | realm | scope | message | status
-    | ttl | timeout | lifetime | expiry | second | length | size ) s? $",
+    | ttl | timeout | lifetime | expiry | second | length | size | same_?site ) s? $",
     )
 });
 /// Ends of the names of fields whose value is the name of a header, a cookie or an argument.

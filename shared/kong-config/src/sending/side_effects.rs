@@ -1,4 +1,4 @@
-//! Handles the texts that Kong changes although a `PATCH` does not name them. There are three kinds:
+//! Handles the values that Kong changes although a `PATCH` does not name them. There are three kinds:
 //!
 //! | The schema | Example | What helps |
 //! |---|---|---|
@@ -6,21 +6,19 @@
 //! | Derives it from another field | A salt | Nothing is wrong. It stays as it is when it is sent alone |
 //! | Hashes it again | A second pin | Only its input. Without that, it is damaged |
 
-use serde_json::Value;
-
-use super::{Entity, EntityWrite, Request, Verdict, find_replaced_part};
+use super::{Damage, Entity, EntityWrite, Request, Verdict, find_replaced_part, list_missing};
 use crate::compare::exact_form;
 use crate::edit::{get_field, set_field};
 
 impl EntityWrite<'_> {
-    /// Repeats `request` with the former values of the texts that Kong has changed beside it. The
+    /// Repeats `request` with the former values of the fields that Kong has changed beside it. The
     /// edited fields stay in it, so that Kong derives from them again.
     pub fn build_repetition(&self, request: &Request, answer: &Entity) -> Option<Request> {
         let paths = self.list_side_effects(request, answer);
         self.add_fields(request.body().clone(), &paths, &self.use_inputs())
     }
 
-    /// Sends only the texts that the repetition has not brought back, as Kong has them now.
+    /// Sends only the fields that the repetition has not brought back, as Kong has them now.
     /// [`Self::judge_probe`] reads the answer.
     pub fn build_probe(&self, request: &Request, answers: [&Entity; 2]) -> Option<Request> {
         let [first, second] = answers.map(|answer| self.list_side_effects(request, answer));
@@ -36,10 +34,10 @@ impl EntityWrite<'_> {
         self.add_fields(patch, &second, answers[1])
     }
 
-    /// A text that changes even now is changed at each write, so it has been damaged.
+    /// A value that changes even now is changed at each write, so it has been damaged.
     pub fn judge_probe(&self, answers: [&Entity; 2], verdict: &mut Verdict) {
         for rewrite in self.settings(answers[0]).diff(&self.settings(answers[1])) {
-            verdict.add_damage(&rewrite.path);
+            verdict.add_damage(&rewrite.path, Damage::Remains);
         }
     }
 
@@ -55,11 +53,16 @@ impl EntityWrite<'_> {
         if sent.iter().any(|rewrite| rewrite.after.is_none()) {
             return Vec::new();
         }
-        let is_text = |value: &Option<Value>| value.as_ref().is_some_and(Value::is_string);
-        let texts = unsent
-            .into_iter()
-            .filter(|rewrite| is_text(&rewrite.before) && is_text(&rewrite.after));
-        texts.map(|rewrite| rewrite.path).collect()
+        let replaced =
+            unsent
+                .into_iter()
+                .filter(|rewrite| match (&rewrite.before, &rewrite.after) {
+                    (Some(former), Some(stored)) if !stored.is_null() => {
+                        list_missing(former, stored).next().is_some()
+                    }
+                    _ => false,
+                });
+        replaced.map(|rewrite| rewrite.path).collect()
     }
 
     fn add_fields(

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use super::ConfigStore;
 use super::kong::{
-    FIELDS, Kong, MINUTES, PIN, Place, Row, SECRET, WINDOW, convert_minutes, meaning_of,
+    ENABLED, FIELDS, Kong, MINUTES, PIN, Place, Row, SECRET, WINDOW, convert_minutes, meaning_of,
 };
 use super::leader::Plan;
 use crate::control::group;
@@ -212,7 +212,8 @@ impl ConfigStore {
             let new = value_of(write.written.as_ref(), field);
             // An update keeps what another writer has set in the gap.
             let is_kept = new == value_of(write.replaced.as_ref(), field);
-            if old != new && !is_kept {
+            let is_disabled_for_damage = field == ENABLED && write.outcome == Outcome::Damaged;
+            if old != new && !is_kept && !is_disabled_for_damage {
                 self.check_field(write, field, old.as_ref(), new.as_ref())?;
             }
         }

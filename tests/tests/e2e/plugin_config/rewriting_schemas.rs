@@ -68,7 +68,9 @@ end
 return { name = 'NAME', fields = { { config = { type = 'record', fields = {
   { timeout_ms = { type = 'number', default = 1000 } },
   { verify = { type = 'boolean', default = false } },
+  { retries = { type = 'number', default = 0 } },
 }, shorthand_fields = {
+  { tries = { type = 'number', func = function(tries) return { retries = tries - 1 } end } },
   { timeout = { type = 'number', deprecation = instead('timeout_ms'),
     func = function(seconds) return { timeout_ms = seconds * 1000 } end } },
   { insecure = { type = 'boolean', deprecation = instead('verify'),
@@ -100,12 +102,13 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
 } } }
 ";
 
-/// Kong transforms `code` again whenever it transforms `pin`, and stores an unsent `key` as read.
+/// Kong transforms `code` and `waits` again whenever it transforms `pin`, and stores an unsent `key` as read.
 const SAFE_SCHEMA: &str = "local function set(fields) return { config = fields } end
 return { name = 'NAME', fields = { { config = { type = 'record', fields = {
   { pin = { type = 'string' } },
   { hint = { type = 'string' } },
   { code = { type = 'string' } },
+  { waits = { type = 'array', elements = { type = 'number' } } },
   { key = { type = 'string' } },
   { note = { type = 'string' } },
 } } } }, transformations = {
@@ -114,6 +117,7 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
     return set({ pin = '#' .. pin, hint = pin:sub(1, 1) })
   end },
   { input = { 'config.code' }, on_write = function(code) return set({ code = '#' .. code }) end },
+  { input = { 'config.waits' }, on_write = function(waits) return set({ waits = { waits[1] * 1000 } }) end },
   { input = { 'config.key' }, on_write = function(key) return set({ key = '<' .. key }) end,
     on_read = function(key) return set({ key = key:sub(2) }) end },
 } }
@@ -375,6 +379,9 @@ fn fail_to_restore_adopted_pin(gateway: &Gateway) {
     gateway.change("config adopt door --route b");
     let undo = gateway.change("config delete door --route b");
     gateway.try_change(&undo).fails_with("config.pin");
+    assert_eq!(gateway.entity("door", "b")["enabled"], false);
+    gateway.change("config set door pin=by-hand --enabled true --route b");
+    assert!(gateway.opens("b", "by-hand"));
 }
 
 fn restore_adopted_pin_from_file(gateway: &Gateway) {
@@ -553,7 +560,7 @@ fn keep_numbers_sets_and_keys(gateway: &Gateway) {
 
 fn translate_old_names(gateway: &Gateway) {
     let old_names = json!({"timeout": 5, "insecure": false});
-    let translated = json!({"timeout_ms": 5000, "verify": true});
+    let translated = json!({"timeout_ms": 5000, "verify": true, "retries": 0});
     gateway.install("client", "1.0.0", FORMER_CLIENT_SCHEMA);
     gateway.change("config set client timeout=5 insecure=false --route a");
     gateway.install("client", "2.0.0", CLIENT_SCHEMA);
@@ -602,10 +609,19 @@ fn what_kong_loads_from_a_file_is_the_result_of_an_edit() {
     gateway.assert_conflicts(&undo);
     gateway.change(&format!("{undo} --overwrite"));
     assert_eq!(gateway.config("client", "b")["timeout_ms"], 101_000);
+
+    // Nothing tells which field this old name stands for.
+    gateway.change("config set client tries=3 --route b");
+    let undo = gateway.change("config set client retries=0 --route b");
+    assert_eq!(gateway.config("client", "b")["retries"], 0);
+    assert_eq!(gateway.config("client", "b")["timeout_ms"], 101_000);
+    gateway.assert_no_drift("client");
+    gateway.change(&undo);
+    assert_eq!(gateway.config("client", "b")["retries"], 2);
 }
 
 #[test]
-fn a_write_keeps_the_texts_that_kong_changes_beside_it_or_fails() {
+fn a_write_keeps_the_values_that_kong_changes_beside_it_or_fails() {
     let gateway = Gateway::start(Store::Database);
     gateway.install("safe", "1.0.0", SAFE_SCHEMA);
 
@@ -616,11 +632,13 @@ fn a_write_keeps_the_texts_that_kong_changes_beside_it_or_fails() {
 
     gateway.change("config set safe pin=one --route b");
     gateway.change("config set safe pin=two --route b");
-    gateway.change("config set safe code=known --route b");
+    let undo = gateway.change("config set safe code=known waits=[5] --route b");
     gateway.change("config set safe pin=six --route b");
-    let expected = json!({"pin": "#six", "hint": "s", "code": "#known", "key": null, "note": null});
+    let expected = json!({"pin": "#six", "hint": "s", "code": "#known", "waits": [5000], "key": null, "note": null});
     assert_eq!(gateway.config("safe", "b"), expected);
     gateway.assert_no_drift("safe");
+    let history = kctl_ok(&gateway.cluster, &undo.replace("undo", "history")).stdout;
+    assert_contains(&history, r#"config.code: null → "****""#);
 
     let output = gateway.try_change("config set safe pin=weak --route b");
     output.fails_with("the cause is in Kong's error log");
@@ -699,6 +717,10 @@ fn an_undo_stops_at_a_rotated_secret_in_a_file() {
     let generated = gateway.config("keeper", "c");
     gateway.deploy(|text| text);
     assert_ne!(gateway.config("keeper", "c")["token"], generated["token"]);
+    gateway.assert_no_drift("keeper");
+    let export = kctl_ok(&gateway.cluster, "config export").stdout;
+    gateway.change(&gateway.prepare_apply_of(&export));
+    gateway.deploy(|text| text);
     gateway.assert_no_drift("keeper");
     gateway.change(&undo);
     gateway.change(&undo_creation);

@@ -80,6 +80,8 @@ impl Question {
                 // A stored entry has no masks, so `****` in it is a part of a real value.
                 if position < self.request.entries.len() {
                     unmask_config(&mut entry, &row.fields);
+                    // An export has the values that Kong has generated at its last load.
+                    entry.config = row.declared.clone().unwrap_or(entry.config);
                 }
                 // Another tool may have edited the unknown fields since kctl's last write.
                 if set.unknown_fields.contains_key(id) {

@@ -18,6 +18,7 @@ use crate::ConfigEntry;
 use crate::check::check;
 use crate::compare::{Action, TAG};
 use crate::edit::{ConfigEdit, ConfigSettings, Conflict, force, replay};
+use crate::exchange::declared::patch_translated;
 use crate::exchange::pending::{LiveConfigs, group_by_id};
 use crate::exchange::{Question, Revert};
 use crate::patch::Patch;
@@ -81,7 +82,13 @@ impl Question {
         .unwrap_or_else(|| patch.build_empty_entry());
         base.tags.remove(TAG);
 
-        let for_kong = patch.apply_to(&base, schema).unwrap_or_else(|error| {
+        let translated = row
+            .zip(schema)
+            .and_then(|(row, schema)| patch_translated(patch, &base, row, schema));
+        // The set's version would keep the old names.
+        let in_set = in_set.filter(|_| translated.is_none());
+        let patched = translated.map_or_else(|| patch.apply_to(&base, schema), Ok);
+        let for_kong = patched.unwrap_or_else(|error| {
             let code = Code::CONFIG_FIELD_INVALID;
             let problem = EntryProblem::new(code, position, "", error.to_string());
             expansion.problems.push(problem);

@@ -51,7 +51,7 @@ pub fn edit(gateway: &Gateway, patch: &Value) {
 }
 
 /// The entity's `config` as the node's file has it: with the pin in place of its hash, with the
-/// old name `timeout`, and without generated values.
+/// old name `timeout`, and without the values that Kong generates at each load.
 fn read_declared_values(node: &DevNode, entity: &Value) -> Map<String, Value> {
     let file = fs::read_to_string(declarative_file(node)).unwrap();
     let pin = Regex::new(r"pin-\d+").unwrap().find(&file);
@@ -60,7 +60,8 @@ fn read_declared_values(node: &DevNode, entity: &Value) -> Map<String, Value> {
     config["pin"] = pin.as_str().into();
     let timeout_ms = config.remove("timeout_ms").unwrap().as_u64().unwrap();
     config.insert("timeout".to_owned(), json!(timeout_ms / 1000));
-    config.retain(|field, value| !is_generated(field, value));
+    // An undo puts a former generated value into the file.
+    config.retain(|field, value| !is_generated(field, value) || file.contains(text(value)));
     config
 }
 

@@ -24,7 +24,7 @@ use std::collections::HashSet;
 use serde_json::{Map, Number, Value};
 
 pub use minimal::minimize;
-pub(crate) use rename::assume_translated;
+pub(crate) use rename::{assume_translated, list_opaque_names};
 pub use writable::build_writable;
 
 use crate::edit::set_field;

@@ -39,7 +39,7 @@ use kctl_state::state::configs::{Configs, suspended_plugins};
 
 use super::control::group;
 use super::world::World;
-use kong::{Kong, Row};
+use kong::{Kong, Row, WINDOW};
 use laws::Laws;
 use leader::Plan;
 
@@ -165,7 +165,13 @@ pub fn config_mismatch(world: &World) -> Option<String> {
     let kong = &world.config_store.kong;
     for entry in &world.config_store.plans[&newest.set].set.entries {
         let id = entry.id.as_ref()?;
-        let wanted = Row::of_entry(entry);
+        let mut wanted = Row::of_entry(entry);
+        // Without Kong's answer, kctl does not know which window an old name gives.
+        if entry.config.unpack().contains_key("minutes")
+            && let Some((_, row)) = kong.find(wanted.place)
+        {
+            wanted.values.insert(WINDOW, row.values[WINDOW].clone());
+        }
         let is_healed = match kong.find(wanted.place) {
             // Healing leaves the entity of another tool alone.
             Some((holder, row)) => holder != id || row.has_values_of(&wanted),

@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 
 use super::canonicalize;
 use crate::defaults::add_missing;
-use crate::edit::get_field;
-use crate::schema::{Alias, FieldKind, RecordSchema, Schema};
+use crate::edit::{get_field, set_field};
+use crate::schema::{Alias, AliasTarget, FieldKind, RecordSchema, Schema};
 
 /// The fields of a record under their present names. A value under the new name wins over the one
 /// under the old name.
@@ -39,35 +39,51 @@ pub(super) fn apply_aliases<'a>(
 }
 
 /// For a `config` that Kong has got already: replaces the old names that only Kong can translate.
-/// Any field that `config` leaves out may have their values, so these fields get those of `live`.
-/// Returns whether `config` had such a name.
+/// The fields that they stand for get the values of `live`. If these are unknown, all do that
+/// `config` leaves out. Returns whether `config` had such a name.
 pub(crate) fn assume_translated(
     schema: &Schema,
     config: &mut Map<String, Value>,
     live: impl FnOnce() -> Map<String, Value>,
 ) -> bool {
-    let had_old_names = remove_opaque_names(&schema.config, config);
-    if had_old_names {
-        add_missing(config, &canonicalize(schema, &live()), &schema.config);
+    let old_names = list_opaque_names(&schema.config, config);
+    if old_names.is_empty() {
+        return false;
     }
-    had_old_names
+    let live = canonicalize(schema, &live());
+    for (path, alias) in old_names {
+        set_field(config, &path, None);
+        if alias.target == AliasTarget::Unknown {
+            add_missing(config, &live, &schema.config);
+        }
+        for target in alias.targets() {
+            let target = [&path[..path.len() - 1], target].concat();
+            if get_field(config, &target).is_none() {
+                set_field(config, &target, get_field(&live, &target));
+            }
+        }
+    }
+    true
 }
 
-fn remove_opaque_names(record: &RecordSchema, config: &mut Map<String, Value>) -> bool {
-    let mut has_removed = false;
-    config.retain(|name, value| {
+/// The old names in `config` that only Kong can translate, with their paths.
+pub(crate) fn list_opaque_names<'a>(
+    record: &'a RecordSchema,
+    config: &Map<String, Value>,
+) -> Vec<(Vec<String>, &'a Alias)> {
+    let mut names = Vec::new();
+    for (name, value) in config {
         let kind = record.fields.get(name).map(|field| &field.kind);
         if let (Some(FieldKind::Record(inner)), Value::Object(fields)) = (kind, value) {
-            has_removed |= remove_opaque_names(inner, fields);
+            for (mut path, alias) in list_opaque_names(inner, fields) {
+                path.insert(0, name.clone());
+                names.push((path, alias));
+            }
         }
-        let is_opaque = record
-            .aliases
-            .get(name)
-            .is_some_and(|alias| alias.is_opaque);
-        has_removed |= is_opaque;
-        !is_opaque
-    });
-    has_removed
+        let alias = record.aliases.get(name).filter(|alias| alias.is_opaque);
+        names.extend(alias.map(|alias| (vec![name.clone()], alias)));
+    }
+    names
 }
 
 /// Kong's rows show an old name beside the new ones, which then have the real values.

@@ -103,6 +103,11 @@ impl<'a> ConfigSettings<'a> {
         field.is_some_and(SchemaField::is_generated)
     }
 
+    /// Whether the field has no value yet, and Kong generates one.
+    pub(crate) fn is_left_to_kong(&self, path: &[String]) -> bool {
+        self.get(path) == Some(&Value::Null) && self.is_generated(path)
+    }
+
     pub(crate) fn get(&self, path: &[String]) -> Option<&Value> {
         get_field(self.values.as_object()?, path)
     }
@@ -171,12 +176,11 @@ impl<'a> ConfigSettings<'a> {
             return wanted;
         };
         let mut edited_fields = BTreeSet::new();
-        for FieldEdit { path, before, .. } in old.diff(self) {
+        for FieldEdit { path, .. } in old.diff(self) {
             // If the entry leaves a value for Kong to generate, do not write Kong's choice into it.
-            let is_left_to_kong = self.is_generated(&path) && before == Some(Value::Null);
             if let [first, name, ..] = &path[..]
                 && first == "config"
-                && !is_left_to_kong
+                && !old.is_left_to_kong(&path)
             {
                 edited_fields.insert(name.clone());
             }

@@ -115,6 +115,7 @@ impl Question {
         forget_orphans(&mut set, &entries, &skipped, &live);
         set.record_edits(&comparison.changes, &live);
         set.record_restored(&comparison.changes, restores, &self.stored, &live);
+        set.record_generated(&comparison.changes, &self.stored, &live);
         // The set was planned for `kong_after_writes`. The real Kong may still have an entity that
         // the set creates or deletes, and the writing agent must not blame another tool for that.
         let plans_creations = !set.created.is_empty();

@@ -9,11 +9,11 @@ use serde_json::{Map, Value, json};
 
 use super::KongSnapshot;
 use super::pending::LiveConfigs;
-use crate::canonical::{assume_translated, build_writable, minimize};
+use crate::canonical::{assume_translated, build_writable, list_opaque_names, minimize};
 use crate::compare::{Row, diff};
 use crate::declarative::DeclaredEntities;
 use crate::patch::Patch;
-use crate::schema::{AliasTarget, FieldKind, RecordSchema, Schema};
+use crate::schema::{AliasTarget, Schema};
 use crate::secret::Secrets;
 use crate::sending::list_missing;
 use crate::{ConfigEntry, PackedJson};
@@ -85,7 +85,11 @@ pub(super) fn patch_translated(
     schema: &Schema,
 ) -> Option<ConfigEntry> {
     let mut config = entry.config.unpack();
-    if patch.values.is_empty() || !has_unknown_target(&schema.config, &config) {
+    let old_names = list_opaque_names(&schema.config, &config);
+    let has_unknown_target = old_names
+        .iter()
+        .any(|(_, alias)| alias.target == AliasTarget::Unknown);
+    if patch.values.is_empty() || !has_unknown_target {
         return None;
     }
     let loaded = row.loaded.as_ref()?;
@@ -103,20 +107,6 @@ pub(super) fn patch_translated(
         .filter_map(Value::as_str)
         .all(|text| given_text.contains(text));
     is_plain.then_some(patched)
-}
-
-fn has_unknown_target(record: &RecordSchema, config: &Map<String, Value>) -> bool {
-    config.iter().any(|(name, value)| {
-        match (record.fields.get(name).map(|field| &field.kind), value) {
-            (Some(FieldKind::Record(inner)), Value::Object(fields)) => {
-                has_unknown_target(inner, fields)
-            }
-            _ => record
-                .aliases
-                .get(name)
-                .is_some_and(|alias| alias.target == AliasTarget::Unknown),
-        }
-    })
 }
 
 /// The paths of the texts that the Admin API does not show. They are secret, like a pin.

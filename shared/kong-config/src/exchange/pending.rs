@@ -6,11 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Map;
-
 use super::{ConfigSet, KongSnapshot, Listing};
 use crate::ConfigEntry;
-use crate::canonical::{assume_translated, build_writable};
+use crate::canonical::{assume_translated, build_writable, list_opaque_names};
 use crate::compare::{Action, EntityChange, Row, RowIndex, TAG, has_tag};
 use crate::edit::{ConfigEdit, ConfigSettings, Conflict, EditKind, replay};
 use crate::schema::Schema;
@@ -77,7 +75,7 @@ impl<'a> LiveConfigs<'a> {
         let row = self.by_id(&change.id);
         let (kind, mut entry) = match change.action {
             Action::Delete => (EditKind::Delete, self.export(row?)?),
-            Action::Create => (EditKind::Create, entry?.clone()),
+            Action::Create => (EditKind::Create, self.inherit_generated(entry?)),
             Action::Update => {
                 let schema = self.schema(&change.plugin);
                 let before = ConfigSettings::of_entity(&row?.fields.unpack(), schema);
@@ -110,7 +108,7 @@ impl<'a> LiveConfigs<'a> {
             return false;
         };
         // The row of a declarative file may have the old names too, and is comparable as it is.
-        if row.loaded.is_some() && assume_translated(schema, &mut row.config(), Map::new) {
+        if row.loaded.is_some() && !list_opaque_names(&schema.config, &row.config()).is_empty() {
             return false;
         }
         let mut config = entry.config.unpack();
@@ -130,6 +128,12 @@ impl<'a> LiveConfigs<'a> {
         let scope_by_ids = self.index.resolve_ids(&entry.scope);
         entry.scope = self.index.to_portable(&scope_by_ids);
 
+        *entry = self.inherit_generated(entry);
+    }
+
+    /// Adds the values that Kong has generated in its database for the entity in the entry's place.
+    fn inherit_generated(&self, entry: &ConfigEntry) -> ConfigEntry {
+        let mut entry = entry.clone();
         if !self.kong.declarative
             && let Some(row) = self.by_scope(&entry.name, &entry.scope)
             && let Some(schema) = self.schema(&entry.name)
@@ -137,6 +141,7 @@ impl<'a> LiveConfigs<'a> {
         {
             entry.config = config.into();
         }
+        entry
     }
 }
 

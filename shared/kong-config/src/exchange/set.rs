@@ -18,11 +18,10 @@ use super::KongSnapshot;
 use super::answer::compare_usable;
 use super::pending::LiveConfigs;
 use crate::PackedJson;
-use crate::canonical::build_writable;
 use crate::compare::{ConfigComparison, Row, has_tag};
 use crate::declarative::DeclarativeEdit;
 use crate::defaults::{self, Defaults};
-use crate::edit::ConfigEdit;
+use crate::edit::{ConfigEdit, ConfigSettings, FieldEdit, update};
 use crate::entry::ConfigEntry;
 use crate::fit::carry_over;
 use crate::problem::EntryProblem;
@@ -81,9 +80,9 @@ pub struct ConfigSet {
     /// deletion, for its undo.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub translations: BTreeMap<String, Translations>,
-    /// By id: the generated values that an entity had when kctl deleted it. Its entry lacks them.
+    /// By id: the generated values that kctl has replaced or deleted. Earlier entries lack them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub generated: BTreeMap<String, PackedJson>,
+    pub generated: BTreeMap<String, Vec<FieldEdit>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -157,15 +156,15 @@ impl ConfigSet {
         entry.unknown_fields = saved.cloned();
     }
 
-    /// Gives `entry` the generated values of its deleted entity, unless another has taken its place.
+    /// Gives the `entry` of an earlier revision the generated values that kctl has displaced since.
     pub(super) fn recall_generated(&self, entry: &mut ConfigEntry, live: &LiveConfigs<'_>) {
-        if let Some(saved) = entry.id.as_ref().and_then(|id| self.generated.get(id))
-            && live.by_scope(&entry.name, &entry.scope).is_none()
-            && let Some(schema) = live.schema(&entry.name)
-            && let Ok(config) =
-                build_writable(schema, &entry.config.unpack(), Some(&saved.unpack()))
-        {
-            entry.config = config.into();
+        if let Some(values) = entry.id.as_ref().and_then(|id| self.generated.get(id)) {
+            let schema = live.schema(&entry.name);
+            let settings = ConfigSettings::of(entry, schema);
+            let missing = values
+                .iter()
+                .filter(|value| settings.is_left_to_kong(&value.path));
+            *entry = update(entry, missing, schema);
         }
     }
 

@@ -100,6 +100,7 @@ fn can_know(world: &World, conflict: &Conflict, is_report_current: bool) -> bool
     let place = Place::of_scope(&conflict.plugin, &conflict.scope);
     let translated_field = match conflict.field.as_str() {
         PIN => Some(PIN),
+        SECRET => Some(SECRET),
         TIERS => Some(TIERS),
         WINDOW | MINUTES => Some(WINDOW),
         _ => None,

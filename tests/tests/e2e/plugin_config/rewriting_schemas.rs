@@ -698,8 +698,9 @@ fn an_undo_stops_at_a_rotated_secret_in_a_database() {
     );
     gateway.assert_conflicts(&undo_creation);
 
-    // A return to the creation brings back the values that the deleted entity had last.
+    // A return to the creation brings back the values that kctl has replaced or deleted.
     let rotated = gateway.config("keeper", "c");
+    gateway.change("config set keeper secret=by-kctl --route c");
     gateway.change("config delete keeper --route c");
     gateway.change(&undo_creation.replace("undo", "undo --to"));
     assert_eq!(gateway.config("keeper", "c"), rotated);

@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::canonical::build_writable;
 use crate::compare::{Action, ConfigComparison, EntityChange, TAG, has_tag};
 use crate::defaults::list_defaults;
+use crate::edit::ConfigSettings;
 use crate::entry::ConfigEntry;
 use crate::exchange::pending::LiveConfigs;
 use crate::exchange::{ConfigSet, DeletedConfig, KongSnapshot, Listing, Question};
@@ -149,6 +149,33 @@ impl ConfigSet {
         }
     }
 
+    /// Keeps the generated values that `changes` replace or delete, which `stored` has left to Kong.
+    pub(super) fn record_generated(
+        &mut self,
+        changes: &[EntityChange],
+        stored: &Self,
+        live: &LiveConfigs<'_>,
+    ) {
+        let mut generated = std::mem::take(&mut self.generated);
+        let [former_entries, entries] = [stored, self].map(Self::index_by_id);
+        for EntityChange { id, plugin, .. } in changes {
+            let settings = |entry: &&ConfigEntry| ConfigSettings::of(entry, live.schema(plugin));
+            let mut values = generated.remove(id).unwrap_or_default();
+            if let Some(former) = former_entries.get(id.as_str()).map(settings)
+                && let Some(row) = live.by_id(id)
+            {
+                let in_kong = ConfigSettings::of_entity(&row.fields.unpack(), live.schema(plugin));
+                let differences = former.diff(&in_kong).into_iter();
+                values.extend(differences.filter(|value| former.is_left_to_kong(&value.path)));
+            }
+            if let Some(entry) = entries.get(id.as_str()).map(settings) {
+                values.retain(|value| !entry.is_left_to_kong(&value.path));
+            }
+            generated.extend((!values.is_empty()).then(|| (id.clone(), values)));
+        }
+        self.generated = generated;
+    }
+
     /// Keeps the agent that writes this set from taking an entity in `kong` for another tool's.
     ///
     /// The set was planned as if all earlier revisions were written. But `kong` may still have an
@@ -178,10 +205,7 @@ impl ConfigSet {
                 self.record_unknown_fields(id, entity);
             }
             self.changed.insert(id.clone());
-            self.generated.remove(id);
             if change.action == Action::Delete {
-                self.generated
-                    .extend(select_generated(id, live).map(|values| (id.clone(), values)));
                 // `owned` has the ids that kctl manages. An agent deletes those without an entry.
                 self.owned.insert(id.clone());
             } else if live_fields.is_none() {
@@ -223,14 +247,6 @@ impl ConfigSet {
             self.adopted.insert(id.to_owned(), original);
         }
     }
-}
-
-/// The generated values of an entity, if it has any.
-fn select_generated(id: &str, live: &LiveConfigs<'_>) -> Option<PackedJson> {
-    let row = live.by_id(id)?;
-    let values =
-        build_writable(live.schema(&row.plugin)?, &Map::new(), Some(&row.config())).ok()?;
-    (!values.is_empty()).then(|| values.into())
 }
 
 /// Drops what belongs to deleted entities, whose ids have left `owned`, if there are too many.

@@ -38,7 +38,11 @@ impl Differences {
 pub fn assert_explains(gateway: &Gateway, model: &Model, checked: usize) {
     let list = gateway.json(&["history"]);
     let kept: Vec<_> = model.changes.iter().rev().take(KEPT_CHANGES).collect();
-    let listed_ids = items(&list).iter().map(|view| view["id"].clone());
+    // An older change stays while it is in use.
+    let listed_ids = items(&list)
+        .iter()
+        .take(KEPT_CHANGES)
+        .map(|view| view["id"].clone());
     assert!(
         listed_ids.eq(kept.iter().map(|change| json!(change.id))),
         "the history does not have one change for each command\nthe newest must be {}: {list:#}",

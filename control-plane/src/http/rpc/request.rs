@@ -4,6 +4,7 @@
 //! also accepts the raw file as the body, with its other fields in the query.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use axum::extract::{Query, Request};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
@@ -23,6 +24,8 @@ use crate::http::errors::OPENAPI_HINT;
 
 /// Most messages of a client's stream. The largest artifact has a hundred chunks of the usual size.
 const MAX_MESSAGES: usize = 1 << 16;
+/// How long the rest of a body above the limit is read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads the messages for `method` from a body of at most `limit` bytes.
 pub(super) async fn read(
@@ -30,16 +33,19 @@ pub(super) async fn read(
     request: Request,
     limit: usize,
 ) -> Result<Vec<DynamicMessage>, Rejection> {
-    let (head, body) = request.into_parts();
-    let query = parse_query(method, &head.uri)?;
-    let body = match Limited::new(body, limit).collect().await {
+    let (head, mut body) = request.into_parts();
+    let body = match Limited::new(&mut body, limit).collect().await {
         Ok(body) => body.to_bytes(),
         Err(e) if e.is::<LengthLimitError>() => {
+            // A client that is still sending would get a broken pipe in place of the answer.
+            let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+            let _too_slow = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
             return Err(too_large(format!("the limit is {limit} bytes")));
         }
         Err(e) => return Err(invalid(format!("cannot read the body: {e}")).into()),
     };
 
+    let query = parse_query(method, &head.uri)?;
     let media_type = media_type(&head.headers);
     let may_be_json = media_type == JSON || media_type.is_empty();
     let mut messages = if body.is_empty() && may_be_json {

@@ -296,7 +296,7 @@ impl Scene {
         for body in bodies {
             let response = self.post(&token, method, &body);
             assert!(
-                !response.contains(" 400 "),
+                !response.starts_with("HTTP/1.0 400 "),
                 "{method} needs another body: {response}"
             );
             self.printed += &format!("POST {method}\n{response}\n");

@@ -188,16 +188,12 @@ impl EntityWrite<'_> {
 
     /// What the set has to learn from Kong's last `answer`; `None` if Kong has the wanted values.
     pub fn find_result(&self, request: &Request, answer: &Entity) -> Option<WriteResult> {
-        let known_inputs = self.use_inputs();
         let wanted = self.settings(&self.wanted);
         let stored = self.settings(answer);
         let rewrites = wanted.diff(&stored);
         let inputs = rewrites.iter().filter_map(|rewrite| {
             // A repetition for a side effect has sent the known input too.
-            let known = get_field(&known_inputs, &rewrite.path).filter(|_| {
-                self.find_input(&rewrite.path, rewrite.before.as_ref())
-                    .is_some()
-            });
+            let known = self.find_input(&rewrite.path, rewrite.before.as_ref());
             let input = get_field(request.body(), &rewrite.path).or(known)?;
             let stored = rewrite.after.as_ref()?;
             // A list that Kong has only sorted can be sent as Kong has it.
@@ -207,8 +203,8 @@ impl EntityWrite<'_> {
                 ..rewrite.clone()
             })
         });
-        let translations =
-            Translations::new(&self.settings(&known_inputs), &stored, inputs.collect());
+        let as_given = self.settings(&self.use_inputs());
+        let translations = Translations::new(&as_given, &stored, inputs.collect());
         (!rewrites.is_empty()).then_some(WriteResult {
             rewrites,
             translations,

@@ -24,6 +24,7 @@ use kctl_rollout::fleet::{AgentReport, Fleet};
 use kctl_rollout::lease::LEASE_MS;
 use kctl_rollout::plan;
 use kctl_rollout::route_watches::list_changes;
+use kctl_rollout::waiting::WaitingOn;
 use kctl_state::desired::node_spec;
 use kctl_state::state::command::{Event, Rejection};
 use kctl_state::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
@@ -153,6 +154,11 @@ impl Cluster {
 
     fn task(&self, n: usize) -> Option<ConfigTask> {
         node_spec(&self.state, &node(n)).configs
+    }
+
+    fn explain_wait(&self) -> WaitingOn {
+        let configs = &self.state.groups[&group()].configs;
+        explain_wait(&self.state, &self.fleet, self.now, &group(), configs).unwrap()
     }
 
     fn newest(&self) -> &ConfigRevision {
@@ -416,15 +422,7 @@ fn a_revision_waits_for_a_disconnected_data_plane_only_while_it_serves() {
     cluster.kong_mut(1).plane = "known".into();
     cluster.report_disconnected_plane("known");
     assert_eq!(cluster.run_leader(), 0);
-    let configs = &cluster.state.groups[&group()].configs;
-    let wait = explain_wait(
-        &cluster.state,
-        &cluster.fleet,
-        cluster.now,
-        &group(),
-        configs,
-    )
-    .unwrap();
+    let wait = cluster.explain_wait();
     assert_eq!(wait.reason.as_str(), "DATA_PLANE_BEHIND");
     assert_eq!(wait.node, Some(node(1)));
 
@@ -442,25 +440,14 @@ fn a_revision_waits_for_a_disconnected_data_plane_only_while_it_serves() {
 #[test]
 fn a_write_that_does_not_end_needs_attention_even_after_a_newer_revision() {
     let mut cluster = Cluster::new();
-    let reason = |cluster: &Cluster| {
-        let configs = &cluster.state.groups[&group()].configs;
-        let wait = explain_wait(
-            &cluster.state,
-            &cluster.fleet,
-            cluster.now,
-            &group(),
-            configs,
-        );
-        wait.unwrap().reason
-    };
     cluster.set_revision(revision(1)).unwrap();
     cluster.run_leader();
-    assert_eq!(reason(&cluster), Code::IN_PROGRESS);
+    assert_eq!(cluster.explain_wait().reason, Code::IN_PROGRESS);
 
     cluster.now = cluster.now.plus_ms(121_000);
     cluster.report(0, None);
     cluster.set_revision(revision(2)).unwrap();
-    assert_eq!(reason(&cluster), Code::NODE_DEADLINE);
+    assert_eq!(cluster.explain_wait().reason, Code::NODE_DEADLINE);
 }
 
 #[test]

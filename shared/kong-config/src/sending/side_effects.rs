@@ -3,7 +3,7 @@
 //! | The schema | Example | What helps |
 //! |---|---|---|
 //! | Decodes it at each read | An encrypted key | Kong stores it as read unless it is sent. So repeat the request with it |
-//! | Derives it from another field | A salt | Nothing is wrong. It stays as it is when it is sent alone |
+//! | Derives it from another field | A salt | No help is needed. Kong keeps the value if a request has only that field |
 //! | Hashes it again | A second pin | Only its input. Without that, it is damaged |
 
 use super::{Damage, Entity, EntityWrite, Request, Verdict, find_replaced_part, list_missing};

@@ -84,11 +84,12 @@ pub fn list_shown_fields(changes: &[EntityChange]) -> Vec<ShownField> {
                 Some(minutes) if field == WINDOW && !minutes.is_null() => convert_minutes(minutes),
                 _ => meaning_of(field, line.map_or(default, side)),
             };
-            let (old, new) = match line.or(minutes.filter(|_| field == WINDOW)) {
-                Some(_) => (read(|line| &line.old), read(|line| &line.new)),
-                None if change.action == Action::Update => continue,
-                None => (default.clone(), default.clone()),
-            };
+            let is_shown = line.is_some() || (field == WINDOW && minutes.is_some());
+            if !is_shown && change.action == Action::Update {
+                continue;
+            }
+            let old = read(|line| &line.old);
+            let new = read(|line| &line.new);
             shown.push(ShownField {
                 id: change.id.clone(),
                 place,

@@ -168,7 +168,9 @@ impl ConfigSet {
                 let differences = former.diff(&in_kong).into_iter();
                 values.extend(differences.filter(|value| former.is_left_to_kong(&value.path)));
             }
-            if let Some(entry) = entries.get(id.as_str()).map(settings) {
+            if !values.is_empty()
+                && let Some(entry) = entries.get(id.as_str()).map(settings)
+            {
                 values.retain(|value| !entry.is_left_to_kong(&value.path));
             }
             generated.extend((!values.is_empty()).then(|| (id.clone(), values)));

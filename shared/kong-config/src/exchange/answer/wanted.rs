@@ -85,8 +85,7 @@ impl Question {
         let translated = row
             .zip(schema)
             .and_then(|(row, schema)| patch_translated(patch, &base, row, schema));
-        // The set's version would keep the old names.
-        let in_set = in_set.filter(|_| translated.is_none());
+        let keeps_old_names = translated.is_none();
         let patched = translated.map_or_else(|| patch.apply_to(&base, schema), Ok);
         let for_kong = patched.unwrap_or_else(|error| {
             let code = Code::CONFIG_FIELD_INVALID;
@@ -100,6 +99,7 @@ impl Question {
             // Patch the set's version on its own, if the result is valid. Without a `for_set`, the
             // set stores `for_kong`. An adoption does so too: it accepts all of Kong's values.
             if !self.request.adopt
+                && keeps_old_names
                 && let Some(in_set) = in_set
                 && let Ok(for_set) = patch.apply_to(in_set, Some(schema))
                 && check(schema, &for_set.config.unpack()).is_empty()

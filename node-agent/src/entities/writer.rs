@@ -1,7 +1,7 @@
 //! Makes one write to a Kong with a database. [`kctl_kong_config::sending`] decides what it sends.
 
 use kctl_kong::phrases::FIELDS_NEEDED_TOGETHER;
-use kctl_kong_config::sending::{EntityWrite, Request, WriteResult};
+use kctl_kong_config::sending::{EntityWrite, Request, SideEffects, WriteResult};
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::{Entity, Failure};
 use kctl_reconcile::gateway::Entities;
@@ -23,18 +23,17 @@ pub(super) async fn write(
 ) -> Result<Written, Failure> {
     let mut request = write.build_request();
     let mut answer = send_completely(gateway, write, &mut request, workspace).await?;
-    let mut probe = None;
-    if let Some(mut repetition) = write.build_repetition(&request, &answer) {
-        let second = send_completely(gateway, write, &mut repetition, workspace).await?;
-        probe = write.build_probe(&request, [&answer, &second]);
-        answer = second;
+    let mut side_effects = SideEffects::new(write, &request);
+    while let Some(mut repetition) = side_effects.build_repetition(&answer) {
+        answer = send_completely(gateway, write, &mut repetition, workspace).await?;
     }
     let mut verdict = write.judge(&request, &answer);
     // Kong rejects a field that a transformation only needs, such as a salt.
-    if let Some(probe) = probe
+    if let Some(probe) = side_effects.build_probe(&answer)
         && let Ok(probed) = send(gateway, write, &probe, workspace).await
     {
-        write.judge_probe([&answer, &probed], &mut verdict);
+        side_effects.judge_probe(&answer, &probed, &mut verdict);
+        answer = probed;
     }
     if let Some(correction) = &mut verdict.correction {
         answer = send_completely(gateway, write, correction, workspace).await?;

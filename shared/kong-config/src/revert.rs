@@ -10,7 +10,7 @@ use kctl_protocol::proto::v1::ConfigChange;
 use serde_json::Value;
 
 use crate::compare::{Action, FieldChange, diff};
-use crate::edit::{ConfigEdit, Conflict, EditKind, FieldEdit};
+use crate::edit::{ConfigEdit, Conflict, EditKind, FieldEdit, get_field, set_field};
 use crate::exchange::{ConfigRequest, ConfigSet, Revert};
 use crate::review::overlap;
 use crate::secret::Secrets;
@@ -134,6 +134,19 @@ pub fn return_to(
         }
     }
     target.entries.retain(|entry| plugins.contains(&entry.name));
+    for entry in &mut target.entries {
+        let id = entry.id.clone().unwrap_or_default();
+        let earlier = target.generated.get(&id).map_or(&[][..], Vec::as_slice);
+        let displaced = current.generated.get(&id).into_iter().flatten();
+        // The first value that kctl has displaced since is the one of that time.
+        for value in displaced.filter(|value| !earlier.contains(value)) {
+            let mut config = entry.config.unpack();
+            if get_field(&config, &value.path[1..]).is_none_or(Value::is_null) {
+                set_field(&mut config, &value.path[1..], value.after.as_ref());
+                entry.config = config.into();
+            }
+        }
+    }
     let current_entries = current.entries.into_iter();
     let current_ids: BTreeSet<_> = current_entries
         .filter(|entry| plugins.contains(&entry.name))

@@ -3,7 +3,7 @@
 //! A plugin's schema may run Lua at each write: it hashes a pin, sorts a list, or translates an
 //! old name. The Admin API does not show that Lua, so kctl cannot predict what Kong stores.
 //!
-//! - An update sends only the fields that differ. Kong mostly keeps the others; see [`side_effects`].
+//! - An update sends only the fields that differ. Kong mostly keeps the others; see [`SideEffects`].
 //! - Kong's answer is the result of the edit. [`WriteResults`] records it in the set.
 //! - A value that came from Kong must not be translated twice. If kctl knows the *input* that gave
 //!   it, kctl sends that. If Kong still stores another value, the field is *damaged*.
@@ -21,6 +21,7 @@ use crate::edit::{ConfigSettings, FieldEdit, get_field, set_field};
 use crate::schema::{FieldKind, RecordSchema, Schema, SchemaField};
 
 pub use results::{WriteResult, WriteResults};
+pub use side_effects::SideEffects;
 pub use translations::Translations;
 
 type Entity = Map<String, Value>;
@@ -139,7 +140,7 @@ impl EntityWrite<'_> {
         let restored = list_leaves(&self.restored);
         let mut verdict = Verdict::default();
         let mut corrected = answer.clone();
-        for rewrite in self.settings(&self.wanted).diff(&self.settings(answer)) {
+        for rewrite in self.list_rewrites(answer) {
             let path = &rewrite.path;
             // Kong's answer lacks an old name.
             let (Some(sent), Some(stored)) = (get_field(request.body(), path), &rewrite.after)
@@ -188,13 +189,16 @@ impl EntityWrite<'_> {
 
     /// What the set has to learn from Kong's last `answer`; `None` if Kong has the wanted values.
     pub fn find_result(&self, request: &Request, answer: &Entity) -> Option<WriteResult> {
-        let wanted = self.settings(&self.wanted);
-        let stored = self.settings(answer);
-        let rewrites = wanted.diff(&stored);
+        let rewrites = self.list_rewrites(answer);
+        let sends_old_name = self.sends_old_name(request, answer);
         let inputs = rewrites.iter().filter_map(|rewrite| {
-            // A repetition for a side effect has sent the known input too.
-            let known = self.find_input(&rewrite.path, rewrite.before.as_ref());
-            let input = get_field(request.body(), &rewrite.path).or(known)?;
+            let input = match get_field(request.body(), &rewrite.path) {
+                Some(sent) => sent,
+                // The old name may have given the value.
+                None if sends_old_name => return None,
+                // A repetition for a side effect has sent the known input.
+                None => self.find_input(&rewrite.path, rewrite.before.as_ref())?,
+            };
             let stored = rewrite.after.as_ref()?;
             // A list that Kong has only sorted can be sent as Kong has it.
             let is_needed = !stored.is_null() && list_missing(input, stored).next().is_some();
@@ -204,10 +208,23 @@ impl EntityWrite<'_> {
             })
         });
         let as_given = self.settings(&self.use_inputs());
-        let translations = Translations::new(&as_given, &stored, inputs.collect());
+        let translations = Translations::new(&as_given, &self.settings(answer), inputs.collect());
         (!rewrites.is_empty()).then_some(WriteResult {
             rewrites,
             translations,
+        })
+    }
+
+    /// Each has the wanted value (`before`) and the stored one (`after`).
+    fn list_rewrites(&self, answer: &Entity) -> Vec<FieldEdit> {
+        self.settings(&self.wanted).diff(&self.settings(answer))
+    }
+
+    /// Kong's answer lacks an old name.
+    fn sends_old_name(&self, request: &Request, answer: &Entity) -> bool {
+        let mut rewrites = self.list_rewrites(answer).into_iter();
+        rewrites.any(|rewrite| {
+            rewrite.after.is_none() && get_field(request.body(), &rewrite.path).is_some()
         })
     }
 

@@ -6,7 +6,7 @@
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use kctl_kong_config::secret::KongText;
+use kctl_kong_config::secret::{KongText, MASK};
 use kctl_net::http;
 use kctl_protocol::codes::Code;
 use kctl_protocol::spec::Failure;
@@ -122,7 +122,8 @@ impl AdminApi {
         {
             return Err(rejection);
         }
-        Ok((status, body))
+        // Kong puts any bytes into its JSON, and one such value must not make a listing unreadable.
+        Ok((status, String::from_utf8_lossy_owned(body).into_bytes()))
     }
 
     fn connection_failure(&self, url: &str, error: &reqwest::Error) -> Failure {
@@ -184,10 +185,12 @@ pub(super) fn parse_response<'a, T: Deserialize<'a>>(
         return Err(status_failure(path, status, body));
     }
     serde_json::from_slice(body).map_err(|_| {
-        bad_response(&format!(
-            "{path} did not answer with JSON: {}",
-            error_excerpt(body)
-        ))
+        // Broken JSON from Kong has the values of any plugin. Another server's page has none.
+        let excerpt = match body.trim_ascii_start() {
+            [b'{' | b'[', ..] => MASK.to_owned(),
+            _ => error_excerpt(body),
+        };
+        bad_response(&format!("{path} did not answer with JSON: {excerpt}"))
     })
 }
 

@@ -59,6 +59,14 @@ fn plugin() -> PluginName {
 }
 
 #[tokio::test]
+async fn an_error_quotes_nothing_of_broken_json() {
+    let api = fake_api(|_| http_response("200 OK", r#"{"config": {"word": "lynx""#)).await;
+    let failure = api.root().await.unwrap_err();
+    assert_eq!(failure.code, Code::ADMIN_API_BAD_ANSWER);
+    assert!(!failure.message.contains("lynx"), "{failure}");
+}
+
+#[tokio::test]
 async fn broken_answers_map_to_codes() {
     for (code, text) in [
         (

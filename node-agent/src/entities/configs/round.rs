@@ -63,6 +63,8 @@ pub(super) struct ConfigWorker {
     refusal_pause_began_at: Option<Instant>,
     results: WriteResults,
     write_counts: WriteCounts,
+    /// By id: the revision whose write has damaged a value, and how.
+    damage: BTreeMap<String, (u32, Failure)>,
 }
 
 /// Whether a round has tried to change any of Kong's entities.
@@ -99,6 +101,7 @@ impl ConfigWorker {
             refusal_pause_began_at: None,
             results: WriteResults::default(),
             write_counts: WriteCounts::default(),
+            damage: BTreeMap::new(),
         }
     }
 
@@ -216,9 +219,20 @@ impl ConfigWorker {
         }
         if task.write {
             repeat_conflicts(&remaining, &mut diff.writes);
+            self.repeat_damage(set, &mut diff.writes);
         }
         report_differences(report, diff.writes, &remaining, set, spec);
         Ok(outcome)
+    }
+
+    /// Kong may have all edits of a write that has damaged another field. No later comparison
+    /// refuses that write, but its revision must still fail.
+    fn repeat_damage(&mut self, set: &ConfigSet, writes: &mut Writes) {
+        self.damage
+            .retain(|_, (revision, _)| *revision > set.written_revision);
+        for (id, (_, why)) in &self.damage {
+            writes.refused.insert(id.clone(), why.clone());
+        }
     }
 
     /// Notes that Kong has the revision of `task`, except for the `refused` configurations.

@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use super::canonical_elements;
-use crate::schema::SchemaField;
+use crate::schema::{FieldKind, SchemaField};
 use crate::secret::stands_for;
 
 /// For each wanted element, its counterpart: the live element that agrees in everything that is not
@@ -26,7 +26,7 @@ pub(super) fn align<'a>(
 
     // Match in three passes, the most certain first. Pass 1: equal elements at the same position.
     for (index, value) in wanted.iter().enumerate() {
-        if same_length && is_equal_except_masks(value, &candidates[index]) {
+        if same_length && is_equal_except_masks(Some(element), value, &candidates[index]) {
             counterparts[index] = Some(&live[index]);
             is_free[index] = false;
         }
@@ -37,8 +37,9 @@ pub(super) fn align<'a>(
         if counterpart.is_some() {
             continue;
         }
-        let mut matches = (0..live.len())
-            .filter(|&index| is_free[index] && is_equal_except_masks(value, &candidates[index]));
+        let mut matches = (0..live.len()).filter(|&index| {
+            is_free[index] && is_equal_except_masks(Some(element), value, &candidates[index])
+        });
         if let Some(index) = matches.next()
             && matches.next().is_none()
         {
@@ -56,18 +57,29 @@ pub(super) fn align<'a>(
     counterparts
 }
 
-fn is_equal_except_masks(wanted: &Value, live: &Value) -> bool {
+/// A missing value that Kong generates counts as masked.
+fn is_equal_except_masks(field: Option<&SchemaField>, wanted: &Value, live: &Value) -> bool {
+    let find_inner = |name: &str| match &field?.kind {
+        FieldKind::Record(record) => record.fields.get(name),
+        FieldKind::Array(inner) | FieldKind::Set(inner) | FieldKind::Map(inner) => Some(&**inner),
+        _ => None,
+    };
     match (wanted, live) {
         _ if stands_for(wanted, live) => true,
+        (Value::Null, _) if field.is_some_and(SchemaField::is_generated) => true,
         (Value::Object(wanted), Value::Object(live)) => wanted.iter().all(|(name, value)| {
-            is_equal_except_masks(value, live.get(name).unwrap_or(&Value::Null))
+            is_equal_except_masks(
+                find_inner(name),
+                value,
+                live.get(name).unwrap_or(&Value::Null),
+            )
         }),
         (Value::Array(wanted), Value::Array(live)) => {
             wanted.len() == live.len()
                 && wanted
                     .iter()
                     .zip(live)
-                    .all(|(wanted, live)| is_equal_except_masks(wanted, live))
+                    .all(|(wanted, live)| is_equal_except_masks(find_inner(""), wanted, live))
         }
         _ => wanted == live,
     }

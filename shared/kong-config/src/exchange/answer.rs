@@ -75,9 +75,6 @@ impl Question {
         let restores = is_revert || self.request.parents.is_some() || self.request.only_restores();
         for entry in &mut self.request.entries {
             self.stored.skip_repeated_write(entry, &live);
-            if self.request.parents.is_some() {
-                self.stored.recall_generated(entry, &live);
-            }
         }
         let expansion = self.expand_request(&live);
 

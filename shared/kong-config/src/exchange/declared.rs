@@ -77,19 +77,24 @@ impl KongSnapshot {
 }
 
 /// An old name in the file overrules the fields that it stands for. If kctl does not know these, it
-/// applies `patch` to what Kong has made of the old names in `entry`.
+/// applies `patch` to what Kong has made of the old names in `entry`. `None` if that is not needed.
 pub(super) fn patch_translated(
     patch: &Patch,
     entry: &ConfigEntry,
     row: &Row,
     schema: &Schema,
-) -> Option<ConfigEntry> {
+) -> Option<Result<ConfigEntry, String>> {
     let mut config = entry.config.unpack();
     let old_names = list_opaque_names(&schema.config, &config);
     let has_unknown_target = old_names
         .iter()
         .any(|(_, alias)| alias.target == AliasTarget::Unknown);
-    if patch.values.is_empty() || !has_unknown_target {
+    let mut paths = patch
+        .values
+        .iter()
+        .map(|(path, _)| path.trim_prefix("config."));
+    let sets_only_these = paths.all(|path| old_names.iter().any(|(old, _)| old.join(".") == path));
+    if sets_only_these || !has_unknown_target {
         return None;
     }
     let loaded = row.loaded.as_ref()?;
@@ -103,10 +108,16 @@ pub(super) fn patch_translated(
     // A text that neither the file nor the patch has may be a hash, which must not get into the file.
     let given = json!([row.config(), patch.values]);
     let given_text = given.to_string();
-    let is_plain = list_missing(&patched.config.to_value(), &given)
-        .filter_map(Value::as_str)
-        .all(|text| given_text.contains(text));
-    is_plain.then_some(patched)
+    for (name, value) in patched.config.unpack() {
+        let mut texts = list_missing(&value, &given).filter_map(Value::as_str);
+        if texts.any(|text| !given_text.contains(text)) {
+            return Some(Err(format!(
+                "the file's old names may overrule this edit, and Kong derives config.{name} from one; \
+                 add {name}=VALUE to the command, so that kctl can replace them"
+            )));
+        }
+    }
+    Some(Ok(patched))
 }
 
 /// The paths of the texts that the Admin API does not show. They are secret, like a pin.

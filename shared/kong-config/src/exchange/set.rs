@@ -21,7 +21,7 @@ use crate::PackedJson;
 use crate::compare::{ConfigComparison, Row, has_tag};
 use crate::declarative::DeclarativeEdit;
 use crate::defaults::{self, Defaults};
-use crate::edit::{ConfigEdit, ConfigSettings, FieldEdit, update};
+use crate::edit::{ConfigEdit, FieldEdit};
 use crate::entry::ConfigEntry;
 use crate::fit::carry_over;
 use crate::problem::EntryProblem;
@@ -80,7 +80,7 @@ pub struct ConfigSet {
     /// deletion, for its undo.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub translations: BTreeMap<String, Translations>,
-    /// By id: the generated values that kctl has replaced or deleted. Earlier entries lack them.
+    /// By id: the generated values that kctl has replaced or deleted, oldest first. Entries lack them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generated: BTreeMap<String, Vec<FieldEdit>>,
 }
@@ -154,18 +154,6 @@ impl ConfigSet {
     pub(super) fn recall_unknown_fields(&self, entry: &mut ConfigEntry) {
         let saved = entry.id.as_ref().and_then(|id| self.unknown_fields.get(id));
         entry.unknown_fields = saved.cloned();
-    }
-
-    /// Gives the `entry` of an earlier revision the generated values that kctl has displaced since.
-    pub(super) fn recall_generated(&self, entry: &mut ConfigEntry, live: &LiveConfigs<'_>) {
-        if let Some(values) = entry.id.as_ref().and_then(|id| self.generated.get(id)) {
-            let schema = live.schema(&entry.name);
-            let settings = ConfigSettings::of(entry, schema);
-            let missing = values
-                .iter()
-                .filter(|value| settings.is_left_to_kong(&value.path));
-            *entry = update(entry, missing, schema);
-        }
     }
 
     /// Compares the entries with Kong, except those of the `suspended` plugins, which are not

@@ -30,6 +30,10 @@ static LOGIN_HEADER: LazyLock<Regex> = LazyLock::new(|| {
     compile(r#"(?i-u:cookie|authorization)(?:":\s*"((?:[^"\\]|\\.)+)|: ((?:\S+ )?[^\s=]+=.*))"#)
 });
 
+/// Several cookies, as a client sends them.
+static COOKIES: LazyLock<Regex> =
+    LazyLock::new(|| compile(r"[[:word:].-]+=[^\s;]*(?:; [[:word:].-]+=[^\s;]*)+"));
+
 /// Text from Kong or from a plugin, which may quote any value. It cannot be formatted or
 /// serialized, so it gets into a message, a log or a report only through a [`Masker`].
 #[derive(Clone, Default, PartialEq, Eq, Hash, Deserialize)]
@@ -172,6 +176,7 @@ impl Masker {
     fn find(&self, text: &str, is_about: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
         let mut ranges = self.secrets.find(text);
         ranges.extend(CONFIGURED_CODE.find_iter(text).map(|code| code.range()));
+        ranges.extend(COOKIES.find_iter(text).map(|cookies| cookies.range()));
         for header in LOGIN_HEADER.captures_iter(text) {
             ranges.extend(header.iter().skip(1).flatten().map(|value| value.range()));
         }
@@ -272,6 +277,7 @@ mod tests {
     fn all_parts_of_a_clients_cookie_or_login_are_masked() {
         for (text, shown) in [
             ("bad Cookie: theme=dark; sid=lynx", "bad Cookie: ****"),
+            ("got theme=dark; sid=lynx today", "got **** today"),
             (
                 r#"{"authorization":"Digest response=\"lynx\"","a":1}"#,
                 r#"{"authorization":"****","a":1}"#,

@@ -6,76 +6,118 @@
 //! | Derives it from another field | A salt | No help is needed. Kong keeps the value if a request has only that field |
 //! | Hashes it again | A second pin | Only its input. Without that, it is damaged |
 
+use std::collections::BTreeSet;
+
 use super::{Damage, Entity, EntityWrite, Request, Verdict, find_replaced_part, list_missing};
 use crate::compare::exact_form;
-use crate::edit::{get_field, set_field};
+use crate::edit::{FieldEdit, get_field, set_field};
 
-impl EntityWrite<'_> {
-    /// Repeats `request` with the former values of the fields that Kong has changed beside it. The
-    /// edited fields stay in it, so that Kong derives from them again.
-    pub fn build_repetition(&self, request: &Request, answer: &Entity) -> Option<Request> {
-        let paths = self.list_side_effects(request, answer);
-        self.add_fields(request.body().clone(), &paths, &self.use_inputs())
+type Paths = BTreeSet<Vec<String>>;
+
+/// Follows one request through its repetitions.
+#[derive(Debug)]
+pub struct SideEffects<'a> {
+    write: &'a EntityWrite<'a>,
+    request: &'a Request,
+    /// The fields that Kong has changed beside the request so far.
+    disturbed: Paths,
+    /// Those that the probe tests.
+    suspects: Paths,
+}
+
+impl<'a> SideEffects<'a> {
+    pub fn new(write: &'a EntityWrite<'a>, request: &'a Request) -> Self {
+        Self {
+            write,
+            request,
+            disturbed: Paths::new(),
+            suspects: Paths::new(),
+        }
     }
 
-    /// Sends only the fields that the repetition has not brought back, as Kong has them now.
-    /// [`Self::judge_probe`] reads the answer.
-    pub fn build_probe(&self, request: &Request, answers: [&Entity; 2]) -> Option<Request> {
-        let [first, second] = answers.map(|answer| self.list_side_effects(request, answer));
-        let has_input = |path: &Vec<String>| {
-            let wanted = get_field(&self.wanted, path);
-            self.find_input(path, wanted).is_some()
-        };
-        // The probe would disturb again what the repetition has mended.
-        if first != second || second.iter().any(has_input) {
+    /// Repeats the request with the former values of the disturbed fields. `None` if `answer` shows
+    /// no further one. The edited fields stay in it, so that Kong derives from them again.
+    pub fn build_repetition(&mut self, answer: &Entity) -> Option<Request> {
+        let changed = self.list_changed(answer);
+        if changed.is_subset(&self.disturbed) {
             return None;
         }
-        let patch = Entity::from_iter([("name".to_owned(), self.wanted.get("name")?.clone())]);
-        self.add_fields(patch, &second, answers[1])
+        self.disturbed.extend(changed);
+        self.repeat().map(Request::Patch)
     }
 
-    /// A value that changes even now is changed at each write, so it has been damaged.
-    pub fn judge_probe(&self, answers: [&Entity; 2], verdict: &mut Verdict) {
-        for rewrite in self.settings(answers[0]).diff(&self.settings(answers[1])) {
-            verdict.add_damage(&rewrite.path, Damage::Remains);
-        }
-    }
-
-    fn list_side_effects(&self, request: &Request, answer: &Entity) -> Vec<Vec<String>> {
-        let Request::Patch(patch) = request else {
-            return Vec::new();
+    /// Sends the fields that no repetition has brought back, as Kong has them now.
+    pub fn build_probe(&mut self, answer: &Entity) -> Option<Request> {
+        let write = self.write;
+        let lacks_input = |path: &Vec<String>| {
+            write
+                .find_input(path, get_field(&write.wanted, path))
+                .is_none()
         };
-        let rewrites = self.settings(&self.wanted).diff(&self.settings(answer));
-        let (sent, unsent): (Vec<_>, Vec<_>) = rewrites
-            .into_iter()
-            .partition(|rewrite| get_field(patch, &rewrite.path).is_some());
-        // Kong's answer lacks an old name. The former value of its target would overrule it.
-        if sent.iter().any(|rewrite| rewrite.after.is_none()) {
-            return Vec::new();
+        self.suspects = self.list_changed(answer);
+        self.suspects.retain(lacks_input);
+        // Any suspect may be the field that an old name stands for.
+        if self.suspects.is_empty() || write.sends_old_name(self.request, answer) {
+            return None;
         }
-        let replaced =
-            unsent
-                .into_iter()
-                .filter(|rewrite| match (&rewrite.before, &rewrite.after) {
-                    (Some(former), Some(stored)) if !stored.is_null() => {
-                        list_missing(former, stored).next().is_some()
-                    }
-                    _ => false,
-                });
-        replaced.map(|rewrite| rewrite.path).collect()
+        // A decoded field needs to be in each request, and makes Kong transform the later ones.
+        let has_decoded_field = self.disturbed.difference(&self.suspects).any(lacks_input);
+        let patch = if has_decoded_field {
+            self.repeat()?
+        } else {
+            Entity::from_iter([("name".to_owned(), write.wanted.get("name")?.clone())])
+        };
+        self.add_fields(patch, &self.suspects, answer)
+            .map(Request::Patch)
     }
 
-    fn add_fields(
-        &self,
-        mut patch: Entity,
-        paths: &[Vec<String>],
-        from: &Entity,
-    ) -> Option<Request> {
-        let values = exact_form(from, self.schema);
+    /// A suspect that changes even in the probe changes at each write, so it has been damaged.
+    pub fn judge_probe(&self, before: &Entity, after: &Entity, verdict: &mut Verdict) {
+        for path in &self.suspects {
+            if get_field(before, path) != get_field(after, path) {
+                verdict.add_damage(path, Damage::Remains);
+            }
+        }
+    }
+
+    fn repeat(&self) -> Option<Entity> {
+        self.add_fields(
+            self.request.body().clone(),
+            &self.disturbed,
+            &self.write.use_inputs(),
+        )
+    }
+
+    fn list_changed(&self, answer: &Entity) -> Paths {
+        let Request::Patch(patch) = self.request else {
+            return Paths::new();
+        };
+        let mut paths = Paths::new();
+        for FieldEdit {
+            path,
+            before,
+            after,
+        } in self.write.list_rewrites(answer)
+        {
+            if get_field(patch, &path).is_none()
+                && let Some(former) = before
+                && list_missing(&former, &after.unwrap_or_default())
+                    .next()
+                    .is_some()
+            {
+                paths.insert(path);
+            }
+        }
+        paths
+    }
+
+    fn add_fields(&self, mut patch: Entity, paths: &Paths, from: &Entity) -> Option<Entity> {
+        let schema = self.write.schema?;
+        let values = exact_form(from, Some(schema));
         for path in paths {
-            let (path, _) = find_replaced_part(path, &self.schema?.config);
+            let (path, _) = find_replaced_part(path, &schema.config);
             set_field(&mut patch, path, get_field(values.as_object()?, path));
         }
-        (!paths.is_empty()).then_some(Request::Patch(patch))
+        Some(patch)
     }
 }

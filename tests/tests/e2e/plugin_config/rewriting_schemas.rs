@@ -69,7 +69,9 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
   { timeout_ms = { type = 'number', default = 1000 } },
   { verify = { type = 'boolean', default = false } },
   { retries = { type = 'number', default = 0 } },
+  { digest = { type = 'string' } },
 }, shorthand_fields = {
+  { word = { type = 'string', func = function(word) return { digest = ngx.md5(word) } end } },
   { tries = { type = 'number', func = function(tries) return { retries = tries - 1 } end } },
   { timeout = { type = 'number', deprecation = instead('timeout_ms'),
     func = function(seconds) return { timeout_ms = seconds * 1000 } end } },
@@ -82,6 +84,9 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
 const KEEPER_SCHEMA: &str = "return { name = 'NAME', fields = { { config = { type = 'record', fields = {
   { secret = { type = 'string', encrypted = true, referenceable = true, default = ngx.md5(tostring({}) .. ngx.now()) } },
   { token = { type = 'string', auto = true } },
+  { clients = { type = 'array', elements = { type = 'record', fields = {
+    { who = { type = 'string' } }, { secret = { type = 'string', auto = true } },
+  } } } },
   { note = { type = 'string' } },
 } } } } }
 ";
@@ -110,7 +115,10 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
   { code = { type = 'string' } },
   { waits = { type = 'array', elements = { type = 'number' } } },
   { key = { type = 'string' } },
+  { peers = { type = 'map', keys = { type = 'string' }, values = { type = 'string' } } },
   { note = { type = 'string' } },
+}, shorthand_fields = {
+  { remark = { type = 'string', func = function(text) return { note = text } end } },
 } } } }, transformations = {
   { input = { 'config.pin' }, on_write = function(pin)
     assert(pin ~= 'weak')
@@ -120,6 +128,7 @@ return { name = 'NAME', fields = { { config = { type = 'record', fields = {
   { input = { 'config.waits' }, on_write = function(waits) return set({ waits = { waits[1] * 1000 } }) end },
   { input = { 'config.key' }, on_write = function(key) return set({ key = '<' .. key }) end,
     on_read = function(key) return set({ key = key:sub(2) }) end },
+  { input = { 'config.peers' }, on_write = function(peers) return set({ peers = { a = '#' .. peers.a } }) end },
 } }
 ";
 
@@ -560,7 +569,7 @@ fn keep_numbers_sets_and_keys(gateway: &Gateway) {
 
 fn translate_old_names(gateway: &Gateway) {
     let old_names = json!({"timeout": 5, "insecure": false});
-    let translated = json!({"timeout_ms": 5000, "verify": true, "retries": 0});
+    let translated = json!({"timeout_ms": 5000, "verify": true, "retries": 0, "digest": null});
     gateway.install("client", "1.0.0", FORMER_CLIENT_SCHEMA);
     gateway.change("config set client timeout=5 insecure=false --route a");
     gateway.install("client", "2.0.0", CLIENT_SCHEMA);
@@ -618,6 +627,14 @@ fn what_kong_loads_from_a_file_is_the_result_of_an_edit() {
     gateway.assert_no_drift("client");
     gateway.change(&undo);
     assert_eq!(gateway.config("client", "b")["retries"], 2);
+
+    // kctl cannot tell whether Kong would hash the result of this one again.
+    gateway.change("config set client word=lynx --route b");
+    let output = gateway.try_change("config set client retries=5 --route b");
+    assert_eq!(output.code, exit_code::ERROR, "{output:?}");
+    assert_contains(&output.stdout, "add digest=VALUE");
+    gateway.change("config set client retries=5 digest=given --route b");
+    assert_eq!(gateway.config("client", "b")["retries"], 5);
 }
 
 #[test]
@@ -629,12 +646,23 @@ fn a_write_keeps_the_values_that_kong_changes_beside_it_or_fails() {
     gateway.change("config adopt safe --route a");
     gateway.change("config set safe note=first --route a");
     assert_eq!(gateway.config("safe", "a")["key"], "plain");
+    // Sending `key` makes Kong transform `peers`.
+    gateway.change("config set safe peers.a=one --route a");
+    gateway.change("config set safe remark=second --route a");
+    let config = gateway.config("safe", "a");
+    assert_eq!(config["note"], "second");
+    assert_eq!(config["key"], "plain");
+    assert_eq!(config["peers"], json!({"a": "#one"}));
+    // Kong reads this one as null after a write without it.
+    gateway.change("config set safe key=k --route a");
+    gateway.change("config set safe note=third --route a");
+    assert_eq!(gateway.config("safe", "a")["key"], "k");
 
     gateway.change("config set safe pin=one --route b");
     gateway.change("config set safe pin=two --route b");
     let undo = gateway.change("config set safe code=known waits=[5] --route b");
     gateway.change("config set safe pin=six --route b");
-    let expected = json!({"pin": "#six", "hint": "s", "code": "#known", "waits": [5000], "key": null, "note": null});
+    let expected = json!({"pin": "#six", "hint": "s", "code": "#known", "waits": [5000], "key": null, "peers": null, "note": null});
     assert_eq!(gateway.config("safe", "b"), expected);
     gateway.assert_no_drift("safe");
     let history = kctl_ok(&gateway.cluster, &undo.replace("undo", "history")).stdout;
@@ -648,6 +676,20 @@ fn a_write_keeps_the_values_that_kong_changes_beside_it_or_fails() {
     gateway.change("config adopt safe --route c");
     let output = gateway.try_change("config set safe pin=one --route c");
     output.fails_with("config.code");
+
+    gateway.change("config delete safe --route c");
+    gateway.create_by_hand(
+        "safe",
+        "c",
+        json!({"key": "plain", "peers": {"a": "unknown"}}),
+    );
+    let output = gateway.try_change("config adopt safe --route c");
+    output.fails_with("config.peers");
+    gateway.change("config set safe peers.a=unknown --route c");
+    assert_eq!(
+        gateway.config("safe", "c")["peers"],
+        json!({"a": "#unknown"})
+    );
 }
 
 fn stop_undos_at_rotated_values(gateway: &Gateway) {
@@ -702,8 +744,15 @@ fn an_undo_stops_at_a_rotated_secret_in_a_database() {
     let rotated = gateway.config("keeper", "c");
     gateway.change("config set keeper secret=by-kctl --route c");
     gateway.change("config delete keeper --route c");
+    gateway.change("config set keeper note=anew --route c");
     gateway.change(&undo_creation.replace("undo", "undo --to"));
     assert_eq!(gateway.config("keeper", "c"), rotated);
+
+    // An element of a list keeps its secret when its neighbour goes.
+    gateway.change(r#"config set keeper clients=[{"who":"al"},{"who":"bo"}] --route c"#);
+    let second = gateway.config("keeper", "c")["clients"][1].take();
+    gateway.change(r#"config set keeper clients=[{"who":"bo"}] --route c"#);
+    assert_eq!(gateway.config("keeper", "c")["clients"], json!([second]));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use kctl_kong_config::sending::WriteResult;
 use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigTask;
-use kctl_protocol::spec::{Failure, Grant};
+use kctl_protocol::spec::Failure;
 use kctl_reconcile::config_task::{WriteCounts, must_confirm_task};
 use kctl_reconcile::gateway::Configurations;
 use parking_lot::Mutex;
@@ -65,7 +65,8 @@ impl ConfigWorker {
                     set,
                     diff,
                     lease,
-                    grant: task.grant,
+                    task,
+                    damage: Mutex::new(&mut self.damage),
                     write_counts: Mutex::new(&mut self.write_counts),
                     results: Mutex::default(),
                 };
@@ -92,7 +93,8 @@ struct ApiWriter<'a> {
     set: &'a ConfigSet,
     diff: &'a RoundDiff,
     lease: Mutex<UnbrokenLease<'a>>,
-    grant: Grant,
+    task: &'a ConfigTask,
+    damage: Mutex<&'a mut BTreeMap<String, (u32, Failure)>>,
     write_counts: Mutex<&'a mut WriteCounts>,
     /// By id.
     results: Mutex<BTreeMap<String, WriteResult>>,
@@ -161,9 +163,12 @@ impl ApiWriter<'_> {
         };
 
         let default_workspace = "";
-        let why = match writer::write(self.gateway, &entity, default_workspace).await {
+        let outcome = writer::write(self.gateway, &entity, default_workspace).await;
+        let is_damaged = matches!(outcome, Ok(Written::Damaged(_)));
+        let why = match outcome {
             Ok(Written::Stored(result)) => {
                 tracing::info!(id = %write.id, "plugin configuration written");
+                self.damage.lock().remove(&write.id);
                 self.results
                     .lock()
                     .extend(result.map(|result| (write.id.clone(), result)));
@@ -179,7 +184,7 @@ impl ApiWriter<'_> {
                     && self
                         .write_counts
                         .lock()
-                        .count_failure(self.grant, &write.id) =>
+                        .count_failure(self.task.grant, &write.id) =>
             {
                 why.message += "; the cause is in Kong's error log";
                 why
@@ -189,6 +194,10 @@ impl ApiWriter<'_> {
         let subject = change.names.subject(&change.plugin);
         let why = Failure::new(Code::CONFIG_REJECTED, format!("{subject}: {}", why.message));
         tracing::warn!(id = %write.id, %why, "Kong rejects a plugin configuration");
+        if is_damaged {
+            let damage = (self.task.revision, why.clone());
+            self.damage.lock().insert(write.id.clone(), damage);
+        }
         Ok(Refusals::from([(write.id.clone(), why)]))
     }
 }

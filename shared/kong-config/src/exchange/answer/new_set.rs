@@ -24,6 +24,8 @@ use crate::{PackedJson, unknown_fields};
 const MAX_LEFTOVERS: usize = 1_000;
 /// Limits the history in [`ConfigSet::deleted`], because every revision stores it.
 const MAX_DELETION_HISTORY: usize = 200;
+/// Limits [`ConfigSet::generated`] for one configuration.
+const MAX_GENERATED: usize = 100;
 
 impl Question {
     /// Replaces the entries of the `stored` set by `entries`. Each gets the id that the comparison
@@ -159,21 +161,23 @@ impl ConfigSet {
         let mut generated = std::mem::take(&mut self.generated);
         let [former_entries, entries] = [stored, self].map(Self::index_by_id);
         for EntityChange { id, plugin, .. } in changes {
-            let settings = |entry: &&ConfigEntry| ConfigSettings::of(entry, live.schema(plugin));
-            let mut values = generated.remove(id).unwrap_or_default();
-            if let Some(former) = former_entries.get(id.as_str()).map(settings)
-                && let Some(row) = live.by_id(id)
-            {
-                let in_kong = ConfigSettings::of_entity(&row.fields.unpack(), live.schema(plugin));
-                let differences = former.diff(&in_kong).into_iter();
-                values.extend(differences.filter(|value| former.is_left_to_kong(&value.path)));
+            let (Some(former), Some(row)) = (former_entries.get(id.as_str()), live.by_id(id))
+            else {
+                continue;
+            };
+            let schema = live.schema(plugin);
+            let former = ConfigSettings::of(former, schema);
+            let is_still_left = |path: &[String]| {
+                let entry = entries.get(id.as_str());
+                entry.is_some_and(|entry| ConfigSettings::of(entry, schema).is_left_to_kong(path))
+            };
+            for value in former.diff(&ConfigSettings::of_entity(&row.fields.unpack(), schema)) {
+                if former.is_left_to_kong(&value.path) && !is_still_left(&value.path) {
+                    let values = generated.entry(id.clone()).or_default();
+                    values.push(value);
+                    values.drain(..values.len().saturating_sub(MAX_GENERATED));
+                }
             }
-            if !values.is_empty()
-                && let Some(entry) = entries.get(id.as_str()).map(settings)
-            {
-                values.retain(|value| !entry.is_left_to_kong(&value.path));
-            }
-            generated.extend((!values.is_empty()).then(|| (id.clone(), values)));
         }
         self.generated = generated;
     }

@@ -86,10 +86,14 @@ impl Question {
             .zip(schema)
             .and_then(|(row, schema)| patch_translated(patch, &base, row, schema));
         let keeps_old_names = translated.is_none();
-        let patched = translated.map_or_else(|| patch.apply_to(&base, schema), Ok);
-        let for_kong = patched.unwrap_or_else(|error| {
+        let apply = || {
+            patch
+                .apply_to(&base, schema)
+                .map_err(|error| error.to_string())
+        };
+        let for_kong = translated.unwrap_or_else(apply).unwrap_or_else(|message| {
             let code = Code::CONFIG_FIELD_INVALID;
-            let problem = EntryProblem::new(code, position, "", error.to_string());
+            let problem = EntryProblem::new(code, position, "", message);
             expansion.problems.push(problem);
             base
         });

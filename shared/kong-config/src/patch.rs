@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::canonical::build_writable;
 use crate::check::check;
-use crate::edit::{get_field, set_field};
+use crate::edit::set_field;
 use crate::problem::EntryProblem;
 use crate::schema::{FieldKind, RecordSchema, Schema};
 use crate::{ConfigEntry, Scope};
@@ -162,16 +162,18 @@ fn assign_parts(
     path: &[String],
     value: &Value,
 ) -> Result<(), NotARecord> {
-    let has_no_fields = |end: &usize| {
-        get_field(config, &path[..*end]).is_some_and(|inner| !inner.is_object() && !inner.is_null())
-    };
-    if !value.is_null()
-        && let Some(end) = (1..path.len()).find(has_no_fields)
-    {
-        return Err(NotARecord {
-            path: path.join("."),
-            part: path[end - 1].clone(),
-        });
+    let mut record = &*config;
+    for part in &path[..path.len().saturating_sub(1)] {
+        match record.get(part) {
+            Some(Value::Object(inner)) => record = inner,
+            Some(inner) if !inner.is_null() && !value.is_null() => {
+                return Err(NotARecord {
+                    path: path.join("."),
+                    part: part.clone(),
+                });
+            }
+            _ => break,
+        }
     }
     set_field(config, path, Some(value).filter(|value| !value.is_null()));
     Ok(())

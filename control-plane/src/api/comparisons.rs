@@ -33,6 +33,8 @@ use questions::{EncodedQuestion, OpenQuestion};
 
 /// Time for the download and the upload, on top of the agent's own limit for a comparison.
 const TRANSFER_TIME: Duration = Duration::from_secs(5);
+/// The last candidate may take this long to connect again, such as with a new certificate.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Most nodes that are asked, one after the other, until one answers.
 const MAX_NODES_ASKED: usize = 2;
@@ -156,6 +158,12 @@ impl Comparisons {
         question: &EncodedQuestion,
         skip_if_silent: bool,
     ) -> Result<ConfigAnswer, Fault> {
+        if !skip_if_silent {
+            Poller::every(LIVENESS_INTERVAL)
+                .for_at_most(RECONNECT_TIME)
+                .until(|| self.member.inventory.is_connected(&node))
+                .await;
+        }
         let (answer, receiver) = oneshot::channel();
         let id = self.questions.lock().register(OpenQuestion {
             node: node.clone(),

@@ -1,8 +1,9 @@
-//! The leader's loop that drives rollouts.
+//! The leader's loop that drives all changes.
 //!
 //! Each round calls the pure [`kctl_rollout::plan`] with the replicated state and the agents'
-//! reports, proposes the resulting commands, and publishes why operations wait. Any leader can take
-//! over: every input of a plan is in the replicated state or reported again by the agents.
+//! reports, proposes the resulting commands, makes the requests of due steps, and publishes why
+//! operations wait. Any leader can take over: every input of a plan is in the replicated state or
+//! reported again by the agents.
 //!
 //! The loop backs off if the state machine rejects all commands of several rounds in a row.
 
@@ -10,17 +11,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use kctl_inventory::Inventory;
 use kctl_net::timeline::StepSpan;
 use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_protocol::time::Timestamp;
 use kctl_raft::{Consensus, ProposeError};
 use kctl_rollout::RolloutPlan;
+use kctl_rollout::changes::DueStep;
 use kctl_rollout::waiting::WaitingReport;
 use kctl_state::state::command::{Command, Event, Rejection};
 use tokio::sync::watch;
+use tokio::task::JoinError;
 use tokio::time::Instant;
+use tokio_util::task::JoinMap;
 
+use crate::api::changes::steps::StepRunner;
+use crate::api::{LocalMember, internal_error};
 use crate::status_publisher::publish_if_changed;
 
 /// Longest wait between rounds. No event wakes the loop when a deadline passes or an agent goes
@@ -40,11 +49,12 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 const CONFIRMATION_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs until it is dropped; idle while this member does not lead.
-pub(crate) async fn run(
-    consensus: Consensus,
-    inventory: Arc<Inventory>,
-    wait_reasons: watch::Sender<Arc<WaitingReport>>,
-) {
+pub(crate) async fn run(runner: Arc<StepRunner>, wait_reasons: watch::Sender<Arc<WaitingReport>>) {
+    let LocalMember {
+        consensus,
+        inventory,
+        ..
+    } = &*runner.member;
     let mut leadership = consensus.watch_leadership();
     while leadership.wait_for(|l| l.is_leader).await.is_ok() {
         // Apply everything that earlier leaders acknowledged before deciding anything.
@@ -52,7 +62,8 @@ pub(crate) async fn run(
             tokio::time::sleep(CONFIRMATION_RETRY_DELAY).await;
             continue;
         }
-        inventory.reset(Timestamp::now());
+        consensus.lead_clock();
+        inventory.reset(consensus.now());
         tracing::info!(
             member = consensus.id(),
             term = consensus.term(),
@@ -60,11 +71,19 @@ pub(crate) async fn run(
         );
         let plan = || {
             consensus.with_state(|state| {
-                inventory.with_fleet(|fleet| kctl_rollout::plan(state, fleet, Timestamp::now()))
+                let now = consensus.now();
+                let clock_lead = state.plan_clock_lead(now, Timestamp::now());
+                let mut plan = inventory.with_fleet(|fleet| kctl_rollout::plan(state, fleet, now));
+                plan.commands.splice(..0, clock_lead);
+                plan
             })
         };
+        let make_requests = |step: DueStep| {
+            let runner = runner.clone();
+            async move { runner.make_requests(&step).await }.boxed()
+        };
         tokio::select! {
-            () = lead(&consensus, &inventory, &wait_reasons, plan) => {}
+            () = lead(consensus, inventory, &wait_reasons, plan, make_requests) => {}
             () = consensus.wait_until_deposed() => {
                 tracing::info!("this member is no longer the leader");
             }
@@ -81,7 +100,10 @@ async fn lead(
     inventory: &Inventory,
     wait_reasons: &watch::Sender<Arc<WaitingReport>>,
     mut next_plan: impl FnMut() -> RolloutPlan,
+    make_requests: impl Fn(DueStep) -> BoxFuture<'static, Result<(), Fault>>,
 ) {
+    // Each step has a task, so that a way back never waits for an agent that another step has asked.
+    let mut attempts = JoinMap::new();
     let mut applied = consensus.watch_applied();
     let mut agent_reports = inventory.watch();
     let mut pruned_at = Instant::now();
@@ -89,8 +111,11 @@ async fn lead(
     let mut timed_waits = TimedWaits::default();
     loop {
         if pruned_at.elapsed() > PRUNE_INTERVAL {
-            consensus.with_state(|state| inventory.prune(state, Timestamp::now()));
+            consensus.with_state(|state| inventory.prune(state, consensus.now()));
             pruned_at = Instant::now();
+        }
+        while let Some(Some(ended)) = attempts.join_next().now_or_never() {
+            record_attempt(inventory, ended, consensus.now());
         }
         applied.mark_unchanged();
         agent_reports.mark_unchanged();
@@ -99,6 +124,11 @@ async fn lead(
         let plan = next_plan();
         timed_waits.update(&plan);
         publish_if_changed(wait_reasons, plan.report);
+        for step in plan.steps {
+            if !attempts.contains_key(&step) {
+                attempts.spawn(step.clone(), make_requests(step));
+            }
+        }
 
         let planning_time = round_start.elapsed();
         if plan.commands.is_empty() {
@@ -117,12 +147,26 @@ async fn lead(
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             changed = agent_reports.changed() => if changed.is_err() { return },
+            Some(ended) = attempts.join_next() => record_attempt(inventory, ended, consensus.now()),
             () = tokio::time::sleep(TICK) => {}
         }
         // Every report wakes this loop. The pause avoids planning a large fleet anew for each of
         // its nodes.
         tokio::time::sleep(planning_time.min(MAX_ROUND_PAUSE)).await;
     }
+}
+
+fn record_attempt(
+    inventory: &Inventory,
+    (step, joined): (DueStep, Result<Result<(), Fault>, JoinError>),
+    now: Timestamp,
+) {
+    let result = joined.unwrap_or_else(|error| Err(internal_error(error)));
+    if let Err(fault) = &result {
+        let DueStep { group, change, .. } = &step;
+        tracing::warn!(%group, change, %fault, "cannot start the next step of a change");
+    }
+    inventory.record_attempt(step, result, now);
 }
 
 /// The waits in which no agent works, and that the timeline would therefore lack.
@@ -279,10 +323,11 @@ mod tests {
                 before = now;
             }
         };
+        let no_requests = |_| async { Ok(()) }.boxed();
         let inventory = Inventory::default();
         let report = watch::Sender::new(Arc::default());
         tokio::select! {
-            () = lead(&consensus, &inventory, &report, rejected_plan) => panic!("the loop ended"),
+            () = lead(&consensus, &inventory, &report, rejected_plan, no_requests) => panic!("the loop ended"),
             () = check_pauses => {}
         }
     }

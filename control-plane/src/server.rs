@@ -49,7 +49,7 @@ use crate::metrics::Counters;
 use crate::ports::MemberPorts;
 use crate::status_publisher::StatusPublisher;
 use crate::webhook::Webhook;
-use crate::{data_dir, format_migration, http, orchestrator};
+use crate::{data_dir, format_migration, http};
 
 /// Most bytes of one stream that another member may have under way. On a slow link, its heartbeats
 /// and pings wait behind them. The price: at most 3 MB/s with a round trip of 80 ms.
@@ -142,6 +142,7 @@ async fn run_member(
     };
     let counters = Counters::new(&consensus);
     spawn_graceful_tasks(&mut tasks, &parts, &counters, webhook);
+    let wait_reasons = senders.report.clone();
     spawn_cancellable_tasks(&mut tasks, &config, &parts, &counters, senders);
     let (health, health_service) = tonic_health::server::health_reporter();
     tasks.spawn_cancellable(report_health(health, consensus.watch_leadership()));
@@ -163,7 +164,8 @@ async fn run_member(
     let peer_server = serve(peer_router, acceptor, shutdown.clone());
     tasks.running.spawn_on(peer_server, &raft_runtime);
 
-    let (public_routes, reads) = services::start(&parts, &auth, health_service, &mut tasks)?;
+    let (public_routes, reads) =
+        services::start(&parts, &auth, health_service, wait_reasons, &mut tasks)?;
     let public_router = server().add_routes(public_routes.clone());
     let acceptor = new_acceptor(grpc_listener, Alpn::Grpc, &keys, &authorizer);
     tasks.spawn(serve(public_router, acceptor, shutdown.clone()));
@@ -392,13 +394,7 @@ fn spawn_cancellable_tasks(
         tasks.spawn_cancellable(join::run(consensus.clone(), own_url, members, dialer));
     }
 
-    // Rollouts and their status.
-    let orchestrator = orchestrator::run(
-        consensus.clone(),
-        parts.member.inventory.clone(),
-        senders.report,
-    );
-    tasks.spawn_cancellable(orchestrator.map(Ok));
+    // The status.
     tasks.spawn_cancellable(publisher.clone().run(senders.views).map(Ok));
     tasks.spawn_cancellable(crate::absences::keep_logging(publisher.clone()).map(Ok));
 

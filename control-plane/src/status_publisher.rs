@@ -20,7 +20,7 @@ use kctl_state::state::members::MemberAddress;
 use kctl_storage::artifacts::conditions;
 use kctl_storage::member_report::MemberReports;
 use kctl_storage::vault;
-use kctl_views::ViewSources;
+use kctl_views::{ViewSources, clocks};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -53,7 +53,7 @@ impl StatusPublisher {
     pub fn status(&self) -> StatusView {
         let is_leader = self.consensus.is_leader();
         let empty_fleet = Fleet {
-            leader_since: Timestamp::now(),
+            leader_since: self.consensus.now(),
             ..Fleet::default()
         };
         // Read this first: locking the state twice on one thread deadlocks once a writer waits.
@@ -77,7 +77,7 @@ impl StatusPublisher {
                     state,
                     fleet,
                     report: &report,
-                    now: Timestamp::now(),
+                    now: self.consensus.now(),
                 })
             })
         })
@@ -152,6 +152,12 @@ impl StatusPublisher {
                 view.conditions
                     .extend(conditions::find_all(state, &member_reports));
             });
+            let leads = member_reports.iter();
+            let leads = leads.map(|(id, report)| (*id, report.clock_lead_seconds));
+            let wrong_clocks = self
+                .inventory
+                .with_fleet(|fleet| clocks::find_wrong(&leads.collect(), fleet));
+            view.conditions.extend(wrong_clocks);
         }
         view
     }

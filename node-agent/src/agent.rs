@@ -164,7 +164,7 @@ impl Agent {
             let current_step = None;
             self.publish(spec, &observed, current_step);
 
-            let action = self.choose_action(spec, &observed, Timestamp::now());
+            let action = self.choose_action(spec, &observed, Timestamp::steady());
             if is_observation_cached && needs_fresh_observation(action.as_ref()) {
                 // The cache is empty now, so the next turn observes Kong and decides again.
                 continue;
@@ -276,7 +276,7 @@ impl Agent {
         observed: &NodeObservation,
         last_action_at: Instant,
     ) -> Duration {
-        let after_idle_pause = Timestamp::now().plus_ms(IDLE_INTERVAL_MS);
+        let after_idle_pause = Timestamp::steady().plus_ms(IDLE_INTERVAL_MS);
         let is_at_rest = observed.kong.facts.ready
             && self
                 .choose_action(spec, observed, after_idle_pause)
@@ -351,7 +351,7 @@ impl Agent {
             record.spec.as_ref(),
             &observed,
             proof_failure,
-            Timestamp::now(),
+            Timestamp::steady(),
         );
         observed.has_idle_link_dirs = !self
             .packages
@@ -363,11 +363,7 @@ impl Agent {
     /// Finds a new release that fails all its requests while the node has no leader, so that the
     /// agent can roll it back itself. Otherwise the leader decides, because it can compare nodes.
     fn find_unattended_harm(&self) -> Option<Failure> {
-        let has_leader = self
-            .lease
-            .borrow()
-            .is_some_and(|until| Instant::now() < until);
-        if has_leader {
+        if crate::entities::lease::has_leader(&self.lease) {
             return None;
         }
         let record = self.ledger.record();

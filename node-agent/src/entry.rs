@@ -211,7 +211,7 @@ async fn run_agent(
         packages.clone(),
         config.signed_by.clone(),
     );
-    let traffic_monitor = Arc::new(Monitor::new(Timestamp::now()));
+    let traffic_monitor = Arc::new(Monitor::new(Timestamp::steady()));
     let session = AgentSession {
         identity,
         members: KnownMembers::open(control_plane, &config.state_dir, dialer.clone()),
@@ -238,7 +238,7 @@ async fn run_agent(
         gateway.clone(),
         leader.clone(),
         accepted_spec_rx.clone(),
-        lease_rx.clone(),
+        (lease_rx.clone(), Arc::clone(&traffic_monitor)),
         config_report_tx,
         config.is_passive,
         shutdown.clone(),

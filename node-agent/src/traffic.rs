@@ -90,7 +90,7 @@ impl Monitor {
 
     async fn keep_sampling(&self, gateway: &dyn Traffic, status: &watch::Sender<NodeStatus>) {
         loop {
-            let pace = self.recorder.lock().pace_for_logs(Timestamp::now());
+            let pace = self.recorder.lock().pace_for_logs(Timestamp::steady());
             self.pause(sample_interval(pace)).await;
             // Until the main loop's first turn, it is unknown which releases the errors belong to.
             // That turn also makes the first report.
@@ -116,7 +116,7 @@ impl Monitor {
             self.select_routes(gateway);
             let has_news = self.recorder.lock().routes.has_changed_beyond_counts();
             if has_news {
-                self.recorder.lock().update_report(Timestamp::now());
+                self.recorder.lock().update_report(Timestamp::steady());
                 status.send_modify(|status| self.add_to(status));
             }
         }
@@ -142,7 +142,7 @@ impl Monitor {
     }
 
     fn pace(&self) -> Pace {
-        self.recorder.lock().pace(Timestamp::now())
+        self.recorder.lock().pace(Timestamp::steady())
     }
 
     fn is_before_first_turn(&self) -> bool {
@@ -181,7 +181,7 @@ impl Monitor {
         let new_watches = self
             .recorder
             .lock()
-            .on_turn(spec, observed, sample, Timestamp::now());
+            .on_turn(spec, observed, sample, Timestamp::steady());
         drop(sampling_guard);
 
         if !new_watches.is_empty() {
@@ -192,13 +192,16 @@ impl Monitor {
                 self.probe(gateway, plugin, probes).await;
             }
         }
-        self.recorder.lock().update_report(Timestamp::now());
+        self.recorder.lock().update_report(Timestamp::steady());
         self.may_need_routes.notify_one();
     }
 
     /// Reports on the routes of these changes from now on, and on no others.
     pub fn watch_routes(&self, watches: RouteWatches) {
-        self.recorder.lock().routes.watch(watches, Timestamp::now());
+        self.recorder
+            .lock()
+            .routes
+            .watch(watches, Timestamp::steady());
         self.may_need_routes.notify_one();
     }
 
@@ -210,7 +213,7 @@ impl Monitor {
     ) {
         self.recorder
             .lock()
-            .announce_reload(releases, spec, Timestamp::now());
+            .announce_reload(releases, spec, Timestamp::steady());
         self.change_began.notify_waiters();
     }
 
@@ -219,7 +222,13 @@ impl Monitor {
     pub fn find_total_failure(&self, spec: &NodeSpec, loaded_at: Timestamp) -> Option<Failure> {
         self.recorder
             .lock()
-            .find_total_failure(spec, loaded_at, Timestamp::now())
+            .find_total_failure(spec, loaded_at, Timestamp::steady())
+    }
+
+    /// Counts the recent 5xx if the revision that `key` names fails all requests of a route.
+    pub fn count_total_failure(&self, key: &str, written_at: Timestamp) -> Option<u64> {
+        let recorder = self.recorder.lock();
+        recorder.count_total_failure(key, written_at, Timestamp::steady())
     }
 
     /// Puts the traffic report into `status`. Also updates its condition about the database,
@@ -243,7 +252,7 @@ impl Monitor {
         self.may_need_routes.notify_one();
 
         let mut recorder = self.recorder.lock();
-        let now = Timestamp::now();
+        let now = Timestamp::steady();
         if let Some(sample) = sample {
             recorder.record(sample, now);
         }
@@ -276,7 +285,7 @@ impl Monitor {
     fn note_outage(&self, gateway: &dyn Traffic) {
         self.recorder
             .lock()
-            .note_outage(gateway.database_outage(), Timestamp::now());
+            .note_outage(gateway.database_outage(), Timestamp::steady());
     }
 
     /// Sends the probes of a watch, and records their outcomes.

@@ -220,6 +220,9 @@ pub struct Heartbeat {
     /// Likewise.
     #[prost(message, optional, tag = "3")]
     pub kong_rocks: ::core::option::Option<KongRocks>,
+    /// The time of the node's wall clock, with which the leader finds a member whose own is wrong.
+    #[prost(uint64, tag = "4")]
+    pub wall_clock_ms: u64,
 }
 /// As in kctl.v1.NodeView.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -523,6 +526,17 @@ pub struct NodeSpec {
     /// The plugins whose grant is that of a wave which loads a release. That ends a hold after a restore. Not part of the hash.
     #[prost(string, repeated, tag = "21")]
     pub enabling: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Like `may_roll_back`, for the revisions of configurations that this agent has written.
+    #[prost(message, repeated, tag = "22")]
+    pub may_take_back: ::prost::alloc::vec::Vec<WatchedRevision>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchedRevision {
+    #[prost(uint32, tag = "1")]
+    pub revision: u32,
+    /// The key under which the agent counts the answers on its routes.
+    #[prost(string, tag = "2")]
+    pub routes_key: ::prost::alloc::string::String,
 }
 /// Once the plugin's enabled release is proven: send the probes, then count requests and errors.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -668,6 +682,17 @@ pub struct ConfigReport {
     /// Other tools made these edits, which `drift` omits. The leader offers no undo that conflicts with one.
     #[prost(message, repeated, tag = "15")]
     pub other_edits: ::prost::alloc::vec::Vec<Drift>,
+    /// The revisions that the agent has taken back while it had no leader. These count under any grant.
+    #[prost(message, repeated, tag = "16")]
+    pub taken_back: ::prost::alloc::vec::Vec<TakenBackRevision>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakenBackRevision {
+    #[prost(uint32, tag = "1")]
+    pub revision: u32,
+    /// How many answers with 5xx the node had given on its routes.
+    #[prost(uint64, tag = "2")]
+    pub errors: u64,
 }
 /// A data plane of Kong's hybrid mode that has not shown its control plane that it runs the present configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,6 +17,9 @@ pub struct Envelope {
     pub sender: ::core::option::Option<MemberStore>,
     #[prost(message, optional, tag = "6")]
     pub receiver: ::core::option::Option<MemberStore>,
+    /// The time of the cluster's clock; 0 if the sender does not know it yet.
+    #[prost(uint64, tag = "7")]
+    pub clock_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberStore {
@@ -71,6 +74,9 @@ pub struct HoldingsResponse {
     pub free_bytes: u64,
     #[prost(uint64, tag = "14")]
     pub total_bytes: u64,
+    /// How far the cluster's clock is ahead of the member's wall clock.
+    #[prost(sint64, tag = "15")]
+    pub clock_lead_seconds: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Digests {

@@ -767,6 +767,9 @@ pub struct OperationView {
     #[prost(uint32, tag = "35")]
     #[serde(default)]
     pub configurations: u32,
+    /// Its rollback alone does not restore everything: an earlier step of its change had an effect, or it left a node out.
+    #[prost(bool, tag = "36")]
+    pub leaves_effects: bool,
 }
 /// What a watch saw, without the figures that prove nothing.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -1194,7 +1197,7 @@ pub struct ChangeView {
     #[prost(message, optional, tag = "6")]
     #[serde(with = "crate::time::rfc3339", default)]
     pub created_at: ::core::option::Option<::prost_types::Timestamp>,
-    /// "running", "succeeded", "partial" (see `missing`), "failed" (nothing of it is in effect) or "undone".
+    /// "running", "succeeded", "partial" (see `missing` and `remains`), "failed" (nothing of it is in effect) or "undone".
     #[prost(string, tag = "7")]
     pub outcome: ::prost::alloc::string::String,
     /// Why it did not succeed, and the command to try next.
@@ -1219,7 +1222,7 @@ pub struct ChangeView {
     /// It has a part to take back, and nothing that the leader knows stands in the way of its undo.
     #[prost(bool, tag = "15")]
     pub undoable: bool,
-    /// Only from ChangeService.Get: why the leader cannot start the next step yet.
+    /// Why the leader cannot start the next step yet.
     #[prost(message, optional, tag = "16")]
     pub obstacle: ::core::option::Option<ErrorView>,
     /// It stopped halfway, and no later change has done the rest.
@@ -1229,6 +1232,15 @@ pub struct ChangeView {
     /// For an undo with `to`: the change whose state it restores; else 0.
     #[prost(uint32, tag = "18")]
     pub returns_to: u32,
+    /// The steps with which kctl takes it back, because one of `steps` has failed or harmed clients.
+    #[prost(message, repeated, tag = "19")]
+    pub way_back: ::prost::alloc::vec::Vec<ChangeStepView>,
+    /// Why the way back has stopped.
+    #[prost(message, optional, tag = "20")]
+    pub undo_error: ::core::option::Option<ErrorView>,
+    /// What a rollback or the way back has not restored, e.g. "migration 001_burst of rate-guard".
+    #[prost(string, repeated, tag = "21")]
+    pub remains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(serde::Serialize, serde::Deserialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7181,10 +7193,10 @@ pub struct ConfigRevisionView {
     /// Configurations that Kong rejected.
     #[prost(message, repeated, tag = "7")]
     pub refused: ::prost::alloc::vec::Vec<ConfigProblem>,
-    /// Why the revision is not in Kong yet, or what its watch on traffic waits for.
+    /// Why the revision is not in Kong yet, or what its watch on traffic or its undo waits for.
     #[prost(message, optional, tag = "8")]
     pub waiting: ::core::option::Option<WaitingOn>,
-    /// Kong has the revision, but the nodes may not serve it yet, its watch goes on, or kctl is about to undo it.
+    /// Kong has the revision, but the nodes may not serve it yet, its watch goes on, or kctl is taking its change back.
     #[prost(bool, tag = "9")]
     pub watching: bool,
     /// What the watch saw, and what it could not check: "212 requests, no errors".
@@ -7193,7 +7205,7 @@ pub struct ConfigRevisionView {
     /// Clients are served worse since this revision, in a way that may be intended.
     #[prost(bool, tag = "11")]
     pub worse: bool,
-    /// Why kctl undoes this revision. The next one restores the one before it, unless `undo_error` is set.
+    /// Why kctl undoes this revision. A later one takes its edits back, unless `undo_error` is set.
     #[prost(message, optional, tag = "12")]
     pub harm: ::core::option::Option<ErrorView>,
     #[prost(message, optional, tag = "13")]

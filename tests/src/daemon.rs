@@ -198,3 +198,21 @@ pub fn free_addresses(count: usize) -> Vec<String> {
         .map(|port| format!("127.0.0.1:{port}"))
         .collect()
 }
+
+/// kctl with a clock that is `days` ahead. It preloads the library itself, because the `faketime`
+/// command would remain as a process between the test and kctl.
+pub fn kctl_days_ahead(days: u32) -> Command {
+    let library = Command::new("faketime")
+        .args(["-m", "now", "printenv", "LD_PRELOAD"])
+        .output()
+        .unwrap();
+    let mut kctl = Command::new(kctl_binary());
+    kctl.env(
+        "LD_PRELOAD",
+        crate::cluster::KctlOutput::from(library).ok().trim(),
+    )
+    .env("FAKETIME", format!("+{days}d"));
+    kctl.env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+        .env("NO_FAKE_STAT", "1");
+    kctl
+}

@@ -11,7 +11,6 @@ mod undo;
 
 use std::collections::BTreeSet;
 
-use kctl_protocol::attention::join_names;
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
@@ -24,7 +23,7 @@ use kctl_state::state::operation::RequestKey;
 
 pub use self::consent::ensure_spares_foreign_configs;
 pub use self::retry::{ensure_no_second_effect, ensure_valid_retry};
-pub use self::undo::{conflict, plan_undo, repeat_undo};
+pub use self::undo::{conflict, plan_undo, repeat_undo, request_way_back};
 use crate::request;
 
 const MAX_STEPS: usize = 64;
@@ -69,6 +68,7 @@ pub fn plan(request: v1::StartChangeRequest) -> Result<ChangePlan, Fault> {
     }
     let change = ChangeRecord {
         intent,
+        rolls_back: true,
         ..ChangeRecord::new(
             ChangeKind::Apply,
             key,
@@ -91,11 +91,6 @@ pub fn parse_intent(intent: &str) -> Result<Option<String>, Fault> {
     Ok((!intent.is_empty()).then(|| intent.to_owned()))
 }
 
-/// The id of the request that a step makes. It is derived, so a new leader repeats it as a retry.
-pub fn step_id(group: &GroupName, change: &ChangeRecord, step: usize) -> String {
-    request::derive_request_id(&change.request.id, group.as_str(), &step.to_string())
-}
-
 impl ChangePlan {
     fn new(group: GroupName, change: ChangeRecord) -> Self {
         Self {
@@ -108,40 +103,48 @@ impl ChangePlan {
         }
     }
 
-    /// Appends a step, and gives its requests their ids, and the change's group and reason. The
-    /// step records the ids, by which it later recognizes its operations and its revision.
     fn add_step(&mut self, mut step: ChangeStep, mut requests: v1::ChangeStepRequest) {
-        let id = step_id(&self.group, &self.change, self.requests.len());
-        let group = self.group.to_string();
-        let reason = &self.change.reason;
-        for install in &mut requests.installs {
-            // Several installs run as a batch with this id, which derives an id for each.
-            install.request_id.clone_from(&id);
-            install.group.clone_from(&group);
-            install.reason.clone_from(reason);
-            // With `rehearse`, the operation would install nothing.
-            install.rehearse = false;
-            // An invalid digest is skipped here. The leader's dry run of the step rejects it.
-            step.releases
-                .extend(request::parse_digest(&install.digest).ok());
-        }
-        for removal in &mut requests.removals {
-            // This is the id that the step's batch will derive for the removal.
-            removal.request_id = request::derive_request_id(&id, &group, &removal.plugin);
-            step.request_ids.insert(removal.request_id.clone());
-            removal.group.clone_from(&group);
-            removal.reason.clone_from(reason);
-        }
-        for undo in &mut requests.undos {
-            // Not all undos can join a batch, so each has an id of its own.
-            undo.request_id = request::derive_request_id(&id, &group, &undo.plugin);
-            undo.group.clone_from(&group);
-            undo.reason.clone_from(reason);
-            step.request_ids.insert(undo.request_id.clone());
-        }
-        step.request_ids.insert(id);
-        self.change.steps.push(step);
+        // An invalid digest is skipped here. The leader's dry run of the step rejects it.
+        let digests = requests.installs.iter().map(|install| &install.digest);
+        step.releases
+            .extend(digests.filter_map(|digest| request::parse_digest(digest).ok()));
+        address(
+            &self.group,
+            &self.change,
+            self.requests.len(),
+            &mut requests,
+        );
+        self.change.push_step(&self.group, step);
         self.requests.push(requests);
+    }
+}
+
+/// Gives the requests of step `index` the ids that it expects, and the change's group and reason.
+fn address(
+    group: &GroupName,
+    change: &ChangeRecord,
+    index: usize,
+    requests: &mut v1::ChangeStepRequest,
+) {
+    let id = change.step_id(group, index);
+    let group = group.to_string();
+    for install in &mut requests.installs {
+        // Several installs run as a batch with this id, which derives an id for each.
+        install.request_id.clone_from(&id);
+        install.group.clone_from(&group);
+        install.reason.clone_from(&change.reason);
+        // With `rehearse`, the operation would install nothing.
+        install.rehearse = false;
+    }
+    for removal in &mut requests.removals {
+        removal.request_id = request::derive_request_id(&id, &group, &removal.plugin);
+        removal.group.clone_from(&group);
+        removal.reason.clone_from(&change.reason);
+    }
+    for undo in &mut requests.undos {
+        undo.request_id = request::derive_request_id(&id, &group, &undo.plugin);
+        undo.group.clone_from(&group);
+        undo.reason.clone_from(&change.reason);
     }
 }
 
@@ -188,7 +191,7 @@ fn describe_plugin_step<'a>(
     if plugins.len() > MAX_BATCH {
         return Err(invalid(format!("a step takes at most {MAX_BATCH} plugins")));
     }
-    Ok(build_step(kind, verb, plugins))
+    Ok(ChangeStep::of_plugins(kind, verb, plugins))
 }
 
 fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Fault> {
@@ -208,7 +211,7 @@ fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Faul
         "write {} of",
         plural::count(step.planned.len(), "configuration")
     );
-    let step = build_step(ChangeStepKind::Configure, &verb, plugins);
+    let step = ChangeStep::of_plugins(ChangeStepKind::Configure, &verb, plugins);
     // The names go into the log before Kong has checked them.
     let names: String = step.plugins.iter().map(String::as_str).collect();
     if names.len() > MAX_NAMES_BYTES || names.contains(char::is_control) {
@@ -217,14 +220,6 @@ fn describe_config_step(step: &v1::ConfigStepRequest) -> Result<ChangeStep, Faul
         )));
     }
     Ok(step)
-}
-
-fn build_step(kind: ChangeStepKind, verb: &str, plugins: BTreeSet<String>) -> ChangeStep {
-    ChangeStep {
-        task: format!("{verb} {}", join_names(&Vec::from_iter(&plugins))),
-        plugins,
-        ..ChangeStep::new(kind)
-    }
 }
 
 fn invalid(message: impl Into<String>) -> Fault {

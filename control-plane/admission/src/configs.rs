@@ -76,23 +76,60 @@ pub fn ensure_loaded_everywhere(
         .iter()
         .filter(|(name, _)| plugins.contains(name.as_str()))
     {
-        let nodes_without_plugin: Vec<&str> = sources
+        let (silent, lacking): (Vec<_>, Vec<_>) = sources
             .state
             .staying_nodes_of(group)
             .filter(|(id, _)| !is_enabled_on(sources, id, plugin))
             .filter(|(id, node)| !will_start_with(sources, id, node, installed))
-            .map(|(id, _)| id.as_str())
-            .collect();
-        if !nodes_without_plugin.is_empty() {
-            return Err(not_loaded(
-                plugin,
-                &join_names(&nodes_without_plugin),
-                group,
-            ));
+            .map(|(id, _)| id)
+            .partition(|id| sources.fleet.status(id).is_none());
+        let names = |ids: &[&NodeId]| join_names(&Vec::from_iter(ids.iter().map(|id| id.as_str())));
+        if !lacking.is_empty() {
+            return Err(not_loaded(plugin, &names(&lacking), group));
+        }
+        if !silent.is_empty() {
+            let message = format!(
+                "{plugin} cannot be configured in group {group} yet: the leader has no report \
+                 from {}, which may lack it",
+                names(&silent)
+            );
+            return Err(Fault::new(Code::CONFIG_PLUGIN_NOT_EVERYWHERE, message)
+                .hint("try again once kctl node list shows the node as live, or a pod as lost"));
         }
         // A plugin is suspended while it is being installed for the first time, or being removed.
         if is_suspended(sources.state, record, plugin.as_str()) {
             return Err(not_loaded(plugin, "its nodes", group));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a change that would configure one of `plugins`, although its `installs` leave a node
+/// without it.
+pub fn ensure_installed_everywhere<'a>(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    installs: impl Iterator<Item = &'a v1::InstallRequest>,
+    plugins: &BTreeSet<String>,
+) -> Result<(), Fault> {
+    for install in installs.filter(|install| plugins.contains(&install.plugin)) {
+        let plugin = crate::request::parse_plugin(&install.plugin)?;
+        let target = install.target.as_ref();
+        let Some(targets) = target
+            .map(|target| &target.nodes)
+            .filter(|nodes| !nodes.is_empty())
+        else {
+            continue;
+        };
+        let nodes = sources.state.staying_nodes_of(group).map(|(id, _)| id);
+        let lacking = nodes
+            .filter(|id| !is_enabled_on(sources, id, &plugin))
+            .map(NodeId::as_str)
+            .filter(|id| targets.iter().all(|target| target != id));
+        let lacking = Vec::from_iter(lacking);
+        if !lacking.is_empty() {
+            let fault = not_loaded(&plugin, &join_names(&lacking), group);
+            return Err(fault.hint("install it with --all-nodes, or without --config"));
         }
     }
     Ok(())

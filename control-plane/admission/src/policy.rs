@@ -117,6 +117,7 @@ pub(super) fn resolve(
         urgent: false,
         configs_gone: false,
         purpose: Purpose::Change,
+        is_way_back: false,
         rehearsal_only: false,
         drops_values: false,
     })

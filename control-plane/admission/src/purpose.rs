@@ -31,6 +31,14 @@ pub(super) fn assign(
     operation: &mut Operation,
     requested: &v1::RolloutPolicy,
 ) -> Result<(), Fault> {
+    if is_step_of_way_back(sources.state, operation) {
+        // It passes the checks that a rollback passes. No client waits for it, so it keeps its waves.
+        operation.policy.purpose = Purpose::Rescue;
+        operation.policy.is_way_back = true;
+        relax_policy_for_rescue(operation, requested);
+        operation.policy.urgent = false;
+        return Ok(());
+    }
     let (harmed_nodes, other_nodes) = if is_step_of_rescue(sources.state, operation) {
         // All nodes count as harmed, because an earlier step may have hidden the harm for a moment.
         // All plugins of the step then have the same order of nodes, and can share a reload.
@@ -57,7 +65,8 @@ pub(super) fn assign(
 /// Lets the removal of a harmful plugin pass the maintenance windows. It is not watched, because an
 /// abort would bring the harm back.
 pub(super) fn assign_to_removal(state: &ClusterState, operation: &mut Operation) {
-    if is_step_of_rescue(state, operation) {
+    operation.policy.is_way_back = is_step_of_way_back(state, operation);
+    if operation.policy.is_way_back || is_step_of_rescue(state, operation) {
         operation.policy.purpose = Purpose::Rescue;
         operation.policy.traffic = TrafficCheck::Off;
     }
@@ -65,15 +74,23 @@ pub(super) fn assign_to_removal(state: &ClusterState, operation: &mut Operation)
 
 /// Whether the operation belongs to the undo of a whole change, and that began as a rescue.
 fn is_step_of_rescue(state: &ClusterState, operation: &Operation) -> bool {
-    let changes = state
-        .groups
-        .get(&operation.group)
-        .into_iter()
-        .flat_map(|group| &group.changes);
-    changes
-        .filter(|change| change.is_rescue)
-        .filter_map(ChangeRecord::next_step)
-        .any(|step| step.request_ids.contains(&operation.request_id))
+    find_starting_change(state, operation).is_some_and(|change| change.is_rescue)
+}
+
+fn is_step_of_way_back(state: &ClusterState, operation: &Operation) -> bool {
+    find_starting_change(state, operation).is_some_and(|change| !change.way_back().is_empty())
+}
+
+/// The change whose next step asks for the operation.
+fn find_starting_change<'a>(
+    state: &'a ClusterState,
+    operation: &Operation,
+) -> Option<&'a ChangeRecord> {
+    let mut changes = state.groups.get(&operation.group)?.changes.iter();
+    changes.find(|change| {
+        let step = change.next_step();
+        step.is_some_and(|step| step.request_ids.contains(&operation.request_id))
+    })
 }
 
 /// Replaces the cautious defaults of the policy. An empty field of `requested` means that the user

@@ -6,6 +6,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId, PluginName};
+pub use kctl_protocol::operation_id::derive_request_id;
 use kctl_protocol::proto::v1;
 use kctl_state::state::grouping;
 use kctl_state::state::model::ClusterState;
@@ -130,16 +131,6 @@ fn ensure_not_leaving(state: &ClusterState, nodes: &BTreeSet<NodeId>) -> Result<
 /// Hash over what was asked for, to tell a retry from another request with the same id.
 pub fn body_hash(message: &impl prost::Message) -> String {
     hex::encode(Sha256::digest(message.encode_to_vec()))
-}
-
-/// The request id of one part of a batch or a change. A retry gives its parts the same ids.
-pub fn derive_request_id(id: &str, group: &str, subject: &str) -> String {
-    let digest = Sha256::digest(format!("{id}/{group}/{subject}"));
-    let mut bytes = [0; 16];
-    bytes.copy_from_slice(&digest[..16]);
-    uuid::Builder::from_random_bytes(bytes)
-        .into_uuid()
-        .to_string()
 }
 
 pub(crate) fn named_twice(plugin: &str) -> Fault {

@@ -23,6 +23,7 @@ use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::proto::agent as pb;
 use kctl_protocol::spec::KongLibraries;
 use kctl_protocol::time::Timestamp;
+use kctl_rollout::changes::DueStep;
 use kctl_rollout::clones;
 use kctl_rollout::failed_starts::FailedStart;
 use kctl_rollout::fleet::{AgentBuild, AgentReport, Fleet, RejectedAgent, ReportInterner};
@@ -183,6 +184,12 @@ impl Inventory {
         Err(clones::fault(node))
     }
 
+    /// Records how the leader's requests for a step of a change have ended.
+    pub fn record_attempt(&self, step: DueStep, result: Result<(), Fault>, now: Timestamp) {
+        self.inner.lock().fleet.record_attempt(step, result, now);
+        self.notify_watchers();
+    }
+
     /// Records that a second agent runs under the name of a connected one.
     pub fn record_clone(&self, node: &NodeId, now: Timestamp) {
         self.inner.lock().fleet.clones.insert(node.clone(), now);
@@ -261,6 +268,7 @@ impl Inventory {
         let report = inner.report_mut(&node);
         report.last_seen = now;
         report.build = build;
+        report.returned_at = now;
         report.closed_at = None;
         inner.fleet.refused.remove(&node);
         drop(inner);

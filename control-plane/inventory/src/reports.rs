@@ -30,7 +30,7 @@ impl Inventory {
         }
         let report = inner.report_mut(&handle.node);
         report.boot = agent_start;
-        report.last_seen = now;
+        report.note_sign_of_life(now);
 
         let changed = report.status != status;
         report.set_status(status, now);
@@ -51,7 +51,7 @@ impl Inventory {
             return;
         };
         let was_long_silent = now.since(report.last_seen) >= kctl_rollout::fleet::SUSPECT_MS;
-        report.last_seen = now;
+        report.note_sign_of_life(now);
         report.lease_until = now.plus_ms(LEASE_MS);
         drop(inner);
 
@@ -59,6 +59,13 @@ impl Inventory {
         // silent node, and should see its return at once.
         if was_long_silent {
             self.notify_watchers();
+        }
+    }
+
+    /// Records how far the cluster's clock is ahead of the node's wall clock.
+    pub fn report_clock_lead(&self, handle: &SessionHandle, seconds: i64) {
+        if let Some(report) = self.inner.lock().fleet.reports.get_mut(&handle.node) {
+            report.clock_lead_seconds = Some(seconds);
         }
     }
 

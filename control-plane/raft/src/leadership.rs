@@ -1,7 +1,8 @@
 //! Publishes who leads the cluster, as far as this member can tell.
 //!
 //! openraft calls a member the leader until it hears of a newer term. Here it counts as the leader
-//! only while a quorum answers it, so that a leader that is cut off stops acting.
+//! only while a quorum answers it, so that a leader that is cut off stops acting. Likewise, a
+//! follower names a leader only while it hears from it.
 
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use tokio::sync::watch;
 
 use crate::machine::StateMachine;
 use crate::types::TypeConfig;
+
+/// A follower forgets a leader that has been silent for so many election timeouts.
+const SILENT_TIMEOUTS: u32 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
@@ -31,11 +35,15 @@ impl Leadership {
         // A single voter is its own quorum, and needs no confirmation.
         let is_leader =
             was_elected && metrics.running_state.is_ok() && (is_only_voter || is_confirmed);
-        let leader = if was_elected && !is_leader {
-            // This member may already have a successor, but does not know which one.
-            None
-        } else {
+        let hears_leader = metrics
+            .last_leader_contact
+            .as_ref()
+            .is_some_and(|time| TokioInstant::now() - **time < election_timeout * SILENT_TIMEOUTS);
+        // Otherwise the leader may already have a successor, which this member does not know.
+        let leader = if is_leader || hears_leader {
             metrics.current_leader
+        } else {
+            None
         };
         Self {
             term: metrics.current_term,
@@ -64,11 +72,11 @@ async fn publish(
     loop {
         let current = Leadership::from_metrics(&metrics.borrow_and_update(), election_timeout);
         // The loss of a quorum changes no metric, so a leader checks several times per timeout. Any
-        // other member learns of changes from the metrics, and rarely needs to poll.
+        // other member polls only to notice that its leader has fallen silent.
         let poll_interval = if current.is_leader {
             election_timeout / 4
         } else {
-            election_timeout * 4
+            election_timeout * SILENT_TIMEOUTS
         };
         sender.send_if_modified(|published| {
             let has_changed = *published != current;

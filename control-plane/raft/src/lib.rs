@@ -19,6 +19,7 @@
 mod append;
 mod batch;
 mod catch_up;
+mod clock;
 mod disk;
 mod disks;
 mod failover;
@@ -48,6 +49,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::time::Timestamp;
 use kctl_state::state::ClusterState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::WaitError;
@@ -184,6 +186,16 @@ impl std::fmt::Debug for Consensus {
 impl Consensus {
     pub fn id(&self) -> u64 {
         self.id
+    }
+
+    /// The time of the cluster's clock.
+    pub fn now(&self) -> Timestamp {
+        self.machine.clock.now()
+    }
+
+    /// Makes this member's time that of the cluster. The leader calls it before it reads the clock.
+    pub fn lead_clock(&self) {
+        self.machine.clock.lead();
     }
 
     pub fn term(&self) -> u64 {

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 
 use crate::StateAtIndex;
 use crate::batch::BatchContent;
+use crate::clock::Clock;
 use crate::disk::{Disk, DiskWrite, corrupt, unreadable};
 use crate::types::{
     Commands, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
@@ -157,6 +158,7 @@ pub(super) struct StateMachine {
     snapshot_lock: Arc<Mutex<()>>,
     applied_index: watch::Sender<u64>,
     agent_updates: watch::Sender<AgentUpdates>,
+    pub(super) clock: Clock,
 }
 
 /// Reads the epoch of a machine without keeping the machine or its disk open, because a connection
@@ -191,7 +193,10 @@ impl StateMachine {
             machine.last_applied = head.meta.last_log_id;
             machine.membership = head.meta.last_membership;
         }
+        let clock = Clock::default();
+        clock.follow_state(&machine.state);
         Ok(Self {
+            clock,
             applied_index: watch::Sender::new(machine.index()),
             agent_updates: watch::Sender::new(machine.agent_updates()),
             machine: Arc::new(RwLock::new(machine)),
@@ -289,6 +294,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = item?;
             let index = entry.log_id.index;
             let applied = self.machine.write().apply_entry(entry)?;
+            self.with_state(|state| self.clock.follow_state(state));
 
             if let Some(responder) = responder {
                 responder.send(applied.outcomes);
@@ -314,6 +320,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let state = ClusterState::decoded(&snapshot)?;
         self.save_snapshot(meta, &snapshot)?;
+        self.clock.follow_state(&state);
         *self.machine.write() = AppliedState {
             state,
             last_applied: meta.last_log_id,

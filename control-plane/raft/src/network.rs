@@ -156,6 +156,7 @@ impl Peer {
             epoch: self.machine.epoch(),
             sender: self.roster.store_of(self.roster.member),
             receiver: self.roster.store_of(self.member),
+            clock_ms: self.machine.clock.to_wire(),
         }
     }
 
@@ -207,7 +208,13 @@ impl Peer {
         let mut client = self.client()?;
         let envelope = self.envelope(kind, encode(request).map_err(network_error)?);
         match tokio::time::timeout(ttl, client.call(envelope)).await {
-            Ok(Ok(answer)) => decode(&answer.into_inner().payload).map_err(network_error),
+            Ok(Ok(answer)) => {
+                let answer = answer.into_inner();
+                let is_from_leader = false;
+                let clock = &self.machine.clock;
+                clock.follow_message(answer.clock_ms, is_from_leader);
+                decode(&answer.payload).map_err(network_error)
+            }
             Ok(Err(status)) => Err(peer_unreachable(status)),
             Err(_) => Err(peer_unreachable(format!(
                 "no answer to {kind} within {} ms",

@@ -11,6 +11,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::Consensus;
+use crate::clock::Clock;
 use crate::machine::StateMachine;
 use crate::types::{ApplyOutcome, CommandBatch, Commands, TypeConfig};
 
@@ -44,9 +45,9 @@ pub(super) struct Proposal {
     reply: OutcomeSender,
 }
 
-pub(super) fn start(raft: Raft<TypeConfig, StateMachine>) -> mpsc::Sender<Proposal> {
+pub(super) fn start(raft: Raft<TypeConfig, StateMachine>, clock: Clock) -> mpsc::Sender<Proposal> {
     let (queue, waiting) = mpsc::channel(QUEUE);
-    tokio::spawn(batch_proposals(raft, waiting));
+    tokio::spawn(batch_proposals(raft, clock, waiting));
     queue
 }
 
@@ -84,6 +85,7 @@ impl Consensus {
 /// Turns the queued proposals into entries, until the queue is closed.
 async fn batch_proposals(
     raft: Raft<TypeConfig, StateMachine>,
+    clock: Clock,
     mut waiting: mpsc::Receiver<Proposal>,
 ) {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT));
@@ -100,7 +102,7 @@ async fn batch_proposals(
         {
             entry.add(next);
         }
-        tokio::spawn(entry.commit(raft.clone(), slot));
+        tokio::spawn(entry.commit(raft.clone(), clock.now(), slot));
     }
 }
 
@@ -124,10 +126,15 @@ impl PendingEntry {
     }
 
     /// Commits the entry, frees its `slot`, and gives each caller its own outcomes.
-    async fn commit(self, raft: Raft<TypeConfig, StateMachine>, slot: OwnedSemaphorePermit) {
+    async fn commit(
+        self,
+        raft: Raft<TypeConfig, StateMachine>,
+        proposed_at: Timestamp,
+        slot: OwnedSemaphorePermit,
+    ) {
         let batch = Commands {
             format: Format::CURRENT,
-            proposed_at: Timestamp::now(),
+            proposed_at,
             commands: self.commands,
             by: self.callers,
         };

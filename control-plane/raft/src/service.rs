@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::append::{self, ResponseStream};
+use crate::clock::Clock;
 use crate::machine::{EpochReader, NO_EPOCH, StateMachine};
 use crate::network::MessageKind;
 use crate::read::ReadBarrier;
@@ -40,6 +41,7 @@ pub struct RaftRpc {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
     pub(super) reads: ReadBarrier,
     pub(super) epoch: EpochReader,
+    pub(super) clock: Clock,
     pub(super) roster: Arc<Roster>,
     /// Notified when a stream of entries breaks.
     pub(super) stream_ended: Arc<Notify>,
@@ -192,6 +194,8 @@ impl RaftService for RaftRpc {
             Some(kind @ MessageKind::Append) => {
                 let result = self.raft.append_entries(decode_entries(&request)?).await;
                 let response = wire::UnaryAppendResponse::from(result.map_err(unavailable)?);
+                let is_from_leader = !matches!(response, wire::UnaryAppendResponse::HigherVote(_));
+                self.clock.follow_message(request.clock_ms, is_from_leader);
                 encode_response(kind, &response)
             }
             Some(kind @ (MessageKind::Vote | MessageKind::PreVote)) => {
@@ -201,7 +205,10 @@ impl RaftService for RaftRpc {
                     _ => self.raft.pre_vote(candidacy).await,
                 };
                 let response = wire::VoteResponse::from(result.map_err(unavailable)?);
-                encode_response(kind, &response)
+                // A candidate that has just started learns the time before it leads.
+                let mut response = encode_response(kind, &response)?;
+                response.get_mut().clock_ms = self.clock.to_wire();
+                Ok(response)
             }
             Some(kind @ MessageKind::Transfer) => {
                 let transfer: wire::TransferRequest = decode_payload(&request)?;

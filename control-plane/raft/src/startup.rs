@@ -103,7 +103,7 @@ impl Consensus {
         let (_, longest_election_ms) = config.election_ms;
         let leadership =
             leadership::watch(raft.clone(), Duration::from_millis(longest_election_ms));
-        let proposals = propose::start(raft.clone());
+        let proposals = propose::start(raft.clone(), machine.clock.clone());
         let reads = ReadBarrier::for_leader(raft.clone(), &machine);
         let catch_up = CatchUp::start(raft.clone(), network, reads.clone());
         let shutdown = CancellationToken::new();
@@ -126,6 +126,7 @@ impl Consensus {
             raft: raft.clone(),
             reads: reads.clone(),
             epoch: machine.epoch_reader(),
+            clock: machine.clock.clone(),
             roster: roster.clone(),
             stream_ended,
             shutdown: shutdown.clone(),

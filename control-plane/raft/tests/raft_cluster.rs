@@ -344,6 +344,26 @@ async fn without_a_quorum_nothing_is_acknowledged_or_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_without_a_quorum_names_no_leader() {
+    let mut cluster = Cluster::start(3, NO_SNAPSHOTS).await;
+    cluster.write(0).await;
+    let leader = cluster.leader().await;
+    let follower = leader % 3 + 1;
+    for id in [follower, leader, follower % 3 + 1] {
+        cluster.stop(id).await;
+    }
+
+    // Its store still has the vote for the former leader.
+    cluster.restart(follower).await;
+    let consensus = &cluster.running[&follower].consensus;
+    until("the follower to read its vote", || async {
+        (consensus.term() > 0).then_some(())
+    })
+    .await;
+    assert_eq!(consensus.leader_url(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_callers_get_their_own_outcomes() {
     let cluster = Cluster::start(1, NO_SNAPSHOTS).await;
     let leader = cluster.leader().await;

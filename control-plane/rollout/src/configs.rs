@@ -21,8 +21,9 @@ use kctl_protocol::configs::ConfigReport;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::Command;
-use kctl_state::state::configs::{Configs, suspended_plugins};
+use kctl_state::state::configs::{ConfigRevision, Configs, suspended_plugins};
 use kctl_state::state::model::{ClusterState, Node};
+use kctl_state::state::operation::TrafficCheck;
 
 use super::RolloutPlan;
 use super::applier::{self, Choice, CurrentApplier};
@@ -30,7 +31,10 @@ use super::data_planes::{self, WaitUntil};
 use super::fleet::{self, Fleet, Liveness};
 use super::traffic::revision::{self, Progress};
 
-pub use self::explain::explain_wait;
+pub use self::explain::{explain_group_wait, explain_wait};
+
+/// At most this many revisions of a group are judged at a time, because each adds to every report.
+const MAX_JUDGED: usize = 32;
 
 /// Plans the next commands for each group whose configurations need some.
 pub(crate) fn extend_plan(
@@ -54,7 +58,7 @@ pub(crate) fn extend_plan(
 
     // Conclude the watches on traffic that are over, even that of an empty revision.
     for (group, record) in &state.groups {
-        for watched in record.configs.open_watches() {
+        for watched in list_judged(&record.configs) {
             match revision::evaluate_watch(state, fleet, now, group, watched) {
                 Some(Progress::Over(outcome)) => commands.push(Command::ConcludeWatch {
                     group: group.clone(),
@@ -66,6 +70,16 @@ pub(crate) fn extend_plan(
             }
         }
     }
+}
+
+/// The revisions whose watches go on. In a flood of changes, the newest wait for their turn.
+pub(crate) fn list_judged(configs: &Configs) -> impl Iterator<Item = &ConfigRevision> {
+    let mut checked = 0;
+    configs.open_watches().filter(move |revision| {
+        let is_checked = revision.check() != TrafficCheck::Off;
+        checked += usize::from(is_checked);
+        !is_checked || checked <= MAX_JUDGED
+    })
 }
 
 /// Plans an audit record if the node has again restored configurations that others had changed.

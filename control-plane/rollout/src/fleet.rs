@@ -22,8 +22,10 @@ use kctl_protocol::time::Timestamp;
 use kctl_state::state::ClusterState;
 use kctl_state::state::model::Node;
 
+use super::changes::{DueStep, StepAttempt};
 use super::failed_starts::FailedStarts;
 use super::lease::{LEASE_MARGIN_MS, LEASE_MS};
+use super::route_watches::tells_of_open_watch;
 
 pub use self::rejection::{RejectReason, RejectedAgent, find_reject_reason};
 pub use self::report::{AgentBuild, AgentReport, ReportInterner};
@@ -52,6 +54,7 @@ pub struct Fleet {
     /// seconds.
     pub clones: BTreeMap<NodeId, Timestamp>,
     pub failed_starts: FailedStarts,
+    pub attempts: BTreeMap<DueStep, StepAttempt>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -177,7 +180,9 @@ impl Fleet {
     /// Drops what is known about nodes that have left the cluster, once no decision needs it.
     pub fn prune(&mut self, state: &ClusterState, now: Timestamp) {
         self.reports.retain(|node, report| {
-            state.nodes.contains_key(node) || now.since(report.last_seen) < LOST_MS
+            state.nodes.contains_key(node)
+                || now.since(report.last_seen) < LOST_MS
+                || tells_of_open_watch(state, report)
         });
         self.refused.retain(|node, agent| {
             state.nodes.contains_key(node)
@@ -185,6 +190,8 @@ impl Fleet {
         });
         self.clones
             .retain(|_, last_attempt| now.since(*last_attempt) < LOST_MS);
+        self.attempts
+            .retain(|step, _| step.find_change(state).is_some());
     }
 
     /// Whether the node can compare and write plugin configurations now.

@@ -88,8 +88,9 @@ fn check_bake(round: &PlanningRound<'_>, wave: &OperationStep) -> Option<Waiting
         return None;
     }
     let message = format!(
-        "wave {} has to stay healthy until {until}; to skip the wait: {}",
+        "wave {} has to stay healthy until {}; to skip the wait: {}",
         wave.wave,
+        round.state.wall_time(until),
         round.state.label(operation).suggest("promote")
     );
     let since = wave.last_verdict_at().unwrap_or(round.now);

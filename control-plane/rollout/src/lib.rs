@@ -3,6 +3,9 @@
 //! [`plan`] is pure. Its inputs are the replicated state, the agents' reports and the time. It
 //! keeps nothing between two calls, so a new leader needs only these three.
 //!
+//! A change is a list of steps, which [`changes`] starts in order. Each has operations, or a
+//! revision of [`configs`].
+//!
 //! An operation is a list of steps, and its `cursor` is the current one. In a step, the leader
 //!
 //! 1. dispatches nodes: it gives each a *grant*, the log position that allows it to act,
@@ -19,6 +22,7 @@ mod applier;
 mod attach;
 pub mod barrier;
 mod batch;
+pub mod changes;
 pub mod clones;
 pub mod configs;
 pub(crate) mod data_planes;
@@ -59,6 +63,7 @@ use kctl_state::state::fence;
 use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::{Operation, OperationStep, StepKind};
 
+use changes::DueStep;
 use fleet::Fleet;
 use round::{Decision, PlanningRound};
 use traffic::watch::TrafficWatch;
@@ -71,6 +76,8 @@ pub use self::limits::NOTHING_LEFT;
 #[must_use]
 pub struct RolloutPlan {
     pub commands: Vec<Command>,
+    /// The steps of changes whose requests the leader has to make, unless it is doing so.
+    pub steps: Vec<DueStep>,
     pub report: WaitingReport,
     /// What the watches of revisions wait for.
     pub revision_waits: Vec<WaitingOn>,
@@ -101,6 +108,7 @@ pub fn plan(state: &ClusterState, fleet: &Fleet, now: Timestamp) -> RolloutPlan 
     }
 
     configs::extend_plan(state, fleet, now, &mut plan);
+    changes::extend_plan(state, fleet, now, &mut plan);
     plan.commands
         .extend(plan_forgetting_leftovers(state, fleet));
     plan.commands

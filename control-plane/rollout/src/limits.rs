@@ -42,7 +42,7 @@ pub(crate) fn check_group_open(round: &PlanningRound<'_>, kind: StepKind) -> Opt
         return None;
     }
     // `None` means that a window is open now, or that the group has no windows.
-    let opens_at = window::opens_at(&group.windows, round.now)?;
+    let opens_at = window::opens_at(&group.windows, round.state.wall_time(round.now))?;
     let message = format!(
         "outside the maintenance windows of group {name}; the next one opens at {opens_at}; \
          to remove all windows: kctl group set {name} --no-windows"

@@ -12,16 +12,23 @@ pub mod recent;
 use std::collections::BTreeSet;
 
 use kctl_protocol::name::{GroupName, NodeId};
-use kctl_protocol::routes::{RouteScope, RouteSelector};
+use kctl_protocol::routes::{self, RouteScope, RouteSelector};
 use kctl_state::state::changes::effects::ChangePart;
+use kctl_state::state::changes::{ChangeRecord, progress};
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::{ClusterState, Group};
 use kctl_state::state::operation::{Operation, OperationKind, TrafficCheck, decode_place};
 
-use super::fleet::Fleet;
+use super::configs::list_judged;
+use super::fleet::{AgentReport, Fleet};
 
 /// Most scopes of one change. Every node gets them, and this many take about 10 KiB.
 pub const MAX_SCOPES: usize = 256;
+
+/// Each adds to every agent's report.
+const MAX_UNCHECKED_RIVALS: usize = 8;
+/// A part that ended this long before a watch began may still have been new to Kong's workers.
+const RIVAL_LEAD_MS: u64 = 10_000;
 
 /// The key under which agents report the routes of an operation.
 pub fn operation_key(operation: &Operation) -> String {
@@ -30,7 +37,7 @@ pub fn operation_key(operation: &Operation) -> String {
 
 /// The key under which agents report the routes of a revision of configurations.
 pub fn revision_key(group: &GroupName, revision: &ConfigRevision) -> String {
-    format!("{group}/{}", revision.number)
+    routes::revision_key(group, revision.number)
 }
 
 /// The key under which agents report the routes of a part of a change.
@@ -45,6 +52,21 @@ pub fn part_key(group: &GroupName, part: ChangePart<'_>) -> String {
 /// Separate figures tell which of the revision's edits has caused harm.
 pub(crate) fn scope_key(revision_key: &str, index: usize) -> String {
     format!("{revision_key}/{index}")
+}
+
+/// Whether the report has the routes of a change that is still being watched.
+pub(crate) fn tells_of_open_watch(state: &ClusterState, report: &AgentReport) -> bool {
+    let traffic = report.status.traffic.as_ref();
+    let Some(routes) = traffic.and_then(|traffic| traffic.routes.as_ref()) else {
+        return false;
+    };
+    state.groups.iter().any(|(name, group)| {
+        let revisions = group.configs.open_watches();
+        let mut keys = revisions
+            .map(|revision| revision_key(name, revision))
+            .chain(list_watched_operations(state, group).map(operation_key));
+        keys.any(|key| routes.watches.contains_key(&key))
+    })
 }
 
 /// A change whose routes a node reports.
@@ -65,6 +87,15 @@ enum Subject<'a> {
     Revision(&'a BTreeSet<RouteScope>),
     /// One of those scopes, reported on its own.
     Scope(&'a RouteScope),
+}
+
+impl<'a> Subject<'a> {
+    fn of_operation(operation: &'a Operation) -> Self {
+        match operation.kind {
+            OperationKind::Remove => Self::Removal(operation),
+            OperationKind::Install | OperationKind::Upgrade => Self::Release(operation),
+        }
+    }
 }
 
 /// Changes whenever the selector of a [`WatchedChange`] does. Thousands of sessions keep and
@@ -157,12 +188,64 @@ pub fn list_changes<'a>(
 
         let applier = group.configs.applier_node();
         if gets_configs_of(applier) {
-            for revision in group.configs.open_watches() {
+            for revision in list_judged(&group.configs) {
                 changes.extend(list_watches_of_revision(name, revision));
             }
+            // Without a leader, an agent needs the routes to take a harmful revision back.
+            for harmful in progress::list_unsettled(group).filter(|own| own.harm().is_some()) {
+                changes.extend(list_watches_of_revision(name, harmful));
+            }
+            changes.extend(list_unchecked_rivals(state, name, group));
         }
     }
     changes
+}
+
+/// The newest unchecked parts that came during the watch of another. Their routes tell whose harm
+/// that watch sees.
+fn list_unchecked_rivals<'a>(
+    state: &'a ClusterState,
+    name: &GroupName,
+    group: &'a Group,
+) -> Vec<WatchedChange<'a>> {
+    let revisions = group.configs.open_watches();
+    let checked = revisions.filter(|revision| revision.check() == TrafficCheck::Enforce);
+    let operations = list_watched_operations(state, group).map(|operation| operation.created_at);
+    let Some(watched_since) = checked.map(|revision| revision.at).chain(operations).min() else {
+        return Vec::new();
+    };
+    let since = watched_since.minus_ms(RIVAL_LEAD_MS);
+    let mut rivals = Vec::new();
+    for step in group.changes.iter().rev().flat_map(ChangeRecord::own_steps) {
+        for operation in progress::operations_of(state, step) {
+            let is_concurrent = operation.finished_at.is_none_or(|at| at > since);
+            if operation.policy.traffic == TrafficCheck::Off && is_concurrent {
+                let subject = Subject::of_operation(operation);
+                rivals.push(WatchedChange::in_progress(
+                    operation_key(operation),
+                    subject,
+                ));
+            }
+        }
+        if let Some(revision) = step
+            .revision
+            .and_then(|number| group.configs.revision(number))
+            && let Some(watch) = &revision.watch
+            && watch.check == TrafficCheck::Off
+            && !watch.scopes.is_empty()
+            && watch.written_at.is_none_or(|at| at > since)
+        {
+            let subject = Subject::Revision(&watch.scopes);
+            rivals.push(WatchedChange::in_progress(
+                revision_key(name, revision),
+                subject,
+            ));
+        }
+        if rivals.len() >= MAX_UNCHECKED_RIVALS {
+            break;
+        }
+    }
+    rivals
 }
 
 /// Whether the applier's Kong may belong to the hybrid `cluster`.

@@ -10,6 +10,7 @@
 //! - [`verdict`]: the statistics, which turn timelines into findings of harm
 //! - [`changed_node`]: a node that has a change, with its findings
 //! - `total_failure`: requests of which none succeeds
+//! - `blame`: which of several changes at one time has caused a failure
 //! - `reverts`: earlier changes that were rolled back or undone
 //! - `lua_errors`: which change an uncaught error belongs to
 //! - [`ongoing`]: which uncaught errors still occur
@@ -22,12 +23,14 @@
 //! - [`later`]: reports harm outside of a watch
 //! - [`summary`]: tells the user what was checked
 
+mod blame;
 pub mod changed_node;
 pub mod later;
 pub mod lua_errors;
 pub mod node_traffic;
 pub mod ongoing;
 mod onset;
+mod orphans;
 pub mod release;
 pub(super) mod removal;
 mod reverts;

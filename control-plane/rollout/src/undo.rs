@@ -6,6 +6,7 @@
 //! Admission makes the steps of an undo from these verdicts. The status and the dashboard read the
 //! same verdicts, and offer only an undo that is certain to pass.
 
+pub mod order;
 mod releases;
 
 use kctl_protocol::configs::{ConfigReport, Drift};
@@ -107,8 +108,10 @@ impl<'a> UndoPlanner<'a> {
     /// Whether `kctl undo` will accept the change, as far as the leader knows. With `plugins`, it
     /// takes back only these.
     pub fn is_certain(&self, change: &ChangeRecord, plugins: &[String]) -> bool {
-        // For an unfinished change, an undo has something to do even without effects.
-        let mut has_work = change.next_step().is_some();
+        // Even without effects, an undo stops the change's further steps, though not its way back.
+        let mut has_work = change
+            .next_step()
+            .is_some_and(|step| step.takes_back.is_none());
         for effect in self.list_effects(change.number) {
             if !plugins.is_empty() && !plugins.iter().any(|name| name == effect.plugin) {
                 continue;

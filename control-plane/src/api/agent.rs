@@ -32,7 +32,6 @@ use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::agent_message::Body as FromAgent;
 use kctl_protocol::proto::agent::agent_service_server::AgentService;
 use kctl_protocol::proto::agent::control_message::Body as ToAgent;
-use kctl_protocol::time::Timestamp;
 use kctl_rollout::lease::LEASE_MS;
 use kctl_storage::artifacts::Artifacts;
 use kctl_storage::vault::Vault;
@@ -219,7 +218,9 @@ impl AgentStream {
         };
         tracing::info!(node = %agent.handle.node, "agent connected");
         let _ended = self.serve(&mut agent, &mut incoming).await;
-        self.member.inventory.close(&agent.handle, Timestamp::now());
+        self.member
+            .inventory
+            .close(&agent.handle, self.member.now());
         tracing::info!(node = %agent.handle.node, "agent disconnected");
     }
 

@@ -1,11 +1,10 @@
 //! The gRPC service for changes: the history of a group, an `apply` of several steps, and the undo
 //! of a whole change.
 //!
-//! A request only dry-runs its [`steps`] and commits their plan. The leader's [`driver`] starts
+//! A request only dry-runs its [`steps`] and commits their plan. The leader's loop starts
 //! them, so a change outlives both its client and the leader. A repeated command joins the running
 //! change with the same intent, a hash of the state that it asks for.
 
-pub mod driver;
 pub mod steps;
 
 use std::sync::Arc;
@@ -25,7 +24,6 @@ use kctl_state::state::rejections::unknown_group;
 use kctl_storage::artifacts::Artifacts;
 use kctl_views::ViewSources;
 use kctl_views::accepted::started_response;
-use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use super::LocalMember;
@@ -33,7 +31,6 @@ use super::configs::parse_allowed_group;
 use super::configs::store::RevisionStore;
 use super::plugin::follow_up::write_note;
 use crate::access::{can_read_secrets, ensure_role};
-use driver::StepObstacles;
 use steps::StepRunner;
 
 /// How often an undo is planned if the change that it takes back keeps moving on.
@@ -44,8 +41,6 @@ pub struct ChangeApi {
     pub revisions: RevisionStore,
     pub artifacts: Artifacts,
     pub steps: Arc<StepRunner>,
-    /// Why the next step of a change could not start. Written by the [`driver`].
-    pub obstacles: Arc<Mutex<StepObstacles>>,
 }
 
 impl ChangeService for ChangeApi {
@@ -180,14 +175,10 @@ impl ChangeApi {
         // The undo removes a plugin, and the user has not agreed to delete the configurations that
         // other tools have made for it.
         if plan.spares_foreign_configs && !dry_run {
-            let newest = self.revisions.copy_newest(&group);
-            let set = self
-                .revisions
-                .load_current_set(&group, newest.as_ref())
+            let answers = Vec::from_iter(steps.iter().flat_map(|step| &step.operations));
+            self.steps
+                .ensure_spares_foreign_configs(&group, &plan.change.steps, &answers)
                 .await?;
-            self.member.view(|sources| {
-                change::ensure_spares_foreign_configs(sources, &plan, &steps, &set)
-            })?;
         }
         let mut details = self.member.view(|sources| v1::ChangeDetails {
             change: Some(sources.planned_change(&group, &plan.change)),
@@ -234,11 +225,7 @@ impl ChangeApi {
     }
 
     fn view_change(&self, group: &GroupName, number: u32) -> Result<v1::ChangeView, Fault> {
-        let obstacle = self.obstacles.lock().get(&(group.clone(), number)).cloned();
-        Ok(v1::ChangeView {
-            obstacle: obstacle.map(|fault| kctl_views::error(&fault.into())),
-            ..self.member.view(|sources| sources.change(group, number))?
-        })
+        self.member.view(|sources| sources.change(group, number))
     }
 
     async fn describe_change(

@@ -22,7 +22,6 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::proto::v1;
 use kctl_protocol::runtime::Poller;
-use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -181,7 +180,7 @@ impl Comparisons {
         let is_silent = || {
             self.member
                 .inventory
-                .with_fleet(|fleet| fleet.liveness(&node, Timestamp::now()) != Liveness::Live)
+                .with_fleet(|fleet| fleet.liveness(&node, self.member.now()) != Liveness::Live)
         };
         let give_up = Poller::every(LIVENESS_INTERVAL)
             .for_at_most(question.time_limit + TRANSFER_TIME)

@@ -16,7 +16,6 @@ mod rehearse;
 mod revert;
 mod step;
 pub mod store;
-pub mod undo_harm;
 
 use std::sync::Arc;
 

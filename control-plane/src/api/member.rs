@@ -44,6 +44,11 @@ impl LocalMember {
         self.consensus.with_state(read)
     }
 
+    /// The time of the cluster's clock, which all waits use.
+    pub fn now(&self) -> Timestamp {
+        self.consensus.now()
+    }
+
     /// Reads the state together with the agents' reports.
     pub fn view<R>(&self, read: impl FnOnce(ViewSources<'_>) -> R) -> R {
         self.publisher.view(read)
@@ -131,7 +136,7 @@ impl LocalMember {
         let at = LogStamp {
             index: state.generation + 1,
             offset: 0,
-            proposed_at: Timestamp::now(),
+            proposed_at: self.now(),
         };
         for command in commands {
             apply(&mut state, at, command)?;

@@ -18,7 +18,9 @@ use kctl_protocol::proto::v1::group_service_server::GroupServiceServer;
 use kctl_protocol::proto::v1::node_service_server::NodeServiceServer;
 use kctl_protocol::proto::v1::operation_service_server::OperationServiceServer;
 use kctl_protocol::proto::v1::plugin_service_server::PluginServiceServer;
+use kctl_rollout::waiting::WaitingReport;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
@@ -29,24 +31,24 @@ use crate::api::agent::AgentApi;
 use crate::api::artifact::ArtifactApi;
 use crate::api::auth::AuthApi;
 use crate::api::changes::ChangeApi;
-use crate::api::changes::driver::StepDriver;
 use crate::api::changes::steps::StepRunner;
 use crate::api::cluster::ClusterApi;
 use crate::api::comparisons::{Comparisons, OpenQuestions};
 use crate::api::configs::ConfigApi;
 use crate::api::configs::store::RevisionStore;
-use crate::api::configs::undo_harm::undo_harmful_revisions;
 use crate::api::group::GroupApi;
 use crate::api::node::NodeApi;
 use crate::api::operation::OperationApi;
 use crate::api::plugin::PluginApi;
 use crate::api::reads::LocalReads;
+use crate::orchestrator;
 
-/// Also spawns the tasks that call a service, and returns what the HTTP server reads directly.
+/// Also spawns the leader's loop, which calls services, and returns what the HTTP server reads directly.
 pub(super) fn start(
     parts: &Parts,
     auth: &AuthLayer,
     health: HealthServer<impl Health>,
+    wait_reasons: watch::Sender<Arc<WaitingReport>>,
     tasks: &mut Tasks,
 ) -> Result<(Routes, LocalReads), Fault> {
     let member = || parts.member.clone();
@@ -111,7 +113,6 @@ pub(super) fn start(
         comparisons,
         rehearsals: Mutex::default(),
     });
-    tasks.spawn_cancellable(undo_harmful_revisions(configs.clone()).map(Ok));
 
     let steps = Arc::new(StepRunner {
         member: member(),
@@ -124,14 +125,8 @@ pub(super) fn start(
         revisions,
         artifacts: parts.artifacts.clone(),
         steps: steps.clone(),
-        obstacles: Arc::default(),
     };
-    let driver = StepDriver {
-        member: member(),
-        steps,
-        obstacles: changes.obstacles.clone(),
-    };
-    tasks.spawn_cancellable(driver.run().map(Ok));
+    tasks.spawn_cancellable(orchestrator::run(steps, wait_reasons).map(Ok));
 
     // Anonymous callers can reach these services, so they accept only small messages.
     let cluster =

@@ -16,12 +16,14 @@ mod tasks;
 
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::rehearsal::RehearsalTask;
+use kctl_protocol::routes::revision_key;
 use kctl_protocol::spec::{
     Grant, HoldSpec, NodeSpec, PluginSpec, Purpose, ReleaseRef, SignaturePolicy,
 };
 
 use self::plugin::{installed_release, plugin_spec};
 use self::tasks::{choose_entity_task, config_task, list_more_tasks};
+use crate::state::changes::progress;
 use crate::state::model::{ClusterState, Group, Node, Plugin, Release};
 use crate::state::operation::{Accepted, Operation, StepKind};
 use crate::state::{find_conflict, leftovers};
@@ -72,6 +74,9 @@ fn add_group_state(
     if spec.configs.is_some() {
         // Name the plugins whose operations lack only a last comparison of their configurations.
         spec.finishing.clone_from(&group.configs.finishing);
+        let unsettled = progress::list_unsettled(group).map(|revision| revision.number);
+        let with_keys = unsettled.map(|number| (number, revision_key(&record.group, number)));
+        spec.may_take_back = with_keys.collect();
     }
     spec.secrets = group.configs.list_secret_fields();
 

@@ -18,6 +18,7 @@ pub mod audit;
 pub mod batch;
 pub mod changes;
 pub mod churn;
+pub mod clock;
 pub mod configs;
 pub mod ephemeral;
 pub mod format_migration;
@@ -85,7 +86,7 @@ pub fn apply_by(
     command: Command,
 ) -> Result<Vec<Event>, Rejection> {
     format_migration::ensure_not_pending(state, &command)?;
-    // The clock never goes back, even if a new leader's does.
+    // A former leader's entry may arrive late.
     let at = LogStamp {
         proposed_at: at.proposed_at.max(state.clock),
         ..at
@@ -133,11 +134,13 @@ fn conclude(
     churn::refill_empty_steps(state, at);
     // The command may have changed the order in which a node works on plugin configurations.
     entity_queue::mark_reordering(state, at, events);
+    configs::note_offers(state, at);
 
     // Only an accepted command moves the clock and leaves audit records.
     state.clock = at.proposed_at;
     // The very first command also writes the audit record of the cluster's founding.
     members::record_founding(state, at);
+    let at = state.wall_stamp(at);
     for draft in drafts {
         state.audit.append(at, who, draft);
     }
@@ -184,7 +187,8 @@ fn run_handler(
             change,
             step,
             failure,
-        } => changes::advance(state, &group, change, step, failure),
+            way_back,
+        } => changes::advance(state, at, &group, change, step, failure, way_back),
         Command::Dispatch {
             operation,
             step,
@@ -315,7 +319,7 @@ fn run_handler(
             group,
             revision,
             outcome,
-        } => configs::conclude_watch(state, &group, revision, outcome),
+        } => configs::conclude_watch(state, at, &group, revision, outcome),
         Command::AcceptDenials {
             group,
             revisions,
@@ -332,7 +336,10 @@ fn run_handler(
             change,
             reason,
         } => maintenance::change_group(state, at, &group, change, reason),
-        Command::ChangeAccess { change, reason: _ } => access::change(state, at, *change),
+        Command::ChangeAccess { change, reason: _ } => {
+            access::change(state, state.wall_stamp(at), *change)
+        }
+        Command::RecordClockLead { lead_ms } => Ok(clock::record_lead(state, at, lead_ms)),
         Command::Migrate { migration } => format_migration::migrate(state, at, &migration),
         Command::ChangeSealingKey {
             sealing,

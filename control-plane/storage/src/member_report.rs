@@ -22,6 +22,8 @@ pub struct MemberReport {
     pub certificate: Option<CertificateReport>,
     /// Public ids of the keys in its `sealing_key_file`, which encrypt the cluster's secrets.
     pub sealing_keys: Vec<String>,
+    /// How far the cluster's clock is ahead of its wall clock.
+    pub clock_lead_seconds: i64,
 }
 
 /// The reports of the members that answered, by member id.

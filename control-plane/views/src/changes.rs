@@ -3,6 +3,8 @@
 //! A change has steps. A step runs operations on plugins, or writes a revision of configurations.
 //! An effect is what one such operation or revision did to one plugin.
 
+mod remains;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -80,11 +82,15 @@ impl ViewSources<'_> {
                         || progress::is_running(self.state, group, change)
                         || is_incomplete(self.state, group, change, &undo_planner.effects)
                 });
-                views.extend(latest.into_iter().map(|view| hide_refusal(group, view)));
+                for view in latest {
+                    // A view has the time of the wall clock, which may have stepped back since.
+                    let at = group.change(view.id).map(|change| change.at);
+                    views.push((at, hide_refusal(group, view)));
+                }
             }
         }
-        views.sort_by_key(|view| Reverse(view.created_at.map(|at| (at.seconds, at.nanos))));
-        views
+        views.sort_by_key(|(at, _)| Reverse(*at));
+        views.into_iter().map(|(_, view)| view).collect()
     }
 
     fn build_change_view(
@@ -104,13 +110,23 @@ impl ViewSources<'_> {
             .enumerate()
             .map(|(index, step)| (step, progress::step_state(self.state, group, change, index)))
             .collect();
+        let (steps, way_back) = steps.split_at(change.own_steps().len());
+        let list_views = |steps: &[(&ChangeStep, ChangeStepState)]| {
+            let steps = steps.iter();
+            Vec::from_iter(steps.map(|(step, state)| self.change_step_view(group, step, *state)))
+        };
         let step_failure = steps
             .iter()
             .find(|(_, state)| matches!(state, ChangeStepState::Failed | ChangeStepState::Partial))
             .map(|(step, _)| progress::explain_failure(self.state, group, step));
         let failure = change.failure.clone().or(step_failure);
         let is_running = progress::is_running(self.state, group, change);
-        let mut outcome = decide_outcome(is_running, failure.as_ref(), &effects);
+        let remains = if is_running {
+            Vec::new()
+        } else {
+            remains::list(self.state, group, change, &effects)
+        };
+        let mut outcome = decide_outcome(is_running, failure.as_ref(), &effects, &remains);
         let mut operations = change
             .steps
             .iter()
@@ -129,7 +145,7 @@ impl ViewSources<'_> {
             kind: change.kind.into(),
             author: change.author.clone(),
             reason: change.reason.clone(),
-            created_at: Some(change.at.to_proto()),
+            created_at: Some(self.show_time(change.at)),
             outcome: outcome.into(),
             hint: text_or_empty(failure.as_ref().map(|failure| &failure.hint)),
             error: failure.map(|failure| crate::error(&failure.into())),
@@ -137,16 +153,19 @@ impl ViewSources<'_> {
                 .iter()
                 .flat_map(|(step, state)| self.list_missing(group, step, *state))
                 .collect(),
-            steps: steps
-                .iter()
-                .map(|(step, state)| self.change_step_view(group, step, *state))
-                .collect(),
+            steps: list_views(steps),
+            way_back: list_views(way_back),
+            undo_error: progress::find_undo_failure(self.state, group, change)
+                .map(|fault| crate::error(&fault.into())),
+            remains,
             undoes: change.undoes.unwrap_or_default(),
             returns_to: change.returns_to.unwrap_or_default(),
             undone_by: undone_by.into_iter().collect(),
             rescue: change.is_rescue,
-            // Only the leader's API knows why the next step cannot start, and fills that in.
-            obstacle: None,
+            obstacle: self
+                .fleet
+                .find_obstacle(name, change)
+                .map(|(fault, _)| crate::error(&fault.clone().into())),
             // The empty list of plugins asks about the whole change.
             undoable: undo_planner.is_certain(change, &[]),
             incomplete: is_incomplete(self.state, group, change, &undo_planner.effects),
@@ -164,14 +183,6 @@ impl ViewSources<'_> {
         let find_revision = |number| group.configs.revision(number);
         if let Some(revision) = step.revision.and_then(find_revision) {
             what.extend(revision.describe());
-        }
-        // `rollback` is the revision with which kctl has undone this step for its harm.
-        let rollback = step.rollback.and_then(find_revision);
-        let rollback_edits = rollback.and_then(|rollback| rollback.edits.as_ref());
-        for kept in rollback_edits.iter().flat_map(|edits| &edits.kept) {
-            what.push(format!(
-                "not undone, because it was changed without kctl: {kept}"
-            ));
         }
         // With nothing else to show, show the step's task, unless the step succeeded because it had
         // nothing to do. Aborts and repairs do their work without operations or a revision.
@@ -247,6 +258,7 @@ fn decide_outcome(
     is_running: bool,
     failure: Option<&Fault>,
     effects: &[&PartEffect<'_>],
+    remains: &[String],
 ) -> ChangeOutcome {
     let is_in_effect = effects.iter().any(|effect| effect.undone_by.is_none());
     if is_running {
@@ -257,7 +269,7 @@ fn decide_outcome(
     }
     match failure {
         None => ChangeOutcome::Succeeded,
-        Some(_) if is_in_effect => ChangeOutcome::Partial,
+        Some(_) if is_in_effect || !remains.is_empty() => ChangeOutcome::Partial,
         Some(_) => ChangeOutcome::Failed,
     }
 }

@@ -10,8 +10,10 @@ use kctl_protocol::configs::ConfigState;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
+use kctl_protocol::spec::Failure;
 use kctl_rollout::configs::{applier_report, explain_wait};
 use kctl_state::state::CONTROL_PLANE;
+use kctl_state::state::changes::progress;
 use kctl_state::state::configs::ConfigRevision;
 use kctl_state::state::model::Group;
 use kctl_state::state::rejections::unknown_group;
@@ -86,12 +88,19 @@ pub fn problem_view(problem: &EntryProblem) -> v1::ConfigProblem {
     }
 }
 
-fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevisionView {
-    // Once a revision is applied, `applied` holds the configurations that Kong rejected.
-    let refused = revision
-        .applied
+fn revision_view(
+    sources: ViewSources<'_>,
+    (name, group): (&GroupName, &Group),
+    revision: &ConfigRevision,
+) -> v1::ConfigRevisionView {
+    let ViewSources {
+        state, fleet, now, ..
+    } = sources;
+    // Kong may have got the revision with a later one, whose `applied` has what Kong rejected.
+    let written = progress::find_written(&group.configs, revision.number);
+    let refused = written
         .iter()
-        .flatten()
+        .flat_map(|written| written.applied.iter().flatten())
         .map(|(id, failure)| v1::ConfigProblem {
             code: failure.code.to_string(),
             message: format!("{id}: {}", failure.message),
@@ -112,23 +121,28 @@ fn revision_view(group: &Group, revision: &ConfigRevision) -> v1::ConfigRevision
         Some(change) => &change.author,
         None => "",
     };
+    let is_going_back = change.is_some_and(|change| progress::is_going_back(state, group, change));
+    let undo_failure = change
+        .and_then(|change| progress::find_undo_failure(state, group, change))
+        .map(Failure::from);
     v1::ConfigRevisionView {
         number: revision.number,
         count: revision.count,
         summary: revision.summary.clone(),
         reason: revision.reason.clone(),
-        created_at: Some(revision.at.to_proto()),
-        applied: revision.applied.is_some(),
+        created_at: Some(sources.show_time(revision.at)),
+        applied: written.is_some(),
         refused: refused.collect(),
-        // `history_view` sets these three.
-        waiting: None,
-        watching: false,
+        waiting: explain_wait(state, fleet, now, name, revision)
+            .map(|waiting| sources.waiting_on(&waiting)),
+        watching: revision.is_watched() || is_going_back,
+        // `history_view` sets them.
         denials: None,
         checked: outcome.checked,
         traffic_notes: outcome.traffic_notes.as_deref().map(Into::into),
         worse: outcome.is_worse,
         harm: outcome.harm.as_ref().map(error),
-        undo_error: outcome.undo_failure.as_ref().map(error),
+        undo_error: outcome.undo_failure.or(undo_failure).as_ref().map(error),
         undo_to: revision.undo_to,
         change: change.map_or(0, |change| change.number),
         author: author.to_owned(),
@@ -195,9 +209,7 @@ pub fn history_view(
     sources: ViewSources<'_>,
     group: &GroupName,
 ) -> Result<v1::ConfigHistoryResponse, Fault> {
-    let ViewSources {
-        state, fleet, now, ..
-    } = sources;
+    let ViewSources { state, fleet, .. } = sources;
     let record = state
         .groups
         .get(group)
@@ -207,7 +219,7 @@ pub fn history_view(
     let mut revisions: Vec<_> = configs
         .revisions
         .iter()
-        .map(|revision| revision_view(record, revision))
+        .map(|revision| revision_view(sources, (group, record), revision))
         .collect();
     // The revisions that deny requests which used to succeed.
     let denials = sources.denials(group);
@@ -216,15 +228,6 @@ pub fn history_view(
             .iter()
             .find(|open| open.revision == view.number)
             .cloned();
-        view.watching = configs
-            .open_watches()
-            .any(|open| open.number == view.number);
-    }
-    if let Some(newest) = revisions.last_mut() {
-        let reason = explain_wait(state, fleet, now, group, configs);
-        newest.waiting = reason.as_ref().map(crate::waiting_on);
-        // The newest one is watched only once Kong has it, and also while its rollback is due.
-        newest.watching = configs.newest().is_some_and(ConfigRevision::is_watched);
     }
 
     let mut history = v1::ConfigHistoryResponse {

@@ -5,6 +5,7 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::proto::v1;
 use kctl_state::state::operation::{Operation, Policy, StepKind};
 
+use crate::ViewSources;
 use crate::text_or_empty;
 
 pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
@@ -32,7 +33,10 @@ pub(super) fn policy_view(policy: &Policy) -> v1::RolloutView {
 }
 
 /// The nodes that the operation was told not to wait for.
-pub(super) fn excuse_views(operation: &Operation) -> Vec<v1::ExcuseView> {
+pub(super) fn excuse_views(
+    sources: &ViewSources<'_>,
+    operation: &Operation,
+) -> Vec<v1::ExcuseView> {
     operation
         .interventions
         .excused
@@ -40,19 +44,19 @@ pub(super) fn excuse_views(operation: &Operation) -> Vec<v1::ExcuseView> {
         .map(|(node, excuse)| v1::ExcuseView {
             node: node.to_string(),
             reason: excuse.reason.clone(),
-            created_at: Some(excuse.at.to_proto()),
+            created_at: Some(sources.show_time(excuse.at)),
         })
         .collect()
 }
 
 /// The log of interventions, such as a pause or an abort.
-pub(super) fn note_views(operation: &Operation) -> Vec<v1::NoteView> {
+pub(super) fn note_views(sources: &ViewSources<'_>, operation: &Operation) -> Vec<v1::NoteView> {
     let notes = operation
         .interventions
         .notes
         .iter()
         .map(|note| v1::NoteView {
-            created_at: Some(note.at.to_proto()),
+            created_at: Some(sources.show_time(note.at)),
             verb: note.verb.clone(),
             node: text_or_empty(note.node.as_ref()),
             reason: note.reason.clone(),

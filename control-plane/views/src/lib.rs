@@ -11,6 +11,7 @@ pub mod accepted;
 mod audit;
 mod blind_spots;
 mod changes;
+pub mod clocks;
 pub mod configs;
 mod data_planes;
 mod denials;
@@ -67,6 +68,20 @@ impl<'a> ViewSources<'a> {
         changes: &'a [ChangeRecord],
     ) -> UndoPlanner<'a> {
         UndoPlanner::new(self.state, self.fleet, self.now, (name, group), changes)
+    }
+
+    /// A time of the cluster's clock, as people's clocks showed it.
+    pub fn show_time(&self, at: Timestamp) -> prost_types::Timestamp {
+        self.state.wall_time(at).to_proto()
+    }
+
+    pub fn waiting_on(&self, waiting: &WaitingOn) -> v1::WaitingOn {
+        v1::WaitingOn {
+            node: text_or_empty(waiting.node.as_ref()),
+            reason: waiting.reason.to_string(),
+            since: Some(self.show_time(waiting.since)),
+            message: waiting.message.clone(),
+        }
     }
 
     /// What the nodes of the group have last reported.
@@ -127,15 +142,6 @@ pub fn error(failure: &Failure) -> v1::ErrorView {
     v1::ErrorView {
         code: failure.code.to_string(),
         message: failure.message.clone(),
-    }
-}
-
-pub fn waiting_on(waiting: &WaitingOn) -> v1::WaitingOn {
-    v1::WaitingOn {
-        node: text_or_empty(waiting.node.as_ref()),
-        reason: waiting.reason.to_string(),
-        since: Some(waiting.since.to_proto()),
-        message: waiting.message.clone(),
     }
 }
 

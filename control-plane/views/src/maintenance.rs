@@ -12,7 +12,7 @@ use kctl_protocol::plural;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::{Failure, NodeStatus};
 use kctl_protocol::time::Timestamp;
-use kctl_rollout::configs::{explain_wait, is_comparing};
+use kctl_rollout::configs::{explain_group_wait, is_comparing};
 use kctl_rollout::fleet::{Fleet, Liveness, RejectReason, RejectedAgent};
 use kctl_rollout::limits;
 use kctl_state::state::model::{ClusterState, Decommissioning, Group, Hold, Node};
@@ -21,10 +21,10 @@ use kctl_state::state::{leftovers, window};
 use crate::ViewSources;
 use crate::failed_starts::failed_starts;
 
-fn hold_view(hold: &Hold) -> v1::HoldView {
+fn hold_view(sources: &ViewSources<'_>, hold: &Hold) -> v1::HoldView {
     v1::HoldView {
         reason: hold.reason.clone(),
-        since: Some(hold.since.to_proto()),
+        since: Some(sources.show_time(hold.since)),
         drain: hold.drain,
     }
 }
@@ -62,19 +62,19 @@ pub(super) fn rejected_condition(id: &NodeId, agent: &RejectedAgent) -> v1::Cond
 pub(super) fn add_hold_and_leaving(
     id: &NodeId,
     node: &Node,
-    fleet: &Fleet,
+    sources: &ViewSources<'_>,
     liveness: Liveness,
     view: &mut v1::NodeView,
 ) {
-    view.hold = node.hold.as_ref().map(hold_view);
+    view.hold = node.hold.as_ref().map(|hold| hold_view(sources, hold));
 
     if let Some(leaving) = &node.leaving {
         view.conditions
-            .push(Failure::new(Code::LEAVING, describe_leaving(id, leaving, fleet)).into());
+            .push(Failure::new(Code::LEAVING, describe_leaving(id, leaving, sources.fleet)).into());
         // The API uses the type `HoldView` for a decommissioning too.
         view.leaving = Some(v1::HoldView {
             reason: leaving.reason.clone(),
-            since: Some(leaving.since.to_proto()),
+            since: Some(sources.show_time(leaving.since)),
             drain: false,
         });
     } else if node.hold.is_some() {
@@ -208,17 +208,18 @@ impl ViewSources<'_> {
     pub fn group(&self, name: &GroupName) -> Option<v1::GroupView> {
         let group = self.state.groups.get(name)?;
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+        let wall_time = self.state.wall_time(self.now);
         let configs = &group.configs;
         let is_comparing = is_comparing(self.state, self.fleet, self.now, name, configs);
-        let waiting = explain_wait(self.state, self.fleet, self.now, name, configs);
+        let waiting = explain_group_wait(self.state, self.fleet, self.now, name, configs);
         Some(v1::GroupView {
             name: name.to_string(),
             nodes: count(self.state.nodes_of(name).count()),
             plugins: count(group.plugins.len()),
-            hold: group.hold.as_ref().map(hold_view),
+            hold: group.hold.as_ref().map(|hold| hold_view(self, hold)),
             windows: group.windows.iter().map(ToString::to_string).collect(),
-            open: group.hold.is_none() && window::is_open(&group.windows, self.now),
-            opens_at: window::opens_at(&group.windows, self.now).map(Timestamp::to_proto),
+            open: group.hold.is_none() && window::is_open(&group.windows, wall_time),
+            opens_at: window::opens_at(&group.windows, wall_time).map(Timestamp::to_proto),
             // In the API, 0 means that no number is set.
             expected_nodes: group.expected_nodes.unwrap_or_default(),
             shares_database: group.shares_database,
@@ -236,7 +237,7 @@ impl ViewSources<'_> {
             failed_starts: failed_starts(self, name),
             pending_teardowns: crate::migrations::list_pending_teardowns(group),
             configs_comparing: is_comparing,
-            configs_waiting: waiting.as_ref().map(crate::waiting_on),
+            configs_waiting: waiting.map(|waiting| self.waiting_on(&waiting)),
             secret_fields: configs
                 .secrets
                 .iter()

@@ -65,12 +65,12 @@ impl ViewSources<'_> {
         // Show the last sign of life only for a silent node. That of a live one changes all the
         // time.
         if !matches!(liveness, Liveness::Live | Liveness::Unknown) {
-            view.last_seen = Some(self.fleet.last_seen(id).to_proto());
+            view.last_seen = Some(self.show_time(self.fleet.last_seen(id)));
         }
         if let Some(node) = self.state.nodes.get(id) {
             view.ephemeral = node.ephemeral.is_some();
             view.format = node.facts.other_format.unwrap_or(Format::CURRENT).0;
-            maintenance::add_hold_and_leaving(id, node, self.fleet, liveness, &mut view);
+            maintenance::add_hold_and_leaving(id, node, self, liveness, &mut view);
             view.conditions
                 .extend(maintenance::leftover_conditions(self.state, id, self.fleet));
         }
@@ -100,7 +100,7 @@ impl ViewSources<'_> {
         if let Some(certificate) = &report.certificate {
             view.certificate_expires_at = Some(certificate.validity.until.to_proto());
             view.conditions
-                .extend(certificate.condition("its certificate", self.now));
+                .extend(certificate.condition("its certificate", self.state.wall_time(self.now)));
         }
 
         view.kong_version = report.kong_version().into();

@@ -10,16 +10,16 @@ use kctl_protocol::name::NodeId;
 use kctl_protocol::operation::NodeResult;
 use kctl_protocol::proto::v1;
 use kctl_protocol::spec::{PluginStatus, StepWord};
-use kctl_protocol::time::Timestamp;
 use kctl_rollout::fleet::Liveness;
 use kctl_rollout::traffic::summary;
+use kctl_state::state::changes::ChangeStep;
 use kctl_state::state::intervene::can_excuse;
 use kctl_state::state::operation::{
     NodeStep, NodeVerdict, Operation, OperationStep, StepKind, StepPhase,
 };
 
 use crate::rehearsal;
-use crate::{ViewSources, error, interventions, waiting_on};
+use crate::{ViewSources, error, interventions};
 
 impl ViewSources<'_> {
     /// All operations, running or ended, newest first.
@@ -55,7 +55,7 @@ impl ViewSources<'_> {
         let Some(waits) = self.report.get(&operation.id) else {
             return Vec::new();
         };
-        let mut views: Vec<_> = waits.iter().map(waiting_on).collect();
+        let mut views: Vec<_> = waits.iter().map(|wait| self.waiting_on(wait)).collect();
         for (wait, view) in waits.iter().zip(&mut views) {
             if wait.reason == Code::AGENT_UNREACHABLE
                 && let Some(node) = &wait.node
@@ -75,6 +75,15 @@ impl ViewSources<'_> {
         views
     }
 
+    /// Whether the operation's rollback alone does not restore everything.
+    fn leaves_effects(&self, operation: &Operation) -> bool {
+        let group = self.state.groups.get(&operation.group);
+        let change = group.and_then(|group| group.change_of_operation(&operation.id));
+        let steps = change.into_iter().flat_map(|change| &change.steps);
+        let mut earlier = steps.take_while(|step| !step.operations.contains(&operation.id));
+        earlier.any(ChangeStep::has_parts) || !operation.unrestored_nodes().is_empty()
+    }
+
     fn build_operation_view(
         &self,
         operation: &Operation,
@@ -92,8 +101,8 @@ impl ViewSources<'_> {
             plugins: vec![operation.plugin.to_string()],
             group: operation.group.to_string(),
             phase: operation.phase.into(),
-            created_at: Some(operation.created_at.to_proto()),
-            finished_at: operation.finished_at.map(Timestamp::to_proto),
+            created_at: Some(self.show_time(operation.created_at)),
+            finished_at: operation.finished_at.map(|at| self.show_time(at)),
             error: operation.error.as_ref().map(error),
             waiting_on: self.list_waits(operation),
             steps: operation.steps.iter().map(step_view).collect(),
@@ -105,8 +114,9 @@ impl ViewSources<'_> {
             place: operation.method.directory().into(),
             set_nginx: operation.set_nginx,
             partial: operation.is_partial(),
-            excused: interventions::excuse_views(operation),
-            notes: interventions::note_views(operation),
+            leaves_effects: self.leaves_effects(operation),
+            excused: interventions::excuse_views(self, operation),
+            notes: interventions::note_views(self, operation),
             policy: Some(interventions::policy_view(&operation.policy)),
             refused: interventions::refused_entity_views(operation),
             // Revisions count from 1, so 0 says that this is no undo.
@@ -147,8 +157,8 @@ impl ViewSources<'_> {
             name: step.kind.into(),
             wave: step.wave,
             phase: step.phase.into(),
-            started_at: step.started_at.map(Timestamp::to_proto),
-            finished_at: step.finished_at.map(Timestamp::to_proto),
+            started_at: step.started_at.map(|at| self.show_time(at)),
+            finished_at: step.finished_at.map(|at| self.show_time(at)),
             nodes: nodes
                 .map(|(id, entry)| self.node_step(operation, step, id, entry))
                 .collect(),
@@ -169,8 +179,8 @@ impl ViewSources<'_> {
     ) -> v1::NodeStepView {
         let mut view = v1::NodeStepView {
             node: id.to_string(),
-            started_at: node.started_at.map(Timestamp::to_proto),
-            finished_at: node.finished_at.map(Timestamp::to_proto),
+            started_at: node.started_at.map(|at| self.show_time(at)),
+            finished_at: node.finished_at.map(|at| self.show_time(at)),
             ..Default::default()
         };
 

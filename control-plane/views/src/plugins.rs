@@ -55,7 +55,7 @@ impl ViewSources<'_> {
             throwing: self.count_nodes_throwing(&targets, name),
             upgrade,
             operation: text_or_empty(operation.map(|operation| &operation.id)),
-            installed_at: plugin.release.map(|_| plugin.installed_at.to_proto()),
+            installed_at: plugin.release.map(|_| self.show_time(plugin.installed_at)),
             references,
             method: text_or_empty(shown_install.map(|install| install.method.name())),
             place: text_or_empty(shown_install.map(|install| install.method.directory())),

@@ -2,9 +2,6 @@
 //!
 //! Each change makes a numbered revision of a group's configurations. Once Kong has it, the leader
 //! watches the traffic, and undoes the revision if it harms clients.
-//!
-//! In this file, `own_revision` is the one that this command made. `newest` differs from it if an
-//! undo or another change has followed.
 
 pub mod result;
 
@@ -12,12 +9,13 @@ use std::time::Duration;
 
 use kctl_client::options::{FlowArgs, ProgressStyle};
 use kctl_client::output::{detail, render};
+use kctl_client::progress::outcome::join_tasks;
 use kctl_client::progress::{WaitThrottle, read_clock, show_warnings};
 use kctl_client::query::fetch_config_history;
 use kctl_client::{CliError, CommandContext, CommandOutcome, note, plain_note};
-use kctl_protocol::attention::join_names;
 use kctl_protocol::codes::Code;
-use kctl_protocol::proto::v1::{ConfigRevisionView, ErrorView};
+use kctl_protocol::fault::Fault;
+use kctl_protocol::proto::v1::{ChangeView, ConfigRevisionView, ErrorView};
 use kctl_protocol::report::change::Achievement;
 use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
@@ -89,31 +87,32 @@ pub async fn wait_and_print(
             [] => String::new(),
             _ => render(&done.to_report(detail())),
         })?;
-    result.ensure_succeeded()
+    let outcome = result.ensure_succeeded();
+    if !report.has_other_steps {
+        result.print_way_back(ctx);
+    }
+    outcome
 }
 
 /// Prints each configuration that Kong has rejected, and fails if there is one.
-fn ensure_none_rejected(newest: &ConfigRevisionView) -> CommandOutcome {
-    for problem in &newest.refused {
+fn ensure_none_rejected(revision: &ConfigRevisionView) -> CommandOutcome {
+    for problem in &revision.refused {
         plain_note!("✖ Kong rejected {}\n    {}", problem.message, problem.code);
     }
-    if newest.refused.is_empty() {
+    if revision.refused.is_empty() {
         Ok(())
     } else {
         Err(CliError::OperationFailed)
     }
 }
 
-/// Polls until Kong has the newest revision and its watch is over. Returns all revisions.
-///
-/// It cannot wait for the command's own revision: a newer one includes it, so Kong may never get
-/// it alone.
-async fn wait_for_newest_revision(
+/// Polls until Kong has the revision, and its watch and its way back are over.
+async fn wait_for_revision(
     ctx: &CommandContext,
     group: &str,
-    own_revision: u32,
+    number: u32,
     flow: &FlowArgs,
-) -> CommandOutcome<Vec<ConfigRevisionView>> {
+) -> CommandOutcome<ConfigRevisionView> {
     let start = Instant::now();
     let deadline = flow.timeout.map(|timeout| start + timeout);
     let history = SuggestedCommand::new("history").group(group);
@@ -124,21 +123,23 @@ async fn wait_for_newest_revision(
             .await
             .map_err(|fault| CliError::from(fault).while_following(&history))?
             .revisions;
-        let newest = revisions.last().cloned().unwrap_or_default();
-        // The leader watches a revision for new 4xx answers even after a newer one has come.
-        let is_own_watched = revisions
-            .iter()
-            .any(|view| view.number == own_revision && view.watching);
-        if newest.applied && !newest.watching && !is_own_watched {
-            return Ok(revisions);
+        let Some(revision) = revisions.into_iter().find(|view| view.number == number) else {
+            let message = "so many changes have followed that kctl no longer keeps this one";
+            return Err(Fault::new(Code::REVISION_NOT_FOUND, message)
+                .hint(history)
+                .into());
+        };
+        let is_over = revision.applied || revision.harm.is_some();
+        if is_over && !revision.watching {
+            return Ok(revision);
         }
 
-        if let Some(wait) = &newest.waiting
+        if let Some(wait) = &revision.waiting
             && !wait.message.is_empty()
         {
             waits.show(wait);
             if flow.progress == ProgressStyle::Json && wait.message != last_message {
-                eprintln!("{}", serde_json::to_string(&newest).unwrap_or_default());
+                eprintln!("{}", serde_json::to_string(&revision).unwrap_or_default());
                 last_message.clone_from(&wait.message);
             }
         }
@@ -152,48 +153,32 @@ async fn wait_for_newest_revision(
     }
 }
 
-/// Says whether a harmful revision was undone. `newest` is the revision that Kong has now.
-fn describe_harm(
-    own_revision: &ConfigRevisionView,
-    harm: &ErrorView,
-    newest: &ConfigRevisionView,
-    group: &str,
-) -> Report {
-    let subject = format!("change {}", own_revision.change);
-    let undo = SuggestedCommand::new("undo").arg(own_revision.change);
-    // An undo is a new revision that restores the one before ours. Its `kept` lists the values that
-    // it left, because others had changed them.
-    let was_undone = newest.undo_to == Some(own_revision.number - 1) && newest.refused.is_empty();
+/// Says what became of the `change` of a harmful revision.
+fn describe_harm(harm: &ErrorView, change: &ChangeView) -> Report {
+    let subject = format!("change {}", change.id);
     let keep = format!(
         "to keep such a change, add {}",
         name_option_to_keep(&harm.code)
     );
-    let (mark, outcome, next) = match &own_revision.undo_error {
+    let details = SuggestedCommand::new("history").arg(change.id);
+    let (mark, outcome, next) = match &change.undo_error {
         Some(why) => (
             Mark::Failure,
             format!("kctl could not roll {subject} back: {}", why.message),
-            format!("try: {}", undo.group(group)),
+            format!("details: {}", details.group(&change.group)),
         ),
-        None if was_undone && newest.kept.is_empty() => (
+        None if change.remains.is_empty() => (
             Mark::Undone,
             format!("Rolled back: the edits of {subject} are taken back."),
             keep,
         ),
-        None if was_undone => (
+        None => (
             Mark::Warning,
             format!(
-                "Rolled {subject} back, except what was changed without kctl since: {}.",
-                join_names(&newest.kept)
+                "Rolled {subject} back, except: {}.",
+                join_tasks(&change.remains)
             ),
             keep,
-        ),
-        None => (
-            Mark::Failure,
-            format!("Another change has followed {subject}."),
-            format!(
-                "check it: {}",
-                SuggestedCommand::new("history").group(group)
-            ),
         ),
     };
     Report {

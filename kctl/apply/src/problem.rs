@@ -12,10 +12,8 @@ pub(crate) const NEW_PLAN: &str = "make a new plan: kctl diff -f FILE --plan-out
 pub(crate) const PASS_REHEARSAL: &str =
     "correct the change; to make it anyway, add --accept rehearsal";
 
-// The lines that follow a list of problems. They say what the command has changed up to then.
+/// The line that follows a list of problems.
 pub const UNCHANGED: &str = "nothing was changed\n";
-pub const ONLY_INSTALLED: &str =
-    "the plugins are installed, but not configured; correct the file, then: kctl apply -f FILE\n";
 
 #[derive(Debug, Serialize)]
 pub struct ProblemOutput {

@@ -224,7 +224,7 @@ impl AdminApi {
     /// # Errors
     /// As [`Self::root`].
     pub async fn count_new_entities(&self, since: Timestamp) -> Result<u64, Failure> {
-        let since_seconds = since.0 / 1000;
+        let since_seconds = since.shift_ms(-Timestamp::steady_lead_ms()).0 / 1000;
         let mut count = 0;
         for workspace in self.open_workspaces().await? {
             for kind in ["plugins", "routes"] {

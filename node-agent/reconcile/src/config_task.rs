@@ -4,6 +4,8 @@
 //! `task.write`, the node writes what that revision has changed. It overwrites other differences
 //! (drift) only with `task.heal`.
 
+pub mod unattended;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kctl_kong_config::exchange::ConfigSet;

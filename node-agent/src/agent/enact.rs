@@ -48,7 +48,7 @@ impl Agent {
             for plugin in plugins.keys() {
                 record_ownership(record, plugin, spec, observed);
             }
-            record.last_reload = Some(Timestamp::now());
+            record.last_reload = Some(Timestamp::steady());
         });
         if let Err(failure) = recorded {
             self.restore_shared_trees(&observed.proven).await;

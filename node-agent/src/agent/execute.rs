@@ -178,7 +178,7 @@ impl Agent {
         self.ledger.update("ledger.waits", |record| {
             record
                 .attempts
-                .retry_later(plugin, grant, why, Timestamp::now())
+                .retry_later(plugin, grant, why, Timestamp::steady())
         });
     }
 

@@ -6,7 +6,8 @@
 //!
 //! [`kctl_kong_config::writes`] decides what a round writes, and what it only reports as drift. The
 //! node writes only while the leader renews its lease, and has confirmed that the node still has
-//! the task. Without a database, every agent writes its own declarative file.
+//! the task. Without a database, every agent writes its own declarative file. Without a
+//! leader, it only takes back a revision that fails every request.
 
 pub mod exchange;
 mod question;
@@ -24,7 +25,8 @@ use kctl_reconcile::gateway::Configurations;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::entities::lease::Lease;
+use crate::entities::lease::{Lease, has_leader, wait_for_loss};
+use crate::traffic::Monitor;
 use exchange::LeaderExchange;
 pub use question::Questions;
 pub use rehearsal::ConfigRehearser;
@@ -47,25 +49,35 @@ pub async fn run(
     gateway: Arc<dyn Configurations>,
     exchange: Arc<dyn LeaderExchange>,
     mut accepted: watch::Receiver<Option<NodeSpec>>,
-    lease: Lease,
+    (lease, monitor): (Lease, Arc<Monitor>),
     report: watch::Sender<Option<ConfigReport>>,
     is_passive: bool,
     shutdown: CancellationToken,
 ) {
-    let mut worker = ConfigWorker::new(gateway, exchange, lease, is_passive);
+    let mut worker = ConfigWorker::new(gateway, exchange, lease.clone(), is_passive);
     loop {
         let spec = accepted.borrow_and_update().clone();
         let task = task_of(spec.as_ref());
         let pause = if let Some(spec) = &spec
             && let Some(task) = task
         {
+            worker.take_back_unattended(task, spec, &monitor).await;
             run_and_report_round(&mut worker, task, spec, &report).await
         } else {
             worker.clear_caches();
-            report.send_if_modified(|report| report.take().is_some());
-            // Unused: without a task, only a new spec ends the sleep.
+            // The leader must learn of an undo even if another node has got the task meanwhile.
+            let taken_back = spec
+                .as_ref()
+                .map_or_default(|spec| worker.list_taken_back(spec));
+            let last_report = (!taken_back.is_empty()).then(|| ConfigReport {
+                taken_back,
+                ..ConfigReport::default()
+            });
+            report.send_if_modified(|report| std::mem::replace(report, last_report) != *report);
             IDLE_PAUSE
         };
+        // The agent must notice in time that it has lost the leader.
+        let may_take_back = spec.iter().any(|spec| !spec.may_take_back.is_empty());
 
         // Sleep until the task changes or the pause ends. All arms are cancel-safe.
         tokio::select! {
@@ -73,7 +85,8 @@ pub async fn run(
             new_spec = accepted.wait_for(|spec| task_of(spec.as_ref()) != task) => {
                 if new_spec.is_err() { return }
             }
-            () = tokio::time::sleep(pause), if task.is_some() => {}
+            () = tokio::time::sleep(pause) => {}
+            () = wait_for_loss(&lease), if may_take_back && has_leader(&lease) => {}
         }
     }
 }
@@ -94,6 +107,7 @@ async fn run_and_report_round(
     let pause = choose_pause(&outcome, &next_report);
     // A failed round is retried, so its error is the reason why the task waits.
     next_report.waiting = outcome.err();
+    next_report.taken_back = worker.list_taken_back(spec);
     report.send_if_modified(|old| {
         let has_changed = old.as_ref() != Some(&next_report);
         *old = Some(next_report);

@@ -16,6 +16,19 @@ const MARGIN: Duration = Duration::from_secs(3);
 /// When the lease ends; `None` without a lease.
 pub type Lease = watch::Receiver<Option<Instant>>;
 
+/// Whether a leader has answered lately.
+pub fn has_leader(lease: &Lease) -> bool {
+    lease.borrow().is_some_and(|until| Instant::now() < until)
+}
+
+/// Returns once no leader has renewed the lease in time.
+pub(super) async fn wait_for_loss(lease: &Lease) {
+    while has_leader(lease) {
+        let until = *lease.borrow();
+        tokio::time::sleep_until(until.unwrap_or_else(Instant::now)).await;
+    }
+}
+
 /// Checks that the lease lasts long enough for one more request.
 ///
 /// # Errors

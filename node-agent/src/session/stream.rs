@@ -121,6 +121,7 @@ impl<'a> OpenStream<'a> {
             .push_back((self.sent_seq, Instant::now()));
         let heartbeat = pb::Heartbeat {
             seq: self.sent_seq,
+            wall_clock_ms: kctl_protocol::time::Timestamp::now().0,
             certificate: self.take_certificate_change(),
             kong_rocks: self.take_rocks_change(),
         };

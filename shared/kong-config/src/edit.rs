@@ -7,7 +7,7 @@ mod replay;
 mod settings;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::compare::Action;
 use crate::schema::Schema;
@@ -33,6 +33,10 @@ pub struct ConfigEdit {
     /// The edit with the values that were asked for, if Kong has stored others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_planned: Option<Box<Self>>,
+    /// Without a database: the edited fields of `config` as the former entry stated them. `kind` does
+    /// not tell a stated value from an equal default, which another release may not have.
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub stated_before: Map<String, Value>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -125,6 +129,34 @@ impl ConfigEdit {
             }
         };
         self
+    }
+
+    /// Fills [`Self::stated_before`].
+    pub(crate) fn note_stated(&mut self, former: &ConfigEntry) {
+        let EditKind::Update(fields) = &self.kind else {
+            return;
+        };
+        self.stated_before = former.config.unpack();
+        self.stated_before.retain(|name, _| {
+            let mut paths = fields.iter().map(|field| &field.path[..]);
+            paths.any(|path| matches!(path, [top, own, ..] if top == "config" && own == name))
+        });
+    }
+
+    /// For an inverted edit: states the restored values of `entry` as they were stated before.
+    pub(crate) fn restate(&self, entry: &mut ConfigEntry, schema: Option<&Schema>) {
+        for (name, value) in &self.stated_before {
+            let mut config = entry.config.unpack();
+            config.insert(name.clone(), value.clone());
+            let restated = ConfigEntry {
+                config: config.into(),
+                ..entry.clone()
+            };
+            // A later edit of a nested field stays.
+            if ConfigSettings::of(&restated, schema) == ConfigSettings::of(entry, schema) {
+                *entry = restated;
+            }
+        }
     }
 
     /// If the edit expects Kong to have the value `before` of `replacement`, makes it expect the

@@ -39,6 +39,7 @@ pub fn derive_edits(
                 parents: set.parents.get(id).cloned().unwrap_or_default(),
                 is_optional: false,
                 as_planned: None,
+                stated_before: Default::default(),
             });
         };
         let is_created_by_revision = after.created.contains(id) && !before.created.contains(id);

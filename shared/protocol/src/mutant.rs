@@ -93,6 +93,18 @@ mutants! {
     RescueWaitsForOldWorkers,
     /// A rollback ends only after old workers have let its files be deleted.
     RollbackWaitsForFiles,
+    /// The traffic until a writer's late report counts as the time before its revision.
+    BaselineEndsLate,
+    /// A newer revision keeps the leader from undoing an older one.
+    NewerRevisionCancelsUndo,
+    /// A change is blamed for the harm of another.
+    RivalsIgnored,
+    /// A way back ends if its step cannot start for two minutes.
+    WayBackGivesUp,
+    /// The way back undoes only the step that has failed.
+    EarlierStepsStay,
+    /// The leader takes the time from its wall clock.
+    WallClockLeads,
     /// The store acknowledges a write before it is on disk.
     NoFdatasync,
 }

@@ -1,6 +1,8 @@
 //! One timestamp type for the replicated state, the protocol and the printed shapes.
 
 use std::fmt;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,8 +22,29 @@ impl Timestamp {
         if let Some(now) = runtime::now() {
             return now;
         }
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        Self(since.map_or(0, millis))
+        Self(millis(read_wall_clock()))
+    }
+
+    /// A clock for waits and measurements. It starts at the wall clock's time, and ignores its steps.
+    pub fn steady() -> Self {
+        static START: LazyLock<(Instant, Duration)> =
+            LazyLock::new(|| (Instant::now(), read_wall_clock()));
+        runtime::now().unwrap_or_else(|| Self(millis(START.1 + START.0.elapsed())))
+    }
+
+    /// How far [`Self::steady`] is ahead of the wall clock, in whole seconds' worth of milliseconds.
+    pub fn steady_lead_ms() -> i64 {
+        (Self::steady().lead_over(Self::now()) as f64 / 1000.0).round() as i64 * 1000
+    }
+
+    /// Milliseconds from `other` to `self`; negative if `self` is earlier.
+    pub fn lead_over(self, other: Self) -> i64 {
+        self.0.wrapping_sub(other.0).cast_signed()
+    }
+
+    #[must_use]
+    pub fn shift_ms(self, ms: i64) -> Self {
+        Self(self.0.saturating_add_signed(ms))
     }
 
     /// Milliseconds from `earlier` to `self`; 0 when the clock went back.
@@ -69,7 +92,12 @@ impl Period {
     }
 }
 
-pub fn millis(duration: std::time::Duration) -> u64 {
+fn read_wall_clock() -> Duration {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_epoch.unwrap_or_default()
+}
+
+pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 

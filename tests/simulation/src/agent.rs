@@ -93,6 +93,8 @@ pub enum AgentEvent {
     RolledBack,
     /// The agent gave a harmful release up, because it had no leader.
     Abandoned,
+    /// The agent took harmful values back, because it had no leader.
+    ValuesTakenBack,
     SpecRefused,
     Fetched(PluginName),
     /// The agent began something although its node is held.

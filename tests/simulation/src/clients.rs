@@ -3,12 +3,15 @@
 //! Clients use three routes. The tested plugin and the tested configuration are on the first two.
 //! An agent reads the log in *samples*, and gives them to the product's recorder.
 
+use std::collections::BTreeSet;
+
 use kctl_protocol::name::PluginName;
-use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel, RouteSet};
+use kctl_protocol::routes::{RouteCounts, RouteKey, RouteLabel, RouteSelector, RouteSet};
 use kctl_protocol::time::{Period, Timestamp};
 use kctl_protocol::timeline::Counts;
 use kctl_reconcile::gateway::{Crash, LogHistory, ResponseBatch, TrafficSample, UncaughtError};
 
+use super::configs::ROUTES;
 use super::machine::Workers;
 use super::requests::{digest, plugin};
 
@@ -18,7 +21,7 @@ pub const TESTED_PLUGIN: usize = 0;
 pub const GOOD_VERSION: u32 = 101;
 pub const HARMFUL_VERSION: u32 = 102;
 
-const CHANGED_ROUTES: [RouteKey; 2] = [1, 2];
+pub const CHANGED_ROUTES: [RouteKey; 2] = [1, 2];
 const OTHER_ROUTE: RouteKey = 3;
 const LOG_FAULT: &str = "the disk of error.log is full";
 
@@ -36,6 +39,8 @@ pub enum Harm {
 #[derive(Clone, Debug)]
 pub struct Clients {
     pub harm: Harm,
+    /// The tested plugin is only on the first route.
+    pub has_one_plugin_route: bool,
     /// Milliseconds between two requests on each route.
     pub interval_ms: u64,
     /// Every request gets a 5xx from then on.
@@ -54,6 +59,7 @@ impl Default for Clients {
     fn default() -> Self {
         Self {
             harm: Harm::default(),
+            has_one_plugin_route: false,
             interval_ms: 150,
             outage: None,
             required_plugin: None,
@@ -82,6 +88,8 @@ pub struct Server<'a> {
     pub plugins: &'a Workers,
     pub worker: i32,
     pub has_harmful_value: bool,
+    /// The routes on which a value fails every request.
+    pub failing_routes: &'a BTreeSet<RouteKey>,
 }
 
 impl Clients {
@@ -95,7 +103,7 @@ impl Clients {
         let mut releases = server.plugins.values().flatten();
         let is_harmed =
             server.has_harmful_value || releases.any(|release| release.digest == harmful);
-        if is_harmed {
+        if is_harmed || !server.failing_routes.is_empty() {
             self.harmed_ms += now.since(since);
         }
 
@@ -109,7 +117,8 @@ impl Clients {
             .iter()
             .any(|name| !server.plugins.contains_key(name));
         for route in CHANGED_ROUTES.into_iter().chain([OTHER_ROUTE]) {
-            let is_hit = is_harmed && self.harm.hits(route);
+            let is_hit =
+                (is_harmed && self.harm.hits(route)) || server.failing_routes.contains(&route);
             let status = if is_hit || has_outage { 500 } else { 200 };
             self.log.push(LogEntry {
                 at: now,
@@ -197,16 +206,27 @@ impl Harm {
     }
 }
 
-/// The routes that every change selects.
-pub fn list_changed_routes() -> RouteSet {
-    let label = |route: RouteKey| RouteLabel {
-        name: format!("r{route}"),
-        is_certain: true,
-        ..RouteLabel::default()
-    };
-    RouteSet {
-        route_count: CHANGED_ROUTES.len() as u32,
-        members: CHANGED_ROUTES.map(|route| (route, label(route))).into(),
-        ..RouteSet::default()
+impl Clients {
+    pub fn select_routes(&self, selector: &RouteSelector) -> RouteSet {
+        let mut routes = CHANGED_ROUTES.to_vec();
+        if selector.plugin.is_some() {
+            routes.truncate(if self.has_one_plugin_route { 1 } else { 2 });
+        } else {
+            routes.retain(|key| {
+                let name = ROUTES[*key as usize - 1];
+                let mut scopes = selector.scopes.iter();
+                scopes.any(|scope| scope.route.as_ref().is_none_or(|own| own == name))
+            });
+        }
+        let label = |route: RouteKey| RouteLabel {
+            name: format!("r{route}"),
+            is_certain: true,
+            ..RouteLabel::default()
+        };
+        RouteSet {
+            route_count: routes.len() as u32,
+            members: routes.iter().map(|route| (*route, label(*route))).collect(),
+            ..RouteSet::default()
+        }
     }
 }

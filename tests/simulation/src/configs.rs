@@ -44,6 +44,7 @@ use laws::Laws;
 use leader::Plan;
 
 pub use agent::{Amendment, ConfigWork};
+pub use kong::ROUTES;
 pub use laws::Write;
 
 /// Counters that must be raised in a large number of schedules; otherwise the laws prove nothing.

@@ -16,9 +16,11 @@ use kctl_protocol::format::Format;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::spec::{NodeSpec, NodeStatus};
 use kctl_protocol::time::Timestamp;
+use kctl_rollout::changes::DueStep;
 use kctl_rollout::ephemeral::{Arrival, Newcomer, decide_arrival};
 use kctl_rollout::fleet::{RejectReason, RejectedAgent, find_reject_reason};
 use kctl_state::desired::node_spec;
+use kctl_state::state::clock::ClockReading;
 use kctl_state::state::ephemeral::EphemeralAgent;
 use kctl_state::state::operation::NodeVerdict;
 use kctl_state::state::{ClusterState, Command, LogStamp, apply, plan_registration};
@@ -41,8 +43,14 @@ pub struct Member {
     pub leads: bool,
     /// When another member became the leader.
     pub deposed_at: Option<Timestamp>,
-    /// How far its clock is ahead.
+    /// How far its copy of the cluster's clock is ahead. The product never lets that happen, so
+    /// this is harsher than it.
     pub ahead_ms: u64,
+    pub clock_reading: ClockReading,
+    /// How far its wall clock is ahead of the true time, which is its steady clock.
+    pub wall_lead_ms: i64,
+    /// The steps that its last plan has named.
+    pub due_steps: Vec<DueStep>,
     pub sessions: BTreeMap<NodeId, ServerSession>,
     /// The id of the proposal with its last plan. It makes no new plan while that is outstanding.
     pub planning: Option<u64>,
@@ -123,6 +131,9 @@ impl Member {
             leads: false,
             deposed_at: None,
             ahead_ms: 0,
+            clock_reading: ClockReading::default(),
+            wall_lead_ms: 0,
+            due_steps: Vec::new(),
             sessions: BTreeMap::new(),
             planning: None,
             reported_boots: BTreeMap::new(),
@@ -132,7 +143,13 @@ impl Member {
     }
 
     pub fn clock(&self, now: Timestamp) -> Timestamp {
-        now.plus_ms(self.ahead_ms)
+        self.clock_reading.at(now).plus_ms(self.ahead_ms)
+    }
+
+    /// Keeps its clock from lagging behind its state, as after each entry.
+    pub fn adjust_clock(&mut self, now: Timestamp) {
+        let wall = now.shift_ms(self.wall_lead_ms);
+        self.clock_reading.follow_state(&self.state, now, wall);
     }
 
     /// Gives `read` all that this member knows when it admits a request.
@@ -162,6 +179,7 @@ impl Member {
 
     /// Becomes the leader, which starts without sessions and reports.
     pub fn lead(&mut self, now: Timestamp) {
+        self.clock_reading.lead();
         self.leads = true;
         self.deposed_at = None;
         self.planning = None;
@@ -200,7 +218,10 @@ impl Member {
                 self.check_verdicts_are_current(verdicts)?;
             }
         }
-        Ok(plan.commands)
+        self.due_steps = plan.steps;
+        let wall = now.shift_ms(self.wall_lead_ms).plus_ms(self.ahead_ms);
+        let clock_lead = self.state.plan_clock_lead(at, wall);
+        Ok(clock_lead.into_iter().chain(plan.commands).collect())
     }
 
     /// Checks that each node is verified by a report from the registered start of its agent (I15).

@@ -5,7 +5,8 @@
 //! A run, or *schedule*, has a phase of random events and faults ([`chaos`]), and then one in which
 //! the cluster must recover ([`recovery`]). [`invariants`] checks every event of both.
 //!
-//! A *trial* is a shorter run, with one change under traffic and faults ([`harm`]).
+//! A *trial* is a shorter run, with one change under traffic and faults ([`harm`]), or with several
+//! ([`overlap`]).
 //!
 //! `KCTL_SIM_SEED=N` runs only that seed and prints its last events. `KCTL_SIM_SCHEDULES=N` sets
 //! the number of seeds, and `KCTL_SIM_FROM=N` the first one.
@@ -22,6 +23,7 @@ mod churn;
 mod clients;
 mod configs;
 mod control;
+mod faults;
 mod harm;
 mod invariants;
 mod machine;
@@ -30,9 +32,11 @@ mod maintenance;
 mod mutants;
 mod network;
 mod node_lifecycle;
+mod overlap;
 mod pods;
 mod recovery;
 mod requests;
+mod steps;
 mod traffic;
 mod users;
 mod world;
@@ -62,9 +66,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SCHEDULES: u64 = 1_000;
 /// Seeds that once violated an invariant. A run from seed 0 always includes them.
-const REGRESSION_SEEDS: [u64; 20] = [
-    3_799, 7_536, 10_070, 20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355,
-    221_142, 237_865, 239_135, 241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
+const REGRESSION_SEEDS: [u64; 30] = [
+    1_944, 2_915, 3_799, 3_811, 4_778, 5_048, 5_939, 6_225, 6_722, 7_042, 7_536, 7_823, 10_070,
+    20_117, 50_361, 71_128, 124_576, 128_900, 192_363, 210_383, 212_355, 221_142, 237_865, 239_135,
+    241_554, 241_730, 274_461, 301_035, 518_060, 827_757,
 ];
 /// The test stops after so many seeds with a violation. It does not stop at the first, so that a
 /// long run reports more.
@@ -83,6 +88,7 @@ const SCHEDULES_FOR_COVERAGE: u64 = 500;
 enum Play {
     Schedule,
     Trial,
+    Overlap,
 }
 
 /// The result of one schedule.
@@ -126,7 +132,7 @@ impl Totals {
 fn run(play: Play, seed: u64, tracing: Tracing) -> Run {
     let pods = match play {
         Play::Schedule => Pods::of(seed),
-        Play::Trial => Pods::default(),
+        Play::Trial | Play::Overlap => Pods::default(),
     };
     let mut world = match World::new(seed, pods, tracing) {
         Ok(world) => world,
@@ -142,6 +148,7 @@ fn run(play: Play, seed: u64, tracing: Tracing) -> Run {
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| match play {
         Play::Schedule => play_schedule(&mut world, seed),
         Play::Trial => try_harm_with_faults(&mut world),
+        Play::Overlap => overlap::try_overlapping_changes(&mut world),
     }));
     let violation = outcome
         .unwrap_or_else(|payload| Err(Violation::new("goes on", panic_message(&*payload))))
@@ -302,6 +309,11 @@ fn invariants_hold_under_faults_and_every_operation_ends() {
 #[test]
 fn no_fault_lets_a_harmful_change_succeed_or_a_healthy_one_fail() {
     check_seeds(Play::Trial, &harm::REQUIRED_FAULTS);
+}
+
+#[test]
+fn overlapping_changes_are_judged_apart_and_end_whole_or_not_at_all() {
+    check_seeds(Play::Overlap, &overlap::REQUIRED_FAULTS);
 }
 
 /// Runs the selected seeds. If they are many, each of the `required` counters must be raised.

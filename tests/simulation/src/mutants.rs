@@ -34,6 +34,12 @@ fn find_violation(mutant: Mutant, from: u64) -> Option<(u64, Violation)> {
     let mut seeds = known_seeds.chain(from..from + MAX_SCHEDULES);
     let play = match mutant {
         Mutant::RestartForgetsChange | Mutant::BlindWavePasses => Play::Trial,
+        Mutant::BaselineEndsLate
+        | Mutant::NewerRevisionCancelsUndo
+        | Mutant::RivalsIgnored
+        | Mutant::WayBackGivesUp
+        | Mutant::EarlierStepsStay
+        | Mutant::WallClockLeads => Play::Overlap,
         _ => Play::Schedule,
     };
     mutant.plant(|| seeds.find_map(|seed| Some((seed, run(play, seed, Tracing::Off).violation?))))

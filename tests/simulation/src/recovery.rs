@@ -21,6 +21,7 @@ use super::configs::config_mismatch;
 use super::control::group;
 use super::invariants::Violation;
 use super::maintenance::{act_as_operator, change_group, release_holds};
+use super::steps::make_due_requests;
 use super::traffic::serve_clients;
 use super::world::World;
 
@@ -190,7 +191,9 @@ impl World {
     }
 
     fn is_settled(&self) -> bool {
+        let mut groups = self.cluster.groups.values();
         self.proposals.is_empty()
+            && groups.all(|group| group.changes.iter().all(|own| own.next_step().is_none()))
             && config_mismatch(self).is_none()
             && self.cluster.nodes.len() == self.nodes.len()
             && self.nodes.keys().all(|id| self.is_node_settled(id))
@@ -307,7 +310,8 @@ impl World {
                 self.commit(OLDEST)?;
                 did_work = true;
             }
-            if !self.plan(self.leader)? {
+            let has_proposed = self.plan(self.leader)?;
+            if !make_due_requests(self)? && !has_proposed {
                 break;
             }
         }

@@ -8,6 +8,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::proto::v1;
+use kctl_protocol::time::Timestamp;
 use kctl_rollout::runbook;
 use kctl_state::state::model::Release;
 use kctl_state::state::operation::{Intervention, Operation, OperationKind, RequestKey};
@@ -28,19 +29,13 @@ pub fn digest(plugin: &PluginName, version: u32) -> Digest {
     Digest::of(format!("{plugin} {version}").as_bytes())
 }
 
-/// Registers a release and installs it on all nodes.
-pub fn install(
-    sources: ViewSources<'_>,
-    plugin: &PluginName,
-    version: u32,
-    options: &RequestOptions,
-) -> Option<Vec<Command>> {
-    let release = Release {
+pub fn build_release(plugin: &PluginName, version: u32, now: Timestamp) -> Release {
+    Release {
         plugin: plugin.clone(),
         version: format!("{version}.0.0"),
         digest: digest(plugin, version),
         files: Vec::new(),
-        registered_at: sources.now,
+        registered_at: now,
         retained: false,
         provisional: false,
         signatures: Default::default(),
@@ -48,7 +43,17 @@ pub fn install(
         libraries: Vec::new(),
         extras: Vec::new(),
         nginx: Vec::new(),
-    };
+    }
+}
+
+/// Registers a release and installs it on all nodes.
+pub fn install(
+    sources: ViewSources<'_>,
+    plugin: &PluginName,
+    version: u32,
+    options: &RequestOptions,
+) -> Option<Vec<Command>> {
+    let release = build_release(plugin, version, sources.now);
     let request = v1::InstallRequest {
         request_id: options.id.to_string(),
         plugin: plugin.to_string(),
@@ -125,7 +130,7 @@ fn new_operation(decision: Result<Decision, Fault>) -> Option<Box<Operation>> {
     }
 }
 
-fn all_nodes() -> v1::Target {
+pub fn all_nodes() -> v1::Target {
     v1::Target {
         all_nodes: true,
         nodes: Vec::new(),

@@ -38,6 +38,7 @@ pub enum Change {
 /// Lets the clients of each node send their requests, and its agent measure them.
 pub fn serve_clients(world: &mut World) {
     let has_harmful_value = world.config_store.has_harmful_value();
+    let failing_routes = &world.config_store.list_failing_routes();
     let leader = &world.members[world.leader];
     for (id, node) in &mut world.nodes {
         let machine = &mut node.machine;
@@ -48,6 +49,7 @@ pub fn serve_clients(world: &mut World) {
             plugins: &machine.kong.loaded,
             worker: machine.worker,
             has_harmful_value,
+            failing_routes,
         };
         clients.send_requests(machine.kong.is_up.then_some(server), world.now);
 

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use kctl_protocol::digest::Digest;
 use kctl_protocol::name::{NodeId, PluginName};
 use kctl_protocol::spec::{Grant, NodeSpec, Placement, ReleaseRef};
 use kctl_protocol::time::Timestamp;
@@ -29,6 +30,7 @@ use super::maintenance::{react_to_commit, take_image};
 use super::network::{Envelope, Session, Stream, ToAgent};
 use super::pods::{Pods, is_pod};
 use super::requests::{PLUGINS, plugin};
+use super::steps::StepRequest;
 
 /// The number of control plane members.
 pub const MEMBERS: usize = 3;
@@ -158,6 +160,8 @@ pub struct World {
     /// Configurations have a generator of their own, so that they do not shift the draws of `rng`.
     pub config_rng: SmallRng,
     pub pods: Pods,
+    /// By the digest under which a change has stored them: what its steps are to do.
+    pub step_requests: BTreeMap<Digest, Vec<StepRequest>>,
 
     /// The streams from agents to members, by session.
     pub streams: BTreeMap<u64, Stream>,
@@ -201,6 +205,7 @@ impl World {
             is_regression: super::REGRESSION_SEEDS.contains(&seed),
             config_rng: SmallRng::seed_from_u64(!seed),
             pods,
+            step_requests: BTreeMap::new(),
             streams: BTreeMap::new(),
             to_agents: Vec::new(),
             partitions: BTreeSet::new(),
@@ -370,6 +375,7 @@ impl World {
             match &event {
                 AgentEvent::RolledBack => self.count("rolled back on a node"),
                 AgentEvent::Abandoned => self.count("rolled back without a leader"),
+                AgentEvent::ValuesTakenBack => self.count("values taken back without a leader"),
                 AgentEvent::SpecRefused => self.count("stale spec refused"),
                 AgentEvent::Reloaded(reload) => self.add_trace(|| {
                     let before = plugin_names(&reload.before);

@@ -10,6 +10,7 @@ mod everyday;
 mod faults;
 mod groupwide;
 mod lua_errors;
+mod overlap;
 mod rehearsal;
 mod releases;
 mod rescue;

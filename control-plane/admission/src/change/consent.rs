@@ -4,32 +4,32 @@ use kctl_kong_config::exchange::ConfigSet;
 use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
+use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
+use kctl_state::state::changes::ChangeStep;
 use kctl_views::ViewSources;
 
-use super::ChangePlan;
-
-/// `dry_runs` are those of the undo's steps. `set` has the configurations that kctl manages.
+/// `answers` are from the dry runs of the `steps`. `set` has the configurations that kctl manages.
 ///
 /// # Errors
-/// `CONSENT_REQUIRED` if the undo removes a plugin that may have configurations of other tools.
+/// `CONSENT_REQUIRED` if a step removes a plugin that may have configurations of other tools.
 pub fn ensure_spares_foreign_configs(
     sources: ViewSources<'_>,
-    plan: &ChangePlan,
-    dry_runs: &[v1::ChangeStepDetails],
+    group: &GroupName,
+    steps: &[ChangeStep],
+    answers: &[&v1::OperationAccepted],
     set: &ConfigSet,
 ) -> Result<(), Fault> {
-    let steps = plan.change.steps.iter();
+    let steps = steps.iter();
     let removals = steps.filter(|step| step.kind == ChangeStepKind::Remove);
     for plugin in removals.flat_map(|step| &step.plugins) {
-        let answers = dry_runs.iter().flat_map(|dry_run| &dry_run.operations);
-        let mut previews = answers.filter_map(|answer| answer.preview.as_ref());
+        let mut previews = answers.iter().filter_map(|answer| answer.preview.as_ref());
         let has_foreign_configs = match previews.find(|preview| preview.plugin == *plugin) {
             Some(preview) if preview.unknown.is_none() => has_foreign_config(preview, set),
             // There is no preview while the plugin's install still runs, and it says `unknown` if
             // no agent has answered. Then any configuration in Kong counts as another tool's.
             _ => sources
-                .statuses_of(&plan.group)
+                .statuses_of(group)
                 .any(|status| status.kong.in_use.contains(plugin)),
         };
         if has_foreign_configs {

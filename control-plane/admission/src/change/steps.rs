@@ -1,9 +1,9 @@
-//! Decides what the steps of a change skip, and whether a failed step is tried again.
+//! Decides what the steps of a change skip.
 
 use std::collections::BTreeSet;
 
 use kctl_protocol::change::ChangeStepKind;
-use kctl_protocol::codes::{Class, Code};
+use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
@@ -73,18 +73,4 @@ pub fn has_plugin(state: &ClusterState, group: &GroupName, plugin: &str) -> bool
         .groups
         .get(group)
         .is_some_and(|group| group.plugins.keys().any(|name| name.as_str() == plugin))
-}
-
-/// Whether the error may end without a person: a race, a busy plugin, or a process that restarts.
-pub fn is_transient(code: &Code) -> bool {
-    matches!(code.class(), Class::Unavailable | Class::Temporary)
-        || matches!(
-            *code,
-            Code::SUPERSEDED
-                | Code::CONFIG_CHANGED
-                | Code::PLUGIN_BUSY
-                | Code::CONFIG_PLUGIN_NOT_EVERYWHERE
-                | Code::NO_NODES
-                | Code::FORMAT_MISMATCH
-        )
 }

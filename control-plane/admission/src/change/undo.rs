@@ -1,8 +1,4 @@
-//! Plans the undo of a whole change.
-//!
-//! The undo takes the change's steps back, the last one first. So Kong only passes through states
-//! that it had during the change: a plugin returns before its replacement goes, and a release goes
-//! only after the values that need it.
+//! Plans the undo of a whole change, in the order of [`order_steps`].
 //!
 //! A running operation is aborted first. It may succeed before the abort arrives, so it also gets
 //! the step that takes it back. After an abort, that step has nothing to do.
@@ -13,6 +9,7 @@
 
 mod releases;
 mod return_to;
+mod way_back;
 
 use std::collections::BTreeSet;
 
@@ -22,6 +19,7 @@ use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
 use kctl_protocol::suggestion::SuggestedCommand;
+use kctl_rollout::undo::order::order_steps;
 use kctl_rollout::undo::{UndoObstacle, UndoPlanner, UndoVerdict};
 use kctl_state::state::changes::effects::{ChangePart, PartEffect};
 use kctl_state::state::changes::{self, ChangeRecord, ChangeStep};
@@ -31,8 +29,9 @@ use kctl_state::state::operation::{Operation, RequestKey};
 use kctl_state::state::rejections::unknown_group;
 use kctl_views::ViewSources;
 
+pub use self::way_back::request_way_back;
+use super::ChangePlan;
 use super::rescue::list_suspects;
-use super::{ChangePlan, build_step};
 use crate::{max_watch, request};
 
 /// The value of `UndoChangeRequest::id` for the newest change.
@@ -187,7 +186,8 @@ impl<'a> Planner<'a> {
         let effects = self.select_effects()?;
         self.ensure_no_return_to_harm(&effects)?;
         self.add_abort(plan, &effects);
-        for step_effects in order_steps(&effects) {
+        self.find_suspects(plan, &effects);
+        for step_effects in &order_steps(self.sources.state, &effects, &plan.change.suspects) {
             // A step has either one revision of configurations, or only operations.
             match step_effects[0].part {
                 ChangePart::Configs(revision) => self.add_revert(plan, revision, step_effects)?,
@@ -204,12 +204,15 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Records what follows from taking `effects` back: a rescue, a need for consent, and advice.
-    fn note_consequences(&self, plan: &mut ChangePlan, effects: &[PartEffect<'_>]) {
-        // The suspects are the plugins that may be harming clients. An undo that has any is a
-        // rescue, which fewer checks may delay.
+    /// The suspects are the plugins that may be harming clients. An undo that has any is a rescue,
+    /// which fewer checks may delay.
+    fn find_suspects(&self, plan: &mut ChangePlan, effects: &[PartEffect<'_>]) {
         plan.change.suspects = list_suspects(self.sources, self.name, effects);
         plan.change.is_rescue = !plan.change.suspects.is_empty();
+    }
+
+    /// Records what follows from taking `effects` back: a need for consent, and advice.
+    fn note_consequences(&self, plan: &mut ChangePlan, effects: &[PartEffect<'_>]) {
         let removes_plugin = plan.requests.iter().any(|step| !step.removals.is_empty());
         // With this flag, a removal fails rather than delete other tools' configurations without
         // the user's consent. A rescue must not wait for that consent.
@@ -279,7 +282,7 @@ impl<'a> Planner<'a> {
             .filter(|operation| !operation.phase.has_ended())
             .map(|operation| operation.plugin.to_string())
             .collect();
-        if !plugins.is_empty() || self.undone.next_step().is_some() {
+        if !plugins.is_empty() || self.undone.requests.is_some() {
             let task = format!("abort change {}", self.undone.number);
             let step = ChangeStep {
                 task,
@@ -326,14 +329,7 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
 
-        let step = ChangeStep {
-            reverts: Some(revision.number),
-            ..build_step(
-                ChangeStepKind::Revert,
-                "restore the former configurations of",
-                plugins,
-            )
-        };
+        let step = ChangeStep::of_revert(Some(revision.number), plugins);
         plan.add_step(step, self.build_config_step(None));
         Ok(())
     }
@@ -397,24 +393,6 @@ impl<'a> Planner<'a> {
     fn suggest(&self, verb: &str, change: u32) -> SuggestedCommand {
         SuggestedCommand::new(verb).arg(change).group(self.name)
     }
-}
-
-/// Groups the effects, which are newest first, into the steps of the undo.
-///
-/// An upgrade that needed `--force-config` brought a schema that rejects the former configurations.
-/// So it is taken back before they are restored.
-fn order_steps<'e, 'a>(effects: &'e [PartEffect<'a>]) -> Vec<&'e [PartEffect<'a>]> {
-    let mut steps: Vec<_> = effects.chunk_by(|a, b| a.step == b.step).collect();
-    for index in 1..steps.len() {
-        let previous_step = steps[index - 1];
-        let follows_revert = matches!(previous_step[0].part, ChangePart::Configs(_));
-        let is_forced_upgrade = list_operations(steps[index])
-            .any(|operation| operation.force_config && operation.previous.is_some());
-        if follows_revert && is_forced_upgrade {
-            steps.swap(index - 1, index);
-        }
-    }
-    steps
 }
 
 fn list_operations<'a>(effects: &[PartEffect<'a>]) -> impl Iterator<Item = &'a Operation> {

@@ -209,7 +209,7 @@ fn warn_of_coming_writes(group: &Group, plugins: &BTreeSet<&str>) -> Vec<String>
             .collect();
         if !shared.is_empty() {
             warnings.push(format!(
-                "change {} is about to write configurations of {}; it stops halfway if this changes one of them",
+                "change {} is about to write configurations of {}; it fails if this changes one of them",
                 change.number,
                 join_names(&shared)
             ));

@@ -15,17 +15,25 @@ use kctl_state::state::ClusterState;
 use kctl_state::state::changes::ChangeRecord;
 use kctl_state::state::changes::effects::{self, ChangePart};
 use kctl_state::state::operation::RequestKey;
+use kctl_views::ViewSources;
 
 use super::update::ConfigUpdate;
-use super::{parse_change, parse_intended};
-use crate::change::step_id;
+use super::{ensure_installed_everywhere, parse_change, parse_intended};
 use crate::max_watch;
 
-/// Checks what needs no Kong: the plugins may not be installed yet.
-pub fn validate_config_step(step: &v1::ConfigStepRequest) -> Result<(), Fault> {
+/// Checks what needs no Kong: the plugins may not be installed yet. `earlier` are the requests of
+/// the steps before it.
+pub fn validate_config_step(
+    sources: ViewSources<'_>,
+    group: &GroupName,
+    earlier: &[v1::ChangeStepRequest],
+    step: &v1::ConfigStepRequest,
+) -> Result<(), Fault> {
     parse_intended(&step.accept)?;
     max_watch::validate(step.max_watch_ms)?;
-    parse_step(step).map(drop)
+    let plugins = parse_step(step)?.list_configured_plugins();
+    let installs = earlier.iter().flat_map(|step| &step.installs);
+    ensure_installed_everywhere(sources, group, installs, &plugins)
 }
 
 pub fn parse_step(step: &v1::ConfigStepRequest) -> Result<exchange::ConfigRequest, Fault> {
@@ -48,7 +56,7 @@ pub fn build_update(
 ) -> ConfigUpdate {
     // The id alone identifies the step.
     let key = RequestKey {
-        id: step_id(group, change, index),
+        id: change.step_id(group, index),
         body: String::new(),
     };
     ConfigUpdate {

@@ -42,8 +42,7 @@ pub struct ConfigUpdate {
     /// The fingerprint of the comparison that the user has approved, if any. The
     /// update fails if the comparison now has another result.
     pub approved_fingerprint: Option<String>,
-    /// The revision that must still be the newest, if any. An automatic undo sets it, so that it
-    /// does not take back what a person has changed meanwhile.
+    /// The revision that must still be the newest, if any.
     pub base: Option<u32>,
     /// Whether harm to clients after the change is ignored, reported or rolled back.
     pub check: TrafficCheck,
@@ -63,9 +62,10 @@ pub struct ConfigUpdate {
     pub is_from_files: bool,
     /// `--accept harm` allows values that were undone before because they harmed clients.
     pub accepts_harm: bool,
-    /// Set if a person asked for the revert. A conflict with later edits is then an error, whose
-    /// hint repeats this command. An automatic revert has none, and takes back what it can.
+    /// For a revert: the command that the hint repeats if later edits conflict with it.
     pub command: Option<SuggestedCommand>,
+    /// No person is there to decide on a conflict, so the revert takes back what it can.
+    pub is_way_back: bool,
 }
 
 impl ConfigUpdate {
@@ -90,6 +90,7 @@ impl ConfigUpdate {
             is_from_files: false,
             accepts_harm: false,
             command: None,
+            is_way_back: false,
         }
     }
 
@@ -221,16 +222,12 @@ impl ConfigUpdate {
             &self.request.entries,
             changes,
         );
-        // An automatic revert names the conflicting edits that it leaves in place.
-        let kept = match self.command {
-            Some(_) => Vec::new(),
-            None => Vec::from_iter(
-                answer
-                    .conflicts
-                    .iter()
-                    .take(NAMED_EDITS)
-                    .map(Conflict::subject),
-            ),
+        // The way back names the conflicting edits that it leaves in place.
+        let kept = if self.is_way_back {
+            let named = answer.conflicts.iter().take(NAMED_EDITS);
+            named.map(Conflict::subject).collect()
+        } else {
+            Vec::new()
         };
         RevisionEdits {
             variable_fields,

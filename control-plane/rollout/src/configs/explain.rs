@@ -1,4 +1,4 @@
-//! Tells users what the newest revision of a group's plugin configurations waits for.
+//! Tells users what a revision of a group's plugin configurations waits for.
 //!
 //! One node, the `applier`, writes the revision to Kong's database. In a group with declarative
 //! files (`in_files`), every node writes its own. Afterwards the leader watches the traffic.
@@ -7,7 +7,8 @@ use kctl_protocol::codes::Code;
 use kctl_protocol::configs::ConfigReport;
 use kctl_protocol::name::{GroupName, NodeId};
 use kctl_protocol::time::Timestamp;
-use kctl_state::state::configs::Configs;
+use kctl_state::state::changes::progress;
+use kctl_state::state::configs::{ConfigRevision, Configs};
 use kctl_state::state::model::ClusterState;
 
 use super::{report_of, writers};
@@ -19,23 +20,66 @@ use crate::waiting::WaitingOn;
 /// After this time, the status lists a revision that is still being written.
 const USUAL_WRITING_MS: u64 = 120_000;
 
-/// Why the newest revision is not in Kong yet, or why its watch goes on.
-pub fn explain_wait(
+/// Why the newest revision is not in Kong yet, or else why the oldest watch goes on.
+pub fn explain_group_wait(
     state: &ClusterState,
     fleet: &Fleet,
     now: Timestamp,
     group: &GroupName,
     configs: &Configs,
 ) -> Option<WaitingOn> {
-    let newest = configs.newest()?;
-    if let Some(Progress::Open(waiting)) =
-        revision::evaluate_watch(state, fleet, now, group, newest)
+    explain_writing(state, fleet, now, group, configs)
+        .or_else(|| explain_watch(state, fleet, now, group, configs.open_watches().next()?))
+}
+
+/// Why the revision is not in Kong yet, or why its watch or its undo goes on.
+pub fn explain_wait(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    name: &GroupName,
+    revision: &ConfigRevision,
+) -> Option<WaitingOn> {
+    let group = state.groups.get(name)?;
+    let configs = &group.configs;
+    let mut awaited = revision;
+    if let Some(change) = group.change_of_revision(revision.number)
+        && progress::is_going_back(state, group, change)
     {
-        return Some(waiting);
+        if let Some((obstacle, since)) = fleet.find_obstacle(name, change) {
+            let message = format!("the way back waits: {}", obstacle.message);
+            return Some(WaitingOn::new(None, obstacle.code.clone(), message, since));
+        }
+        awaited = configs.revision(change.revisions().max()?)?;
     }
-    if newest.applied.is_some() {
-        return None;
+    match progress::find_written(configs, awaited.number) {
+        None => explain_writing(state, fleet, now, name, configs),
+        Some(_) => explain_watch(state, fleet, now, name, awaited),
     }
+}
+
+fn explain_watch(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    group: &GroupName,
+    revision: &ConfigRevision,
+) -> Option<WaitingOn> {
+    match revision::evaluate_watch(state, fleet, now, group, revision)? {
+        Progress::Open(waiting) => Some(waiting),
+        Progress::Over(_) => None,
+    }
+}
+
+/// Why Kong lacks the newest revision, which includes the earlier ones.
+fn explain_writing(
+    state: &ClusterState,
+    fleet: &Fleet,
+    now: Timestamp,
+    group: &GroupName,
+    configs: &Configs,
+) -> Option<WaitingOn> {
+    let newest = configs.newest().filter(|newest| newest.applied.is_none())?;
 
     // Holds come first: they block the write whatever the nodes report.
     let since = newest.at;

@@ -12,6 +12,8 @@ use kctl_protocol::operation_id::OperationId;
 use kctl_protocol::spec::{KongLibraries, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
 
+use crate::lease::{LEASE_MARGIN_MS, LEASE_MS};
+
 /// An agent's latest status, and what the leader has noted about the agent over time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AgentReport {
@@ -20,6 +22,8 @@ pub struct AgentReport {
     pub boot: u64,
     /// Latest sign of life on the node's stream.
     pub last_seen: Timestamp,
+    /// When the agent last connected, or was heard again after its lease may have ended.
+    pub returned_at: Timestamp,
     /// When the node's latest stream ended.
     pub closed_at: Option<Timestamp>,
     /// The end of the agent's lease for writing to Kong, assuming that the last renewal reached it.
@@ -32,6 +36,8 @@ pub struct AgentReport {
     pub database_changed_at: Timestamp,
     /// When the newest traffic figures arrived, by this member's clock.
     pub measured_at: Timestamp,
+    /// How far the cluster's clock is ahead of the node's wall clock.
+    pub clock_lead_seconds: Option<i64>,
     pub build: AgentBuild,
     pub certificate: Option<CertificateReport>,
     /// The Lua libraries that come with its Kong. Nodes with the same version of Kong share one
@@ -52,6 +58,13 @@ pub struct AgentBuild {
 }
 
 impl AgentReport {
+    pub fn note_sign_of_life(&mut self, now: Timestamp) {
+        if now.since(self.last_seen) >= LEASE_MS - LEASE_MARGIN_MS {
+            self.returned_at = now;
+        }
+        self.last_seen = now;
+    }
+
     /// The last known version of the node's Kong. A status has none while the Admin API does not
     /// answer, as during a restart.
     pub fn kong_version(&self) -> &str {

@@ -69,10 +69,7 @@ pub fn list_watches<'a>(
         .skip_while(|recent| !recent.has_passed());
     let watches = parts.filter_map(|recent| {
         let subject = match recent.part {
-            ChangePart::Release(operation) if operation.kind == OperationKind::Remove => {
-                Subject::Removal(operation)
-            }
-            ChangePart::Release(operation) => Subject::Release(operation),
+            ChangePart::Release(operation) => Subject::of_operation(operation),
             ChangePart::Configs(revision) => Subject::Revision(&revision.watch.as_ref()?.scopes),
         };
         // A part in progress has no `watched_until`. Skip it: the parent module lists its watch.

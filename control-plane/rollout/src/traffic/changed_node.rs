@@ -29,12 +29,17 @@ pub struct ChangedNode<'a> {
     pub(super) routes: Option<NodeRoutes<'a>>,
     /// From this time on, some of Kong's workers may have the change.
     pub changed_at: Timestamp,
+    /// The answers from this time on count against the change. It is later than `changed_at` if the
+    /// earlier ones may have another cause.
+    pub(super) counts_from: Timestamp,
     /// From this time on, all of Kong's workers have the change.
     pub(super) served_at: Timestamp,
     /// Gravest first. Empty if the traffic is not checked.
     pub(super) findings: Vec<TrafficFinding>,
     /// A node that this one is compared with has yet to report on the whole time of the watch.
     pub(super) has_lagging_peer: bool,
+    /// The number of another change whose harm hides the effects of this one for now.
+    pub(super) hidden_by: Option<u32>,
 }
 
 impl<'a> ChangedNode<'a> {
@@ -49,14 +54,16 @@ impl<'a> ChangedNode<'a> {
             routes: traffic.select_routes(&key),
             key,
             changed_at,
+            counts_from: changed_at,
             served_at,
             findings: Vec::new(),
             has_lagging_peer: false,
+            hidden_by: None,
         }
     }
 
     pub(super) fn since_change(&self) -> Counts {
-        self.traffic.history.since(self.changed_at)
+        self.traffic.history.since(self.counts_from)
     }
 
     /// Counts all requests of the node since the change.

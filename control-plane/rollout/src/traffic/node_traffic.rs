@@ -17,7 +17,7 @@ use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, History};
 use kctl_protocol::traffic::TrafficReport;
 use kctl_state::state::configs::Configs;
-use kctl_state::state::model::ClusterState;
+use kctl_state::state::model::{ClusterState, Group};
 
 use super::reverts;
 use super::verdict::routes::{NodeRoutes, TestedRequests, convert_to_node_time};
@@ -42,6 +42,8 @@ pub struct NodeTraffic<'a> {
     pub report: &'a TrafficReport,
     /// The report's timeline on the leader's clock.
     pub history: History<'a>,
+    /// When the agent last connected, or ended a silence; on the leader's clock.
+    pub(super) returned_at: Timestamp,
     is_hybrid: bool,
     /// The part of the report's `config_delay_ms` in which Kong waits to poll its database.
     poll_ms: u64,
@@ -59,6 +61,7 @@ impl<'a> NodeTraffic<'a> {
             node,
             report,
             history: report.timeline.ending_at(agent.measured_at),
+            returned_at: agent.returned_at,
             is_hybrid: !agent.status.kong.cluster.is_empty(),
             poll_ms: agent.status.kong.poll_ms,
         })
@@ -184,11 +187,17 @@ impl<'a> NodeTraffic<'a> {
     /// The configurations that may reach the node: those of its group or, in a hybrid cluster, of
     /// any group. Data planes may be in another group than their configurations.
     fn list_configs<'s>(&self, state: &'s ClusterState) -> impl Iterator<Item = &'s Configs> {
+        self.list_groups(state).map(|(_, group)| &group.configs)
+    }
+
+    /// The groups of [`Self::list_configs`].
+    pub(super) fn list_groups<'s>(
+        &self,
+        state: &'s ClusterState,
+    ) -> impl Iterator<Item = (&'s GroupName, &'s Group)> {
         let own_group = state.nodes.get(self.node).map(|record| &record.group);
         let groups = state.groups.iter();
-        groups
-            .filter(move |(name, _)| self.is_hybrid || Some(*name) == own_group)
-            .map(|(_, group)| &group.configs)
+        groups.filter(move |(name, _)| self.is_hybrid || Some(*name) == own_group)
     }
 
     /// Converts a time of the node's clock to the leader's, capped at the end of the timeline.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::name::NodeId;
+use kctl_protocol::time::Timestamp;
 use kctl_protocol::traffic::WATCH_MS;
 use kctl_state::state::changes::effects::ChangePart;
 use kctl_state::state::operation::{NodeStep, Operation, OperationStep, StepKind, TrafficCheck};
@@ -31,25 +32,7 @@ pub(super) fn build_watch<'a>(
     needs_findings: bool,
 ) -> TrafficWatch<'a> {
     let operation = round.operation;
-    let mut nodes = list_changed_nodes(round.fleet, operation);
-    if operation.policy.traffic != TrafficCheck::Off {
-        let candidates = find_peer_candidates(round, wave, &nodes);
-        for node in &mut nodes {
-            let is_in_wave = wave.nodes.contains_key(node.traffic.node);
-            // The unchanged nodes. If none is left, earlier waves stand in, for this wave only.
-            let mut peers = candidates.choose(is_in_wave);
-            if Mutant::PeersIgnored.is_planted() {
-                peers = &[];
-            }
-            if needs_findings {
-                node.findings = judge(round, node, peers, is_in_wave);
-            }
-            // A peer lags while its reports end before this node's watch does.
-            let watch_end = node.served_at.plus_ms(WATCH_MS);
-            node.has_lagging_peer = peers.iter().any(|peer| peer.history.until < watch_end);
-        }
-    }
-    TrafficWatch {
+    let mut watch = TrafficWatch {
         state: round.state,
         fleet: round.fleet,
         now: round.now,
@@ -57,16 +40,56 @@ pub(super) fn build_watch<'a>(
         part: ChangePart::Release(operation),
         is_enforced: is_enforced(operation),
         may_affect_routes: is_plugin_in_use(round),
-        nodes,
+        nodes: list_changed_nodes(round.fleet, operation),
+    };
+    if operation.policy.traffic == TrafficCheck::Off {
+        return watch;
     }
+
+    let candidates = find_peer_candidates(round, wave, &watch.nodes);
+    let is_in_wave = |node: &ChangedNode<'_>| wave.nodes.contains_key(node.traffic.node);
+    // The unchanged nodes. If none is left, earlier waves stand in, for this wave only.
+    let choose_peers = |node: &ChangedNode<'_>| {
+        if Mutant::PeersIgnored.is_planted() {
+            return &[][..];
+        }
+        candidates.choose(is_in_wave(node))
+    };
+    for node in &mut watch.nodes {
+        // A peer lags while its reports end before this node's watch does.
+        let watch_end = node.served_at.plus_ms(WATCH_MS);
+        let mut peers = choose_peers(node).iter();
+        node.has_lagging_peer = peers.any(|peer| peer.history.until < watch_end);
+    }
+    if needs_findings {
+        watch.judge_nodes(|node| judge(round, node, choose_peers(node), is_in_wave(node)));
+    }
+    watch
 }
 
 /// The nodes that have loaded the release and have measurements, in order of their names.
 pub fn list_changed_nodes<'a>(fleet: &'a Fleet, operation: &Operation) -> Vec<ChangedNode<'a>> {
     find_first_dispatches(operation)
         .into_iter()
-        .filter_map(|(node, entry)| find_reload(NodeTraffic::of(fleet, node)?, operation, entry))
+        .filter_map(|(node, entry)| {
+            let mut changed = find_reload(NodeTraffic::of(fleet, node)?, operation, entry)?;
+            // A pod that has returned may have had the release before, and its agent may have
+            // rolled it back. So its past ends earlier, and only the answers since its verdict count.
+            if let Some(wave_start) = find_former_wave_start(operation, node) {
+                changed.changed_at = wave_start;
+                changed.served_at = entry.finished_at.unwrap_or(changed.traffic.history.until);
+                changed.counts_from = changed.served_at;
+            }
+            Some(changed)
+        })
         .collect()
+}
+
+/// The start of the wave from which the node has vanished, if it has.
+fn find_former_wave_start(operation: &Operation, node: &NodeId) -> Option<Timestamp> {
+    let mut vanished = operation.churn.as_ref()?.vanished.iter();
+    let (step, _) = vanished.find(|(_, name)| name == node)?;
+    operation.steps.get(*step)?.started_at
 }
 
 /// Finds the entry with which each node was first told to enable the release. A retry does not

@@ -44,13 +44,10 @@ pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<
     for traffic in NodeTraffic::of_serving_nodes(round.state, round.fleet, group) {
         // Kong's workers serve a change in the database only after a delay.
         let served_at = changed_at.plus_ms(traffic.report.config_delay_ms);
-        let mut node = ChangedNode::new(traffic, operation_key(operation), changed_at, served_at);
-        // The deletion of a configuration reaches all nodes at once, so the list of unchanged
-        // nodes to compare with is empty.
-        node.findings = changed_node::judge(round.state, group, &node, &[]);
-        nodes.push(node);
+        let key = operation_key(operation);
+        nodes.push(ChangedNode::new(traffic, key, changed_at, served_at));
     }
-    Some(TrafficWatch {
+    let mut watch = TrafficWatch {
         state: round.state,
         fleet: round.fleet,
         now: round.now,
@@ -59,7 +56,11 @@ pub(super) fn build_watch<'a>(round: &PlanningRound<'a>) -> Option<TrafficWatch<
         is_enforced: true,
         may_affect_routes: true,
         nodes,
-    })
+    };
+    // The deletion of a configuration reaches all nodes at once, so the list of unchanged nodes to
+    // compare with is empty.
+    watch.judge_nodes(|node| changed_node::judge(round.state, group, node, &[]));
+    Some(watch)
 }
 
 /// When the removal began to affect clients. `None` if it has not yet, if it is not watched, or if

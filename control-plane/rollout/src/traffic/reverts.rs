@@ -47,7 +47,7 @@ fn list_rolled_back<'a>(
 }
 
 /// Finds when the operation began to affect the node. Returns `None` if it never did.
-fn find_arrival(operation: &Operation, node: &NodeId) -> Option<Timestamp> {
+pub(super) fn find_arrival(operation: &Operation, node: &NodeId) -> Option<Timestamp> {
     // A removal begins by deleting the plugin's configurations, which affects all nodes at once.
     if operation.kind == OperationKind::Remove {
         return Some(operation.created_at);

@@ -3,8 +3,8 @@
 //!
 //! The other tests look for a rise over the node's past, which a restart may have lost. This one
 //! needs no past. The failure is the change's if the same requests succeed on the *peers*, the
-//! nodes without the change. It is also the change's if the past is lost and no peer gets such
-//! requests.
+//! nodes without the change. It is also the change's if no peer gets such requests, and the past is
+//! lost or has no errors.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +43,9 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
     }
 
     let past = count_past(node);
+    let older = node
+        .traffic
+        .count_by_place(&node.key, Timestamp(0)..node.changed_at);
     let mut on_peers = BTreeMap::<TestedRequests, Counts>::new();
     for peer in peers {
         let times = node.served_at.plus_ms(PEER_DELAY_MS)..peer.history.until;
@@ -65,6 +68,9 @@ pub(super) fn find(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tra
             past: past.get(&tested).copied().unwrap_or_default(),
             on_peers: on_peers.get(&tested).copied().unwrap_or_default(),
             may_have_lost_past: !node.has_complete_counts(),
+            has_failed_before: older
+                .get(&tested)
+                .is_some_and(|older| older.server_errors > 0),
             is_lasting: compared_until.since(compared_from) >= MIN_DURATION_MS,
         };
         evidence.judge(&name_place(node, tested))
@@ -115,6 +121,8 @@ struct Evidence {
     on_peers: Counts,
     /// The agent's counts have a gap since the change, so an empty `past` may just be lost.
     may_have_lost_past: bool,
+    /// It had 5xx at any known time before the change.
+    has_failed_before: bool,
     /// The node and all peers have reported on at least [`MIN_DURATION_MS`] of the failure.
     is_lasting: bool,
 }
@@ -133,7 +141,8 @@ impl Evidence {
         }
         let do_peers_succeed = self.on_peers.successes >= MIN_BASELINE_ANSWERS;
         let is_past_lost = self.may_have_lost_past && !has_enough_past;
-        let points_at_change = do_peers_succeed || is_past_lost;
+        let is_first_failure = !has_enough_past && !self.has_failed_before && !is_mostly_upstream;
+        let points_at_change = do_peers_succeed || is_past_lost || is_first_failure;
         let has_failed_enough = self.is_lasting && self.since.server_errors >= MIN_ERRORS;
         let certainty = if points_at_change && has_failed_enough {
             Certainty::Clear

@@ -30,6 +30,7 @@ use kctl_state::state::model::ClusterState;
 use kctl_state::state::operation::OperationKind;
 
 use super::changed_node::ChangedNode;
+use super::node_traffic::NodeTraffic;
 use super::verdict::finding::{Harm, TrafficFinding};
 use crate::fleet::Fleet;
 use crate::waiting::WaitingOn;
@@ -42,6 +43,9 @@ pub(super) use progress::BRIEF_WATCH_MS;
 pub use progress::{PeerCandidates, WatchLength, WatchProgress};
 pub use routes::RouteWatch;
 pub use sample::WatchedNode;
+
+/// A watch waits at most this long for a node or its database.
+pub(super) const MAX_OUTAGE_MS: u64 = 300_000;
 
 pub(crate) struct TrafficWatch<'a> {
     pub state: &'a ClusterState,
@@ -68,6 +72,22 @@ impl<'a> TrafficWatch<'a> {
     /// The nodes that have traffic by which to judge the part.
     pub(super) fn busy_nodes(&self) -> impl Iterator<Item = &ChangedNode<'a>> {
         self.nodes.iter().filter(|node| node.is_busy(self.now))
+    }
+
+    /// Since when the node's agent is silent, or its Kong does not run.
+    pub(super) fn find_downtime_start(&self, node: &NodeId) -> Option<Timestamp> {
+        let Self { fleet, now, .. } = *self;
+        let last_seen = fleet.last_seen(node);
+        let Some(report) = fleet.reports.get(node) else {
+            return Some(last_seen);
+        };
+        // A busy node reports often, so a missing report shows before the node counts as lost.
+        let is_overdue = NodeTraffic::of(fleet, node)
+            .is_some_and(|traffic| traffic.report.busy && !traffic.is_fresh(now));
+        // An agent that has just started reports no spec yet, and has not read any traffic either.
+        let is_starting = report.status.spec_hash.is_empty();
+        (is_overdue || is_starting || !fleet.is_kong_running(node, now))
+            .then(|| report.unhealthy_since.unwrap_or(last_seen))
     }
 
     pub(super) fn findings(&self) -> impl Iterator<Item = &TrafficFinding> {

@@ -23,7 +23,7 @@ use kctl_state::state::operation::{
 
 use super::node_traffic::NodeTraffic;
 use super::watch::{Awaited, TrafficWatch, WatchLength, WatchProgress, WatchTime};
-use super::{find_log_fault, release, removal};
+use super::{find_log_fault, orphans, release, removal};
 use crate::batch::waiting_on_batch;
 use crate::round::PlanningRound;
 use crate::waiting::WaitingOn;
@@ -82,6 +82,9 @@ fn check_wave(
     if round.operation.policy.traffic == TrafficCheck::Off || round.operation.is_promoted() {
         return None;
     }
+    if let Some(waiting) = watch.check_rivals().or_else(|| check_orphans(round, watch)) {
+        return Some(waiting);
+    }
     let length = choose_watch_length(round);
     let mut waits = Vec::new();
     let mut of_wave = Vec::new();
@@ -110,6 +113,20 @@ fn check_wave(
     // The user sees one reason. `Awaited` sorts the most specific one last.
     let (awaited, node, time) = waits.iter().max_by_key(|(awaited, ..)| awaited)?;
     Some(time.wait_for(awaited, Some(node)))
+}
+
+/// Only the last wave waits for the routes of lost nodes, because new pods join that wave.
+fn check_orphans(round: &PlanningRound<'_>, watch: &TrafficWatch<'_>) -> Option<WaitingOn> {
+    let operation = round.operation;
+    let mut later_steps = operation.steps.iter().skip(operation.cursor + 1);
+    if !watch.is_enforced || later_steps.any(|step| step.kind == StepKind::Enable) {
+        return None;
+    }
+    // A machine that is down fails at its deadline, or a person has excused it.
+    if !operation.has_ephemeral_nodes() {
+        return None;
+    }
+    orphans::check(watch, operation.created_at)
 }
 
 /// The time on a node runs from its verification. It starts again after an outage of Kong's

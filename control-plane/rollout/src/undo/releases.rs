@@ -20,11 +20,7 @@ use crate::migrations::is_teardown_waiting;
 impl<'a> UndoPlanner<'a> {
     /// Decides whether the operation can be undone. `Refused` rules the undo out. `Hindered` means
     /// that the leader would reject it now, unless the user forces it or waits.
-    pub(super) fn judge_release(
-        &self,
-        effect: &PartEffect<'_>,
-        operation: &Operation,
-    ) -> UndoVerdict<'a> {
+    pub fn judge_release(&self, effect: &PartEffect<'_>, operation: &Operation) -> UndoVerdict<'a> {
         let record = self.group.plugins.get(&operation.plugin);
         let is_back_already = operation.phase.has_ended()
             && operation.kind != OperationKind::Remove

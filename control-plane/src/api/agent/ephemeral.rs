@@ -179,7 +179,7 @@ pub(super) async fn record_failed_start(
     );
     member
         .inventory
-        .report_failed_start(spec.node, failed_start, Timestamp::now());
+        .report_failed_start(spec.node, failed_start, member.now());
     Ok(())
 }
 

@@ -69,7 +69,7 @@ impl AgentStream {
             &node,
             hello.boot_counter,
             hello.instance,
-            Timestamp::now(),
+            self.member.now(),
         )?;
 
         // Register only now, so that an agent that fails a check above does not change the
@@ -108,7 +108,7 @@ impl AgentStream {
             .with_state(|state| state.nodes.get_key_value(&node).map(|(id, _)| id.clone()))
             .unwrap_or(node);
 
-        let now = Timestamp::now();
+        let now = self.member.now();
         let inventory = &self.member.inventory;
         let (handle, requests) = inventory.open(node, identity.boot, instance, build, now)?;
         let authority = self
@@ -141,7 +141,8 @@ impl AgentStream {
         // An agent that never belonged to a cluster sends epoch 0, and may join this one.
         let follows_other_cluster = hello.epoch != 0 && hello.epoch != epoch;
         if follows_other_cluster && !is_approved {
-            let record = rejected_agent(RejectReason::Epoch, hello, group.clone());
+            let record =
+                rejected_agent(RejectReason::Epoch, hello, group.clone(), self.member.now());
             self.member.inventory.record_rejection(node, record);
             return Err(Fault::new(
                 Code::EPOCH_CHANGED,
@@ -201,7 +202,7 @@ impl AgentStream {
             Some(Arrival::Early(fault)) => return Err(fault),
             // Another agent is connected under this name.
             Some(Arrival::Clone(fault)) => {
-                self.member.inventory.record_clone(node, Timestamp::now());
+                self.member.inventory.record_clone(node, self.member.now());
                 return Err(fault);
             }
             // Other ephemeral nodes follow the same rule as permanent ones.
@@ -209,9 +210,10 @@ impl AgentStream {
         }
 
         if let Some(reason) = reject_reason {
-            self.member
-                .inventory
-                .record_rejection(node, rejected_agent(reason, hello, group.clone()));
+            self.member.inventory.record_rejection(
+                node,
+                rejected_agent(reason, hello, group.clone(), self.member.now()),
+            );
             return Err(approval_required(node, reason));
         }
         Ok(None)
@@ -275,14 +277,19 @@ impl AgentStream {
 }
 
 /// The record of an agent that is rejected until a person approves it.
-fn rejected_agent(why: RejectReason, hello: &pb::Hello, group: GroupName) -> RejectedAgent {
+fn rejected_agent(
+    why: RejectReason,
+    hello: &pb::Hello,
+    group: GroupName,
+    now: Timestamp,
+) -> RejectedAgent {
     RejectedAgent {
         why,
         epoch: hello.epoch,
         nonce: hello.install_nonce.clone(),
         boot: hello.boot_counter,
         group,
-        last_attempt_at: Timestamp::now(),
+        last_attempt_at: now,
     }
 }
 

@@ -30,7 +30,7 @@ impl AgentStream {
         body: Box<FromAgent>,
         welcome: &mut pb::Welcome,
     ) -> Result<(), SessionEnded> {
-        let now = Timestamp::now();
+        let now = self.member.now();
         match *body {
             FromAgent::Heartbeat(heartbeat) => {
                 let ack = pb::Ack { seq: heartbeat.seq };
@@ -99,6 +99,10 @@ impl AgentStream {
     fn record_heartbeat(&self, agent: &ConnectedAgent, heartbeat: pb::Heartbeat, now: Timestamp) {
         let inventory = &self.member.inventory;
         inventory.record_heartbeat(&agent.handle, now);
+        if heartbeat.wall_clock_ms > 0 {
+            let lead_ms = now.lead_over(Timestamp(heartbeat.wall_clock_ms));
+            inventory.report_clock_lead(&agent.handle, lead_ms / 1000);
+        }
         if let Some(certificate) = heartbeat.certificate {
             let report = CertificateReport::from_fields(
                 certificate.valid_from_ms,

@@ -10,7 +10,6 @@ use kctl_protocol::proto::agent as pb;
 use kctl_protocol::proto::agent::control_message::Body as ToAgent;
 use kctl_protocol::routes::RouteWatches;
 use kctl_protocol::spec::NodeSpec;
-use kctl_protocol::time::Timestamp;
 use kctl_rollout::route_watches::{self, WatchVersion, WatchedChange, recent};
 use kctl_state::desired::node_spec;
 
@@ -111,9 +110,10 @@ impl AgentStream {
         let inventory = &self.member.inventory;
         self.member.with_state(|state| {
             let changes = inventory.with_fleet(|fleet| {
-                let mut changes = route_watches::list_changes(state, fleet, node);
-                // The leader still judges the routes of a change for ten minutes after it.
-                changes.extend(recent::list_watches(state, fleet, node, Timestamp::now()));
+                // The leader still judges the routes of a change for ten minutes after it. A change
+                // that is in both lists gets the fuller report of the second.
+                let mut changes = recent::list_watches(state, fleet, node, self.member.now());
+                changes.extend(route_watches::list_changes(state, fleet, node));
                 changes
             });
             let versions = Some(changes.iter().map(WatchedChange::version).collect());

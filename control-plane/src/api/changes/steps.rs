@@ -4,10 +4,11 @@
 //! configurations. Three kinds of step undo earlier work: `Abort` ends the running operations of
 //! the undone change, `Return` brings former releases back, and `Revert` takes configurations back.
 
+use std::slice;
 use std::sync::Arc;
 
 use kctl_admission::change::steps::{has_plugin, list_freed_plugins};
-use kctl_admission::change::{ChangePlan, step_id};
+use kctl_admission::change::{self, ChangePlan};
 use kctl_admission::configs::step::validate_config_step;
 use kctl_admission::request::derive_request_id;
 use kctl_protocol::change::ChangeStepKind;
@@ -16,11 +17,14 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::name::GroupName;
 use kctl_protocol::proto::v1;
+use kctl_rollout::changes::DueStep;
+use kctl_state::state::CONTROL_PLANE;
 use kctl_state::state::changes::{ChangeRecord, ChangeStep, progress};
 use kctl_state::state::operation::RequestKey;
 use kctl_storage::vault::Vault;
 use prost::Message as _;
 
+use crate::access::{Caller, Privilege};
 use crate::api::LocalMember;
 use crate::api::configs::ConfigApi;
 use crate::api::intervention::abort_for_undo;
@@ -60,6 +64,11 @@ impl StepRunner {
         group: &GroupName,
         change: &ChangeRecord,
     ) -> Result<v1::ChangeStepRequest, Fault> {
+        if !change.way_back().is_empty() {
+            return self
+                .member
+                .view(|sources| change::request_way_back(sources, group, change));
+        }
         let damaged = || {
             Fault::new(
                 Code::ARTIFACT_STORE,
@@ -96,7 +105,9 @@ impl StepRunner {
             if let Some(configs) = &requests.configs
                 && change.steps[index].kind == ChangeStepKind::Configure
             {
-                validate_config_step(configs)?;
+                let earlier = &plan.requests[..index];
+                self.member
+                    .view(|sources| validate_config_step(sources, group, earlier, configs))?;
             }
             let mut requests = requests.clone();
             requests
@@ -109,7 +120,7 @@ impl StepRunner {
             let options = requests.configs.take().unwrap_or_default();
             steps.push(v1::ChangeStepDetails {
                 operations: self
-                    .begin_operations(step_id(group, change, index), requests, dry_run)
+                    .begin_operations(change.step_id(group, index), requests, dry_run)
                     .await?,
                 configs: self
                     .configs
@@ -120,50 +131,74 @@ impl StepRunner {
         Ok(steps)
     }
 
-    /// Makes the requests of the change's next step. Idempotent.
-    pub(super) async fn start_next_step(
-        &self,
-        group: &GroupName,
-        change: &ChangeRecord,
-    ) -> Result<(), Fault> {
-        let Some(step) = change.next_step() else {
-            return Ok(());
+    /// Makes the requests of a step that the leader's plan has named. Idempotent.
+    pub async fn make_requests(&self, due: &DueStep) -> Result<(), Fault> {
+        self.member.confirm_leadership().await?;
+        let Some(change) = self
+            .member
+            .with_state(|state| due.find_change(state).cloned())
+        else {
+            return Err(Fault::new(Code::SUPERSEDED, "the change has moved on"));
         };
-        // If the step has an operation or a revision, a former leader has made its request. A
-        // `Return` may have several requests, so it repeats them all.
-        if step.has_parts() && step.kind != ChangeStepKind::Return {
-            return Ok(());
-        }
+        // The author's rights were checked when the change began.
+        let caller = Caller {
+            name: match change.way_back() {
+                [] => change.author.clone(),
+                _ => CONTROL_PLANE.into(),
+            },
+            privilege: Privilege::All,
+        };
+        caller.scope(self.start_step(&due.group, &change)).await
+    }
+
+    async fn start_step(&self, group: &GroupName, change: &ChangeRecord) -> Result<(), Fault> {
+        let step = &change.steps[change.started];
+        let mut requests = self.load_next_requests(group, change).await?;
+        let options = requests.configs.take().unwrap_or_default();
         match step.kind {
             ChangeStepKind::Abort => self.abort_undone_change(group, change, step).await,
-            ChangeStepKind::Revert => {
-                let requests = self.load_next_requests(group, change).await?;
-                self.configs
-                    .write_revert(group, change, &requests.configs.unwrap_or_default())
-                    .await
-            }
+            ChangeStepKind::Revert => self.configs.write_revert(group, change, &options).await,
             // An agent has taken this step before it was recorded.
             ChangeStepKind::Repair => Ok(()),
             ChangeStepKind::Configure => {
-                let requests = self.load_next_requests(group, change).await?;
-                self.configs
-                    .write_config_step(group, change, requests.configs.unwrap_or_default())
-                    .await
+                self.configs.write_config_step(group, change, options).await
             }
             ChangeStepKind::Install | ChangeStepKind::Remove | ChangeStepKind::Return => {
-                let mut requests = self.load_next_requests(group, change).await?;
                 // An abort or another command may have removed a plugin meanwhile.
                 self.member.with_state(|state| {
                     requests
                         .removals
                         .retain(|removal| has_plugin(state, group, &removal.plugin));
                 });
+                let id = change.step_id(group, change.started);
+                if step.takes_back.is_some() && !requests.removals.is_empty() {
+                    let dry_run = true;
+                    let previews = self
+                        .begin_operations(id.clone(), requests.clone(), dry_run)
+                        .await?;
+                    let answers = Vec::from_iter(&previews);
+                    self.ensure_spares_foreign_configs(group, slice::from_ref(step), &answers)
+                        .await?;
+                }
                 let dry_run = false;
-                self.begin_operations(step_id(group, change, change.started), requests, dry_run)
-                    .await
-                    .map(drop)
+                self.begin_operations(id, requests, dry_run).await.map(drop)
             }
         }
+    }
+
+    /// See [`change::ensure_spares_foreign_configs`].
+    pub(super) async fn ensure_spares_foreign_configs(
+        &self,
+        group: &GroupName,
+        steps: &[ChangeStep],
+        answers: &[&v1::OperationAccepted],
+    ) -> Result<(), Fault> {
+        let revisions = &self.configs.revisions;
+        let newest = revisions.copy_newest(group);
+        let set = revisions.load_current_set(group, newest.as_ref()).await?;
+        self.member.view(|sources| {
+            change::ensure_spares_foreign_configs(sources, group, steps, answers, &set)
+        })
     }
 
     /// Starts the installs, removals or undos of a step, if it has any.

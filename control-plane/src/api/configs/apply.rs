@@ -15,7 +15,6 @@ use kctl_kong_config::exchange::Json;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
-use kctl_protocol::time::Timestamp;
 use kctl_state::state::command::{Command, Event};
 
 use super::ConfigApi;
@@ -26,7 +25,7 @@ use crate::api::internal_error;
 /// first attempt usually loses, because it includes the rehearsal.
 const MAX_ATTEMPTS: usize = 9;
 /// The revision in a response if nothing was stored. Real numbers begin at 1.
-pub(super) const NO_REVISION: u32 = 0;
+const NO_REVISION: u32 = 0;
 
 impl ConfigApi {
     /// Applies the update. Retries if another request commits first, unless the user has approved
@@ -36,6 +35,9 @@ impl ConfigApi {
         update: ConfigUpdate,
     ) -> Result<v1::ConfigsAccepted, Fault> {
         let may_retry = update.approved_fingerprint.is_none();
+        if !update.dry_run {
+            self.wait_for_write(&update.group).await;
+        }
         // The last attempt follows the loop, and returns its result in any case.
         for _ in 1..MAX_ATTEMPTS {
             match self.try_apply(update.clone()).await {
@@ -81,8 +83,10 @@ impl ConfigApi {
             let message = "a newer change of configurations has come";
             return Err(Fault::new(Code::CONFIG_CHANGED, message));
         }
-        self.ensure_no_conflict(&update, &compared.answer.conflicts)
-            .await?;
+        if !(update.is_way_back && compared.needs_revision()) {
+            self.ensure_no_conflict(&update, &compared.answer.conflicts)
+                .await?;
+        }
         let mut comparison = self.comparison_view(&compared, update.check);
         if update.is_undo() {
             compared.name_entries_in_problems(&mut comparison.problems);
@@ -143,7 +147,7 @@ impl ConfigApi {
         )
         .await?;
         let group = update.group.clone();
-        let revision = update.into_revision(compared, sealed_set, edits, Timestamp::now());
+        let revision = update.into_revision(compared, sealed_set, edits, self.member.now());
 
         let command = Command::SetConfigs {
             group,

@@ -65,7 +65,10 @@ impl ConfigApi {
         let (node, mut answer) = self.comparisons.ask(&group, &question).await?;
         // The newest revision is still being written, and conflicts with another writer.
         if answer.follows_conflict {
-            return Err(self.wait_out_conflict(&group).await);
+            self.wait_for_write(&group).await;
+            let message = "an earlier change is still being written, and conflicts with one made without kctl";
+            return Err(Fault::new(Code::CONFIG_CHANGED, message)
+                .hint("run the command again; if it fails again: kctl status"));
         }
         let rehearsal = question
             .rehearsal
@@ -138,21 +141,15 @@ impl ConfigApi {
         Ok((question, newest.map_or(0, |revision| revision.number)))
     }
 
-    /// Gives the agent time to finish writing the newest revision, so that the next attempt can
-    /// succeed. Returns the error for this attempt.
-    async fn wait_out_conflict(&self, group: &GroupName) -> Fault {
+    /// Gives the agent a moment to finish writing the newest revision. A new one makes it start
+    /// over, so an unbroken stream of them would keep all from ending.
+    pub(super) async fn wait_for_write(&self, group: &GroupName) {
         let is_being_written = |state: &ClusterState| {
-            let newest = state
-                .groups
-                .get(group)
-                .and_then(|record| record.configs.newest());
+            let record = state.groups.get(group).filter(|own| own.hold.is_none());
+            let newest = record.and_then(|record| record.configs.newest());
             newest.is_some_and(|newest| newest.applied.is_none())
         };
         let poller = Poller::every(WRITE_POLL).for_at_most(WRITE_TIMEOUT);
         while self.member.with_state(is_being_written) && poller.pause().await.is_ok() {}
-        let message =
-            "an earlier change is still being written, and conflicts with one made without kctl";
-        Fault::new(Code::CONFIG_CHANGED, message)
-            .hint("run the command again; if it fails again: kctl status")
     }
 }

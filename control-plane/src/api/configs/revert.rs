@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use kctl_admission::change::steps::has_plugin;
 use kctl_admission::change::{conflict, repeat_undo};
-use kctl_admission::configs::step::{build_update, ensure_no_problem};
-use kctl_admission::configs::undo::{choose_revert_check, suggest_repeat};
+use kctl_admission::configs::step::ensure_no_problem;
+use kctl_admission::configs::undo::{build_revert, list_reverted_plugins};
 use kctl_admission::configs::update::ConfigUpdate;
 use kctl_admission::revision::list_lasting_revisions;
 use kctl_kong_config::edit::Conflict;
@@ -28,7 +28,7 @@ use super::ConfigApi;
 
 impl ConfigApi {
     /// Builds the request that takes back what revision `number` did to `plugins`.
-    pub(super) async fn request_revert(
+    async fn request_revert(
         &self,
         group: &GroupName,
         number: u32,
@@ -213,24 +213,16 @@ impl ConfigApi {
             Some(target) => self.request_return(group, target, &step.plugins).await?,
             None => {
                 let number = step.reverts.unwrap_or_default();
-                self.request_revert(group, number, &step.plugins, options.overwrite)
+                let plugins = self
+                    .member
+                    .with_state(|state| list_reverted_plugins(state, group, undo, index));
+                self.request_revert(group, number, &plugins, options.overwrite)
                     .await?
             }
         };
-        Ok(ConfigUpdate {
-            reverts: step.reverts,
-            undo_to: options.to_revision,
-            is_rescue: undo.is_rescue,
-            base,
-            check: choose_revert_check(undo, index, options),
-            max_watch_ms: options.max_watch_ms,
-            // A return to a whole revision has no conflicts, and so needs no hint.
-            command: step.reverts.map(|_| {
-                self.member
-                    .with_state(|state| suggest_repeat(state, group, undo))
-            }),
-            ..build_update(group, undo, index, request)
-        })
+        Ok(self
+            .member
+            .with_state(|state| build_revert(state, group, (undo, index), options, request, base)))
     }
 
     /// Rejects a revert with conflicts, and names the change that caused them if it is known.
@@ -240,8 +232,6 @@ impl ConfigApi {
         conflicts: &[Conflict],
     ) -> Result<(), Fault> {
         let name = &update.group;
-        // Only a revert that a person has asked for has a `command`. An automatic one takes back
-        // what it can.
         let (Some(command), Some(number)) = (&update.command, update.reverts) else {
             return Ok(());
         };

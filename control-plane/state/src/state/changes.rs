@@ -1,12 +1,13 @@
 //! Keeps the history of a group: one [`ChangeRecord`] for each command.
 //!
-//! Most commands start one operation, one batch or one revision of configurations, and
-//! [`recording`] makes a change of it. An `apply` or an undo has several steps:
+//! A command with one step commits its part, an operation, a batch or a revision, together with
+//! its change ([`recording`]). Every other step takes this path:
 //!
 //! 1. [`start`] stores the steps, each with the request ids that it will use.
 //! 2. Once [`progress`] says that a step is due, the leader makes its requests, as a client would.
 //!    By their ids, the resulting operations and revisions join the step, as its parts.
-//! 3. [`advance`] records that the step has started, or why the change stops.
+//! 3. [`advance`] records that the step has started, or why the change stops. A change that stops
+//!    gets more steps, its *way back*, which take the same path.
 //!
 //! The ids also make step 2 idempotent, so a new leader just repeats it. [`effects`] says which
 //! parts are still in effect.
@@ -126,27 +127,40 @@ pub(super) fn start(
     Ok(vec![started_event(number)])
 }
 
-/// Records that `step` has started, or stops the change before it.
+/// Records that `step` has started, or stops the change before it and appends its `way_back`.
 pub(super) fn advance(
     state: &mut ClusterState,
+    at: LogStamp,
     group: &GroupName,
     number: u32,
     step: usize,
     failure: Option<Fault>,
+    way_back: Vec<ChangeStep>,
 ) -> Result<Vec<Event>, Rejection> {
     let change = state
         .groups
         .get_mut(group)
         .and_then(|record| find_mut(record, number))
-        .filter(|change| change.next_step().is_some() && change.started == step)
+        .filter(|change| change.started == step)
+        .filter(|change| change.next_step().is_some() || (change.rolls_back && failure.is_some()))
         .ok_or_else(|| superseded(format!("change {number} is not at step {step}")))?;
     match failure {
-        Some(failure) => stop(change, failure),
+        Some(failure) => give_up(change, failure),
         None => change.started += 1,
+    }
+    if !way_back.is_empty() {
+        skip_pending_steps(change);
+        for step in way_back {
+            change.push_step(group, step);
+        }
     }
     // Once the last step has started, the file with the steps' `requests` is no longer needed.
     if change.started == change.steps.len() {
         change.requests = None;
+    }
+    // Agents no longer take a revision back once its way back has stopped.
+    if change.undo_failure.is_some() {
+        state.mark_specs_changed(at);
     }
     Ok(vec![Event::ChangeAdvanced {
         group: group.clone(),
@@ -154,8 +168,29 @@ pub(super) fn advance(
     }])
 }
 
-/// Keeps any remaining steps from starting, by dropping the file with their `requests`.
-pub(super) fn stop(change: &mut ChangeRecord, failure: Fault) {
+/// Stops the change, or its way back if it is on that. No way back begins afterwards.
+pub(super) fn give_up(change: &mut ChangeRecord, failure: Fault) {
+    if !change.way_back().is_empty() {
+        skip_pending_steps(change);
+        change.undo_failure = Some(failure);
+    } else if std::mem::take(&mut change.rolls_back) {
+        change.requests = None;
+        change.failure.get_or_insert(failure);
+    } else {
+        stop(change, failure);
+    }
+}
+
+fn skip_pending_steps(change: &mut ChangeRecord) {
+    for step in &mut change.steps[change.started..] {
+        // The leader makes a step's requests before it records the start.
+        step.is_skipped = !step.has_parts();
+    }
+    change.started = change.steps.len();
+}
+
+/// Keeps the command's own steps from starting, by dropping the file with their `requests`.
+fn stop(change: &mut ChangeRecord, failure: Fault) {
     let had_steps_left = change.requests.take().is_some();
     if had_steps_left {
         change.failure = Some(failure);
@@ -179,7 +214,8 @@ pub(super) fn ensure_not_stopped(state: &ClusterState, command: &Command) -> Res
         .flat_map(|group| &group.changes);
     for change in changes.filter(|change| change.failure.is_some()) {
         let mut steps = change.steps.iter();
-        if steps.any(|step| step.request_ids.contains(request_id)) {
+        let is_stopped = |step: &ChangeStep| step.takes_back.is_none() || step.is_skipped;
+        if steps.any(|step| is_stopped(step) && step.request_ids.contains(request_id)) {
             return Err(superseded(format!("change {} has stopped", change.number)));
         }
     }
@@ -190,7 +226,7 @@ fn next_number(changes: &[ChangeRecord]) -> u32 {
     changes.last().map_or(0, |last| last.number) + 1
 }
 
-fn find_mut(group: &mut Group, number: u32) -> Option<&mut ChangeRecord> {
+pub(super) fn find_mut(group: &mut Group, number: u32) -> Option<&mut ChangeRecord> {
     group
         .changes
         .iter_mut()
@@ -221,7 +257,7 @@ fn forget_oldest(state: &mut ClusterState, group: &GroupName) {
     }
 }
 
-/// Whether the change has a step to start or a running operation, or is being undone.
+/// Whether the change has a step to start, a running operation or a watch, or is being undone.
 ///
 /// Waiting for Kong to get a revision does not count. Later revisions include that one, and the
 /// history of a group whose Kong is down must not grow without a limit.
@@ -234,5 +270,10 @@ fn is_in_use(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool
         .changes
         .iter()
         .any(|undo| undo.undoes == Some(change.number) && undo.next_step().is_some());
-    change.next_step().is_some() || has_live_operation || is_being_undone
+    let may_go_back = change.rolls_back
+        && change
+            .revisions()
+            .filter_map(|number| group.configs.revision(number))
+            .any(|revision| revision.is_watched() || revision.harm().is_some());
+    change.next_step().is_some() || has_live_operation || may_go_back || is_being_undone
 }

@@ -32,6 +32,7 @@ use kctl_protocol::time::Timestamp;
 
 use super::changes::ChangeRecord;
 use super::command::{Event, LogStamp, Rejection};
+use super::format_migration::{FormerFormat, replay};
 use super::model::ClusterState;
 use super::rejections::{superseded, unknown_group};
 pub use super::stored::configs::{
@@ -231,7 +232,7 @@ pub(super) fn conclude(
     let count = refused.len();
     // `Some` marks the revision as written, and holds the configurations that Kong rejected.
     newest.applied = Some(refused);
-    start_watches(configs, at.proposed_at);
+    start_watches(configs, at.proposed_at, state.former_format);
     // The new grant revokes the task to write, so that an agent with the old grant cannot
     // overwrite later changes in Kong.
     renew_applier_grant(configs, at);
@@ -243,13 +244,31 @@ pub(super) fn conclude(
     }])
 }
 
+/// Notes for each new revision that a node now has the task to write it, and may do so.
+pub(super) fn note_offers(state: &mut ClusterState, at: LogStamp) {
+    if !state.former_format.has_ways_back() {
+        return;
+    }
+    for group in state.groups.values_mut() {
+        if group.configs.applier.is_none() || group.hold.is_some() {
+            continue;
+        }
+        let newest_first = group.configs.revisions.iter_mut().rev();
+        let unwritten = newest_first.take_while(|revision| revision.applied.is_none());
+        for watch in unwritten.flat_map(|revision| &mut revision.watch) {
+            watch.offered_at.get_or_insert(at.proposed_at);
+        }
+    }
+}
+
 /// Starts all open watches on traffic that have not begun. That includes older revisions which were
 /// never written themselves, because the newest one has brought their edits to Kong.
-fn start_watches(configs: &mut Configs, written_at: Timestamp) {
-    let numbers: Vec<_> = configs
-        .open_watches()
-        .map(|revision| revision.number)
-        .collect();
+fn start_watches(configs: &mut Configs, written_at: Timestamp, format: FormerFormat) {
+    let numbers = if format.has_ways_back() {
+        Vec::from_iter(configs.open_watches().map(|revision| revision.number))
+    } else {
+        replay::list_open_watches(configs)
+    };
     for number in numbers {
         if let Some(watch) = configs.watch_mut(number) {
             watch.written_at.get_or_insert(written_at);
@@ -260,9 +279,10 @@ fn start_watches(configs: &mut Configs, written_at: Timestamp) {
 /// Records the outcome of a revision's watch, and frees the data that the watch no longer needs.
 ///
 /// # Errors
-/// `SUPERSEDED` when a newer revision has ended the watch, or it has its final outcome.
+/// `SUPERSEDED` when the watch has its outcome.
 pub(super) fn conclude_watch(
     state: &mut ClusterState,
+    at: LogStamp,
     group: &GroupName,
     revision: u32,
     outcome: WatchOutcome,
@@ -273,7 +293,13 @@ pub(super) fn conclude_watch(
         ))
     };
     let record = state.groups.get_mut(group).ok_or_else(not_watched)?;
-    if !can_record_outcome(&record.configs, revision, &outcome) {
+    let is_open = if state.former_format.has_ways_back() {
+        let mut watched = record.configs.open_watches();
+        watched.any(|open| open.number == revision)
+    } else {
+        replay::can_record_outcome(&record.configs, revision, &outcome)
+    };
+    if !is_open {
         return Err(not_watched());
     }
 
@@ -284,8 +310,7 @@ pub(super) fn conclude_watch(
         .revision(revision)
         .is_some_and(|own| own.edits.is_some());
     let watch = record.configs.watch_mut(revision).ok_or_else(not_watched)?;
-    // A second outcome only says that the undo has failed. So keep the `denials`, the 4xx answers
-    // that the first one has found.
+    // Former formats have a second outcome after a failed undo, which lacks the `denials`.
     let former_denials = watch.outcome.take().and_then(|former| former.denials);
     watch.outcome = Some(WatchOutcome {
         denials: outcome.denials.or(former_denials),
@@ -297,27 +322,13 @@ pub(super) fn conclude_watch(
     if !is_judged_after_outcome {
         watch.scopes.clear();
     }
+    if state.former_format.has_ways_back() {
+        state.mark_specs_changed(at);
+    }
     Ok(vec![Event::ConfigsWatched {
         group: group.clone(),
         revision,
     }])
-}
-
-/// A watch has one outcome. If that calls for an undo, a second may say that the undo has failed.
-fn can_record_outcome(configs: &Configs, number: u32, outcome: &WatchOutcome) -> bool {
-    let Some(revision) = configs.newest().filter(|newest| newest.number == number) else {
-        // An older revision's watch may still be open. It must not report harm, because harm calls
-        // for an undo, and the leader undoes only the newest revision.
-        return outcome.harm.is_none() && configs.open_watches().any(|open| open.number == number);
-    };
-    let is_written_to_kong = revision.applied.is_some();
-    if !is_written_to_kong {
-        return false;
-    }
-    match revision.outcome() {
-        None => true,
-        Some(_) => revision.undo_due().is_some() && outcome.undo_failure.is_some(),
-    }
 }
 
 /// Records that `node` has restored configurations which others had changed.

@@ -15,6 +15,7 @@ pub mod replay;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kctl_protocol::change::ChangeKind;
 use kctl_protocol::codes::Code;
 use kctl_protocol::digest::Digest;
 use kctl_protocol::format::Format;
@@ -22,7 +23,7 @@ use kctl_protocol::name::{GroupName, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::changes::effects::ChangePart;
-use super::changes::recording::{add_operation, add_revision};
+use super::changes::recording::add_operation;
 use super::changes::{ChangeRecord, KEPT_CHANGES};
 use super::command::{Command, Event, LogStamp, Rejection};
 use super::model::{ClusterState, Group};
@@ -93,6 +94,7 @@ pub(super) fn migrate(
     }
     state.operations.values_mut().for_each(move_facts_to_fields);
     replace_sets(state, &migration.sets);
+    state.groups.values_mut().for_each(hand_over_watches);
     visit_errors(state, |error| {
         if let Some(masked) = migration.masked_errors.get(&Digest::of(error.as_bytes())) {
             error.clone_from(masked);
@@ -106,6 +108,24 @@ pub(super) fn migrate(
     state.mark_specs_changed(at);
     state.former_format = FormerFormat::default();
     Ok(vec![Event::Migrated])
+}
+
+/// Before format 8, a newer revision ended the watch of an older one without an outcome, and only
+/// the newest was undone for its harm.
+fn hand_over_watches(group: &mut Group) {
+    let configs = &mut group.configs;
+    let superseded = ..configs.revisions.len().saturating_sub(1);
+    configs.end_watches(superseded, "a newer change came during the watch");
+    if let Some(newest) = configs.newest()
+        && (newest.has_open_watch() || replay::is_undo_due(newest))
+        && let Some(change) = group
+            .changes
+            .iter_mut()
+            .rfind(|change| change.revisions().any(|own| own == newest.number))
+    {
+        change.rolls_back = matches!(change.kind, ChangeKind::Apply | ChangeKind::Configure)
+            && change.steps.iter().all(|step| step.rollback.is_none());
+    }
 }
 
 fn replace_sets(state: &mut ClusterState, sets: &BTreeMap<GroupName, BTreeMap<u32, Digest>>) {
@@ -234,7 +254,7 @@ fn derive_changes(state: &ClusterState, name: &GroupName, group: &Group) -> Vec<
                 add_operation(&mut changes, operation, author_of(operation.command_id()));
             }
             ChangePart::Configs(revision) => {
-                add_revision(
+                replay::add_revision(
                     &mut changes,
                     &group.configs,
                     revision,

@@ -116,10 +116,13 @@ fn check_change(
         return;
     };
     let are_former_steps_over = change.steps[..last_with_parts].iter().all(|step| {
-        progress::operations_of(state, step).all(|operation| operation.phase.has_ended())
-            && step
+        // A revision can harm clients, and go back, before all nodes have it.
+        let has_written = step.rollback.is_some()
+            || step
                 .revision
-                .is_none_or(|number| progress::find_written(&group.configs, number).is_some())
+                .is_none_or(|number| progress::find_written(&group.configs, number).is_some());
+        has_written
+            && progress::operations_of(state, step).all(|operation| operation.phase.has_ended())
     });
     // `started` counts the started steps. The next one, at that index, may have parts too: it gets
     // them just before the leader records its start.

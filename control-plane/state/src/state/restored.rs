@@ -46,6 +46,14 @@ pub fn restore_from_backup(
         .live_operations()
         .map(|operation| operation.id.clone())
         .collect();
+    let mut running_changes = Vec::new();
+    for (name, group) in &state.groups {
+        for change in &group.changes {
+            if changes::progress::is_running(state, group, change) {
+                running_changes.push((name.clone(), change.number));
+            }
+        }
+    }
     for id in &running_operations {
         if let Some(operation) = state.operations.get_mut(id) {
             operation.interventions.pause = None;
@@ -55,9 +63,11 @@ pub fn restore_from_backup(
     }
 
     // Commands with several steps, such as `kctl apply`, start no further ones.
-    let groups = state.groups.values_mut();
-    for change in groups.flat_map(|group| &mut group.changes) {
-        changes::stop(change, Fault::new(Code::RESTORED, REASON));
+    for (name, number) in running_changes {
+        let group = state.groups.get_mut(&name);
+        if let Some(change) = group.and_then(|group| changes::find_mut(group, number)) {
+            changes::give_up(change, Fault::new(Code::RESTORED, REASON));
+        }
     }
 
     // Former members stay in the state as removed, so that their ids are not reused.
@@ -87,6 +97,7 @@ pub fn restore_from_backup(
     for configs in state.groups.values_mut().map(|group| &mut group.configs) {
         configs.heal = false;
         configs.applier = None;
+        configs.end_watches(..configs.revisions.len(), REASON);
         if let Some(newest) = configs.revisions.last_mut() {
             // Mark the revision as applied, so that no agent writes it.
             newest.applied.get_or_insert_default();
@@ -98,6 +109,7 @@ pub fn restore_from_backup(
         detail: format!("of epoch {former_epoch}, up to log index {backup_index}"),
         ..AuditDraft::default()
     };
+    let at = state.wall_stamp(at);
     state.audit.append(at, CONTROL_PLANE, draft);
     running_operations
 }

@@ -9,9 +9,13 @@ use std::collections::BTreeMap;
 
 use kctl_admission::change::{ChangePlan, ensure_no_second_effect, ensure_valid_retry};
 use kctl_protocol::codes::Code;
+use kctl_protocol::fault::Fault;
 use kctl_protocol::spec::{Failure, Purpose};
-use kctl_state::state::changes::KEPT_CHANGES;
+use kctl_rollout::changes::DueStep;
+use kctl_rollout::undo::order::order_steps;
+use kctl_state::state::changes::harm::find_for_release;
 use kctl_state::state::changes::progress::{Due, is_watched_by_next_step};
+use kctl_state::state::changes::{KEPT_CHANGES, effects};
 use kctl_state::state::configs::{ConfigRevision, RevisionWatch, WatchOutcome};
 use kctl_state::state::maintenance::GroupChange;
 use kctl_state::state::operation::{Phase, StepKind};
@@ -27,7 +31,7 @@ use crate::configs::revision;
 use crate::people::abort;
 use crate::world::assertions::{assert_plugin_gone, assert_running_everywhere};
 use crate::world::{World, group, log_stamp};
-use leader::{config_step, requests_file};
+use leader::{config_step, follow_plan, requests_file, run_way_back};
 
 const ALL_PLUGINS: &[&str] = &[];
 
@@ -152,11 +156,8 @@ fn an_automatic_undo_belongs_to_the_harmful_change() {
         .unwrap();
     assert!(change_view(&world, 2).is_running());
 
-    let undo = ConfigRevision {
-        undo_to: Some(0),
-        ..next_revision(&world)
-    };
-    write_revision(&mut world, undo);
+    follow_plan(&mut world);
+    run_way_back(&mut world, 2);
     assert_eq!(summarize(&world), ["install succeeded", "configure failed"]);
     assert_eq!(change_view(&world, 2).error.unwrap().code, "ERRORS_ROSE");
     assert_eq!(reject_undo(&world, 2), Code::NOTHING_TO_UNDO);
@@ -184,7 +185,7 @@ fn a_step_that_starts_early_violates_an_invariant() {
 }
 
 #[test]
-fn a_failed_step_stops_the_change_which_names_what_is_missing() {
+fn a_failed_step_stops_the_change_and_takes_the_earlier_ones_back() {
     let mut world = world_with_plugin();
     let install = upload_for_step(&mut world, "2.0.0");
     let plan = plan_apply(&world, vec![config_step(), install, config_step()]);
@@ -192,12 +193,91 @@ fn a_failed_step_stops_the_change_which_names_what_is_missing() {
     run_change(&mut world, &plan);
 
     let view = change_view(&world, 2);
-    assert_eq!(view.outcome, "partial");
-    assert_eq!(
-        view.missing,
-        ["golden 1.0.0 → 2.0.0", "write the configurations"]
-    );
+    assert_eq!(view.outcome, "failed");
+    assert_eq!(view.way_back[0].kind, "revert");
+    assert_eq!(view.way_back[0].state, "succeeded");
+    assert!(view.remains.is_empty(), "{view:?}");
+    assert!(!view.incomplete);
     assert_eq!(find_due(&world, 2), None);
+}
+
+/// Gives the change's next step an attempt that has failed with `code`, and lets the leader decide.
+fn fail_attempt(world: &mut World, change: u32, code: Code) {
+    let index = stored_group(world).change(change).unwrap().started;
+    let step = DueStep {
+        group: group(),
+        change,
+        index,
+    };
+    let result = Err(Fault::new(code, "made up"));
+    world.fleet.record_attempt(step, result, world.now);
+    follow_plan(world);
+}
+
+/// Change 2 has upgraded the plugin, and could not write its configurations.
+fn turn_upgrade_back() -> World {
+    let (mut world, _) = begin_upgrade();
+    world.finish();
+    fail_attempt(&mut world, 2, Code::CONFIG_REJECTED);
+    world
+}
+
+#[test]
+fn a_release_that_goes_back_with_its_change_does_not_count_as_harmful() {
+    let mut world = turn_upgrade_back();
+    run_way_back(&mut world, 2);
+    assert_running_everywhere(&world, "1.0.0");
+    assert_eq!(summarize(&world), ["install succeeded", "apply failed"]);
+    let plugin = PLUGIN.parse().unwrap();
+    let release = digest_of("2.0.0");
+    let harm = find_for_release(&world.state, stored_group(&world), &plugin, release);
+    assert_eq!(harm, None);
+}
+
+#[test]
+fn a_step_waits_two_minutes_for_an_outage_and_the_way_back_for_ever() {
+    let (mut world, _) = begin_upgrade();
+    world.finish();
+    for has_turned_back in [false, true] {
+        fail_attempt(&mut world, 2, Code::DATABASE_UNREACHABLE);
+        assert_eq!(!change_view(&world, 2).way_back.is_empty(), has_turned_back);
+        world.now = world.now.plus_ms(121_000);
+    }
+    for _ in 0..2 {
+        fail_attempt(&mut world, 2, Code::DATABASE_UNREACHABLE);
+        world.now = world.now.plus_ms(86_400_000);
+    }
+    let view = change_view(&world, 2);
+    assert!(view.is_running());
+    assert_eq!(view.obstacle.unwrap().code, "DATABASE_UNREACHABLE");
+    let problems = world.sources().status(<_>::default()).attention;
+    let mut messages = problems.iter().map(|problem| &problem.message);
+    assert!(messages.any(|message| message.starts_with("the way back of change 2")));
+}
+
+#[test]
+fn a_way_back_that_is_refused_names_what_remains() {
+    let mut world = turn_upgrade_back();
+    fail_attempt(&mut world, 2, Code::MIGRATION_IRREVERSIBLE);
+    let view = change_view(&world, 2);
+    assert_eq!(view.outcome, "partial");
+    assert_eq!(view.remains, ["golden 1.0.0 → 2.0.0"]);
+    assert_eq!(view.undo_error.unwrap().code, "MIGRATION_IRREVERSIBLE");
+    assert!(view.incomplete);
+}
+
+#[test]
+fn a_rescue_begins_with_the_plugin_that_does_the_harm() {
+    let world = finish_upgrade();
+    let stored = stored_group(&world);
+    let effects = effects::list(&world.state, stored, &stored.changes[1..]);
+    for (suspect, order) in [(PLUGIN, [PLUGIN, "cors"]), ("cors", ["cors", PLUGIN])] {
+        let steps = order_steps(&world.state, &effects, &[suspect.to_owned()].into());
+        assert_eq!(
+            Vec::from_iter(steps.iter().map(|step| step[0].plugin)),
+            order
+        );
+    }
 }
 
 #[test]

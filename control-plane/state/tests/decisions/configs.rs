@@ -19,7 +19,7 @@ use kctl_protocol::spec::{Failure, KongFacts, KongState, LatePlane};
 use kctl_protocol::time::Timestamp;
 use kctl_protocol::timeline::{Counts, SLICE_MS, Slice};
 use kctl_protocol::traffic::TrafficReport;
-use kctl_rollout::configs::explain_wait;
+use kctl_rollout::configs::explain_group_wait;
 use kctl_rollout::fleet::{AgentReport, Fleet};
 use kctl_rollout::lease::LEASE_MS;
 use kctl_rollout::plan;
@@ -158,7 +158,7 @@ impl Cluster {
 
     fn explain_wait(&self) -> WaitingOn {
         let configs = &self.state.groups[&group()].configs;
-        explain_wait(&self.state, &self.fleet, self.now, &group(), configs).unwrap()
+        explain_group_wait(&self.state, &self.fleet, self.now, &group(), configs).unwrap()
     }
 
     fn newest(&self) -> &ConfigRevision {

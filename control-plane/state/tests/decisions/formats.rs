@@ -79,7 +79,9 @@ fn a_state_without_a_list_of_changes_gets_one_that_can_be_undone() {
         world.finish();
     }
     write_revision(&mut world, revision(1));
-    let recorded = stored_group(&world).changes.clone();
+    let mut recorded = stored_group(&world).changes.clone();
+    // A change that had ended before the migration has no way back.
+    recorded[2].rolls_back = false;
 
     forget_changes(&mut world.state);
     reopen_as(&mut world, 5);

@@ -12,6 +12,7 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::format::Format;
 use kctl_protocol::proto::raft::{HoldingsRequest, HoldingsResponse};
 use kctl_protocol::spec::DiskSpace;
+use kctl_protocol::time::Timestamp;
 
 use super::{ASK_TIMEOUT, Artifacts, peer};
 use crate::member_report::{MemberReport, MemberReports};
@@ -66,6 +67,7 @@ impl Artifacts {
             valid_from_ms: validity.from.0,
             valid_until_ms: validity.until.0,
             renewal_failure,
+            clock_lead_seconds: self.consensus.now().lead_over(Timestamp::now()) / 1000,
             sealing_keys: self.member_keys.sealing_keys.clone(),
         }
     }
@@ -128,5 +130,6 @@ fn parse_report(answer: HoldingsResponse) -> MemberReport {
             answer.renewal_failure,
         ),
         sealing_keys: answer.sealing_keys,
+        clock_lead_seconds: answer.clock_lead_seconds,
     }
 }

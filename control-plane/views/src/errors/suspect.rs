@@ -103,10 +103,12 @@ pub(super) fn find_rollback<'a>(
     history.changes.iter().rfind(|change| {
         let has_begun_rollback = change.steps.iter().any(|step| {
             let mut operations = progress::operations_of(history.state, step);
-            step.rollback.is_some()
-                || operations.any(|operation| operation.phase == Phase::RollingBack)
+            operations.any(|operation| operation.phase == Phase::RollingBack)
         });
-        has_begun_rollback && change.at <= incident.began_at && is_running(history, change)
+        let is_going_back = progress::is_going_back(history.state, history.group, change);
+        (has_begun_rollback || is_going_back)
+            && change.at <= incident.began_at
+            && is_running(history, change)
     })
 }
 

@@ -21,7 +21,6 @@ use kctl_protocol::proto::v1::{
 use super::results::{Layout, Results};
 use crate::change::{compare, preview};
 use crate::files::MergedDeckFiles;
-use crate::problem::ONLY_INSTALLED;
 use crate::report::DiffOutput;
 
 /// Uploads the releases and starts the change, which is then in `results`. `intent` is the hash by
@@ -165,8 +164,8 @@ async fn explain_rejection(
         return Err(fault.into());
     }
     if has_install(change, ChangeStepState::Succeeded) {
-        // The last line must say that the plugins are installed, but not configured.
-        report.failure_note = ONLY_INSTALLED;
+        // The lines about the change say what has become of the install.
+        report.failure_note = "";
     }
     results.show(report)
 }

@@ -1,15 +1,15 @@
 //! `kctl plugin install --config`: applies decK files once every node has the plugins.
 //!
-//! The leader runs both steps as one change. With `--node`, this command runs them in turn.
+//! The leader runs both steps as one change.
 //! Scripts get the output of the install, and then that of the configurations.
 
-use kctl_client::options::{AcceptArg, FlowArgs};
+use kctl_client::options::AcceptArg;
 use kctl_client::output::detail;
 use kctl_client::progress::interrupt::until_ctrl_c;
 use kctl_client::progress::show_plan;
 use kctl_client::progress::steps::wait_for_step;
 use kctl_client::request::group_name;
-use kctl_client::{CommandContext, CommandOutcome, plain_note};
+use kctl_client::{CommandContext, CommandOutcome};
 use kctl_install::args::InstallArgs;
 use kctl_install::check::CheckedPlugin;
 use kctl_install::install::{self, CheckedInstall};
@@ -17,7 +17,6 @@ use kctl_install::options::InstallOptions;
 use kctl_protocol::proto::v1::ChangeStepRequest;
 use kctl_source::FetchRequest;
 
-use super::configs::{build_request, write_configs};
 use super::results::{Layout, Results};
 use super::{by_leader, intent, save_lock, steps};
 use crate::args::FilesArgs;
@@ -25,7 +24,6 @@ use crate::files::MergedDeckFiles;
 use crate::plan;
 use crate::plan::rehearsal::ChangedReleases;
 use crate::plan::releases::Timing;
-use crate::problem::ONLY_INSTALLED;
 use crate::report::{DiffOutput, read_files_or_report};
 
 const INSTALL_STEP: usize = 0;
@@ -67,13 +65,7 @@ pub async fn install_and_apply(
     let mut results = Results::new(ctx, Layout::choose(ctx, &args.flow));
     results.group = group_name(&files.request.group).to_owned();
     results.report = Some(report);
-    // The leader writes the configurations only once the whole group has the plugins.
-    let targets_whole_group = args.target.nodes.is_empty();
-    let outcome = if targets_whole_group {
-        Box::pin(run_by_leader(&mut results, &args, checked, &files)).await
-    } else {
-        Box::pin(run_by_client(&mut results, &args, checked, files)).await
-    };
+    let outcome = Box::pin(run_by_leader(&mut results, &args, checked, &files)).await;
     results.finish(outcome).await
 }
 
@@ -144,30 +136,4 @@ async fn follow(
         }
     }
     by_leader::follow_from(results, INSTALL_STEP + 1, files, flow).await
-}
-
-/// Installs the plugins, waits for that, and then writes the configurations with its own request.
-async fn run_by_client(
-    results: &mut Results<'_>,
-    args: &InstallArgs,
-    checked: CheckedInstall,
-    mut files: MergedDeckFiles,
-) -> CommandOutcome {
-    // The request id and the timeout apply only to the install. The user confirms only once, so
-    // the write of the configurations does not ask again.
-    let flow = FlowArgs {
-        timeout: None,
-        request_id: None,
-        yes: true,
-        ..args.flow.clone()
-    };
-    let no_intent = "";
-    let request = build_request(&files, &args.rollout, no_intent);
-    checked.roll_out(results.ctx).await?;
-    if flow.detach {
-        plain_note!("▲ --detach skips the configurations; after the install: kctl apply -f FILE");
-        return Ok(());
-    }
-    files.failure_note = ONLY_INSTALLED;
-    write_configs(results, &files, request, &flow).await
 }

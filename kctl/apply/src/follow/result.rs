@@ -6,63 +6,73 @@
 
 use kctl_client::options::FlowArgs;
 use kctl_client::output::show_report;
+use kctl_client::progress::outcome::print_remainder;
+use kctl_client::query::fetch_change;
 use kctl_client::{CliError, CommandContext, CommandOutcome};
 use kctl_install::summary;
 use kctl_protocol::codes::Code;
-use kctl_protocol::proto::v1::{ConfigRevisionView, DenialsView};
+use kctl_protocol::proto::v1::{ChangeView, ConfigRevisionView, DenialsView};
 use kctl_protocol::report::change::Achievement;
 use kctl_protocol::report::{Mark, Report, ReportLine};
 use kctl_protocol::suggestion::SuggestedCommand;
 
-use super::{describe_harm, ensure_none_rejected, wait_for_newest_revision};
+use super::{describe_harm, ensure_none_rejected, wait_for_revision};
 
 #[derive(Debug)]
 pub struct RevisionResult {
     group: String,
-    /// The revision that this command made.
-    own_revision: ConfigRevisionView,
-    /// The revision that Kong has now. It is a later one after an undo or another write.
-    newest: ConfigRevisionView,
+    revision: ConfigRevisionView,
+    /// Its change, if the revision has failed.
+    failed_change: Option<ChangeView>,
 }
 
 impl RevisionResult {
-    /// Waits until Kong has the revision and its watch is over.
+    /// Waits until Kong has the revision, and its watch and its way back are over.
     pub async fn wait(
         ctx: &CommandContext,
         group: &str,
-        revision: u32,
+        number: u32,
         flow: &FlowArgs,
     ) -> CommandOutcome<Self> {
-        let revisions = wait_for_newest_revision(ctx, group, revision, flow).await?;
-        let own_revision = revisions.iter().find(|view| view.number == revision);
-
+        let revision = wait_for_revision(ctx, group, number, flow).await?;
+        let failed_change = if revision.harm.is_some() || !revision.refused.is_empty() {
+            Some(fetch_change(&ctx.client, group, revision.change).await?)
+        } else {
+            None
+        };
         Ok(Self {
             group: group.to_owned(),
-            own_revision: own_revision.cloned().unwrap_or_default(),
-            newest: revisions.last().cloned().unwrap_or_default(),
+            revision,
+            failed_change,
         })
     }
 
     pub fn to_view(&self) -> ConfigRevisionView {
-        self.own_revision.clone()
+        self.revision.clone()
     }
 
-    /// Adds the revision to the command's successes, unless it did harm.
+    /// Adds the revision to the command's successes, unless it did harm or was taken back.
     pub fn add_to(&self, done: &mut Achievement) {
-        let mut view = self.to_view();
-        if view.checked.is_empty() && self.newest.number != view.number {
-            view.checked = "not checked (a newer change came during the watch)".to_owned();
+        let mut changes = self.failed_change.iter();
+        if self.revision.harm.is_none() && changes.all(|change| change.way_back.is_empty()) {
+            done.revisions.push(self.to_view());
         }
-        // The agent may have skipped this revision and written a newer one that includes its edits.
-        // So take the configurations that Kong rejected from the newest revision.
-        view.refused.clone_from(&self.newest.refused);
-        done.revisions.extend(view.harm.is_none().then_some(view));
+    }
+
+    /// Says what became of a revision that was taken back because Kong rejected a part of it.
+    pub(crate) fn print_way_back(&self, ctx: &CommandContext) {
+        if let Some(change) = &self.failed_change
+            && self.revision.harm.is_none()
+            && !change.way_back.is_empty()
+        {
+            print_remainder(ctx, change);
+        }
     }
 
     /// The undo command to show to people. `None` if the leader would reject it, or if
     /// [`warn_of_denials`] prints it anyway.
     pub(crate) async fn find_undo(&self, ctx: &CommandContext) -> Option<SuggestedCommand> {
-        let own = &self.own_revision;
+        let own = &self.revision;
         if own.denials.is_some() || !ctx.printer.is_table() {
             return None;
         }
@@ -71,20 +81,14 @@ impl RevisionResult {
 
     /// Fails if the revision did harm or Kong rejected a part of it, after printing the details.
     pub fn ensure_succeeded(&self) -> CommandOutcome {
-        let own_revision = self.to_view();
-        if let Some(harm) = &own_revision.harm {
-            show_report(&describe_harm(
-                &own_revision,
-                harm,
-                &self.newest,
-                &self.group,
-            ));
+        if let Some((harm, change)) = self.revision.harm.as_ref().zip(self.failed_change.as_ref()) {
+            show_report(&describe_harm(harm, change));
             return Err(CliError::OperationFailed);
         }
-        if let Some(denials) = &own_revision.denials {
+        if let Some(denials) = &self.revision.denials {
             warn_of_denials(denials);
         }
-        ensure_none_rejected(&self.newest)
+        ensure_none_rejected(&self.revision)
     }
 }
 

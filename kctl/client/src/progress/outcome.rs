@@ -24,12 +24,24 @@ pub fn describe_remainder(change: &ChangeView, is_local: bool) -> Option<String>
     let mut text = match ChangeOutcome::parse(&change.outcome)? {
         ChangeOutcome::Succeeded => return None,
         ChangeOutcome::Running if is_local => format!("▲ Change {id} has not ended"),
+        ChangeOutcome::Running if !change.way_back.is_empty() => {
+            format!("▲ Change {id} failed, and the control plane is taking it back")
+        }
         ChangeOutcome::Running => format!("▲ Change {id} goes on in the control plane"),
         ChangeOutcome::Partial => format!("▲ Change {id} is only partly in effect"),
+        ChangeOutcome::Failed if !change.way_back.is_empty() => {
+            format!("↺ Change {id} failed and is taken back; everything is as before")
+        }
         ChangeOutcome::Failed => format!("✖ Change {id} failed"),
         ChangeOutcome::Undone => format!("↺ Change {id} was undone"),
     };
-    if !change.missing.is_empty() {
+    if !change.remains.is_empty() {
+        text += &format!("; remains: {}", join_tasks(&change.remains));
+    }
+    if let Some(why) = &change.undo_error {
+        text += &format!("; not taken back, because {}", why.message);
+    }
+    if !change.missing.is_empty() && change.way_back.is_empty() {
         let label = if change.is_running() {
             "still to do"
         } else {
@@ -50,7 +62,7 @@ pub fn describe_remainder(change: &ChangeView, is_local: bool) -> Option<String>
 }
 
 /// Joins the first tasks with semicolons, because they contain commas, and counts the others.
-fn join_tasks(tasks: &[String]) -> String {
+pub fn join_tasks(tasks: &[String]) -> String {
     match tasks.split_at_checked(MAX_NAMED) {
         Some((named, others @ [_, ..])) => {
             format!("{}; and {} more", named.join("; "), others.len())

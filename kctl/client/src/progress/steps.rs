@@ -117,7 +117,7 @@ fn describe_wait(change: &ChangeView, elapsed: Duration) -> Option<WaitingOn> {
             format!("change {id} waits: {message}   {code}"),
         ),
         _ => {
-            let step = change.steps.iter().find(|step| {
+            let step = change.steps.iter().chain(&change.way_back).find(|step| {
                 step.state == ChangeStepState::Running || step.state == ChangeStepState::Pending
             })?;
             (

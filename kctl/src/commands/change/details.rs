@@ -124,10 +124,19 @@ fn render(change: &ChangeView, steps: &[Step<'_>], problems: &[AttentionView]) -
             adapt_suggestions(&change.hint)
         ));
     }
+    for step in &change.way_back {
+        let ChangeStepView { kind, state, .. } = step;
+        lines.push(format!("↺ {kind}   {} {state}", mark_step(state)));
+        lines.extend(step.what.iter().map(indent));
+    }
+    if let Some(error) = &change.undo_error {
+        lines.push(format!("✖ {}   {}", error.message, error.code));
+    }
+    lines.extend(change.remains.iter().map(|rest| format!("remains: {rest}")));
     if let Some(obstacle) = &change.obstacle {
         lines.push(format!("… {}   {}", obstacle.message, obstacle.code));
     }
-    let label = if change.is_running() {
+    let label = if change.is_running() && change.way_back.is_empty() {
         "to do"
     } else {
         "missing"

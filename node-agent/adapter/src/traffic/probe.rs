@@ -71,7 +71,7 @@ async fn request_status(
     }
 
     // The sampler may read the log's line before the response arrives here.
-    let now = Timestamp::now();
+    let now = Timestamp::steady();
     sampler.lock().sent_probes().add(&probe.path, now);
     let response = request.send().await.map_err(|error| {
         let certificate_error = proxy.explain_certificate_error(&error);

@@ -105,6 +105,7 @@ impl AccessLog {
             attribute,
             own_user_agent: Finder::new(USER_AGENT.as_str()),
             times: TimeParser::default(),
+            clock_lead_ms: Timestamp::steady_lead_ms(),
             batch_indices,
             lines: Lines {
                 batches,
@@ -160,6 +161,8 @@ struct Counter<'a, 'f> {
     /// Finds the agent's requests to Kong's APIs.
     own_user_agent: Finder<'static>,
     times: TimeParser,
+    /// How far the agent's clock is ahead of the wall clock, whose times the lines have.
+    clock_lead_ms: i64,
     /// The index of each batch in `lines`.
     batch_indices: &'a mut FxHashMap<BatchKey, usize>,
     lines: Lines,
@@ -281,8 +284,8 @@ impl Counter<'_, '_> {
         };
         let period = self.times.parse(time?)?;
         Some(Period {
-            earliest: period.earliest.min(now),
-            latest: period.latest.min(now),
+            earliest: period.earliest.shift_ms(self.clock_lead_ms).min(now),
+            latest: period.latest.shift_ms(self.clock_lead_ms).min(now),
         })
     }
 

@@ -150,7 +150,7 @@ impl Sampler {
         }
 
         // The new lines are from after the last sample, unless nginx buffers the access log.
-        let time_of_new_lines = self.sources.log.date_new_lines(Timestamp::now());
+        let time_of_new_lines = self.sources.log.date_new_lines(Timestamp::steady());
         let (mut requests, error_log) =
             self.logs
                 .read(prepared, master, time_of_new_lines, &mut routes.lock());
@@ -186,7 +186,7 @@ impl Sampler {
             &mut *routes.lock(),
             |ports| list_clients(master, ports),
             &mut sample,
-            Timestamp::now(),
+            Timestamp::steady(),
         );
         self.adapt_to_listeners(prepared, &mut sample);
         (sample, raw)
@@ -202,7 +202,7 @@ impl Sampler {
             sample.blind_spots = BlindSpots::default();
         }
         if let Some(proxy) = &self.logs.stream_proxy {
-            proxy.add_blind_spots(&mut sample.blind_spots, Timestamp::now());
+            proxy.add_blind_spots(&mut sample.blind_spots, Timestamp::steady());
         }
     }
 }

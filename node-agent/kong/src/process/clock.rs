@@ -28,7 +28,7 @@ pub fn ticks_of(moment: SystemTime) -> u64 {
 
 /// The opposite of [`ticks_of`].
 pub fn time_of(ticks: u64) -> Timestamp {
-    Timestamp::now().minus_ms(ticks_now().saturating_sub(ticks) * 1000 / ticks_per_second())
+    Timestamp::steady().minus_ms(ticks_now().saturating_sub(ticks) * 1000 / ticks_per_second())
 }
 
 /// Id of the current boot. Remembered ticks are valid only within one boot.

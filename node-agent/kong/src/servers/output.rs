@@ -159,7 +159,7 @@ impl<'a> Output<'a> {
         };
         let exits = Exits {
             count: self.server.exits().count + 1,
-            at: Timestamp::now(),
+            at: Timestamp::steady(),
             last,
         };
 

@@ -49,7 +49,8 @@ pub(super) fn may_reload_now(
     let Some(last_reload) = observed.last_reload else {
         return true;
     };
-    let has_interval_passed = now.since(last_reload) >= observed.policy.reload_interval_ms;
+    // An earlier start of the agent may have had a clock that was ahead.
+    let has_interval_passed = now.0.abs_diff(last_reload.0) >= observed.policy.reload_interval_ms;
     let goes_back = awaiting_reload
         .iter()
         .any(|plugin| spec.purpose(plugin.name).goes_back());

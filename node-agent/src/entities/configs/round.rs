@@ -12,6 +12,7 @@
 
 mod diff;
 mod reporting;
+mod unattended;
 mod writing;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use kctl_kong_config::writes::Writes;
 use kctl_protocol::codes::Code;
 use kctl_protocol::configs::{ConfigReport, ConfigTask};
 use kctl_protocol::spec::{Failure, LatePlane, NodeSpec};
+use kctl_protocol::time::Timestamp;
+use kctl_reconcile::config_task::unattended::OwnWrites;
 use kctl_reconcile::config_task::{FinishedTask, WriteCounts, remaining_task};
 use kctl_reconcile::gateway::Configurations;
 use tokio::time::Instant;
@@ -33,6 +36,7 @@ use super::exchange::LeaderExchange;
 use crate::entities::lease::{Lease, ensure_lease_lasts};
 use diff::RoundDiff;
 use reporting::{report_differences, report_healed_drift};
+use writing::Authority;
 
 /// The most entities that are read back one by one after a write. For more, listing all entities
 /// is about as quick.
@@ -65,6 +69,7 @@ pub(super) struct ConfigWorker {
     write_counts: WriteCounts,
     /// By id: the revision whose write has damaged a value, and how.
     damage: BTreeMap<String, (u32, Failure)>,
+    own_writes: OwnWrites,
 }
 
 /// Whether a round has tried to change any of Kong's entities.
@@ -102,6 +107,7 @@ impl ConfigWorker {
             results: WriteResults::default(),
             write_counts: WriteCounts::default(),
             damage: BTreeMap::new(),
+            own_writes: OwnWrites::default(),
         }
     }
 
@@ -119,6 +125,11 @@ impl ConfigWorker {
         report: &mut ConfigReport,
     ) -> Result<RoundOutcome, Failure> {
         ensure_lease_lasts(&self.lease)?;
+        if self.own_writes.is_outdated(task, spec) {
+            let message = "the agent has taken a harmful revision back, and waits for the leader";
+            return Err(Failure::new(Code::IN_PROGRESS, message));
+        }
+        let began_at = Timestamp::steady();
 
         // Read before the comparison, so that a change during the comparison is found in the next
         // round.
@@ -134,7 +145,11 @@ impl ConfigWorker {
         };
         let outcome = self.compare_and_write(task, &mut set, spec, report).await;
         // Keep the set even after a failure, so that the retry need not fetch it.
-        if !self.results.amend(&mut set) {
+        let is_amended = self.results.amend(&mut set);
+        if outcome != Ok(RoundOutcome::WroteNothing) {
+            self.own_writes.note_round(task, spec, &set, began_at);
+        }
+        if !is_amended {
             self.cached_set = Some((task.clone(), set));
         }
         let outcome = outcome?;
@@ -189,7 +204,7 @@ impl ConfigWorker {
         let writes = order(&diff.writes.due);
         report.pending = u32::try_from(writes.len()).unwrap_or(u32::MAX);
         let outcome = self
-            .write_changes(&remaining, set, &writes, &mut diff)
+            .write_changes(&remaining, set, &writes, &mut diff, Authority::Leader)
             .await?;
         if !task.held {
             self.write_counts

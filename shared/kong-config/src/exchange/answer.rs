@@ -110,7 +110,7 @@ impl Question {
         // Put back the values that step 1 dropped.
         set.carry_over(&configs_before_fit, kong);
         forget_orphans(&mut set, &entries, &skipped, &live);
-        set.record_edits(&comparison.changes, &live);
+        set.record_edits(&comparison.changes, &self.stored, &live);
         set.record_restored(&comparison.changes, restores, &self.stored, &live);
         set.record_generated(&comparison.changes, &self.stored, &live);
         // The set was planned for `kong_after_writes`. The real Kong may still have an entity that

@@ -97,6 +97,7 @@ impl<'a> LiveConfigs<'a> {
             // A node may not skip this edit if it conflicts.
             is_optional: false,
             as_planned: None,
+            stated_before: Default::default(),
         })
     }
 

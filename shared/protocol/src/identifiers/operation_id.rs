@@ -4,6 +4,17 @@ use std::borrow::Borrow;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+/// The request id of one part of a batch or a change. A retry gives its parts the same ids.
+pub fn derive_request_id(id: &str, group: &str, subject: &str) -> String {
+    let digest = Sha256::digest(format!("{id}/{group}/{subject}"));
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&digest[..16]);
+    uuid::Builder::from_random_bytes(bytes)
+        .into_uuid()
+        .to_string()
+}
 
 /// The id of the request that started the operation. If one request starts several, their ids are
 /// derived from it. Empty for work that belongs to no operation.

@@ -131,6 +131,7 @@ pub fn list(view: &StatusView) -> Vec<AttentionView> {
     items.extend(view.nodes.iter().filter_map(unseen::find_unseen_statuses));
     // The same holds for a change that has stopped halfway.
     items.extend(changes::find_incomplete(&view.changes));
+    items.extend(changes::find_waiting(view));
 
     let mut problems = merge_across_nodes(without_consequences(&items));
     problems.sort_by_key(|problem| (problem.first_item.urgency(), Reverse(problem.nodes.len())));

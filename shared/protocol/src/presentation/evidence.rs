@@ -126,6 +126,9 @@ pub fn describe_rollback(operation: &OperationView) -> Option<String> {
     if let Some(migrations) = describe_migrations_left(operation) {
         return Some(format!("Rolled back: {current_state}. {migrations}{harm}"));
     }
+    if operation.leaves_effects {
+        return Some(format!("Rolled back: {current_state}.{harm}"));
+    }
     Some(format!(
         "Rolled back, everything is as before: {current_state}.{harm}"
     ))

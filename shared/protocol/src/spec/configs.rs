@@ -95,6 +95,17 @@ pub struct ConfigReport {
     /// so that it suggests no undo that would conflict with one.
     #[serde(default)]
     pub other_edits: Vec<Drift>,
+    /// The revisions that the agent has taken back while it had no leader. These count under any
+    /// grant.
+    #[serde(default)]
+    pub taken_back: Vec<TakenBackRevision>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakenBackRevision {
+    pub revision: u32,
+    /// How many answers with 5xx the node had given on its routes.
+    pub errors: u64,
 }
 
 /// A configuration that was changed without kctl.

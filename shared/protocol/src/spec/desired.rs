@@ -79,6 +79,10 @@ pub struct NodeSpec {
     /// answers. Not hashed; it changes only with a grant.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub may_roll_back: BTreeSet<PluginName>,
+    /// Likewise the revisions of configurations, if this agent has written them. Each has the key
+    /// under which the agent counts the answers on its routes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub may_take_back: BTreeMap<u32, String>,
     /// Plugins that a wave of an operation loads on this node now. After a restore from a backup,
     /// the agent leaves a plugin alone if node and backup disagree about it; being listed here ends
     /// that. Not hashed; it changes only with a grant.
@@ -150,6 +154,7 @@ impl NodeSpec {
             purposes: BTreeMap::new(),
             may_drop_values: BTreeSet::new(),
             may_roll_back: BTreeSet::new(),
+            may_take_back: BTreeMap::new(),
             enabling: BTreeSet::new(),
             finishing: BTreeMap::new(),
             rehearsals: BTreeMap::new(),
@@ -188,6 +193,9 @@ impl NodeSpec {
         }
         if !self.more_tasks.is_empty() {
             hasher.update(serde_json::to_vec(&self.more_tasks).unwrap_or_default());
+        }
+        if !self.may_take_back.is_empty() {
+            hasher.update(serde_json::to_vec(&self.may_take_back).unwrap_or_default());
         }
         Digest(hasher.finalize().into()).hex()
     }

@@ -24,6 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::name::GroupName;
+
 pub use counts::{RouteCounts, TIME_BOUNDS_MS};
 pub use ledger::RouteLedger;
 pub use protocol::RouteProtocol;
@@ -37,6 +39,11 @@ pub const ROUTE_WATCH_MS: u64 = 30_000;
 
 /// The changes in progress, each under a key that the leader chooses.
 pub type RouteWatches = BTreeMap<String, RouteSelector>;
+
+/// The key of a revision of a group's configurations in [`RouteWatches`].
+pub fn revision_key(group: &GroupName, revision: u32) -> String {
+    format!("{group}/{revision}")
+}
 
 /// The routes that a change affects: those of `plugin` and those of `scopes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,7 +31,9 @@ use std::sync::Arc;
 
 use self::wire::{Entry, Wire, entry, message};
 use crate::codes::Code;
-use crate::configs::{ConfigReport, ConfigTask, Drift, DroppedValues, HealReport};
+use crate::configs::{
+    ConfigReport, ConfigTask, Drift, DroppedValues, HealReport, TakenBackRevision,
+};
 use crate::digest::Digest;
 use crate::fault::Fault;
 use crate::method::Method;
@@ -162,6 +164,7 @@ message! {
     NodeSpec {
         plugins, task, node, epoch, supersedes, generation, configs, secrets, watch, released,
         purposes, finishing, rehearsals, may_drop_values, more_tasks, may_roll_back, enabling,
+        may_take_back,
     }
     to_wire(spec) {
         hash: spec.hash(),
@@ -213,6 +216,10 @@ impl Entry<PluginName, PluginSpec> for pb::PluginSpec {
 entry!(PluginPurpose {
     plugin: PluginName,
     purpose: Purpose
+});
+entry!(WatchedRevision {
+    revision: u32,
+    routes_key: String
 });
 entry!(FinishingPlugin {
     plugin: String,
@@ -375,7 +382,7 @@ message! {
 message! {
     ConfigReport {
         grant, revision, scans, differing, pending, first, refused, waiting, except, late, lacking,
-        drift, untagged, other_edits,
+        drift, untagged, other_edits, taken_back,
     }
     to_wire(report) {
         healed: report.healed.as_ref().map(|heal| pb::Healed {
@@ -393,6 +400,7 @@ message! {
     }
 }
 
+message!(TakenBackRevision { revision, errors });
 message!(Drift {
     plugin,
     scope,

@@ -1,5 +1,6 @@
 //! Measures a simulated node's traffic with the product's recorder, as the agent's monitor does.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kctl_protocol::routes::{RouteSet, RouteWatches};
@@ -10,13 +11,13 @@ use kctl_reconcile::gateway::TrafficSample;
 use kctl_reconcile::reconcile::NodeObservation;
 use kctl_reconcile::traffic::recorder::TrafficRecorder;
 
-use crate::clients::list_changed_routes;
 use crate::machine::Machine;
 
 #[derive(Debug)]
 pub struct Monitor {
     pub recorder: TrafficRecorder,
-    routes: Arc<RouteSet>,
+    /// By the keys of the watches.
+    routes: BTreeMap<String, Arc<RouteSet>>,
     /// What the leader has asked for.
     route_watches: RouteWatches,
     /// How far the log was read; `None` before the first sample.
@@ -27,7 +28,7 @@ impl Monitor {
     pub fn new(now: Timestamp) -> Self {
         Self {
             recorder: TrafficRecorder::new(now),
-            routes: Arc::new(list_changed_routes()),
+            routes: BTreeMap::new(),
             route_watches: RouteWatches::new(),
             position: None,
         }
@@ -60,8 +61,13 @@ impl Monitor {
         let needs_sample = self.recorder.needs_sample();
         let sample = needs_sample.then(|| self.take_sample(machine)).flatten();
         self.recorder.on_turn(spec, observed, sample, now);
-        let watches = self.recorder.routes.list_wanted().into_keys();
-        let sets = watches.map(|key| (key, Ok(self.routes.clone())));
+        let clients = machine.clients.as_ref()?;
+        let watches = self.recorder.routes.list_wanted().into_iter();
+        let sets = watches.map(|(key, selector)| {
+            let select = || Arc::new(clients.select_routes(&selector));
+            let routes = self.routes.entry(key.clone()).or_insert_with(select);
+            (key, Ok(routes.clone()))
+        });
         self.recorder.routes.set_routes(sets.collect());
         self.recorder.update_report(now);
 

@@ -22,6 +22,7 @@ use kctl_protocol::configs::{ConfigReport, ConfigTask};
 use kctl_protocol::mutant::Mutant;
 use kctl_protocol::spec::Failure;
 use kctl_protocol::time::Timestamp;
+use kctl_reconcile::config_task::unattended::{OwnWrites, build_undo_task};
 use kctl_reconcile::config_task::{
     FinishedTask, WriteCounts, choose_duty, must_confirm_task, remaining_task,
 };
@@ -29,7 +30,7 @@ use kctl_reconcile::config_task::{
 use super::Write;
 use super::kong::{Kong, Row, has_loaded};
 use super::laws::Outcome;
-use crate::agent::{Environment, Process};
+use crate::agent::{AgentEvent, Environment, Process};
 use crate::applier::SCAN_EVERY_MS;
 use crate::machine::Machine;
 
@@ -56,6 +57,7 @@ pub struct ConfigWork {
     write_counts: WriteCounts,
     /// The task for which the agent waits for the leader to take an amended set, and until when.
     amending: Option<(ConfigTask, Timestamp)>,
+    own_writes: OwnWrites,
 }
 
 /// A set that an agent sends to the leader.
@@ -200,10 +202,45 @@ impl Round {
 impl Process {
     /// Compares, or makes one request. Returns whether it did anything.
     pub fn config_step(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
+        self.take_back_unattended(machine, env);
         match self.configs.round.take() {
             Some(round) => self.continue_round(round, machine, env),
             None => self.begin_round_if_due(machine, env),
         }
+    }
+
+    /// Follows `node-agent/src/entities/configs/round/unattended.rs`, in one step. To the laws, its
+    /// writes are those of another writer.
+    fn take_back_unattended(&mut self, machine: &Machine, env: &mut Environment<'_>) -> Option<()> {
+        let spec = self.ledger.spec.as_ref()?;
+        let task = spec.configs.as_ref()?;
+        let recorder = &self.monitor.as_ref()?.recorder;
+        if env.now < self.lease_until || !machine.kong.is_up {
+            return None;
+        }
+        let count_errors = |key: &str, at| recorder.count_total_failure(key, at, env.now);
+        let due = self
+            .configs
+            .own_writes
+            .find_due(spec, env.now, count_errors)?;
+        let kong = env.config_store.kong.read(machine);
+        let set = due.question.answer(&kong).set;
+        let duty = choose_duty(&build_undo_task(task), &set, None, false);
+        let writes = writes::plan(&set, &kong, &duty);
+        for write in order(&writes.due) {
+            let store = &mut *env.config_store;
+            let row = kong.rows.iter().find(|row| row.id == write.id);
+            let row = writes.prepare(&write, row, &set, &kong).and_then(|entity| {
+                let former = store.kong.rows.get(&write.id);
+                Row::of_request(&entity.build_request(), former, store.kong.version)
+            });
+            store.write_without_revision(&write.id, row, None);
+        }
+        self.configs
+            .own_writes
+            .note_undo(task, due.revision, env.now);
+        env.events.push(AgentEvent::ValuesTakenBack);
+        Some(())
     }
 
     /// Takes one step of `round`, and stores the round again unless it has ended or was abandoned.
@@ -235,6 +272,11 @@ impl Process {
             round.confirmed = true;
         } else if let Err(code) = round.send_request(&mut self.configs, machine, env) {
             return self.abandon_round(&round, code);
+        }
+        if let Some(spec) = &self.ledger.spec {
+            let task = &round.compared.task;
+            let own_writes = &mut self.configs.own_writes;
+            own_writes.note_round(task, spec, &round.set, env.now);
         }
         self.configs.round = Some(round);
         true
@@ -290,14 +332,28 @@ impl Process {
     /// anything.
     fn begin_round_if_due(&mut self, machine: &Machine, env: &mut Environment<'_>) -> bool {
         let spec = self.ledger.spec.as_ref();
+        let has_leader = env.now < self.lease_until;
+        let own_writes = &mut self.configs.own_writes;
+        let taken_back = spec.map_or_default(|spec| own_writes.update(spec, has_leader, env.now));
         let Some(task) = spec.and_then(|spec| spec.configs.clone()) else {
             // Without a task, the only work is to withdraw the report on the former one.
             self.configs.idle = None;
             self.configs.results = WriteResults::default();
             self.configs.result_versions.clear();
+            if !taken_back.is_empty() {
+                return self.publish(ConfigReport {
+                    taken_back,
+                    ..ConfigReport::default()
+                });
+            }
             return self.configs.report.take().is_some();
         };
         let mut report = self.report_on(&task);
+        let is_outdated = spec.is_some_and(|spec| self.configs.own_writes.is_outdated(&task, spec));
+        if is_outdated || report.taken_back != taken_back {
+            report.taken_back = taken_back;
+            return self.publish(report);
+        }
         let is_in_sync = report.scans > 0 && report.pending == 0;
         if is_in_sync && env.now.since(self.configs.compared_at) < SCAN_EVERY_MS {
             return false;

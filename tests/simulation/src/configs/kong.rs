@@ -24,7 +24,7 @@ use crate::requests::PLUGINS;
 
 /// A plugin that comes with Kong. Users can configure it whatever they install or remove.
 const BUNDLED_PLUGIN: &str = "key-auth";
-const ROUTES: [&str; 2] = ["cart", "pay"];
+pub const ROUTES: [&str; 2] = ["cart", "pay"];
 const ROUTE_IDS: [&str; 2] = [
     "10000000-0000-4000-8000-000000000001",
     "10000000-0000-4000-8000-000000000002",

@@ -51,8 +51,10 @@ pub enum ConfigCommand {
     },
     /// `undo`, by the number of a change.
     Undo { change: u32, overwrites: bool },
-    /// The undo of the newest revision, as the leader makes it after harm.
+    /// The undo of the newest revision alone, even if its change has other steps.
     UndoNewest { overwrites: bool },
+    /// A step of a way back, with the revision and the plugins that it takes back.
+    WayBack(u32, BTreeSet<String>),
     /// `undo --to`, by the number of the revision that it restores.
     ReturnTo(u32),
 }
@@ -63,9 +65,11 @@ impl ConfigCommand {
         match self {
             Self::Set(..) | Self::Restore(_) | Self::Adopt(_) => false,
             Self::Apply { prunes, .. } => *prunes,
-            Self::Delete(_) | Self::Undo { .. } | Self::UndoNewest { .. } | Self::ReturnTo(_) => {
-                true
-            }
+            Self::Delete(_)
+            | Self::Undo { .. }
+            | Self::UndoNewest { .. }
+            | Self::WayBack(..)
+            | Self::ReturnTo(_) => true,
         }
     }
 }
@@ -97,7 +101,8 @@ pub struct Plan {
     /// kctl has printed the command as a fix.
     pub is_fix: bool,
     pub reverts: Option<u32>,
-    /// This and the next field are as in [`RevisionEdits`].
+    /// This and the next fields are as in [`RevisionEdits`].
+    kept: Vec<String>,
     meets_drift: BTreeSet<String>,
     has_former_edits: bool,
 }
@@ -125,6 +130,7 @@ impl Plan {
             },
             edits: Some(RevisionEdits {
                 is_repair: matches!(self.command, ConfigCommand::Restore(_)),
+                kept: self.kept.clone(),
                 meets_drift: self.meets_drift.clone(),
                 has_former_edits: self.has_former_edits,
                 lists_deleted: !self.set.deleted.is_empty(),
@@ -190,20 +196,29 @@ impl Planner<'_> {
         if answer.follows_conflict {
             return Err(Refusal::Unavailable);
         }
-        if stops_at_conflict && !answer.conflicts.is_empty() {
+        let has_effect =
+            !answer.comparison.changes.is_empty() || !answer.set.has_entries_of(&stored);
+        let takes_back_rest = has_effect && matches!(command, ConfigCommand::WayBack(..));
+        if stops_at_conflict && !answer.conflicts.is_empty() && !takes_back_rest {
             return Err(Refusal::Conflicts(answer.conflicts));
         }
         if let Some(problem) = answer.comparison.problems.first() {
             return Err(Refusal::Rejected(format!("{problem:?}")));
         }
         let changes = answer.comparison.changes;
+        let kept = if takes_back_rest {
+            answer.conflicts.iter().map(Conflict::subject).collect()
+        } else {
+            Vec::new()
+        };
         Ok(Plan {
+            kept,
             command,
             base: self.record.configs.newest().map_or(0, |last| last.number),
             kong_version: self.store.kong.version,
             untagged_ids: self.store.kong.list_untagged_ids(),
             shown: list_shown_fields(&changes),
-            has_effect: !changes.is_empty() || !answer.set.has_entries_of(&stored),
+            has_effect,
             changes,
             // Only what the set's file keeps reaches an agent or a later plan.
             set: ConfigSet::from_json(&answer.set.to_json().unwrap()).unwrap(),
@@ -259,6 +274,9 @@ impl Planner<'_> {
                 let plugins = list_revertible_plugins(self.sources.state, &group(), newest);
                 let request = self.request_revert(newest.number, &plugins, *overwrites);
                 return Ok((request, Some(newest.number)));
+            }
+            ConfigCommand::WayBack(number, plugins) => {
+                return Ok((self.request_revert(*number, plugins, false), Some(*number)));
             }
             ConfigCommand::ReturnTo(number) => request = self.request_return(*number)?,
         }

@@ -101,6 +101,7 @@ impl ConfigCommand {
                 "command: undo --overwrite"
             }
             Self::Undo { .. } | Self::UndoNewest { .. } => "command: undo",
+            Self::WayBack(..) => "way back",
             Self::ReturnTo(_) => "command: undo --to",
         }
     }

@@ -74,6 +74,7 @@ impl Checker {
             AgentEvent::RolledBack
             | AgentEvent::SpecRefused
             | AgentEvent::Fetched(_)
+            | AgentEvent::ValuesTakenBack
             | AgentEvent::Abandoned
             | AgentEvent::BegunWhileHeld(_) => {}
         }

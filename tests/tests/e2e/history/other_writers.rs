@@ -202,7 +202,7 @@ fn a_deleted_authentication_is_an_error_whose_fix_restores_only_that() {
 }
 
 #[test]
-fn a_change_that_another_user_has_stopped_stays_in_the_status_until_it_is_completed() {
+fn a_change_that_another_user_has_outdated_goes_back_and_leaves_that_value() {
     let cluster = &Cluster::start(1, 2);
     let commit_version = |version, max_age| {
         let configs = json!([{"name": "cors", "config": {"max_age": max_age}}]);
@@ -226,15 +226,17 @@ fn a_change_that_another_user_has_stopped_stays_in_the_status_until_it_is_comple
     assert_contains(&set.stderr, "change 2 is about to write");
     set.ok();
     run(cluster, &format!("operation promote {id}")).ok();
-    let find_warning = || find_problem(&run_json(cluster, "status"), "CHANGE_INCOMPLETE");
-    until("the warning", find_warning);
-    run(cluster, "config set correlation-id -y").ok();
-    assert!(find_warning().is_some());
-
-    // The files now agree with Kong, so the apply writes nothing.
-    commit_version("2.0.0", 3);
-    run(cluster, "apply -f kong.json -y").ok();
-    assert_eq!(find_warning(), None);
+    let change = until("the way back", || {
+        Some(run_json(cluster, "history 2")).filter(|change| change["outcome"] != "running")
+    });
+    assert_eq!(change["outcome"], "failed", "{change:#}");
+    assert_eq!(change["error"]["code"], "CONFIG_PLAN_OUTDATED");
+    let former = Some("1.0.0".to_owned());
+    assert_eq!(cluster.loaded_versions("gate"), [former.clone(), former]);
+    let cors = &cluster.entities(&cluster.nodes()[0], "cors").unwrap()[0];
+    assert_eq!(cors["config"]["max_age"], 3);
+    let status = run_json(cluster, "status");
+    assert_eq!(find_problem(&status, "CHANGE_INCOMPLETE"), None);
 }
 
 #[test]

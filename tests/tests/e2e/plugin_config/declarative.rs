@@ -294,3 +294,29 @@ fn a_plugin_without_a_config_is_configured_and_keeps_the_values_of_another_relea
     assert_eq!(configured_header(), json!(null));
     assert!(read_file(&node).contains("x-kept"));
 }
+
+#[test]
+fn an_undo_restores_a_stated_value_that_equals_a_later_default() {
+    let cluster = start_cluster(&[SHOP_YAML]);
+    let node = cluster.node("kong-1");
+    let header = "{ header = { type = 'string', default = 'x-guard' } }";
+    let install = |version: &str, default: &str| {
+        let source = plugins::working(cluster.temp(), "guard", version);
+        let field = |name| format!("{{ {name} = {{ type = 'string', default = '{default}' }} }}");
+        let fields = [header.to_owned(), field("stated"), field("omitted")].join(", ");
+        let config = format!("{{ config = {{ type = 'record', fields = {{ {fields} }} }} }}");
+        let schema = format!("return {{ name = 'guard', fields = {{ {config} }} }}");
+        fs::write(source.join("kong/plugins/guard/schema.lua"), schema).unwrap();
+        cluster.install(&source).ok();
+    };
+    install("1.0.0", "lax");
+    kctl_ok(&cluster, "config set guard stated=strict -y");
+    install("2.0.0", "strict");
+    kctl_ok(&cluster, "config set guard stated=off omitted=off -y");
+
+    kctl_ok(&cluster, "undo 5 --yes");
+    kctl_ok(&cluster, "undo 4 --yes");
+    let config = &cluster.entities(&node, "guard").unwrap()[0]["config"];
+    let expected = json!({"header": "x-guard", "stated": "strict", "omitted": "lax"});
+    assert_eq!(*config, expected);
+}

@@ -125,9 +125,12 @@ fn a_configuration_that_is_set_between_the_steps_is_not_overwritten() {
     let output = job.finish();
     let document = parse_document(&output, exit_code::CONFLICT);
     assert_eq!(document["problems"][0]["code"], "CONFIG_PLAN_OUTDATED");
-    assert_eq!(document["change"]["outcome"], "partial");
-    assert_contains(&output.stderr, "missing: write 2 configurations");
-    assert_contains(&output.stderr, "remove extra-1");
+    assert_eq!(document["change"]["outcome"], "failed");
+    assert_contains(&output.stderr, "everything is as before");
+    for node in cluster.nodes() {
+        assert_eq!(cluster.loaded_version(&node, "gate").unwrap(), "1.0.0");
+        assert_eq!(cluster.loaded_version(&node, "extra-2"), None);
+    }
     pipeline.wait_for_change(3, |change| change["outcome"] == "succeeded");
     assert_eq!(
         pipeline.config_in_kong("correlation-id")["header_name"],
@@ -157,5 +160,6 @@ fn an_install_with_configurations_is_one_change_even_if_detached() {
     let output = cluster.install_with(&release, &["--config", path]);
     assert_eq!(output.code, exit_code::ERROR, "{output:?}");
     assert_contains(&output.stdout, "gate.yaml:3");
-    assert_contains(&output.stderr, "missing: write 1 configuration of gate");
+    assert_contains(&output.stderr, "everything is as before");
+    assert_eq!(cluster.loaded_versions("gate"), [Some("1.0.0".to_owned())]);
 }

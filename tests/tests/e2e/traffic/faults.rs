@@ -29,7 +29,7 @@ const THROWS: &str = "error('no backend')";
 /// Light traffic leaves a test the time to act before the leader has a verdict.
 const REQUESTS_PER_SECOND: u32 = 3;
 
-fn start_light_clients(nodes: &[DevNode]) -> Clients {
+pub(super) fn start_light_clients(nodes: &[DevNode]) -> Clients {
     let clients = Clients::start_at_rate(nodes, "/r", REQUESTS_PER_SECOND);
     clients.wait_for_more_requests(15);
     clients

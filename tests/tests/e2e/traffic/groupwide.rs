@@ -12,12 +12,12 @@ use kctl_tests::{exit_code, plugins};
 use super::{LiveRoute, PLUGIN, access_phase, install, start_clients, until_all_answer};
 
 /// Code that misbehaves for certain values of the configuration field `header`.
-const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return conf.limits.minute \
+pub(super) const MISBEHAVES_BY_CONFIG: &str = "if conf.header == 'x-throws' then return conf.limits.minute \
     end if conf.header == 'x-fails' then return kong.response.exit(500) end \
     if conf.header == 'x-denies' then return kong.response.exit(403) end";
 
 /// Starts a cluster in which kctl manages the plugin's configuration.
-fn start_with_managed_config(nodes: usize) -> LiveRoute {
+pub(super) fn start_with_managed_config(nodes: usize) -> LiveRoute {
     let route = LiveRoute::start(nodes, &access_phase(MISBEHAVES_BY_CONFIG));
     adopt_config(&route.cluster);
     route

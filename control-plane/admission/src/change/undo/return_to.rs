@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kctl_protocol::change::ChangeStepKind;
 use kctl_protocol::codes::Code;
 use kctl_protocol::fault::Fault;
 use kctl_protocol::proto::v1;
 use kctl_rollout::undo::UndoObstacle;
+use kctl_state::state::changes::ChangeStep;
 use kctl_state::state::changes::effects::{ChangePart, PartEffect};
 use kctl_state::state::configs::is_outdated;
 use kctl_state::state::model::Plugin;
 
 use super::releases::{add_removals, add_returns};
 use super::{Planner, list_operations};
-use crate::change::{ChangePlan, build_step};
+use crate::change::ChangePlan;
 
 impl Planner<'_> {
     pub(super) fn fill_return_to(&self, plan: &mut ChangePlan, target: u32) -> Result<(), Fault> {
@@ -38,6 +38,7 @@ impl Planner<'_> {
 
         plan.change.returns_to = Some(target);
         effects.retain(|effect| effect.undone_by.is_none());
+        self.find_suspects(plan, &effects);
         self.note_consequences(plan, &effects);
         Ok(())
     }
@@ -130,8 +131,7 @@ impl Planner<'_> {
                 ));
             }
         }
-        let verb = "restore the former configurations of";
-        let step = build_step(ChangeStepKind::Revert, verb, plugins);
+        let step = ChangeStep::of_revert(None, plugins);
         plan.add_step(step, self.build_config_step(Some(number)));
         Ok(())
     }

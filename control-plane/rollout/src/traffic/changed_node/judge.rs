@@ -24,7 +24,8 @@ pub(in crate::traffic) fn judge(
 ) -> Vec<TrafficFinding> {
     let mut findings = judge_whole_node(node, peers);
     let traffic = &node.traffic;
-    let new_lua_error = traffic.find_new_lua_error(state, group, node.changed_at, peers);
+    let new_lua_error =
+        traffic.find_new_lua_error(state, group, node.changed_at..node.counts_from, peers);
     findings.extend(new_lua_error);
     if let Some(routes) = node.routes {
         let on_routes = judge_changed_routes(state, node, routes, peers);
@@ -45,7 +46,7 @@ fn judge_whole_node(node: &ChangedNode<'_>, peers: &[NodeTraffic<'_>]) -> Vec<Tr
     let mut findings = verdict::judge(NodeChangeTraffic {
         node: node.traffic.history,
         at: node.changed_at,
-        from: node.changed_at,
+        from: node.counts_from,
         peers: &peer_histories,
     });
     for finding in &mut findings {
@@ -83,7 +84,7 @@ fn judge_changed_routes(
     let since_change = RouteChange {
         node: routes,
         at: node.changed_at,
-        from: node.changed_at,
+        from: node.counts_from,
         peers: &peer_routes,
         // Periods under a change that was taken back do not show the node's normal traffic.
         reverted: &node.list_reverted_effects(state),
@@ -94,7 +95,7 @@ fn judge_changed_routes(
     });
     // Most workers get a configuration well before `served_at`. So also judge the answers since
     // `changed_at`, which may prove harm sooner.
-    if node.served_at > node.changed_at {
+    if node.served_at > node.counts_from {
         let early_findings = judge_routes(since_change);
         findings.extend(early_findings.into_iter().filter(TrafficFinding::is_clear));
     }

@@ -32,14 +32,16 @@ struct ErrorSeries {
 }
 
 impl NodeTraffic<'_> {
-    /// Finds the most frequent error that began with the change, and that no peer has.
+    /// Finds the most frequent error that began with the change, and that no peer has. It must have
+    /// gone on after `uncounted`, which begins with the change.
     pub(in crate::traffic) fn find_new_lua_error(
         &self,
         state: &ClusterState,
         group: &GroupName,
-        changed_at: Timestamp,
+        uncounted: Range<Timestamp>,
         peers: &[Self],
     ) -> Option<TrafficFinding> {
+        let changed_at = uncounted.start;
         let error = self
             .report
             .errors
@@ -48,6 +50,7 @@ impl NodeTraffic<'_> {
             // An operation on the faulty release itself deals with that release's errors.
             .filter(|error| !lua_errors::has_own_operation(state, group, error))
             .filter(|error| self.is_new_error(state, error, changed_at))
+            .filter(|error| self.has_logged_since(error, uncounted.end))
             .filter(|error| {
                 !peers
                     .iter()

@@ -2,31 +2,38 @@
 //! traffic of every busy node.
 //!
 //! A revision cannot pause as an operation does, because all nodes have it already. So its watch
-//! waits until a node shows its traffic again, or until a newer revision comes.
+//! waits until a node shows its traffic again, or until a later revision edits the same fields.
 
 use kctl_protocol::codes::Code;
 use kctl_protocol::mutant::Mutant;
-use kctl_protocol::name::NodeId;
 use kctl_protocol::time::Timestamp;
+use kctl_protocol::traffic::WATCH_MS;
 
-use super::waits::MAX_OUTAGE_MS;
 use crate::traffic::changed_node::ChangedNode;
-use crate::traffic::node_traffic::{MAX_REPORT_AGE_MS, NodeTraffic};
+use crate::traffic::node_traffic::MAX_REPORT_AGE_MS;
 use crate::traffic::verdict::finding::TrafficFinding;
-use crate::traffic::watch::{Awaited, TrafficWatch};
+use crate::traffic::verdict::routes::TestedRequests;
+use crate::traffic::watch::{Awaited, MAX_OUTAGE_MS, TrafficWatch};
 use crate::waiting::WaitingOn;
 
 /// Returns the wait for a node whose traffic a fault has hidden: a gap in its counts, as after a
 /// restart, unreadable logs, or a downtime. Returns `None` if one busy node was watched in full.
 ///
-/// An agent wrote the revision to Kong between `changed_at`, an estimate, and `written_at`.
+/// An agent wrote the revision to Kong between `changed_at` and `written_at`.
 pub(super) fn check(
     watch: &TrafficWatch<'_>,
     changed_at: Timestamp,
     written_at: Timestamp,
 ) -> Option<WaitingOn> {
+    // An agent that is cut off may have taken the revision back, and so ended its errors.
+    let mut nodes = watch.nodes.iter();
+    if !nodes.any(|node| has_served_at_first(node, written_at))
+        && let Some(waiting) = check_down(watch, changed_at, written_at)
+    {
+        return Some(waiting);
+    }
     let mut running = Vec::from_iter(&watch.nodes);
-    running.retain(|node| find_downtime_start(watch, node.traffic.node).is_none());
+    running.retain(|node| watch.find_downtime_start(node.traffic.node).is_none());
     let mut busy = running.iter().filter(|node| node.is_busy(watch.now));
     if busy.any(|node| node.has_complete_counts()) {
         return None;
@@ -47,6 +54,22 @@ pub(super) fn check(
         .iter()
         .find_map(|node| check_log_fault(node, written_at))
         .or_else(|| check_down(watch, changed_at, written_at))
+}
+
+/// Whether the node had requests before any agent may have taken the revision back, and none of its
+/// routes failed them all.
+fn has_served_at_first(node: &ChangedNode<'_>, written_at: Timestamp) -> bool {
+    // The node's own `served_at` moves on when a rival has gone.
+    let served_at = node.traffic.find_served_at(written_at, None);
+    let at_first = served_at..served_at.plus_ms(WATCH_MS / 2);
+    let places = node.traffic.count_by_place(&node.key, at_first);
+    let on_node = places[&TestedRequests::Node];
+    // Old spans of a route may be too long to lie within that time.
+    let on_routes = places.get(&TestedRequests::Total).unwrap_or(&on_node);
+    let mut counts = places.values();
+    on_node.requests > 0
+        && (on_node.server_errors == 0 || on_routes.successes > 0)
+        && counts.all(|counts| counts.successes > 0 || counts.server_errors == 0)
 }
 
 /// Waits for more requests on a node whose counts have a gap since the change, until time is up.
@@ -90,7 +113,7 @@ fn check_down(
     let group_nodes = watch.state.nodes_of(watch.group).map(|(node, _)| node);
     let mut nodes = group_nodes.chain(watch.nodes.iter().map(|node| node.traffic.node));
     nodes.find_map(|name| {
-        let down_since = find_downtime_start(watch, name)?;
+        let down_since = watch.find_downtime_start(name)?;
         // This may be the time of the node's last report, and the node may have run on until its
         // next report was due.
         let was_down_before = changed_at.since(down_since) > MAX_REPORT_AGE_MS;
@@ -105,20 +128,4 @@ fn check_down(
         let code = Code::NODE_NOT_REPORTED;
         Some(WaitingOn::new(Some(name), code, message, down_since))
     })
-}
-
-/// Since when the node's agent is silent, or its Kong does not run.
-fn find_downtime_start(watch: &TrafficWatch<'_>, node: &NodeId) -> Option<Timestamp> {
-    let TrafficWatch { fleet, now, .. } = *watch;
-    let last_seen = fleet.last_seen(node);
-    let Some(report) = fleet.reports.get(node) else {
-        return Some(last_seen);
-    };
-    // A busy node reports often, so a missing report shows before the node counts as lost.
-    let is_overdue = NodeTraffic::of(fleet, node)
-        .is_some_and(|traffic| traffic.report.busy && !traffic.is_fresh(now));
-    // An agent that has just started reports no spec yet, and has not read any traffic either.
-    let is_starting = report.status.spec_hash.is_empty();
-    (is_overdue || is_starting || !fleet.is_kong_running(node, now))
-        .then(|| report.unhealthy_since.unwrap_or(last_seen))
 }

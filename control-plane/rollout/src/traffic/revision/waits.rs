@@ -15,11 +15,11 @@ use crate::fleet::Liveness;
 use crate::propagation::wait_for_workers;
 use crate::traffic::ongoing::MAX_LATENESS_MS;
 use crate::traffic::verdict::finding::TrafficFinding;
-use crate::traffic::watch::{Awaited, BRIEF_WATCH_MS, TrafficWatch};
+use crate::traffic::watch::{Awaited, BRIEF_WATCH_MS, MAX_OUTAGE_MS, TrafficWatch};
 use crate::waiting::WaitingOn;
 
-/// A watch waits at most this long for a node or its database.
-pub(super) const MAX_OUTAGE_MS: u64 = 300_000;
+/// A stream's backlog has arrived after this long.
+const BACKLOG_MS: u64 = 2_000;
 /// Errors have ended after this long without one.
 const ERROR_FREE_MS: u64 = 1_000;
 
@@ -29,9 +29,9 @@ pub(super) fn check_served(watch: &TrafficWatch<'_>, written_at: Timestamp) -> O
     // It waits for them for at most `WATCH_MS`, the usual length of a watch.
     let is_new_leader = watch.now.since(watch.fleet.leader_since) < WATCH_MS;
     let mut nodes = watch.state.nodes_of(watch.group);
-    if is_new_leader
-        && nodes.any(|(node, _)| watch.fleet.liveness(node, watch.now) == Liveness::Unknown)
-    {
+    let lacks_first_report = is_new_leader
+        && nodes.any(|(node, _)| watch.fleet.liveness(node, watch.now) == Liveness::Unknown);
+    if lacks_first_report || has_backlog(watch, written_at) {
         let message = "the nodes are about to report";
         return Some(WaitingOn::new(None, Code::IN_PROGRESS, message, written_at));
     }
@@ -45,6 +45,20 @@ pub(super) fn check_served(watch: &TrafficWatch<'_>, written_at: Timestamp) -> O
     }
     let is_pending = watch.now < find_served_at(watch, written_at);
     is_pending.then(|| wait_for_workers(written_at, watch.measure_delay_ms(written_at)))
+}
+
+/// Whether a node has just returned. After a stall of the leader or the network, its first reports
+/// are old ones.
+fn has_backlog(watch: &TrafficWatch<'_>, written_at: Timestamp) -> bool {
+    let group = watch.state.groups.get(watch.group);
+    let writer = group.and_then(|group| group.configs.applier_node());
+    watch.nodes.iter().any(|node| {
+        let returned_at = node.traffic.returned_at;
+        // New pods must not keep the watch open.
+        (writer == Some(node.traffic.node) || node.has_complete_counts())
+            && returned_at > written_at
+            && watch.now.since(returned_at) < BACKLOG_MS
+    })
 }
 
 /// After an undo, waits a little longer while an edited plugin still throws errors. They show that
@@ -88,7 +102,22 @@ pub(super) fn check_traffic(watch: &TrafficWatch<'_>, written_at: Timestamp) -> 
         Some(Awaited::Requests)
     };
     // The watch adds what it awaits on the routes, and returns the more specific reason.
-    watch.check_traffic(served_at, awaited_on_nodes)
+    watch
+        .check_traffic(served_at, awaited_on_nodes)
+        .or_else(|| check_returned(watch))
+}
+
+/// An agent that was away during the watch learns of its routes only when it is back.
+fn check_returned(watch: &TrafficWatch<'_>) -> Option<WaitingOn> {
+    if !watch.is_enforced || !watch.may_affect_routes {
+        return None;
+    }
+    let nodes = watch.nodes.iter();
+    let mut blind = nodes.filter(|node| node.is_looking_up_routes(watch.now));
+    blind.find_map(|node| {
+        let time = watch.time_since(node.traffic.returned_at);
+        (!time.is_over()).then(|| time.wait_for(&Awaited::Requests, None))
+    })
 }
 
 /// Whether the busy nodes have had enough requests in sum, or each was watched for long enough.

@@ -60,14 +60,6 @@ impl TrafficSummary {
             .push(format!("{requests}, {}", self.notes.verdict));
     }
 
-    /// Adds a gap in parentheses to the last clause.
-    pub fn qualify(&mut self, gap: &str) {
-        if let Some(clause) = self.clauses.last_mut() {
-            *clause += &format!(" ({gap})");
-        }
-        self.notes.gaps.push(gap.to_owned());
-    }
-
     pub fn to_sentence(&self) -> String {
         self.clauses.join("; ")
     }

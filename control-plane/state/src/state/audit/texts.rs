@@ -163,11 +163,15 @@ pub(super) fn describe_command(command: &Command) -> AuditDraft {
             change,
             step,
             failure,
+            way_back,
         } => {
             // The history counts steps from 1.
             let step = step + 1;
             let detail = match failure {
                 None => format!("change {change}: step {step} has started"),
+                Some(failure) if !way_back.is_empty() => {
+                    format!("change {change} goes back: {}", failure.code)
+                }
                 Some(failure) => format!("change {change} stops at step {step}: {}", failure.code),
             };
             AuditDraft::new("change.advance", group_subject(group), detail)
@@ -421,6 +425,10 @@ pub(super) fn describe_command(command: &Command) -> AuditDraft {
         Command::ChangeAccess { change, reason } => {
             AuditDraft::new(change.verb(), AuditSubject::default(), change.detail())
                 .with_reason(reason)
+        }
+        Command::RecordClockLead { .. } => {
+            let detail = "the leader's wall clock has stepped".to_owned();
+            AuditDraft::new("cluster.clock", AuditSubject::default(), detail)
         }
         Command::Migrate { .. } => {
             AuditDraft::new("cluster.migrate", AuditSubject::default(), String::new())

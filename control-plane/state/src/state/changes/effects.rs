@@ -99,15 +99,17 @@ fn list_effects_of_change<'a>(
     change: &'a ChangeRecord,
 ) -> Vec<PartEffect<'a>> {
     let mut effects = Vec::new();
-    for (index, step) in change.steps.iter().enumerate() {
+    for (index, step) in change.own_steps().iter().enumerate() {
         let mut add = |part, plugin| {
-            effects.push(PartEffect {
-                change,
-                step: index,
-                part,
-                plugin,
-                undone_by: None,
-            })
+            if !progress::is_taken_back(state, group, change, index, plugin) {
+                effects.push(PartEffect {
+                    change,
+                    step: index,
+                    part,
+                    plugin,
+                    undone_by: None,
+                });
+            }
         };
         for operation in progress::operations_of(state, step) {
             if matches!(
@@ -117,10 +119,9 @@ fn list_effects_of_change<'a>(
                 add(ChangePart::Release(operation), operation.plugin.as_str());
             }
         }
-        if step.rollback.is_none()
-            && let Some(revision) = step
-                .revision
-                .and_then(|number| group.configs.revision(number))
+        if let Some(revision) = step
+            .revision
+            .and_then(|number| group.configs.revision(number))
         {
             for plugin in &step.plugins {
                 add(ChangePart::Configs(revision), plugin.as_str());

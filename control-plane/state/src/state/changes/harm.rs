@@ -56,6 +56,7 @@ pub fn find_rescue<'a>(
                 .former_release()
                 .is_some_and(|former| former.release == release)
         })
+        .filter(|operation| !operation.policy.is_way_back)
         .filter(|operation| {
             let change = group.change_of_operation(&operation.id);
             operation.policy.purpose == Purpose::Rescue
@@ -118,11 +119,14 @@ pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, 
     let mut harmful = Vec::new();
     for change in &group.changes {
         for step in change.steps.iter().filter(|step| step.rollback.is_some()) {
-            // A step has a `rollback` only if it has a `revision`.
-            let revision = step.revision.unwrap_or_default();
-            let how = TakenBack::Rollback(change.number);
-            for plugin in &step.plugins {
-                harmful.push((revision, plugin.clone(), how));
+            let revision = step
+                .revision
+                .and_then(|number| group.configs.revision(number));
+            if let Some(revision) = revision.filter(|revision| revision.harm().is_some()) {
+                let how = TakenBack::Rollback(change.number);
+                for plugin in &step.plugins {
+                    harmful.push((revision.number, plugin.clone(), how));
+                }
             }
         }
     }

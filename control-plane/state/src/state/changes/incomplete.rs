@@ -89,7 +89,7 @@ fn list_missing_steps<'a>(
     group: &'a Group,
     change: &'a ChangeRecord,
 ) -> impl Iterator<Item = &'a ChangeStep> {
-    let steps = change.steps.iter().enumerate();
+    let steps = change.own_steps().iter().enumerate();
     steps.filter_map(move |(index, step)| {
         let state = progress::step_state(state, group, change, index);
         matches!(state, ChangeStepState::Skipped | ChangeStepState::Failed).then_some(step)

@@ -3,8 +3,7 @@
 //! A change is what one command does, in ordered steps. A step starts operations on releases, or
 //! one revision of the group's configurations. Its state is not stored, but follows from theirs.
 //!
-//! After Kong has a revision, the leader watches traffic for harm, and may roll the revision back
-//! with a newer one.
+//! If a step fails, or a revision harms clients, the change stops and takes its way back.
 
 use kctl_protocol::change::{ChangeKind, ChangeStepKind, ChangeStepState};
 use kctl_protocol::codes::Code;
@@ -13,20 +12,32 @@ use kctl_protocol::fault::Fault;
 use super::{ChangeRecord, ChangeStep};
 use crate::state::configs::{ConfigRevision, Configs};
 use crate::state::model::{ClusterState, Group};
-use crate::state::operation::{Operation, Phase};
+use crate::state::operation::{Operation, Phase, TrafficCheck};
 
 /// What the leader has to do about the next step of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Due {
     Start,
-    /// An earlier step has not succeeded.
+    /// An earlier step has not succeeded, and what is in effect stays.
     Stop(Fault),
+    /// An earlier step has failed, and what is in effect is taken back.
+    TurnBack(Fault),
 }
 
 /// Returns `None` while the change waits for a step, or has none left to start.
 pub fn find_due(state: &ClusterState, group: &Group, change: &ChangeRecord) -> Option<Due> {
-    change.next_step()?;
-    for (index, step) in change.steps[..change.started].iter().enumerate() {
+    if let Some(step) = find_reason_to_turn_back(state, group, change) {
+        return Some(Due::TurnBack(explain_failure(state, group, step)));
+    }
+    let is_way_back = change.next_step()?.takes_back.is_some();
+    let goes_back = is_way_back || change.kind == ChangeKind::Undo;
+    let first = if is_way_back {
+        change.own_steps().len()
+    } else {
+        0
+    };
+    for index in first..change.started {
+        let step = &change.steps[index];
         match step_state(state, group, change, index) {
             ChangeStepState::Succeeded => {}
             // A rescue is an undo while clients are harmed, so it does not wait for the watch.
@@ -34,18 +45,129 @@ pub fn find_due(state: &ClusterState, group: &Group, change: &ChangeRecord) -> O
             ChangeStepState::Running => return None,
             // An undo goes on if it only left out nodes or configurations. One broken node must not
             // keep the others from going back.
-            ChangeStepState::Partial
-                if change.kind == ChangeKind::Undo && !has_failed_operation(state, step) => {}
+            ChangeStepState::Partial if goes_back && !has_failed_operation(state, step) => {}
             _ => return Some(Due::Stop(explain_failure(state, group, step))),
         }
     }
     Some(Due::Start)
 }
 
+/// The step whose failure calls for the way back.
+fn find_reason_to_turn_back<'a>(
+    state: &ClusterState,
+    group: &Group,
+    change: &'a ChangeRecord,
+) -> Option<&'a ChangeStep> {
+    if !change.rolls_back {
+        return None;
+    }
+    // The leader first records the start of a step whose request has taken effect.
+    let step = change.steps[..change.started].last()?;
+    let revision = step
+        .revision
+        .and_then(|number| group.configs.revision(number));
+    if revision.is_some_and(|revision| revision.harm().is_some()) {
+        return Some(step);
+    }
+    let has_failed = match revision {
+        Some(revision) => is_rejected_in_part(&group.configs, change, revision),
+        // A batch fails as a whole, so its way back waits for all of it.
+        None => {
+            change.steps.len() > 1
+                && has_failed_operation(state, step)
+                && operations_of(state, step).all(|operation| operation.phase.has_ended())
+        }
+    };
+    // A person's undo decides itself what goes back.
+    let mut changes = group.changes.iter();
+    (has_failed && !changes.any(|undo| undo.is_undo_of(change.number))).then_some(step)
+}
+
+/// Whether Kong has rejected edits of the revision, and has got another part of its change.
+fn is_rejected_in_part(
+    configs: &Configs,
+    change: &ChangeRecord,
+    revision: &ConfigRevision,
+) -> bool {
+    // Kong's answer also has what it rejects of earlier revisions. If it got two at once, the
+    // state does not tell whose edit it has rejected.
+    let no_refusals = Default::default();
+    let former = configs.revision_before(revision);
+    let former_refusals = former.map_or(Some(&no_refusals), |former| former.applied.as_ref());
+    let Some((refusals, former_refusals)) = revision.applied.as_ref().zip(former_refusals) else {
+        return false;
+    };
+    let ids = refusals.keys();
+    let rejected = ids.filter(|id| !former_refusals.contains_key(*id)).count();
+    rejected > 0 && (change.count_parts() > 1 || revision.count_edits() > rejected)
+}
+
 pub fn is_running(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool {
     change.next_step().is_some()
+        || find_reason_to_turn_back(state, group, change).is_some()
         || (0..change.steps.len())
             .any(|index| step_state(state, group, change, index) == ChangeStepState::Running)
+}
+
+/// Whether the change is on its way back, or is about to begin it.
+pub fn is_going_back(state: &ClusterState, group: &Group, change: &ChangeRecord) -> bool {
+    find_reason_to_turn_back(state, group, change).is_some()
+        || (!change.way_back().is_empty() && is_running(state, group, change))
+}
+
+/// The checked revisions that may still be taken back for their harm, newest first.
+pub fn list_unsettled(group: &Group) -> impl Iterator<Item = &ConfigRevision> {
+    let revisions = group.configs.revisions.iter().rev();
+    revisions.filter(|revision| {
+        let awaits_rollback = |change: &ChangeRecord| {
+            let mut steps = change.steps.iter();
+            match steps.find_map(|step| step.rollback) {
+                Some(rollback) => find_written(&group.configs, rollback).is_none(),
+                None => change.rolls_back || change.next_step().is_some(),
+            }
+        };
+        match revision.harm() {
+            Some(_) => group
+                .change_of_revision(revision.number)
+                .is_some_and(awaits_rollback),
+            None => revision.has_open_watch() && revision.check() == TrafficCheck::Enforce,
+        }
+    })
+}
+
+/// Why the way back has stopped before its end.
+pub fn find_undo_failure(
+    state: &ClusterState,
+    group: &Group,
+    change: &ChangeRecord,
+) -> Option<Fault> {
+    let mut steps = change.way_back().iter();
+    let failed = steps.find(|step| has_failed_operation(state, step));
+    let failure = failed.map(|step| explain_failure(state, group, step));
+    change.undo_failure.clone().or(failure)
+}
+
+/// Whether the way back has undone what step `index` did to `plugin`.
+pub fn is_taken_back(
+    state: &ClusterState,
+    group: &Group,
+    change: &ChangeRecord,
+    index: usize,
+    plugin: &str,
+) -> bool {
+    let mut steps = change.steps.iter().enumerate();
+    change.steps[index].rollback.is_some()
+        || steps.any(|(own_index, step)| {
+            step.takes_back == Some(index)
+                && step.plugins.contains(plugin)
+                && match operations_of(state, step).find(|own| own.plugin.as_str() == plugin) {
+                    Some(operation) => operation.phase == Phase::Succeeded,
+                    // There was nothing left to take back.
+                    None => {
+                        step_state(state, group, change, own_index) == ChangeStepState::Succeeded
+                    }
+                }
+        })
 }
 
 /// The state of the step at `index`, combined from those of its operations and its revision.
@@ -56,8 +178,11 @@ pub fn step_state(
     index: usize,
 ) -> ChangeStepState {
     let step = &change.steps[index];
+    if step.is_skipped {
+        return ChangeStepState::Skipped;
+    }
     if index >= change.started {
-        if change.failure.is_none() {
+        if change.failure.is_none() || step.takes_back.is_some() {
             return ChangeStepState::Pending;
         }
         // The change has stopped. The step may still have operations or a revision: the leader
@@ -137,26 +262,21 @@ fn has_failed_operation(state: &ClusterState, step: &ChangeStep) -> bool {
         .any(|operation| operation_state(operation) == ChangeStepState::Failed)
 }
 
-/// The state of the step's revision; `None` if it has none. A step that is rolled back runs until
-/// its rollback is written and watched, and has then failed.
+/// The state of the step's revision; `None` if it has none.
 fn revision_state(configs: &Configs, step: &ChangeStep) -> Option<ChangeStepState> {
-    let number = step.rollback.or(step.revision)?;
-    let Some(written) = find_written(configs, number) else {
-        return Some(ChangeStepState::Running);
-    };
-    // Only the watch of the newest revision keeps a step running.
-    let is_newest = written.number == configs.newest()?.number;
-    if is_newest && written.is_watched() {
-        return Some(ChangeStepState::Running);
+    let revision = configs.revision(step.revision?)?;
+    if revision.harm().is_some() {
+        return Some(match step.rollback {
+            Some(_) => ChangeStepState::Failed,
+            None => ChangeStepState::Partial,
+        });
     }
-    if step.rollback.is_some() {
-        return Some(ChangeStepState::Failed);
-    }
-    // Kong rejected some configurations, or the revision did harm but was not rolled back.
-    if count_refused(written) > 0 || configs.revision(number)?.harm().is_some() {
-        return Some(ChangeStepState::Partial);
-    }
-    Some(ChangeStepState::Succeeded)
+    Some(match find_written(configs, revision.number) {
+        None => ChangeStepState::Running,
+        Some(_) if revision.has_open_watch() => ChangeStepState::Running,
+        Some(written) if count_refused(written) > 0 => ChangeStepState::Partial,
+        Some(_) => ChangeStepState::Succeeded,
+    })
 }
 
 /// Whether revision `number` can skip its own wait for traffic.

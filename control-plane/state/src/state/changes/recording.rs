@@ -15,6 +15,7 @@ use super::{ChangeRecord, ChangeStep, forget_oldest, next_number};
 use crate::state::LogStamp;
 use crate::state::command::Event;
 use crate::state::configs::{ConfigRevision, Configs};
+use crate::state::format_migration::replay;
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind, RequestKey};
 
@@ -43,7 +44,12 @@ fn record_part(state: &mut ClusterState, author: &str, event: &Event) -> Option<
             let Group {
                 changes, configs, ..
             } = state.groups.get_mut(group)?;
-            add_revision(changes, configs, configs.revision(*revision)?, author);
+            let revision = configs.revision(*revision)?;
+            if state.former_format.has_ways_back() {
+                add_revision(changes, configs, revision, author);
+            } else {
+                replay::add_revision(changes, configs, revision, author);
+            }
             Some(group.clone())
         }
         _ => None,
@@ -126,14 +132,6 @@ pub(in crate::state) fn add_revision(
     revision: &ConfigRevision,
     author: &str,
 ) {
-    // The automatic undo belongs to the harmful change, as the rollback of an operation does.
-    if let Some(harmful) = find_rolled_back_revision(configs, revision)
-        && let Some(step) = steps_mut(changes).find(|step| step.revision == Some(harmful))
-    {
-        step.rollback = Some(revision.number);
-        return;
-    }
-
     if find_step(changes, ChangePart::Configs(revision)).is_none() {
         let (kind, step_kind) = match revision.intent {
             _ if revision.is_undo() => (ChangeKind::Undo, ChangeStepKind::Revert),
@@ -146,6 +144,7 @@ pub(in crate::state) fn add_revision(
             at: revision.at,
             intent: revision.intent.clone(),
             is_rescue: revision.is_rescue,
+            rolls_back: matches!(kind, ChangeKind::Apply | ChangeKind::Configure),
             ..ChangeRecord::new(kind, revision.request.clone(), revision.reason.clone())
         };
         push_with_one_step(changes, change, step_kind);
@@ -158,17 +157,20 @@ pub(in crate::state) fn add_revision(
             step.plugins = plugins.into_iter().map(str::to_owned).collect();
         }
         step.revision = Some(revision.number);
+        if let Some(reverted) = step.takes_back.and(step.reverts) {
+            mark_rollback(changes, reverted, revision.number);
+        }
     }
 }
 
-/// If `revision` is the automatic undo of the harmful revision just before it, returns the number
-/// of that one.
-fn find_rolled_back_revision(configs: &Configs, revision: &ConfigRevision) -> Option<u32> {
-    let former = configs.revision_before(revision)?;
-    let restored_number = revision.undo_to?;
-    let undoes_only_former = restored_number + 1 == former.number;
-    let was_former_harmful = former.undo_due().is_some();
-    (was_former_harmful && undoes_only_former).then_some(former.number)
+/// Notes that `rollback` has taken revision `reverted` back. Returns whether that has a step.
+pub(in crate::state) fn mark_rollback(
+    changes: &mut [ChangeRecord],
+    reverted: u32,
+    rollback: u32,
+) -> bool {
+    let step = steps_mut(changes).find(|step| step.revision == Some(reverted));
+    step.map(|step| step.rollback = Some(rollback)).is_some()
 }
 
 fn push_with_one_step(changes: &mut Vec<ChangeRecord>, change: ChangeRecord, kind: ChangeStepKind) {

@@ -15,7 +15,10 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::{FormerFormat, record_earlier_changes};
 use crate::state::access::{AccessChange, TokenPurpose};
 use crate::state::audit::{self, AuditDraft, CONTROL_PLANE};
+use crate::state::changes::ChangeRecord;
+use crate::state::changes::recording::{self, mark_rollback};
 use crate::state::command::{Command, LogStamp};
+use crate::state::configs::{ConfigRevision, Configs, WatchOutcome};
 use crate::state::model::ClusterState;
 use crate::state::{conclude, execute};
 
@@ -57,6 +60,62 @@ impl FormerFormat {
 
     pub(in crate::state) fn spares_revoked_unlimited_tokens(self) -> bool {
         !self.is_before(7)
+    }
+
+    /// Otherwise only the newest revision was undone for harm: see [`add_revision`],
+    /// [`list_open_watches`] and [`can_record_outcome`].
+    pub(in crate::state) fn has_ways_back(self) -> bool {
+        !self.is_before(8)
+    }
+}
+
+/// The automatic undo of a revision was the next revision, and had no step of its own.
+pub(in crate::state) fn add_revision(
+    changes: &mut Vec<ChangeRecord>,
+    configs: &Configs,
+    revision: &ConfigRevision,
+    author: &str,
+) {
+    let harmful = configs
+        .revision_before(revision)
+        .filter(|former| is_undo_due(former) && revision.undo_to == Some(former.number - 1));
+    if !harmful.is_some_and(|harmful| mark_rollback(changes, harmful.number, revision.number)) {
+        recording::add_revision(changes, configs, revision, author);
+        // The migration decides that.
+        for change in changes {
+            change.rolls_back = false;
+        }
+    }
+}
+
+pub(super) fn is_undo_due(revision: &ConfigRevision) -> bool {
+    let outcome = revision.outcome();
+    outcome.is_some_and(|outcome| outcome.harm.is_some() && outcome.undo_failure.is_none())
+}
+
+/// Former formats watched the newest revision. They also watched the three before it, if these
+/// checked for denials.
+pub(in crate::state) fn list_open_watches(configs: &Configs) -> Vec<u32> {
+    let newest_first = configs.revisions.iter().rev().take(4).enumerate();
+    newest_first
+        .filter(|(age, revision)| *age == 0 || revision.checks_denials())
+        .filter(|(_, revision)| revision.has_open_watch())
+        .map(|(_, revision)| revision.number)
+        .collect()
+}
+
+/// Only the newest revision could have harm. A second outcome said that its undo had failed.
+pub(in crate::state) fn can_record_outcome(
+    configs: &Configs,
+    number: u32,
+    outcome: &WatchOutcome,
+) -> bool {
+    match configs.newest().filter(|newest| newest.number == number) {
+        None => outcome.harm.is_none() && list_open_watches(configs).contains(&number),
+        Some(newest) => {
+            let is_failed_undo = is_undo_due(newest) && outcome.undo_failure.is_some();
+            newest.applied.is_some() && (newest.outcome().is_none() || is_failed_undo)
+        }
     }
 }
 

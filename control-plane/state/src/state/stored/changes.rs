@@ -1,14 +1,16 @@
-//! A change: the operations and revisions of configurations that one command made in a group.
+//! A change: the ordered steps of one command in a group, followed by those of its way back.
 //!
-//! A change only refers to these parts. Their progress and results stay in their own records.
-//! [`crate::state::changes`] has the rules that change this data.
+//! A step refers to its parts: operations, or a revision of configurations. Their progress and
+//! results stay in their own records. [`crate::state::changes`] has the rules that change this data.
 
 use std::collections::BTreeSet;
 
+use kctl_protocol::attention::join_names;
 use kctl_protocol::change::{ChangeKind, ChangeStepKind};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::fault::Fault;
-use kctl_protocol::operation_id::OperationId;
+use kctl_protocol::name::GroupName;
+use kctl_protocol::operation_id::{OperationId, derive_request_id};
 use kctl_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -39,12 +41,19 @@ pub struct ChangeRecord {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub suspects: BTreeSet<String>,
     pub steps: Vec<ChangeStep>,
-    /// How many steps the leader has started.
+    /// How many steps the leader has started or skipped.
     pub started: usize,
-    /// The encrypted file with the requests of all steps. Set exactly while a step may still start.
+    /// The encrypted file with the requests of all steps. Set exactly while one may still start.
+    /// The way back needs none.
     pub requests: Option<Digest>,
-    /// Why the remaining steps never start.
+    /// Why the remaining steps never start, or why the change is taken back.
     pub failure: Option<Fault>,
+    /// If a step fails, the leader takes the change back. Cleared when the leader stops it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rolls_back: bool,
+    /// Why the way back has stopped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo_failure: Option<Fault>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,8 +73,14 @@ pub struct ChangeStep {
     pub operations: Vec<OperationId>,
     /// The number of the revision that the step has made.
     pub revision: Option<u32>,
-    /// The revision that has undone `revision` for its harm.
+    /// The revision with which the way back has undone `revision`.
     pub rollback: Option<u32>,
+    /// For a step of the way back: the index of the step that it takes back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takes_back: Option<usize>,
+    /// It never starts, although [`ChangeRecord::started`] counts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_skipped: bool,
 }
 
 impl ChangeRecord {
@@ -87,7 +102,39 @@ impl ChangeRecord {
             started: 0,
             requests: None,
             failure: None,
+            rolls_back: false,
+            undo_failure: None,
         }
+    }
+
+    /// The id of the request that step `index` makes. It is derived, so a new leader repeats the
+    /// request as a retry.
+    pub fn step_id(&self, group: &GroupName, index: usize) -> String {
+        derive_request_id(&self.request.id, group.as_str(), &index.to_string())
+    }
+
+    /// Appends a step, with the request ids by which it later recognizes its parts.
+    pub fn push_step(&mut self, group: &GroupName, mut step: ChangeStep) {
+        let id = self.step_id(group, self.steps.len());
+        if matches!(step.kind, ChangeStepKind::Remove | ChangeStepKind::Return) {
+            // Not all of them can join a batch, so each has an id of its own.
+            let plugins = step.plugins.iter();
+            let ids = plugins.map(|plugin| derive_request_id(&id, group.as_str(), plugin));
+            step.request_ids.extend(ids);
+        }
+        step.request_ids.insert(id);
+        self.steps.push(step);
+    }
+
+    /// The steps that the command asked for.
+    pub fn own_steps(&self) -> &[ChangeStep] {
+        let count = self.steps.partition_point(|step| step.takes_back.is_none());
+        &self.steps[..count]
+    }
+
+    /// The steps that take [`Self::own_steps`] back after a failure.
+    pub fn way_back(&self) -> &[ChangeStep] {
+        &self.steps[self.own_steps().len()..]
     }
 
     /// Whether it only records that an agent restored configurations which others had edited.
@@ -103,12 +150,13 @@ impl ChangeRecord {
 
     /// The step that the leader has to start next; `None` if the change has stopped or has no more.
     pub fn next_step(&self) -> Option<&ChangeStep> {
-        self.requests.and(self.steps.get(self.started))
+        let step = self.steps.get(self.started);
+        step.filter(|step| self.requests.is_some() || step.takes_back.is_some())
     }
 
     /// The releases of the steps that may still start.
     pub fn pending_releases(&self) -> impl Iterator<Item = Digest> {
-        let first_pending = if self.requests.is_some() {
+        let first_pending = if self.next_step().is_some() {
             self.started
         } else {
             self.steps.len()
@@ -125,7 +173,7 @@ impl ChangeRecord {
 
     /// Its revisions of configurations, including automatic undos.
     pub fn revisions(&self) -> impl Iterator<Item = u32> {
-        self.steps
+        self.own_steps()
             .iter()
             .flat_map(|step| [step.revision, step.rollback])
             .flatten()
@@ -164,6 +212,26 @@ impl ChangeStep {
             operations: Vec::new(),
             revision: None,
             rollback: None,
+            takes_back: None,
+            is_skipped: false,
+        }
+    }
+
+    /// A step whose task is to `verb` the `plugins`.
+    pub fn of_plugins(kind: ChangeStepKind, verb: &str, plugins: BTreeSet<String>) -> Self {
+        Self {
+            task: format!("{verb} {}", join_names(&Vec::from_iter(&plugins))),
+            plugins,
+            ..Self::new(kind)
+        }
+    }
+
+    /// A step that takes back the edits of `plugins` in revision `reverts`, or in several.
+    pub fn of_revert(reverts: Option<u32>, plugins: BTreeSet<String>) -> Self {
+        let verb = "restore the former configurations of";
+        Self {
+            reverts,
+            ..Self::of_plugins(ChangeStepKind::Revert, verb, plugins)
         }
     }
 

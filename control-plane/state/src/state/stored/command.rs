@@ -24,7 +24,7 @@ use kctl_protocol::traffic_notes::TrafficNotes;
 use serde::{Deserialize, Serialize};
 
 use super::access_change::AccessChange;
-use super::changes::ChangeRecord;
+use super::changes::{ChangeRecord, ChangeStep};
 use super::configs::{ConfigRevision, WatchOutcome};
 use super::ephemeral::EphemeralChange;
 use super::maintenance::{GroupChange, NodeChange};
@@ -104,12 +104,14 @@ pub enum Command {
         undone_parts: usize,
     },
     /// The leader has started this step of a change. With a `failure`, it has given the step up,
-    /// and starts no later one.
+    /// and starts no later one but those of `way_back`.
     AdvanceChange {
         group: GroupName,
         change: u32,
         step: usize,
         failure: Option<Fault>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        way_back: Vec<ChangeStep>,
     },
     /// Lets nodes of the current step act.
     Dispatch {
@@ -300,8 +302,7 @@ pub enum Command {
         /// The plugins that the node skipped, because they are being removed or not installed.
         except: BTreeSet<String>,
     },
-    /// Records whether a revision of the configurations has harmed traffic. The leader
-    /// undoes a harmful one; if it has to give that up, this command records why.
+    /// Records whether a revision of the configurations has harmed traffic.
     ConcludeWatch {
         group: GroupName,
         revision: u32,
@@ -331,6 +332,8 @@ pub enum Command {
         change: Box<AccessChange>,
         reason: String,
     },
+    /// From now on, the cluster's clock is this far ahead of the leader's wall clock.
+    RecordClockLead { lead_ms: i64 },
     /// Brings the state of an earlier release to the current format.
     Migrate { migration: FormatMigration },
     /// All members have a new key in their `sealing_key_file`.

@@ -8,6 +8,7 @@
 //! [`crate::state::configs`] has the rules that change this data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeTo;
 
 use kctl_protocol::configs::{Finishing, SecretFields};
 use kctl_protocol::digest::Digest;
@@ -19,9 +20,6 @@ use kctl_protocol::traffic_notes::TrafficNotes;
 use serde::{Deserialize, Serialize};
 
 use super::operation::{RequestKey, TrafficCheck};
-
-/// Only this many of the newest revisions are watched, because each adds to every agent's report.
-const MAX_OPEN_WATCHES: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configs {
@@ -189,7 +187,10 @@ impl PluginEdits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionWatch {
     pub check: TrafficCheck,
-    /// Since when Kong has the revision.
+    /// When a node may first have got the revision. The traffic before is the baseline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offered_at: Option<Timestamp>,
+    /// Since when Kong has the revision for certain.
     pub written_at: Option<Timestamp>,
     pub outcome: Option<WatchOutcome>,
     /// The old and new scopes of the configurations that the revision creates, changes or deletes.
@@ -217,7 +218,7 @@ pub struct WatchOutcome {
     pub is_worse: bool,
     /// Why the leader undoes the revision.
     pub harm: Option<Failure>,
-    /// Why the leader has given up the undo.
+    /// Why the leader has given up the undo. Since format 8, the change has that instead.
     pub undo_failure: Option<Failure>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub denials: Option<Denials>,
@@ -281,21 +282,31 @@ impl ConfigRevision {
         self.watch.as_ref()?.outcome.as_ref()
     }
 
-    /// Whether Kong has the revision, but its watch has no outcome yet, or its undo is due.
-    pub fn is_watched(&self) -> bool {
-        self.applied.is_some()
-            && self.watch.is_some()
-            && (self.outcome().is_none() || self.undo_due().is_some())
+    /// When a node may first have got it; `None` while no node has the task to write it.
+    pub fn offered_at(&self) -> Option<Timestamp> {
+        let watch = self.watch.as_ref()?;
+        // Before format 8, only the write was recorded.
+        watch.offered_at.or(watch.written_at.map(|_| self.at))
     }
 
-    /// The harm that calls for an undo, unless the leader has given that up. Ask only the newest
-    /// revision: an older one keeps its harm even after its undo.
-    pub fn undo_due(&self) -> Option<&Failure> {
-        let outcome = self.outcome()?;
-        if outcome.undo_failure.is_some() {
-            return None;
-        }
-        outcome.harm.as_ref()
+    pub fn check(&self) -> TrafficCheck {
+        let watch = self.watch.as_ref();
+        watch.map_or(TrafficCheck::Off, |watch| watch.check)
+    }
+
+    pub fn has_open_watch(&self) -> bool {
+        self.watch.is_some() && self.outcome().is_none()
+    }
+
+    /// Whether Kong has the revision, but its watch has no outcome yet.
+    pub fn is_watched(&self) -> bool {
+        self.has_open_watch() && self.watch.iter().any(|watch| watch.written_at.is_some())
+    }
+
+    /// How many configurations it creates, updates or deletes.
+    pub fn count_edits(&self) -> usize {
+        let by_plugin = self.edits.iter().flat_map(|edits| edits.by_plugin.values());
+        by_plugin.map(|edits| edits.first.len() + edits.more).sum()
     }
 }
 
@@ -352,16 +363,21 @@ impl Configs {
         fields
     }
 
-    /// The revisions whose watch has no outcome yet, newest first.
-    ///
-    /// A newer revision ends the watch of an older one, unless the older one checks for denials.
-    /// The newer watch would miss those: they began before it, so it takes them for normal traffic.
+    /// The revisions whose watch has no outcome yet, oldest first.
     pub fn open_watches(&self) -> impl Iterator<Item = &ConfigRevision> {
-        let superseded = self.revisions.iter().rev().take(MAX_OPEN_WATCHES).skip(1);
-        self.newest()
-            .into_iter()
-            .chain(superseded.filter(|revision| revision.checks_denials()))
-            .filter(|revision| revision.watch.is_some() && revision.outcome().is_none())
+        let revisions = self.revisions.iter();
+        revisions.filter(|revision| revision.has_open_watch())
+    }
+
+    /// Ends the open watches among the revisions at these positions, without a verdict.
+    pub(in crate::state) fn end_watches(&mut self, positions: RangeTo<usize>, why: &str) {
+        let revisions = self.revisions[positions].iter_mut();
+        for watch in revisions.flat_map(|revision| &mut revision.watch) {
+            watch.outcome.get_or_insert_with(|| WatchOutcome {
+                checked: format!("not checked ({why})"),
+                ..WatchOutcome::default()
+            });
+        }
     }
 
     pub(in crate::state) fn watch_mut(&mut self, number: u32) -> Option<&mut RevisionWatch> {

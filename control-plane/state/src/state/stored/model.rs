@@ -59,7 +59,7 @@ pub struct ClusterState {
     pub epoch: u64,
     /// Log index of the last entry that changed the desired state of any node.
     pub generation: u64,
-    /// The latest time of any command; it never goes back.
+    /// The latest time of any command, by the cluster's clock; it never goes back.
     pub clock: Timestamp,
     pub groups: BTreeMap<GroupName, Group>,
     pub nodes: BTreeMap<NodeId, Node>,
@@ -97,6 +97,10 @@ pub struct ClusterState {
     /// The `clock` of the backup, if the cluster was restored from one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_clock: Option<Timestamp>,
+    /// From each of these times on, the cluster's clock was so many milliseconds ahead of the
+    /// leader's wall clock.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub clock_leads: BTreeMap<Timestamp, i64>,
 }
 
 /// A person's decision that a node or group must not be changed.
@@ -141,6 +145,7 @@ impl Default for ClusterState {
             sealing: None,
             prunes: Vec::new(),
             restored_clock: None,
+            clock_leads: BTreeMap::new(),
         }
     }
 }

@@ -162,6 +162,44 @@ pub fn find_due(world: &World, number: u32) -> Option<Due> {
     progress::find_due(&world.state, group, group.change(number).unwrap())
 }
 
+/// Commits what the leader's plan decides about changes.
+pub fn follow_plan(world: &mut World) {
+    let commands = kctl_rollout::plan(&world.state, &world.fleet, world.now).commands;
+    for command in commands {
+        if matches!(command, Command::AdvanceChange { .. }) {
+            world.try_propose(command).unwrap();
+        }
+    }
+}
+
+/// Runs the way back of a change that has turned back.
+pub fn run_way_back(world: &mut World, number: u32) {
+    loop {
+        let change = stored_group(world).change(number).unwrap().clone();
+        let Some(step) = change.next_step() else {
+            return;
+        };
+        let requests = change::request_way_back(world.sources(), &group(), &change).unwrap();
+        match step.kind {
+            ChangeStepKind::Revert => {
+                let mut revision = next_revision(world);
+                revision.request.id = change.step_id(&group(), change.started);
+                revision.reverts = step.reverts;
+                write_revision(world, revision);
+            }
+            ChangeStepKind::Return => {
+                world.start_operation(kctl_admission::undo(world.sources(), &requests.undos[0]));
+            }
+            _ => {
+                let removal = &requests.removals[0];
+                world.start_operation(kctl_admission::remove(world.sources(), removal));
+            }
+        }
+        advance_change(world, number, change.started, None).unwrap();
+        world.finish_despite_faults();
+    }
+}
+
 pub fn advance_change(
     world: &mut World,
     change: u32,
@@ -173,12 +211,13 @@ pub fn advance_change(
         change,
         step,
         failure,
+        way_back: Vec::new(),
     })
 }
 
 pub fn revision_of_step(world: &World, plan: &ChangePlan, step: usize) -> ConfigRevision {
     let mut revision = next_revision(world);
-    revision.request.id = change::step_id(&group(), &plan.change, step);
+    revision.request.id = plan.change.step_id(&group(), step);
     revision.reverts = plan.change.steps[step].reverts;
     revision
 }
@@ -210,13 +249,16 @@ pub fn run_change(world: &mut World, plan: &ChangePlan) {
     propose_change(world, plan).unwrap();
     let number = stored_group(world).changes.last().unwrap().number;
     for step in 0..plan.requests.len() {
-        if let Due::Stop(failure) = find_due(world, number).unwrap() {
-            return advance_change(world, number, step, Some(failure)).unwrap();
+        let started = stored_group(world).change(number).unwrap().started;
+        if started != step || find_due(world, number) != Some(Due::Start) {
+            break;
         }
         request_step(world, plan, step);
         advance_change(world, number, step, None).unwrap();
         world.finish_despite_faults();
     }
+    follow_plan(world);
+    run_way_back(world, number);
 }
 
 /// The sealed file with the requests of any change.

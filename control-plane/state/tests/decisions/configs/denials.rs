@@ -358,7 +358,7 @@ fn a_group_can_have_denials_undone() {
 
     gateway.change(edit_shop(1), DENIES_SHOP);
     assert_eq!(
-        gateway.cluster.newest().undo_due().unwrap().code,
+        gateway.cluster.newest().harm().unwrap().code,
         Code::CONFIG_DENIES
     );
 }

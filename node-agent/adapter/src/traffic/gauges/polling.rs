@@ -51,9 +51,9 @@ fn is_scrape_due(gauges: &Gauges, prepared: &KongEnv, pace: Pace) -> bool {
 
 async fn scrape(api: &AdminApi, gauges: &Mutex<Gauges>, pace: Pace) {
     let started_at = Instant::now();
-    let earliest = Timestamp::now();
+    let earliest = Timestamp::steady();
     let counters = api.scrape_responses().await.ok().flatten();
-    let latest = Timestamp::now();
+    let latest = Timestamp::steady();
     let mut gauges = gauges.lock();
     gauges.scrapes.record(started_at, counters.is_some());
     gauges.scrape = Some(Scrape {

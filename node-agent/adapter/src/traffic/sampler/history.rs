@@ -40,10 +40,10 @@ impl Sampler {
         sample: &mut TrafficSample,
     ) {
         // Unlike in later samples, a line may be of any age, so it needs its own time.
-        let any_age = Written::Before(Timestamp::now());
+        let any_age = Written::Before(Timestamp::steady());
         let mut lines = self.logs.read_responses(any_age, &mut routes.lock());
         self.record_starting_point(tree, &lines);
-        let any_age = Written::Before(Timestamp::now());
+        let any_age = Written::Before(Timestamp::steady());
         let stream_proxy_log = self.logs.read_connections(any_age, &mut routes.lock());
         let connections = stream_proxy_log.lines.batches;
         let are_connections_dated = connections.iter().all(|batch| batch.period.is_some());
@@ -132,7 +132,7 @@ fn read_errors(
 /// Whether the log has every recent request, with its time.
 fn has_dated_recent_requests(log: &AccessLog, lines: &Lines) -> bool {
     let is_idle =
-        lines.responses == 0 || Timestamp::now().since(written_at(&log.file)) > MAX_AGE_MS;
+        lines.responses == 0 || Timestamp::steady().since(written_at(&log.file)) > MAX_AGE_MS;
     let logs_every_status = log.chosen.describe_status_gap().is_none();
     let format_has_time = log.chosen.fields.time;
     // An idle node has no recent lines, so it does not matter whether they would have a time.
@@ -145,7 +145,7 @@ fn written_at(log: &LogFile) -> Timestamp {
         .and_then(|metadata| metadata.modified())
         .ok()
         .and_then(|at| at.elapsed().ok());
-    Timestamp::now().minus_ms(age.map_or(0, millis))
+    Timestamp::steady().minus_ms(age.map_or(0, millis))
 }
 
 fn sum_by_second(lines: &Lines) -> Vec<(Timestamp, Counts)> {

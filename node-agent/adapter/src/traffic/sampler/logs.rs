@@ -117,7 +117,7 @@ impl Logs {
         written: Written,
         routes: &mut Routes,
     ) -> (Inputs, Entries) {
-        self.probes.expire(Timestamp::now());
+        self.probes.expire(Timestamp::steady());
         // nginx logs an upstream's failure before the response. So if the error log is read second,
         // it has the failure behind every response that was read.
         let lines = self.read_responses(written, routes);
@@ -156,7 +156,7 @@ impl Logs {
             return Connections::default();
         };
         let find_route = |port| routes.find_for_connection(port);
-        proxy.read(written, Timestamp::now(), find_route)
+        proxy.read(written, Timestamp::steady(), find_route)
     }
 
     /// Finds a fault of the machine that hides a log from the agent: a full disk, or a file that

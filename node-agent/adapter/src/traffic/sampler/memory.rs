@@ -71,7 +71,8 @@ impl MemoryWatch {
         // Without a database, every load creates all entities anew, so their age tells nothing.
         if prepared.home() == ConfigHome::Database
             && self.check.is_none()
-            && let Some(needed) = self.record(sample.memory, sample.serving.len(), Timestamp::now())
+            && let Some(needed) =
+                self.record(sample.memory, sample.serving.len(), Timestamp::steady())
             && let Some(api) = node.admin_api(prepared)
         {
             self.check = Some(tokio::spawn(async move {

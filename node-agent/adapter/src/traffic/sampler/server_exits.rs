@@ -37,7 +37,7 @@ impl ServerExits {
         // When the settings were written, but no later than now: the clock may have been set back.
         // The conversion to ticks since boot and back applies that limit.
         let prepared_at = process::time_of(process::ticks_of(prepared.modified));
-        let recent_since = Timestamp::now().minus_ms(plugin_servers::RECENT_MS);
+        let recent_since = Timestamp::steady().minus_ms(plugin_servers::RECENT_MS);
 
         let mut new_exits = Vec::new();
         for WatchedServer { server, exit_count } in &mut self.servers {

@@ -92,7 +92,7 @@ pub async fn find_outages(
 
 fn describe_dead_managed_server(server: &ReleaseServer) -> String {
     let exits = server.exits();
-    let has_exited_recently = Timestamp::now().since(exits.at) < RECENT_MS;
+    let has_exited_recently = Timestamp::steady().since(exits.at) < RECENT_MS;
     let cause = if has_exited_recently {
         server.describe_exit()
     } else {

@@ -1,5 +1,5 @@
-//! Finds a watched release that fails all its requests, so that an agent without a leader can roll
-//! it back.
+//! Finds a watched release or revision that fails all its requests, so that an agent without a
+//! leader can take it back.
 //!
 //! This is the only harm that an agent judges itself. It has no other nodes to compare with, so it
 //! acts only if nearly all requests have failed since it began to watch the release, and most did
@@ -10,7 +10,7 @@ use kctl_protocol::plural::count;
 use kctl_protocol::routes::SpanSeries;
 use kctl_protocol::spec::{Failure, NodeSpec};
 use kctl_protocol::time::Timestamp;
-use kctl_protocol::timeline::Counts;
+use kctl_protocol::timeline::{Counts, JUST_BEFORE_MS};
 use kctl_protocol::traffic::WATCH_MS;
 
 use super::TrafficRecorder;
@@ -19,6 +19,8 @@ use super::TrafficRecorder;
 const MIN_ERRORS: u64 = 5;
 /// Old workers still finish some requests, so one success in this many errors refutes nothing.
 const ERRORS_PER_LATE_SUCCESS: u64 = 20;
+/// Workers get a revision with a delay, so only the newest answers tell of it.
+const RECENT_MS: u64 = 8_000;
 
 impl TrafficRecorder {
     /// Finds the failure of a release that `spec` lets the agent roll back. `loaded_at` is when the
@@ -47,6 +49,33 @@ impl TrafficRecorder {
                 count(errors, "answer"),
             );
             Some(Failure::new(Code::ERRORS_ROSE, message))
+        })
+    }
+
+    /// Counts the 5xx of the last seconds, if all requests have failed on a route of the revision
+    /// that `key` names, and did not before its write. Errors of upstreams do not count.
+    pub fn count_total_failure(
+        &self,
+        key: &str,
+        written_at: Timestamp,
+        now: Timestamp,
+    ) -> Option<u64> {
+        let routes = self.routes.report().watches.get(key)?;
+        let mut series = vec![&routes.total];
+        series.extend(routes.listed.values().map(|route| &route.series));
+        if routes.unknown.is_some() {
+            series = vec![&self.routes.report().all];
+        }
+        series.into_iter().find_map(|series| {
+            let before = |ms| series.between(written_at.minus_ms(ms)..written_at).into();
+            let recent = series.since(now.minus_ms(RECENT_MS).max(written_at));
+            let since = Counts {
+                server_errors: recent.own_errors().into(),
+                ..recent.into()
+            };
+            // An earlier change may have broken the route a moment before.
+            count_errors_if_total(before(JUST_BEFORE_MS), since)?;
+            count_errors_if_total(before(WATCH_MS), since)
         })
     }
 

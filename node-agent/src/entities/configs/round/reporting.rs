@@ -39,7 +39,7 @@ pub(super) fn report_healed_drift(
         // revision that this node has missed.
         let repaired = healed.filter(|change| writes.repaired_ids.contains(&change.id));
         report.healed = Some(HealReport {
-            at: Timestamp::now(),
+            at: Timestamp::steady(),
             what,
             plugins: repaired.map(|change| change.plugin.clone()).collect(),
         });

@@ -30,6 +30,14 @@ const CONCURRENT_WRITES: usize = 10;
 /// Why Kong does not accept some configurations, by their ids.
 type Refusals = BTreeMap<String, Failure>;
 
+/// Who allows the agent to write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Authority {
+    Leader,
+    /// The agent takes its own edits back, without a lease.
+    OwnUndo,
+}
+
 impl ConfigWorker {
     /// Makes the writes unless a person has put the task on hold, and adds Kong's refusals to
     /// `diff`.
@@ -39,6 +47,7 @@ impl ConfigWorker {
         set: &ConfigSet,
         writes: &[Write],
         diff: &mut RoundDiff,
+        authority: Authority,
     ) -> Result<RoundOutcome, Failure> {
         // The file may need an edit although the running Kong has the right entities.
         let changes_entities = !writes.is_empty();
@@ -50,10 +59,9 @@ impl ConfigWorker {
         let _span = StepSpan::begin("write");
         // Start to follow the lease before the confirmation, so that any later lapse stops the
         // writes. The mutex lets concurrent writes share it.
-        let lease = Mutex::new(UnbrokenLease::new(&self.lease));
+        let lease = (authority == Authority::Leader).then(|| UnbrokenLease::new(&self.lease));
         // Every round that writes must ask: the leader can reassign a task while the lease lasts.
-        // The condition is always true here, unless a test has planted a bug.
-        if must_confirm_task(will_write) {
+        if must_confirm_task(lease.is_some()) {
             self.exchange.confirm(task).await?;
         }
         let refused = match &diff.writes.file_edit {
@@ -64,7 +72,7 @@ impl ConfigWorker {
                     gateway: &*self.gateway,
                     set,
                     diff,
-                    lease,
+                    lease: Mutex::new(lease),
                     task,
                     damage: Mutex::new(&mut self.damage),
                     write_counts: Mutex::new(&mut self.write_counts),
@@ -92,7 +100,7 @@ struct ApiWriter<'a> {
     gateway: &'a dyn Configurations,
     set: &'a ConfigSet,
     diff: &'a RoundDiff,
-    lease: Mutex<UnbrokenLease<'a>>,
+    lease: Mutex<Option<UnbrokenLease<'a>>>,
     task: &'a ConfigTask,
     damage: Mutex<&'a mut BTreeMap<String, (u32, Failure)>>,
     write_counts: Mutex<&'a mut WriteCounts>,
@@ -121,7 +129,9 @@ impl ApiWriter<'_> {
                     if is_first_write && let Some(row) = row {
                         self.ensure_unchanged(row, change).await?;
                     }
-                    self.lease.lock().ensure_unbroken()?;
+                    if let Some(lease) = &mut *self.lease.lock() {
+                        lease.ensure_unbroken()?;
+                    }
                     self.write_entity(write, change, row).await
                 });
             }

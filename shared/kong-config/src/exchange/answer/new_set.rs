@@ -98,12 +98,25 @@ impl Question {
 
 impl ConfigSet {
     /// Records `changes` as the edits of this revision, and the defaults that they rely on.
-    pub(super) fn record_edits(&mut self, changes: &[EntityChange], live: &LiveConfigs<'_>) {
+    pub(super) fn record_edits(
+        &mut self,
+        changes: &[EntityChange],
+        former: &Self,
+        live: &LiveConfigs<'_>,
+    ) {
         let entries = self.index_by_id();
         let mut edits: Vec<_> = changes
             .iter()
             .filter_map(|change| live.record(change, entries.get(change.id.as_str()).copied()))
             .collect();
+        if live.kong.declarative {
+            let former = former.index_by_id();
+            for edit in &mut edits {
+                if let Some(entry) = former.get(edit.id()) {
+                    edit.note_stated(entry);
+                }
+            }
+        }
         // Deletions sort first: a configuration that moves must free its id before it is created.
         edits.sort_by_key(|edit| edit.action());
         // Kong may still lack the previous edits, so the agent makes those first.

@@ -231,6 +231,9 @@ impl RevertedConfig<'_> {
     fn build_for_set(&self) -> Option<ConfigEntry> {
         let base = self.in_set.or(self.in_kong.as_ref());
         let mut for_set = force(self.edits, base, self.schema)?;
+        for edit in self.edits {
+            edit.restate(&mut for_set, self.schema);
+        }
         for_set.tags.remove(TAG);
         Some(for_set)
     }

@@ -53,7 +53,7 @@ impl AttentionItem {
         }
     }
 
-    fn with_detail(mut self, detail: String) -> Self {
+    pub(super) fn with_detail(mut self, detail: String) -> Self {
         self.details.push(detail);
         self
     }
@@ -255,6 +255,7 @@ fn severity_of(code: &Code) -> Severity {
             | Code::AUTHORITY_EXPIRING
             | Code::CERTIFICATE_EXPIRING
             | Code::TOKEN_EXPIRING
+            | Code::CLOCK_WRONG
     ) || code.is_about(Topic::Configs);
     if is_warning {
         Severity::Warning

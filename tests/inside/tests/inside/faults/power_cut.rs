@@ -27,6 +27,7 @@ use kctl_tests::daemon::free_addresses;
 use kctl_tests::process::freeze;
 use kctl_tests::random::env_number;
 use kctl_tests::skip;
+use kctl_tests::wait::record_observation;
 
 // The environment variables that configure the members' process.
 const DIR_VARIABLE: &str = "KCTL_POWER_DIR";
@@ -107,7 +108,10 @@ impl Disk {
 
     /// Replaces the disk by the copy.
     fn restore_snapshot(&self) {
-        sh(&format!("umount {}", self.mount_point().display())).unwrap();
+        // Any program that looks at all mounts makes this one busy for a moment.
+        kctl_tests::until("the disk to be unmounted", || {
+            record_observation(sh(&format!("umount {}", self.mount_point().display()))).ok()
+        });
         fs::rename(self.dir.path().join("disk.img.cut"), self.image()).unwrap();
         self.mount().unwrap();
     }
@@ -338,12 +342,15 @@ async fn run_members(dir: &Path, addresses: &[String]) {
 
     // Continue above all stored counters.
     let first = found.iter().map(|(_, boot)| *boot).max().unwrap_or(0) + 1;
+    let members = Arc::new(members);
     let tasks = (0..WRITERS).map(|writer| {
-        let leader = leader.clone();
+        let members = members.clone();
         tokio::spawn(async move {
             for boot in first..u64::MAX {
                 // Each node has one writer, so that its counters are acknowledged in order.
                 for node in (writer..NODES).step_by(WRITERS as usize) {
+                    // A busy machine may cause another election.
+                    let leader = members.leader().await;
                     match leader.propose(vec![register(node, boot)]).await.as_deref() {
                         Ok([Ok(_)]) => print_line(&format!("acknowledged n{node} {boot}")),
                         other => print_line(&format!("refused n{node}: {other:?}")),

@@ -160,5 +160,6 @@ pub enum Event {
     AccessChanged {
         verb: String,
     },
+    ClockLeadRecorded,
     Migrated,
 }

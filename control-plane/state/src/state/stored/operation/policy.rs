@@ -62,6 +62,9 @@ pub struct Policy {
     /// How urgent the operation is, such as an ordinary change, a fix or a rescue.
     #[serde(default, skip_serializing_if = "Purpose::is_change")]
     pub purpose: Purpose,
+    /// It takes back an earlier step of a change that has failed. The replaced release may be good.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_way_back: bool,
     /// `--dry-run --rehearse`: the operation deletes the release's files after the preflight, and
     /// its success changes nothing in the group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -226,6 +229,22 @@ impl Operation {
             }
         }
         nodes
+    }
+
+    /// The nodes that its rollback has gone on without.
+    pub fn unrestored_nodes(&self) -> BTreeSet<NodeId> {
+        let entries = self
+            .steps_of(StepKind::Restore)
+            .flat_map(OperationStep::entries);
+        entries
+            .filter(|(_, entry)| {
+                entry
+                    .verdict
+                    .iter()
+                    .any(|own| *own != NodeVerdict::Verified)
+            })
+            .map(|(node, _)| node.clone())
+            .collect()
     }
 
     /// Whether the operation succeeded, but not on every node, or without configurations that Kong

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use kctl_kong_config::exchange::{ConfigAnswer, ConfigSet, Question};
 use kctl_node_agent::entities::configs::exchange::LeaderExchange;
 use kctl_node_agent::entities::configs::run;
+use kctl_node_agent::traffic::Monitor;
 use kctl_protocol::configs::{ConfigReport, ConfigTask};
 use kctl_protocol::digest::Digest;
 use kctl_protocol::name::NodeId;
 use kctl_protocol::spec::{Failure, Grant, NodeSpec};
+use kctl_protocol::time::Timestamp;
 use kctl_state::desired::node_spec;
 use kctl_state::state::ClusterState;
 use kctl_tests::single_node::Node;
@@ -83,7 +85,7 @@ async fn every_report_on_a_revision_names_what_kong_rejected() {
         Arc::new(node.gateway()),
         Arc::new(FakeLeader),
         spec_receiver,
-        lease,
+        (lease, Arc::new(Monitor::new(Timestamp::steady()))),
         report_sender,
         is_passive,
         CancellationToken::new(),

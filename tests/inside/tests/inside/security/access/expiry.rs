@@ -3,30 +3,14 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use kctl_tests::cluster::{Cluster, KctlOutput, kctl_binary};
-use kctl_tests::daemon::{Daemon, Workstation};
+use kctl_tests::cluster::{Cluster, KctlOutput};
+use kctl_tests::daemon::{Daemon, Workstation, kctl_days_ahead};
 use kctl_tests::extra_nodes::agent_config;
 use kctl_tests::process::stop;
 use kctl_tests::{plugins, until};
 
 use super::authorities::{GENERATE_EC_KEY, write_authority, write_member_config};
-
-/// kctl with a clock that is `days` ahead. It preloads the library itself, because the `faketime`
-/// command would remain as a process between the test and kctl.
-fn kctl_days_ahead(days: u32) -> Command {
-    let library = Command::new("faketime")
-        .args(["-m", "now", "printenv", "LD_PRELOAD"])
-        .output()
-        .unwrap();
-    let mut kctl = Command::new(kctl_binary());
-    kctl.env("LD_PRELOAD", KctlOutput::from(library).ok().trim())
-        .env("FAKETIME", format!("+{days}d"));
-    kctl.env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-        .env("NO_FAKE_STAT", "1");
-    kctl
-}
 
 #[test]
 fn an_expired_node_certificate_is_renewed_unless_it_is_revoked_or_too_old() {

@@ -293,11 +293,15 @@ impl Node {
             .replace("/usr/local/openresty", "<OPENRESTY>")
     }
 
+    /// Starts the node, and waits for every worker: the first one answers before the others run.
     pub fn start(&self) {
         let output = self.kong("start -c <CONF>");
         assert_eq!(output.code, 0, "{output:?}");
-        self.wait_until("the Admin API answers", || {
-            self.get("/status").status == 200
+        let count = self.conf.lock().unwrap()["nginx_worker_processes"].clone();
+        self.wait_until("every worker serves", || {
+            self.workers().len().to_string() == count
+                && self.get("/status").status == 200
+                && !self.readiness().message.contains("not yet complete")
         });
     }
 
@@ -348,12 +352,15 @@ impl Node {
             .ok()
     }
 
-    /// Children of the master with their titles.
+    /// Children of the master with their titles. A fresh fork has the master's title, and is no
+    /// worker yet.
     pub fn workers(&self) -> BTreeMap<i32, String> {
         let Some(master) = self.master_pid() else {
             return BTreeMap::new();
         };
-        children(master)
+        let mut workers = children(master);
+        workers.retain(|_, title| !title.starts_with("nginx: master process"));
+        workers
     }
 
     /// Whether the node has a complete set of workers, and none of the `old` ones.

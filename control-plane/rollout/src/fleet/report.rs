@@ -13,6 +13,7 @@ use kctl_protocol::spec::{KongLibraries, NodeStatus, PluginStatus};
 use kctl_protocol::time::Timestamp;
 
 use crate::lease::{LEASE_MARGIN_MS, LEASE_MS};
+use crate::traffic::node_traffic::MAX_REPORT_AGE_MS;
 
 /// An agent's latest status, and what the leader has noted about the agent over time.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,7 +23,8 @@ pub struct AgentReport {
     pub boot: u64,
     /// Latest sign of life on the node's stream.
     pub last_seen: Timestamp,
-    /// When the agent last connected, or was heard again after its lease may have ended.
+    /// When the agent last connected, or was heard again after its lease may have ended or its
+    /// report on traffic was overdue.
     pub returned_at: Timestamp,
     /// When the node's latest stream ended.
     pub closed_at: Option<Timestamp>,
@@ -95,6 +97,10 @@ impl AgentReport {
         };
 
         if traffic_measured_until(&status) != traffic_measured_until(&self.status) {
+            let was_busy = self.status.traffic.as_ref().is_some_and(|own| own.busy);
+            if was_busy && now.since(self.measured_at) >= MAX_REPORT_AGE_MS {
+                self.returned_at = now;
+            }
             self.measured_at = now;
         }
         self.empty_since = self.date_empty_scans(&status, now);

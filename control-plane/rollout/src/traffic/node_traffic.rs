@@ -24,7 +24,7 @@ use super::verdict::routes::{NodeRoutes, TestedRequests, convert_to_node_time};
 use crate::fleet::Fleet;
 
 /// An older report is stale: a node that has traffic sends reports more often.
-pub(super) const MAX_REPORT_AGE_MS: u64 = 4_500;
+pub(crate) const MAX_REPORT_AGE_MS: u64 = 4_500;
 /// A peer, another node to compare a changed one with, must have had a request within this time.
 const MAX_PEER_IDLE_MS: u64 = 30_000;
 /// More peers add nothing to a comparison.

@@ -25,7 +25,7 @@ pub(super) fn check(watch: &TrafficWatch<'_>, began_at: Timestamp) -> Option<Wai
     // The fleet also has the last reports of nodes that have left the cluster.
     watch.fleet.reports.keys().find_map(|name| {
         let node = NodeTraffic::of(watch.fleet, name).filter(|node| node.routes(key).is_some())?;
-        let lost_at = find_loss(watch, node)?;
+        let lost_at = find_loss(watch, node).or_else(|| find_return(watch, node, began_at))?;
         // A node that cannot tell its routes may have had none of them, so it gets less time.
         let may_wait = !watch.time_since(lost_at).is_over();
         let mut routes = list_busy_routes(node, key, began_at).into_iter();
@@ -43,6 +43,16 @@ fn find_loss(watch: &TrafficWatch<'_>, node: NodeTraffic<'_>) -> Option<Timestam
         Some(record) if record.silent_since().is_none() => watch.find_downtime_start(node.node),
         _ => Some(node.history.until),
     }
+}
+
+/// When the node came back during the change, if it may still lack its clients. Its first reports
+/// may have no requests, or old ones.
+fn find_return(
+    watch: &TrafficWatch<'_>,
+    node: NodeTraffic<'_>,
+    began_at: Timestamp,
+) -> Option<Timestamp> {
+    Some(node.returned_at).filter(|at| *at > began_at && !watch.time_since(*at).is_over())
 }
 
 /// The routes that the node served just before the change. `None` stands for all of them, on a node

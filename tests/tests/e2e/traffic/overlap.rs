@@ -3,7 +3,7 @@
 //! A [`LiveRoute`] is a cluster with the test plugin `moody` 1.0.0 on the route `/r`. The value
 //! `x-fails` makes it answer with 500.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, slice};
 
 use kctl_tests::clients::Clients;
@@ -144,6 +144,7 @@ fn upgrade_while_pod_is_lost(
         (pod.loaded_plugins()?[PLUGIN]["version"] == "2.0.0").then_some(())
     });
     lose_pod(&mut container);
+    drop(clients);
     until("the wait for its route", || {
         let operation = cluster.try_json(&["operation", "status", id])?;
         assert_eq!(operation["phase"], "Progressing", "{operation:#}");
@@ -152,6 +153,14 @@ fn upgrade_while_pod_is_lost(
     });
 
     bring_pod(cluster, &pod, &mut container);
+    // A load balancer needs a moment too, so the pod's first report has no request.
+    let returned = Instant::now();
+    until("the pod's first reports", || {
+        let operation = cluster.try_json(&["operation", "status", id])?;
+        assert_eq!(operation["phase"], "Progressing", "{operation:#}");
+        (returned.elapsed() > Duration::from_secs(3)).then_some(())
+    });
+    let _clients = Clients::start_at_rate(pods, "/r", 2);
     let operation = until("the end of the rollout", || {
         let operation = cluster.try_json(&["operation", "status", id])?;
         (!operation["finished_at"].is_null()).then_some(operation)

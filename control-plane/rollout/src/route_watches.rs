@@ -227,9 +227,7 @@ fn list_unchecked_rivals<'a>(
                 ));
             }
         }
-        if let Some(revision) = step
-            .revision
-            .and_then(|number| group.configs.revision(number))
+        if let Some(revision) = progress::revision_of(group, step)
             && let Some(watch) = &revision.watch
             && watch.check == TrafficCheck::Off
             && !watch.scopes.is_empty()

@@ -180,8 +180,7 @@ impl ViewSources<'_> {
     ) -> v1::ChangeStepView {
         let operations = || progress::operations_of(self.state, step);
         let mut what: Vec<_> = operations().map(describe_operation).collect();
-        let find_revision = |number| group.configs.revision(number);
-        if let Some(revision) = step.revision.and_then(find_revision) {
+        if let Some(revision) = progress::revision_of(group, step) {
             what.extend(revision.describe());
         }
         // With nothing else to show, show the step's task, unless the step succeeded because it had
@@ -219,10 +218,7 @@ impl ViewSources<'_> {
         let mut missing: Vec<_> = progress::operations_of(self.state, step)
             .flat_map(list_missing_of_operation)
             .collect();
-        let Some(revision) = step
-            .revision
-            .and_then(|number| group.configs.revision(number))
-        else {
+        let Some(revision) = progress::revision_of(group, step) else {
             return missing;
         };
         // If Kong got this revision only as part of a later one, that one records what Kong

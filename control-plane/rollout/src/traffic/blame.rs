@@ -64,7 +64,8 @@ impl<'a> TrafficWatch<'a> {
         node: &mut ChangedNode<'a>,
         judge: impl Fn(&ChangedNode<'a>) -> Vec<TrafficFinding>,
     ) {
-        let rivals = suspect::list_rivals(self, node);
+        let suspects = suspect::list_suspects(self, node.traffic);
+        let rivals = suspect::list_rivals(&suspects, node);
         let has_healthy_routes = has_healthy_routes(node);
         if let Some(rival) = rivals.iter().find(|rival| rival.fate == Fate::GoesBack) {
             node.hidden_by = (!has_healthy_routes).then_some(rival.change);
@@ -78,8 +79,9 @@ impl<'a> TrafficWatch<'a> {
             return explain_failures(node);
         }
 
-        let (gone, mut present): (Vec<_>, Vec<_>) =
-            rivals.iter().partition(|rival| rival.gone_at().is_some());
+        let (gone, mut present): (Vec<_>, Vec<_>) = rivals
+            .into_iter()
+            .partition(|rival| rival.gone_at().is_some());
         if let Some(last) = gone.iter().max_by_key(|rival| rival.gone_at())
             && let Some(gone_at) = last.gone_at()
         {
@@ -104,7 +106,7 @@ impl<'a> TrafficWatch<'a> {
                     && dead.any(|route| rival.may_cover(node.traffic, route, self.now))
             });
             node.hidden_by = node.hidden_by.or(earlier.next().map(|rival| rival.change));
-        } else if let Some(culprit) = self.find_culprit(node, &present) {
+        } else if let Some(culprit) = self.find_culprit(node, &suspects, &present) {
             if culprit.fate == Fate::IsJudged && !has_healthy_routes {
                 node.hidden_by = Some(culprit.change);
             }
@@ -113,7 +115,7 @@ impl<'a> TrafficWatch<'a> {
     }
 
     /// Whether the node has just returned, and has yet to tell the routes of the changes it missed.
-    fn awaits_routes(&self, node: &ChangedNode<'_>, rivals: &[Suspect<'_>]) -> bool {
+    fn awaits_routes(&self, node: &ChangedNode<'_>, rivals: &[&Suspect<'_>]) -> bool {
         let mut judged = rivals.iter().filter(|rival| rival.fate == Fate::IsJudged);
         self.now.since(self.find_heard_since(node)) < LOOKUP_MS
             && (node.routes.is_none() || judged.any(|rival| !rival.has_routes(node.traffic)))
@@ -128,16 +130,17 @@ impl<'a> TrafficWatch<'a> {
     fn find_culprit<'r>(
         &self,
         node: &ChangedNode<'a>,
+        suspects: &[Suspect<'a>],
         rivals: &[&'r Suspect<'a>],
     ) -> Option<&'r Suspect<'a>> {
         if rivals.is_empty() {
             return None;
         }
-        let own = Suspect::of_watch(self, node);
+        let own = Suspect::of_watch(self, node, suspects);
         let arrivals = rivals.iter().map(|rival| rival.arrived_at);
         let since = arrivals.fold(node.changed_at, Timestamp::min);
         // What an earlier change did before it was taken back is no part of this harm.
-        let since = since.max(suspect::find_last_departure(self, node));
+        let since = since.max(suspect::find_last_departure(suspects, node));
         let traffic = node.traffic;
         let find_better = |route: Option<RouteKey>| {
             let onset = self.find_onset(traffic, route, since);

@@ -86,10 +86,7 @@ fn describe_nodes<'a>(
 
 /// The configurations that a step of the way back has not restored.
 fn list_kept_configs(group: &Group, step: &ChangeStep) -> Vec<String> {
-    let Some(rollback) = step
-        .revision
-        .and_then(|number| group.configs.revision(number))
-    else {
+    let Some(rollback) = progress::revision_of(group, step) else {
         return Vec::new();
     };
     let kept = rollback.edits.iter().flat_map(|edits| &edits.kept);

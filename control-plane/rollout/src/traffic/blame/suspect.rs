@@ -24,7 +24,7 @@ const LATENESS_MS: u64 = 1_500;
 pub(super) const LOOKUP_MS: u64 = 5_000;
 
 /// A part of a change, as one node has got it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Suspect<'a> {
     /// The number of its change.
     pub change: u32,
@@ -102,17 +102,16 @@ impl Suspicion {
 
 impl<'a> Suspect<'a> {
     /// The watched part itself.
-    pub fn of_watch(watch: &TrafficWatch<'a>, node: &ChangedNode<'_>) -> Self {
-        let mut all = list_suspects(watch, node.traffic).into_iter();
-        all.find(|suspect| suspect.key == node.key)
-            .unwrap_or_else(|| Self {
-                change: 0,
-                part: watch.part,
-                key: node.key.clone(),
-                arrived_at: node.changed_at,
-                served_at: node.served_at,
-                fate: Fate::IsJudged,
-            })
+    pub fn of_watch(watch: &TrafficWatch<'a>, node: &ChangedNode<'_>, suspects: &[Self]) -> Self {
+        let own = suspects.iter().find(|suspect| suspect.key == node.key);
+        own.cloned().unwrap_or_else(|| Self {
+            change: 0,
+            part: watch.part,
+            key: node.key.clone(),
+            arrived_at: node.changed_at,
+            served_at: node.served_at,
+            fate: Fate::IsJudged,
+        })
     }
 
     pub fn gone_at(&self) -> Option<Timestamp> {
@@ -157,14 +156,13 @@ impl<'a> Suspect<'a> {
 }
 
 /// The parts of other changes that were new on the node, or went back, while it had the watched one.
-pub(super) fn list_rivals<'a>(
-    watch: &TrafficWatch<'a>,
+pub(super) fn list_rivals<'s, 'a>(
+    suspects: &'s [Suspect<'a>],
     node: &ChangedNode<'_>,
-) -> Vec<Suspect<'a>> {
-    let mut suspects = list_suspects(watch, node.traffic);
+) -> Vec<&'s Suspect<'a>> {
     let own = suspects.iter().find(|suspect| suspect.key == node.key);
     let own_change = own.map(|own| own.change);
-    suspects.retain(|suspect| {
+    let rivals = suspects.iter().filter(|suspect| {
         let is_concurrent = match suspect.fate {
             Fate::IsJudged | Fate::GoesBack => true,
             Fate::Stays => suspect.served_at.plus_ms(LATENESS_MS) > node.changed_at,
@@ -172,19 +170,21 @@ pub(super) fn list_rivals<'a>(
         };
         is_concurrent && Some(suspect.change) != own_change && suspect.key != node.key
     });
-    suspects
+    rivals.collect()
 }
 
 /// When a change last left the node before the watched one came.
-pub(super) fn find_last_departure(watch: &TrafficWatch<'_>, node: &ChangedNode<'_>) -> Timestamp {
-    let suspects = list_suspects(watch, node.traffic);
+pub(super) fn find_last_departure(suspects: &[Suspect<'_>], node: &ChangedNode<'_>) -> Timestamp {
     let departures = suspects.iter().filter_map(Suspect::gone_at);
     let earlier = departures.filter(|at| *at <= node.changed_at);
     earlier.max().unwrap_or_default()
 }
 
 /// Lists the parts in the history that have reached the node. It skips ways back, which only end harm.
-fn list_suspects<'a>(watch: &TrafficWatch<'a>, traffic: NodeTraffic<'_>) -> Vec<Suspect<'a>> {
+pub(super) fn list_suspects<'a>(
+    watch: &TrafficWatch<'a>,
+    traffic: NodeTraffic<'_>,
+) -> Vec<Suspect<'a>> {
     let mut suspects = Vec::new();
     for (name, group) in traffic.list_groups(watch.state) {
         for change in &group.changes {
@@ -199,9 +199,7 @@ fn list_suspects<'a>(watch: &TrafficWatch<'a>, traffic: NodeTraffic<'_>) -> Vec<
                 };
                 let operations = progress::operations_of(watch.state, step);
                 suspects.extend(operations.filter_map(|operation| place.of_operation(operation)));
-                let revision = step
-                    .revision
-                    .and_then(|number| group.configs.revision(number));
+                let revision = progress::revision_of(group, step);
                 suspects.extend(revision.and_then(|revision| place.of_revision(revision)));
             }
         }

@@ -119,10 +119,7 @@ fn list_effects_of_change<'a>(
                 add(ChangePart::Release(operation), operation.plugin.as_str());
             }
         }
-        if let Some(revision) = step
-            .revision
-            .and_then(|number| group.configs.revision(number))
-        {
+        if let Some(revision) = progress::revision_of(group, step) {
             for plugin in &step.plugins {
                 add(ChangePart::Configs(revision), plugin.as_str());
             }

@@ -11,8 +11,8 @@ use kctl_protocol::digest::Digest;
 use kctl_protocol::name::PluginName;
 use kctl_protocol::spec::Purpose;
 
-use super::ChangeRecord;
 use super::effects::{self, ChangePart, history_of};
+use super::{ChangeRecord, progress};
 use crate::state::model::{ClusterState, Group};
 use crate::state::operation::{Operation, OperationKind};
 
@@ -119,9 +119,7 @@ pub fn list_revisions(state: &ClusterState, group: &Group) -> Vec<(u32, String, 
     let mut harmful = Vec::new();
     for change in &group.changes {
         for step in change.steps.iter().filter(|step| step.rollback.is_some()) {
-            let revision = step
-                .revision
-                .and_then(|number| group.configs.revision(number));
+            let revision = progress::revision_of(group, step);
             if let Some(revision) = revision.filter(|revision| revision.harm().is_some()) {
                 let how = TakenBack::Rollback(change.number);
                 for plugin in &step.plugins {

@@ -63,9 +63,7 @@ fn find_reason_to_turn_back<'a>(
     }
     // The leader first records the start of a step whose request has taken effect.
     let step = change.steps[..change.started].last()?;
-    let revision = step
-        .revision
-        .and_then(|number| group.configs.revision(number));
+    let revision = revision_of(group, step);
     if revision.is_some_and(|revision| revision.harm().is_some()) {
         return Some(step);
     }
@@ -236,6 +234,11 @@ pub fn operations_of<'a>(
     step.operations
         .iter()
         .filter_map(|id| state.operations.get(id))
+}
+
+/// The revision that the step has made, if the group still keeps it.
+pub fn revision_of<'a>(group: &'a Group, step: &ChangeStep) -> Option<&'a ConfigRevision> {
+    group.configs.revision(step.revision?)
 }
 
 /// The step of a change that has started the operation.
